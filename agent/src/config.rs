@@ -1,8 +1,7 @@
-//! `agent.toml`: read as a fragment, checked in full, handed on as [`AgentConfig`].
+//! `agent.toml`: parsed, fully validated, and passed on as [`AgentConfig`].
 //!
-//! Nothing else in the program reads configuration of its own. Every complaint names the file, the
-//! line and the key, and says what to do. Contents of secrets (keys, `credentials.toml`) are not
-//! read here.
+//! Nothing else in the binary reads its own configuration. Every error names the file, the line and the key, and a
+//! remedy. Secrets (keys, `credentials.toml`) are not read here.
 
 mod ps_identity;
 
@@ -22,10 +21,10 @@ use toml::Spanned;
 pub use self::ps_identity::PsIdentity;
 use self::ps_identity::{FORBIDDEN, forbid};
 
-/// The licence, beside the executable.
+/// The licence file, next to the executable.
 pub const LICENCE: &str = "dolphindb.lic";
 
-/// How often a host agent looks at its host when the coordinator has not said otherwise.
+/// The probe interval, unless the coordinator sets another.
 pub const LOOK_INTERVAL_MS: u64 = 5000;
 
 /// The validated contents of `agent.toml`.
@@ -39,7 +38,7 @@ pub struct AgentConfig {
     pub state_dir: PathBuf,
     /// Addresses of coordinators, `host:port`; never empty.
     pub coordinators: Vec<String>,
-    /// Time between two looks until a coordinator says otherwise.
+    /// The probe interval, until a coordinator sets another.
     pub look_interval: Duration,
     pub tls: certificate_files::TlsFiles,
     /// The DolphinDB installations of this host, one per cluster; never empty.
@@ -51,15 +50,15 @@ pub struct AgentConfig {
 pub struct Installation {
     /// The cluster that it is part of.
     pub cluster: ClusterId,
-    /// The folder with the executable, `*.so`, licence and `clusterDemo/`.
+    /// The directory with the executable, `*.so`, licence and `clusterDemo/`.
     pub server_dir: PathBuf,
     /// File name of the executable in `server_dir`.
     pub executable: String,
-    /// Where the site's scripts and relative paths of DolphinDB's configuration start.
+    /// The base directory of the site's scripts and of relative paths in DolphinDB's configuration.
     pub work_dir: PathBuf,
-    /// Where package zips lie.
+    /// The directory with the package zips.
     pub package_dir: PathBuf,
-    /// Where backups go.
+    /// The parent directory of all backups.
     pub backup_dir: PathBuf,
     /// Names and passwords of the accounts `probe` and `operate`; mode 0600.
     pub credentials_file: PathBuf,
@@ -73,15 +72,15 @@ pub struct Installation {
     pub start_controller: Vec<String>,
     /// Command that starts the DolphinDB agent, run in `work_dir` as the owner.
     pub start_ddb_agent: Vec<String>,
-    /// As whom the site's scripts run; none for the account that the running processes have.
+    /// The account that runs the site's scripts; `None` for that of the running processes.
     pub user: Option<String>,
     /// How processes are stopped.
     pub stop: StopMethod,
     /// Service manager and the units that nodes run under.
     pub units: Units,
-    /// How DolphinDB's nodes prove who they are; none where they speak without TLS.
+    /// TLS settings for DolphinDB's nodes; `None` if they do not use TLS.
     pub database_tls: Option<DatabaseTls>,
-    /// What the site runs around the upgrade of this host.
+    /// The site's commands before and after this host's upgrade.
     pub hooks: Hooks,
 }
 
@@ -91,21 +90,21 @@ impl Installation {
         self.server_dir.join(&self.executable)
     }
 
-    /// Returns the licence file, which lies beside the executable.
+    /// Returns the path of the licence file, next to the executable.
     pub fn licence_path(&self) -> PathBuf {
         self.server_dir.join(LICENCE)
     }
 }
 
-/// TLS towards DolphinDB's nodes, which have it on with `enableHTTPS`.
+/// TLS to DolphinDB's nodes, which enable it with `enableHTTPS`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseTls {
-    /// The authorities that their certificates are checked against, PEM.
+    /// The CAs that their certificates are verified against, as PEM.
     pub ca: PathBuf,
     /// The name in their certificates, where it is not the address.
     pub name: Option<String>,
-    /// Only the controllers have it on.
+    /// Only the controllers use TLS.
     #[serde(default)]
     pub controllers_only: bool,
 }
@@ -143,7 +142,7 @@ impl Units {
 }
 
 impl AgentConfig {
-    /// Reads and checks a file. Looks at no certificate, so that `check-config` can say more.
+    /// Reads and validates a file. Does not read the certificates, so that `check-config` can report more.
     pub fn load(file: &Path) -> Result<Self, Error> {
         let bytes =
             std::fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })?;
@@ -151,7 +150,7 @@ impl AgentConfig {
         Self::parse(file, &documents::decode(&bytes).text)
     }
 
-    /// Checks a file's text; `file` is only named in errors.
+    /// Parses and validates a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let fragment: RawAgentConfig = toml::from_str(text).map_err(|e| {
             let line = e.span().map_or(1, |span| line_of(text, &span));
@@ -193,7 +192,7 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// The file is not TOML, or has keys that we do not know.
+    /// The file is not TOML, or has unknown keys.
     #[error("`{file}` line {line}: {why}")]
     Syntax {
         /// The configuration file.
@@ -213,14 +212,13 @@ pub enum Error {
         /// Why, and what to do.
         why: String,
     },
-    /// The vendor's stop script would end the host agent.
+    /// The vendor's stop script would kill the host agent.
     #[error(
         "{what} contains the word `{FORBIDDEN}`: the vendor's stop script ends every process whose line in `ps` has it, so it would end this host agent; {remedy}"
     )]
     ForbiddenWord {
         /// `the user name`, `the executable's path`, an argument or a key.
         what: String,
-        /// What to do.
         remedy: &'static str,
     },
     #[error(
@@ -231,7 +229,7 @@ pub enum Error {
         file: PathBuf,
         /// The configured host.
         host: HostId,
-        /// What the certificate says.
+        /// The identity in the certificate.
         found: String,
     },
     /// A certificate file cannot be used.
@@ -240,7 +238,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the code with a page of its own.
     pub const fn code(&self) -> Code {
         match self {
             Self::Read { .. } | Self::Syntax { .. } | Self::Value { .. } => Code::ConfigUnreadable,
@@ -250,7 +247,7 @@ impl Error {
     }
 }
 
-/// Faster looks would only burn the host; slower ones than a minute make every gate stale.
+/// More frequent probes would only load the host; at more than a minute apart, every check sees stale facts.
 const LOOK_INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
 
 /// Keys of `[installation.units]` that are not aliases.
@@ -399,8 +396,8 @@ impl ConfigValidator<'_> {
                 "startController.sh",
             )?,
             start_ddb_agent: start(&fragment.start_ddb_agent, "start_ddb_agent", "startAgent.sh")?,
-            // Whether there is such an account is checked before a host goes down. A host agent must start while its
-            // directory is down.
+            // The account's existence is checked before a host goes down: the host agent must start while the directory
+            // service is down.
             user: fragment.user.filter(|name| !name.is_empty()),
             stop: self.stop(fragment.stop.as_ref(), fragment.stop_script.as_ref())?,
             units: units(fragment.units.unwrap_or_default()),
@@ -477,20 +474,20 @@ fn line_of(text: &str, span: &Range<usize>) -> usize {
     1 + text.as_bytes().iter().take(upto).filter(|byte| **byte == b'\n').count()
 }
 
-/// For a load balancer to let connections run out.
+/// The default hook timeout: long enough for a load balancer to drain connections.
 const TIMEOUT_MS: u64 = 120_000;
 
-/// A hook is part of a step, whose own limit is some ten minutes.
+/// A hook is part of a step, whose own timeout is about ten minutes.
 const TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
-/// What the site runs around the upgrade of this host: load balancer, feed handler.
+/// The site's commands before and after this host's upgrade, such as for a load balancer or feed handler.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hooks {
-    /// Before the first node goes down; empty for nothing.
+    /// Runs before the first node goes down; empty for no hook.
     pub before_stop: Vec<String>,
-    /// When every node is up again; empty for nothing.
+    /// Runs when every node is up again; empty for no hook.
     pub after_join: Vec<String>,
-    /// For one run of one of them.
+    /// The timeout for one run of a hook.
     pub limit: Duration,
 }
 
@@ -511,11 +508,11 @@ const fn timeout_ms() -> u64 {
 }
 
 impl RawHooks {
-    /// Checks it. An error names the key and what is wrong with it.
+    /// Validates the hooks. An error names the key and what is wrong with it.
     fn check(self) -> Result<Hooks, (&'static str, String)> {
         for (key, command) in [("before_stop", &self.before_stop), ("after_join", &self.after_join)]
         {
-            // An empty list is none.
+            // An empty list means no hook.
             if command.first().is_some_and(String::is_empty) {
                 return Err((key, "needs a program and its arguments".to_owned()));
             }

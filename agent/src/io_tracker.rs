@@ -1,9 +1,10 @@
 //! Tracks the file IO of one step invocation: it names an access that hangs, and refuses changes after the invocation
 //! has ended.
 //!
-//! A thread that waits for a silent volume cannot be ended. It is left behind, and wakes up hours later beside nodes that
-//! run again. So it asks before each change whether its call still counts. A change that has begun cannot be taken back
-//! like that: until it has returned, the runner does nothing on this host, and no other host agent gets the locks.
+//! A thread that is blocked on a hung volume cannot be killed. It is abandoned, and may wake up hours later while nodes
+//! are running again. So it checks before each change whether its call is still active. A change that has begun cannot
+//! be revoked that way: until it has returned, the runner does nothing on this host, and no other host agent gets the
+//! locks.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +27,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub struct IoTracker {
     open: Arc<watch::Sender<IoState>>,
-    /// Those of this host agent, where it has any.
+    /// This host agent's locks, if it has any.
     locks: Option<Weak<Locks>>,
 }
 
@@ -35,14 +36,14 @@ pub struct IoTracker {
 struct IoState {
     is_over: bool,
     begun: u64,
-    /// What has not returned, the oldest first.
+    /// The pending accesses, oldest first.
     accesses: BTreeMap<u64, PendingIo>,
 }
 
 /// A disk access that has not returned.
 #[derive(Debug, Clone)]
 pub struct PendingIo {
-    /// To which file or folder.
+    /// The file or directory that is accessed.
     pub path: PathBuf,
     since: Instant,
     /// Nothing else may happen on the host meanwhile.
@@ -50,7 +51,7 @@ pub struct PendingIo {
 }
 
 impl PendingIo {
-    /// Tells for how long it has not returned.
+    /// How long the access has been pending.
     pub fn elapsed(&self) -> Duration {
         self.since.elapsed()
     }
@@ -71,18 +72,18 @@ impl Drop for PendingIoGuard {
 }
 
 impl IoTracker {
-    /// Makes the one of a host agent that works under these locks.
+    /// Creates the tracker of a host agent that holds these locks.
     pub fn under(locks: &Arc<Locks>) -> Self {
         Self { open: Arc::default(), locks: Some(Arc::downgrade(locks)) }
     }
 
-    /// Makes that of the next call.
+    /// Creates the tracker for the next call.
     #[must_use]
     pub fn next(&self) -> Self {
         Self { open: Arc::default(), locks: self.locks.clone() }
     }
 
-    /// Begins what may be left behind: a read, or a write to the volume of the backups.
+    /// Begins an access that may be abandoned: a read, or a write to the backup volume.
     pub fn begin_read(&self, path: &Path) -> io::Result<PendingIoGuard> {
         self.begin(path, false)
     }
@@ -110,7 +111,7 @@ impl IoTracker {
         Ok(PendingIoGuard { open: Arc::clone(&self.open), number, _locks: locks })
     }
 
-    /// The call is over: nothing begins any more.
+    /// Marks the call as over: no new access may begin.
     pub fn end(&self) {
         self.open.send_modify(|open| open.is_over = true);
     }
@@ -119,14 +120,14 @@ impl IoTracker {
         self.open.borrow().is_over
     }
 
-    /// Returns the access that is waited for: a change before any other, else the oldest one.
+    /// Returns the access that is being waited for: a change before any other, else the oldest one.
     pub fn oldest_pending(&self) -> Option<PendingIo> {
         let open = self.open.borrow();
         let change = open.accesses.values().find(|access| access.holds_host);
         change.or_else(|| open.accesses.values().next()).cloned()
     }
 
-    /// Waits until no change is under way.
+    /// Waits until no change is in flight.
     pub async fn writes_finished(&self) {
         let rests = |open: &IoState| !open.accesses.values().any(|access| access.holds_host);
         // An error is impossible while `self` keeps the sender.
@@ -157,7 +158,7 @@ impl TrackedDisk {
         write(&*self.disk)
     }
 
-    /// Either folder may lie within the other one.
+    /// Either directory may be inside the other.
     fn is_backup(&self, path: &Path) -> bool {
         let Installation { backup_dir, server_dir, .. } = &*self.installation;
         let is_software = server_dir.starts_with(backup_dir) && path.starts_with(server_dir);
@@ -198,7 +199,7 @@ impl Disk for TrackedDisk {
         self.write(path, |disk| disk.set_len(file, path, length))
     }
 
-    // A sync changes nothing that anybody sees.
+    // A sync changes nothing visible.
     fn sync_file(&self, file: &File, path: &Path) -> io::Result<()> {
         self.read(path, |disk| disk.sync_file(file, path))
     }

@@ -1,6 +1,6 @@
-//! The host agent: looks at its own host and carries out the host sequence of a rollout.
+//! The host agent: probes its own host and executes the host sequence of a rollout.
 //!
-//! What is decided is decided in `grayfin_agent_core`, which does no IO. Here is everything that observes or acts.
+//! All decisions are made in `grayfin_agent_core`, which does no IO. This crate has everything that observes or acts.
 //! `docs/develop/architecture.md` says what each module is for, and which may use which.
 
 pub mod backup;

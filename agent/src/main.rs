@@ -1,9 +1,9 @@
-//! The host agent's program.
+//! The host agent binary.
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Before any thread: this process may be the small one that starts a node or watches a script.
+    // Before any thread starts: this process may be the small helper that starts a node or watches a script.
     if let Some(code) = grayfin_agent::process::launch::entry() {
         return code;
     }

@@ -19,30 +19,29 @@ use crate::{
     threads::may_block,
 };
 
-/// Why the host agent ended.
+/// Why the host agent exited.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("make the state folder `{folder}`")]
     StateDir {
-        /// The folder that was to be made.
+        /// The directory that could not be created.
         folder: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// Which life of the machine this is cannot be found out; without it a restart in the middle of
-    /// a sequence would go unnoticed.
+    /// The boot id cannot be read; without it a reboot in the middle of a sequence would go unnoticed.
     #[error("read the boot id from /proc")]
     Boot(#[source] io::Error),
     /// The ledger cannot be used.
     #[error(transparent)]
     Ledger(#[from] ledger::Error),
-    /// A loop cannot go on.
+    /// A loop cannot continue.
     #[error(transparent)]
     Fatal(#[from] FatalError),
 }
 
 impl Error {
-    /// Returns the code with a page of its own.
+    /// The error code, which has its own documentation page.
     pub fn code(&self) -> Code {
         match self {
             Self::StateDir { .. } => Code::ConfigUnreadable,
@@ -55,13 +54,13 @@ impl Error {
     }
 }
 
-/// How long a host agent waits for another one's locks. One that was killed may take a moment to be
-/// gone for good: the kernel gives its locks back when the last of its threads has ended.
+/// How long a host agent waits for another one's locks. One that was killed may take a moment to be gone: the kernel
+/// releases its locks when its last thread has exited.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
-/// Between two tries.
+/// The delay between retries.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// Takes the locks, or says who has them.
+/// Takes the locks; the error says who holds them.
 async fn take_locks(settings: &AgentConfig) -> Result<Locks, ledger::Error> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {
@@ -78,15 +77,15 @@ async fn take_locks(settings: &AgentConfig) -> Result<Locks, ledger::Error> {
 /// The host agent's effectful parts; tests inject doubles.
 #[derive(Debug)]
 pub struct Backends<E, L, C> {
-    /// Carries out steps.
+    /// Executes steps.
     pub executor: Arc<E>,
     /// Observes the host and its nodes.
     pub look: Arc<L>,
-    /// Makes the canary, given the ledger and where its passing reports go.
+    /// Creates the canary, given the ledger and the channel for its transient reports.
     pub canary: C,
 }
 
-/// Serves until something ends it: returns only with an error, or when a loop ended.
+/// Runs the host agent. Returns only with an error, or when a loop has exited.
 pub async fn serve<E, L, C, M>(
     settings: Arc<AgentConfig>,
     generation: Generation,
@@ -134,7 +133,7 @@ where
         wish: link.wish(),
     };
     let runner = Runner::new(parts, Arc::clone(&link) as Arc<dyn Coordination>)?;
-    // In a task of its own: it waits for its journals, and the link must not.
+    // In its own task: it waits for its journals, and the link must not.
     let mut apart = tokio::task::JoinSet::new();
     apart.spawn(CanaryLoop::new(canary, link).run());
     tokio::select! {

@@ -1,4 +1,4 @@
-//! What a step is given (its work, a durable memory, limits, a way to cancel it), and what it gives back.
+//! A step's context (its input, durable records, deadline and cancellation), and its result types.
 
 use std::{
     borrow::Cow,
@@ -52,14 +52,13 @@ impl<T: Into<String>> From<T> for StepSummary {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct StepError {
-    /// The code with a page of its own.
+    /// The error code, which has its own documentation page.
     pub code: Code,
-    /// In a person's words: what, on which node, file or host, and what to do. No secrets.
+    /// For the operator: what failed, on which node, file or host, and what to do. No secrets.
     pub message: String,
 }
 
 impl StepError {
-    /// Makes one.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
@@ -88,7 +87,7 @@ impl<T> Key<T> {
     }
 }
 
-/// A future behind a pointer, for ports that are used as trait objects.
+/// A boxed future, for traits that are used as trait objects.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The plan and identities that all steps of one sequence share.
@@ -97,19 +96,19 @@ pub struct StepInput {
     pub host: HostId,
     /// The installation that is worked on.
     pub installation: Arc<Installation>,
-    /// The other ones of this host, which go down with it in the turn of another tool.
+    /// This host's other installations, which go down with it in the turn of another tool.
     pub beside: Vec<Arc<Installation>>,
     pub rollout: RolloutId,
-    /// The lock's token; 0 while staging.
+    /// The lock's fencing token; 0 while staging.
     pub token: Token,
     /// The plan; `host_plan` is this host's part of it.
     pub plan: Arc<Plan>,
     /// This host's part of the plan.
     pub host_plan: HostPlan,
-    /// The host agent's own folder.
+    /// The host agent's state directory.
     pub state_dir: PathBuf,
-    /// A folder of this sequence alone, made by the runner and removed after the close: below
-    /// `state_dir`, on the same file system as the ledger, so for small files only.
+    /// This sequence's own directory, created by the runner and removed after the close. It is under `state_dir`, on
+    /// the ledger's file system, so for small files only.
     pub work_dir: PathBuf,
 }
 
@@ -121,19 +120,19 @@ pub trait Records: Send + Sync {
     fn captured(&self, key: &str) -> Option<Value>;
     /// Reads the lines of a step's journal of one kind, in order.
     fn journal(&self, step: Step, key: &str) -> Vec<Value>;
-    /// Tells whether the first-start intent is durable.
+    /// Whether the first-start intent is durable.
     fn first_start(&self) -> bool;
-    /// Returns the nodes that this lock has stopped, if the undoing of that failed and an operator retries.
+    /// The nodes that this lock has stopped, if undoing that failed and an operator retries.
     fn left_down(&self) -> Option<Vec<NodeAlias>>;
-    /// Tells whether start and join are repeated without an operator's order.
+    /// Whether start and join are being retried automatically, without an operator's order.
     fn repeats(&self) -> bool;
-    /// Tells whether an operator retries although undoing has failed.
+    /// Whether an operator retries after a failed undo.
     fn backup_may_be_old(&self) -> bool;
 }
 
 /// The coordinators, as far as a step needs them.
 pub trait Coordination: Send + Sync {
-    /// Asks for a fresh permit until it is given, denied, or `limit` has passed.
+    /// Requests a fresh permit, retrying until it is granted or denied, or `limit` has passed.
     fn ask_permit<'a>(
         &'a self,
         work: &'a StepInput,
@@ -150,16 +149,16 @@ pub trait Coordination: Send + Sync {
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>>;
 
-    /// Waits until this host's DolphinDB controller, which was just started and has forgotten them, has its
-    /// temporary settings again (S10). Says why it has not.
+    /// Waits until the temporary settings are reapplied to this host's DolphinDB controller, which lost them in its
+    /// restart (S10). The error says why they are not.
     fn set_again<'a>(&'a self, _work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
 
-/// Takes passing reports (progress, nodes); they may be lost.
+/// A sink for transient reports (progress, nodes); they may be lost.
 pub trait Reporting: Send + Sync {
-    /// Hands one on. Never blocks.
+    /// Sends a report. Never blocks.
     fn passing(&self, step: Step, undo: bool, happened: ReportKind);
 }
 
@@ -190,12 +189,12 @@ impl fmt::Debug for Context {
     }
 }
 
-/// How long a permit is waited for. A coordinators' failover takes about 5 s (3 s until the dead link is
-/// noticed, 1 to 2 s for the election); three of those, and their facts must be fresh again (15 s).
+/// How long to wait for a permit. A coordinator failover takes about 5 s (3 s to detect the dead link, 1 to 2 s for the
+/// election). This allows for three of those, and for their facts to be fresh again (15 s).
 const PERMIT_LIMIT: Duration = Duration::from_secs(30);
 
 impl Context {
-    /// Makes the context of one sequence; the runner derives one per call with [`Self::for_step`].
+    /// Creates the context of one sequence; the runner derives one per call with [`Self::for_step`].
     pub fn new(
         work: Arc<StepInput>,
         records: Arc<dyn Records>,
@@ -217,19 +216,19 @@ impl Context {
         }
     }
 
-    /// Derives the context for one call about `step`, with its limit and stop.
+    /// Derives the context for one call of `step`, with its timeout and canceller.
     #[must_use]
     pub fn for_step(&self, step: Step, undo: bool, limit: Duration, stop: Canceller) -> Self {
         Self { step, undo, stop, deadline: Instant::now() + limit, ..self.clone() }
     }
 
-    /// Derives that of the next call, which has nothing to do with what an earlier one has left behind. For the runner.
+    /// Derives the context of the next call, isolated from any work that an earlier call left running. For the runner.
     #[must_use]
     pub fn for_call(&self, files: &IoTracker) -> Self {
         Self { busy: Arc::default(), files: files.next(), ..self.clone() }
     }
 
-    /// Derives one for each other installation of this host, to look at it. The plan names none of its nodes.
+    /// Derives a context for each other installation of this host, to probe it. Its plan names none of its nodes.
     pub(crate) fn beside(&self) -> Vec<Self> {
         let of = |installation: &Arc<Installation>| {
             let work = StepInput {
@@ -243,29 +242,28 @@ impl Context {
         self.work.beside.iter().map(of).collect()
     }
 
-    /// Gives it a limit that may have passed.
+    /// Sets the deadline, which may be in the past.
     #[cfg(test)]
     pub(crate) fn ending_at(self, deadline: Instant) -> Self {
         Self { deadline, ..self }
     }
 
-    /// Returns what this call does with files.
+    /// The tracker of this call's file I/O.
     pub fn files(&self) -> &IoTracker {
         &self.files
     }
 
-    /// Begins a change of the host that does not go through a disk's port, if this call still counts.
+    /// Registers a change to the host that bypasses the disk trait. Fails if this call was abandoned.
     pub fn change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
         self.files.begin_write(path).map_err(|_| self.stopped(CancelReason::Deadline))
     }
 
-    /// Says which attempt at the step it is. For the runner.
+    /// Sets the attempt number of the step. For the runner.
     #[must_use]
     pub fn with_attempt(self, attempt: u32) -> Self {
         Self { attempt, ..self }
     }
 
-    /// Returns what is to be done.
     pub fn input(&self) -> &StepInput {
         &self.work
     }
@@ -294,32 +292,31 @@ impl Context {
         self.host_plan().mode.unwrap_or_else(|| self.plan().mode)
     }
 
-    /// Returns the lock's token; 0 while staging.
+    /// The lock's fencing token; 0 while staging.
     pub fn token(&self) -> Token {
         self.work.token
     }
 
-    /// Returns the folder of this sequence alone. See [`StepInput::work_dir`].
+    /// This sequence's own directory. See [`StepInput::work_dir`].
     pub fn work_dir(&self) -> &Path {
         &self.work.work_dir
     }
 
-    /// Returns the step that this context was made for.
+    /// The step that this context was created for.
     pub fn step(&self) -> Step {
         self.step
     }
 
-    /// Tells whether the step is being undone.
     pub fn undoes(&self) -> bool {
         self.undo
     }
 
-    /// Returns when this call's limit passes.
+    /// The deadline of this call.
     pub fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    /// Returns the time until the limit passes, zero afterwards.
+    /// The time until the deadline, zero afterwards.
     pub fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
@@ -334,29 +331,28 @@ impl Context {
         grayfin_proto::clock::wall_ms()
     }
 
-    /// Tells whether the first-start intent is durable: from then on nothing is undone.
+    /// Whether the first-start intent is durable: from then on nothing is undone.
     pub fn first_start(&self) -> bool {
         self.records.first_start()
     }
 
-    /// Returns the nodes that this lock has stopped, if the undoing of that failed and an operator retries: they may
-    /// still be down.
+    /// The nodes that this lock has stopped, if undoing that failed and an operator retries: they may still be down.
     pub fn left_down(&self) -> Option<Vec<NodeAlias>> {
         self.records.left_down()
     }
 
-    /// Tells whether an operator's order has begun this attempt. Otherwise it goes on after a crash of the host agent,
-    /// or start and join are repeated because they failed.
+    /// Whether an operator's order began this attempt. Otherwise it resumes after a crash of the host agent, or retries
+    /// a failed start and join automatically.
     pub fn is_ordered(&self) -> bool {
         self.attempt == 1 && !self.records.repeats()
     }
 
-    /// Tells whether nodes may have written something since the backup: undoing has failed, and an operator retries.
+    /// Whether nodes may have written something since the backup: the undo failed, and an operator retries.
     pub fn backup_may_be_old(&self) -> bool {
         self.records.backup_may_be_old()
     }
 
-    /// Fails when the step has to stop: aborted, or its limit has passed.
+    /// Fails when the step has to stop: it was aborted, or its deadline has passed.
     pub fn check(&self) -> Result<(), StepError> {
         match self.stop.asked() {
             Some(why) => Err(self.stopped(why)),
@@ -367,7 +363,7 @@ impl Context {
         }
     }
 
-    /// Waits for `future`, but no longer than the step's limit or an abort.
+    /// Waits for `future`, but no longer than the step's deadline or an abort.
     pub async fn with_deadline<T>(&self, future: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
             biased;
@@ -403,8 +399,8 @@ impl Context {
         drop(busy.wait_for(|count| *count == 0).await);
     }
 
-    /// Asks the coordinator for a fresh permit to take `nodes` down. Waits while no leading
-    /// coordinator is reached, at most 30 s and at most to the step's limit.
+    /// Requests a fresh permit from the coordinator to take `nodes` down. Waits while no leading coordinator is
+    /// reachable, at most 30 s and at most until the step's deadline.
     pub async fn ask_permit(&self, nodes: &[NodeAlias]) -> Result<StopPermit, StepError> {
         self.check()?;
         let limit = PERMIT_LIMIT.min(self.remaining());
@@ -416,8 +412,8 @@ impl Context {
         Ok(StopPermit { nodes: nodes.to_vec(), asked_at: Instant::now() })
     }
 
-    /// Makes durable that the nodes of the permit go down now, and captures `marks` with the same entry. Act at once
-    /// after `Ok`. The permit may grow too old while the entry is written.
+    /// Durably records that the permit's nodes go down now, and captures `marks` with the same entry. Act immediately
+    /// after `Ok`. The permit may expire while the entry is written.
     pub fn going_down(&self, permit: StopPermit, marks: Vec<String>) -> Result<(), StepError> {
         self.check()?;
         permit.is_fresh("looking at the cluster took too long")?;
@@ -430,7 +426,7 @@ impl Context {
         self.records.append(event)
     }
 
-    /// Records an original value unless one is recorded under `key`; returns the one that counts.
+    /// Records an original value unless one is recorded under `key`; returns the recorded one.
     pub fn capture<T: Serialize + DeserializeOwned>(
         &self,
         typed: &Key<T>,
@@ -451,7 +447,7 @@ impl Context {
         self.records.captured(key).map(|value| from_json(key, value)).transpose()
     }
 
-    /// Tells whether an operator vouches for a fact that this host's nodes do not tell.
+    /// Whether an operator vouches for a fact that this host's nodes do not report.
     pub fn is_vouched(&self, fact: VouchedFact) -> bool {
         self.records.captured(&fact.key()).is_some()
     }
@@ -488,19 +484,19 @@ impl Context {
         self.coordination.set_again(&self.work).await
     }
 
-    /// Tells how far the step is. May be called often; the runner thins it out.
+    /// Reports the step's progress. May be called often; the runner throttles it.
     pub fn progress(&self, done: u64, total: u64, unit: &str) {
         let happened = ReportKind::Progress { done, total, unit: unit.to_owned() };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
-    /// Tells what became of a node: see [`ReportKind::Node`].
+    /// Reports a node's new state: see [`ReportKind::Node`].
     pub fn report_node(&self, alias: &NodeAlias, state: &str) {
         let happened = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
         self.reporting.passing(self.step, self.undo, happened);
     }
 
-    /// Tells that a node does not start, and for how long this goes on trying: a person may have to help.
+    /// Reports that a node does not start, and for how long it is retried: an operator may have to help.
     pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, left: Duration) {
         let left = duration(millis(left));
         let message = format!("`{alias}` does not start, and is tried again for {left}: {why}");
@@ -508,7 +504,7 @@ impl Context {
         self.reporting.passing(self.step, self.undo, happened);
     }
 
-    /// Tells that a volume keeps this call waiting. For the runner.
+    /// Reports that a volume blocks this call. For the runner.
     pub fn report_hang(&self, access: &PendingIo) {
         let mut message = format!(
             "the volume of `{}` has not answered for {}",
@@ -575,7 +571,7 @@ fn from_json<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, StepErro
 pub enum CancelReason {
     /// An operator aborted the rollout or asked for the host to be rolled back.
     Aborted,
-    /// The step's limit has passed.
+    /// The step's deadline has passed.
     Deadline,
 }
 
@@ -590,7 +586,7 @@ impl Default for Canceller {
 }
 
 impl Canceller {
-    /// Asks for it; the first reason stays.
+    /// Requests cancellation; the first reason wins.
     pub fn ask(&self, why: CancelReason) {
         self.0.send_if_modified(|now| {
             let first = now.is_none();
@@ -601,12 +597,12 @@ impl Canceller {
         });
     }
 
-    /// Returns the reason, once it was asked for.
+    /// The reason, once cancellation was requested.
     pub fn asked(&self) -> Option<CancelReason> {
         *self.0.borrow()
     }
 
-    /// Waits until it is asked for.
+    /// Waits until cancellation is requested.
     pub async fn wait(&self) -> CancelReason {
         let mut seen = self.0.subscribe();
         loop {
@@ -614,22 +610,23 @@ impl Canceller {
                 return why;
             }
             if seen.changed().await.is_err() {
-                // Cannot be: the sender lives in `self`.
+                // Unreachable: the sender lives in `self`.
                 std::future::pending::<()>().await;
             }
         }
     }
 }
 
-/// The shortest pause: what is started often answers within milliseconds.
+/// The shortest delay: a started process often responds within milliseconds.
 const SHORTEST: Duration = Duration::from_millis(5);
-/// The longest pause: what takes seconds may be noticed a fifth of a second late.
+/// The longest delay: what takes seconds may be noticed a fifth of a second late.
 const LONGEST: Duration = Duration::from_millis(200);
-/// A pause is this part of the time that was waited already: on average a twentieth of the wait is
-/// lost to looking too late, and waiting a second takes about forty looks.
+/// A delay is the time waited so far divided by this. On average a twentieth of the wait is lost to polling late, and
+/// waiting a second takes about forty polls.
 const PART: u32 = 10;
 
-/// A line in a log ends it after this part at the earliest: a node may write thousands in a second, also for our looks.
+/// A log write ends a delay no earlier than the time waited so far divided by this: a node may log thousands of lines a
+/// second, also for our probes.
 const PART_AFTER_LINE: u32 = 100;
 
 /// Growing delays between polls, within the step's timeout. A write to a node's log ends a delay early, since a node
@@ -647,17 +644,18 @@ impl Default for Poller {
 }
 
 impl Poller {
-    /// Makes some that a line in one of these logs ends.
+    /// A poller whose delays end early on a write to one of these logs.
     pub(crate) fn woken_by_logs<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
         Self { begun: Instant::now(), logs: WriteWatcher::to(logs) }
     }
 
-    /// Begins with the shortest one again.
+    /// Starts over with the shortest delay.
     pub(crate) fn reset(&mut self) {
         self.begun = Instant::now();
     }
 
-    /// Waits a little longer than the last time, and tells whether a line has ended that. Fails when the step has to stop.
+    /// Waits a little longer than the last time. Returns whether a log write ended the wait. Fails when the step has to
+    /// stop.
     pub(crate) async fn pause(&mut self, ctx: &Context) -> Result<bool, StepError> {
         let (now, waited) = (Instant::now(), self.begun.elapsed());
         let next = (waited / PART).clamp(SHORTEST, LONGEST);
@@ -671,9 +669,9 @@ impl Poller {
     }
 }
 
-/// A permit older than this is not used: the cluster may have changed. The S4 probes between the
-/// answer and the act take well under a second on a healthy cluster. With slow controllers, or a host that is down,
-/// they take longer: then another permit is asked for behind them.
+/// A permit older than this is not used: the cluster may have changed. The S4 probes between the grant and the action
+/// take well under a second on a healthy cluster. With slow controllers, or a host that is down, they take longer: then
+/// another permit is requested after them.
 pub const PERMIT_FRESH_MAX: Duration = Duration::from_secs(5);
 
 /// A fresh permission to take nodes down; used up by [`Context::going_down`].
@@ -684,12 +682,12 @@ pub struct StopPermit {
 }
 
 impl StopPermit {
-    /// Tells how long ago it was given.
+    /// The time since it was granted.
     pub(crate) fn age(&self) -> Duration {
         self.asked_at.elapsed()
     }
 
-    /// Fails if it is too old, which is because of `why`.
+    /// Fails if it has expired, with `why` as the cause.
     fn is_fresh(&self, why: &str) -> Result<(), StepError> {
         if check_rule("go-fresh", self.age() <= PERMIT_FRESH_MAX) {
             return Ok(());
@@ -702,9 +700,9 @@ impl StopPermit {
 /// Why the coordinator gave no permit to stop nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PermitDenied {
-    /// What the coordinator's gates said; empty when nobody answered.
+    /// The reasons from the coordinator's checks; empty if nobody responded.
     pub reasons: Vec<Reason>,
-    /// In a person's words.
+    /// A message for the operator.
     pub why: String,
 }
 

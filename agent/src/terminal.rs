@@ -1,4 +1,4 @@
-//! What all commands share: how they read `agent.toml`, print and fail, and who sits at the terminal.
+//! Shared by all commands: loading `agent.toml`, output, errors and prompts.
 
 use std::{
     collections::BTreeMap,
@@ -20,25 +20,22 @@ use crate::{
     probe::{Options, Prober},
 };
 
-/// Asks the user; tests script the answers.
+/// Prompts the user; tests script the answers.
 pub(crate) trait Prompter {
-    /// Tells whether there is anybody to ask.
     fn is_there(&self) -> bool;
 
-    /// Asks something; an empty answer means what is offered.
+    /// An empty answer selects the default, `offered`.
     fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError>;
 
-    /// Asks for a password.
     fn secret(&mut self, question: &str) -> Result<String, CliError>;
 
-    /// Says something.
     fn tell(&mut self, text: &str);
 }
 
-/// The terminal. With `--yes`, or without one, nobody is there; what is told is told all the same.
+/// The terminal. With `--yes`, or without a TTY, it does not prompt, but still prints messages.
 #[derive(Debug)]
 pub(crate) struct Terminal {
-    /// Questions may be asked.
+    /// Prompts are allowed.
     pub(crate) asks: bool,
 }
 
@@ -56,7 +53,7 @@ impl Prompter for Terminal {
     }
 
     fn tell(&mut self, text: &str) {
-        // Nobody can be told that stderr is gone.
+        // A closed stderr cannot be reported anywhere.
         writeln!(io::stderr(), "{}", command_line::for_stderr(text)).ok();
     }
 }
@@ -65,12 +62,12 @@ fn gone(error: &io::Error) -> CliError {
     CliError::usage(None, format!("nobody answered: {error}; nothing was changed"))
 }
 
-/// Asks for a yes.
+/// Asks a yes/no question; the default is yes.
 pub(crate) fn confirm(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
     Ok(is_yes(&person.ask(question, "yes")?))
 }
 
-/// The same where an empty answer means no.
+/// Asks a yes/no question; the default is no.
 pub(crate) fn insists(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
     Ok(is_yes(&person.ask(question, "no")?))
 }
@@ -79,7 +76,7 @@ fn is_yes(answer: &str) -> bool {
     ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes))
 }
 
-/// Certificate and key that do not belong together.
+/// The error for a certificate and key that do not match.
 pub(crate) fn cert_mismatch(file: &Path, error: &CertMismatch) -> CliError {
     let words = format!("`[tls]` of `{}`: {}", file.display(), error_chain(error));
     CliError::usage(Some(Code::BadIdentity), words)
@@ -91,21 +88,21 @@ pub(crate) const SERVICE: Service = Service {
     shipped: include_str!("../../deploy/systemd/grayfin-agent.service"),
 };
 
-/// The folders of the host agent's configuration, secrets and data.
+/// The directories of the host agent's configuration, secrets and data.
 #[derive(Debug, Clone)]
 pub(crate) struct AgentFolders {
     /// `agent.toml`.
     pub(crate) config: PathBuf,
-    /// Certificates and accounts.
+    /// Certificates and credentials.
     pub(crate) secrets: PathBuf,
     /// Ledger, packages, backups.
     pub(crate) data: PathBuf,
-    /// It is to run as a service.
+    /// Set if the host agent is to run as a service.
     pub(crate) service: Option<Service>,
 }
 
 impl AgentFolders {
-    /// The machine's own folders for root; for others, and where a folder is named, all in one.
+    /// The system directories for root. For other users, or if `dir` is given, one directory for everything.
     pub(crate) fn of(dir: Option<&Path>) -> Result<Self, CliError> {
         let root = rustix::process::geteuid().is_root();
         let dir = match dir {
@@ -139,7 +136,7 @@ impl AgentFolders {
         })
     }
 
-    /// How to start the host agent where there is no service.
+    /// The command that starts the host agent where there is no service.
     pub(crate) fn by_hand(&self) -> String {
         format!("grayfin-agent run --config {}", self.config.display())
     }
@@ -148,7 +145,7 @@ impl AgentFolders {
         self.data.join("state")
     }
 
-    /// The accounts of an installation.
+    /// The file with an installation's credentials.
     pub(crate) fn credentials(&self, cluster: &ClusterId) -> PathBuf {
         self.secrets.join(format!("credentials-{cluster}.toml"))
     }
@@ -158,12 +155,12 @@ impl AgentFolders {
     }
 }
 
-/// The configuration that this account's host agent has, if `join` made one.
+/// The configuration file of this account's host agent, if `join` created one.
 fn own_config() -> Option<PathBuf> {
     AgentFolders::of(None).ok().map(|places| places.config)
 }
 
-/// Where the configuration is, unless somebody chooses.
+/// The default path of the configuration.
 pub(crate) const CONFIG: &str = "/etc/grayfin/agent.toml";
 
 /// The configuration file.
@@ -175,7 +172,8 @@ pub(crate) struct ConfigArg {
 }
 
 impl ConfigArg {
-    /// Returns the file; where there is none in the usual place, the one that `join` made without root.
+    /// The configuration file. If the default one does not exist, falls back to the one that `join` created without
+    /// root.
     pub(crate) fn file(&self) -> PathBuf {
         let usual = self.config == Path::new(CONFIG) && !self.config.exists();
         let own = usual.then(own_config).flatten().filter(|file| file.exists());
@@ -202,7 +200,7 @@ pub(crate) struct CliError {
 }
 
 impl CliError {
-    /// Refused, or failed for a reason that a person can act on.
+    /// Refused, or failed for a reason that the user can act on.
     pub(crate) fn refused(code: Code, error: &(dyn std::error::Error + 'static)) -> Self {
         Self { exit: 1, code: Some(code), words: error_chain(error) }
     }
@@ -212,12 +210,13 @@ impl CliError {
         Self { exit: 2, code, words }
     }
 
-    /// Our own fault, or the machine's.
+    /// A fault of this binary, or of the machine.
     pub(crate) fn internal(words: String) -> Self {
         Self { exit: 70, code: None, words }
     }
 
-    /// Returns what a person reads. The page of a code is printed by the other program, which lies beside this one.
+    /// The human-readable message. The help page of a code is printed by the `grayfin` binary, which is installed next
+    /// to this one.
     pub(crate) fn text(&self) -> String {
         let words = &self.words;
         self.code.map_or_else(
@@ -232,7 +231,7 @@ impl CliError {
 
 impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
-        // Whoever reads has seen enough (`grayfin-agent backup list | head`): an end like any other.
+        // The reader closed the pipe (`grayfin-agent backup list | head`): a normal exit.
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self { exit: 0, code: None, words: String::new() };
         }
@@ -240,12 +239,12 @@ impl From<io::Error> for CliError {
     }
 }
 
-/// Standard output for text that people read: a terminal obeys nothing in it.
+/// Standard output for human-readable text, with control characters sanitized.
 pub(crate) fn plain_output() -> impl Write {
     command_line::SanitizingWriter(io::stdout().lock())
 }
 
-/// Prints text for people, in lines that fit.
+/// Prints human-readable text, wrapped to fit.
 pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), CliError> {
     let mut text = Vec::new();
     write(&mut text)?;
@@ -253,7 +252,7 @@ pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Resul
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
-/// Makes the runtime of a verb that ends again.
+/// Creates the runtime for a short-lived subcommand.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
     crate::threads::for_command().map_err(|e| no_runtime(&e))
 }
@@ -299,7 +298,7 @@ pub(crate) fn probers(settings: &AgentConfig) -> Result<BTreeMap<ClusterId, Prob
     settings.installations.iter().map(make).collect()
 }
 
-/// What asks an installation's nodes.
+/// Creates the prober for an installation's nodes.
 pub(crate) fn prober(
     settings: &AgentConfig,
     installation: &Arc<Installation>,
@@ -334,7 +333,7 @@ fn database_tls(settings: &DatabaseTls) -> Result<Tls, CliError> {
 pub(crate) mod scripted {
     use super::*;
 
-    /// Gives these answers, and remembers what it was asked and told.
+    /// Replays scripted answers, and records prompts and messages.
     #[derive(Debug, Default)]
     pub(crate) struct ScriptedPrompter {
         pub(crate) answers: Vec<&'static str>,

@@ -1,4 +1,4 @@
-//! What tests put in the place of a disk, a ledger's file and the surroundings of a step.
+//! Test doubles for a disk, a ledger file and the environment of a step.
 
 mod turns;
 
@@ -37,7 +37,7 @@ use crate::{
 
 pub use turns::take_turn;
 
-/// What the vendor ships beside `server/`; every test package has it.
+/// The files that the vendor ships next to `server/`; every test package has them.
 pub const BESIDE_SERVER: [&str; 4] = [
     "DolphinDB_Evaluation_License_Agreement.pdf",
     "README.txt",
@@ -45,41 +45,40 @@ pub const BESIDE_SERVER: [&str; 4] = [
     "Web_Third_Party_Software_License.txt",
 ];
 
-// A disk that fails on demand, for tests: full, broken, or gone together with its power.
+// A disk with fault injection, for tests: full, broken, or losing power.
 //
-// It works on real folders. Every operation that changes something has a number; one of them can
-// be made to fail, or the machine can be made to "crash" there, after which nothing works any
-// more. `FaultyDisk::lose_power` then takes back every change of a name that was not made
-// durable and empties every file whose bytes were not: what an unlucky file system may do.
-// `FaultyDisk::revive` is the end of a process alone: nothing is lost, and nothing more is durable.
+// It works on real directories. Every mutating operation has a number; one of them can be made to fail, or the machine
+// can "crash" there, after which every operation fails. `FaultyDisk::lose_power` then reverts every directory entry
+// change that was not fsynced, and empties every file whose bytes were not, as an unlucky file system may.
+// `FaultyDisk::revive` simulates only a process exit: nothing is lost, and nothing more becomes durable.
 
 /// Numbers the disks of this process.
 static BORN: AtomicU64 = AtomicU64::new(0);
 
-/// What goes wrong.
+/// The fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
     /// No fault.
     #[default]
     None,
-    /// The changing operation of this number, from 0, fails once, half done where it can be.
+    /// The mutating operation with this index, from 0, fails once, half done where possible.
     At(u64, io::ErrorKind),
-    /// From this changing operation on, nothing works any more.
+    /// Every mutating operation from this index on fails.
     Crash(u64),
     /// The disk is full after this many bytes.
     Full(u64),
-    /// The read of this number fails.
+    /// The read with this index fails.
     Read(u64),
 }
 
 /// A disk with a fault.
 #[derive(Debug)]
 pub struct FaultyDisk {
-    /// Where replaced and removed files wait, on the same file system.
+    /// Holds replaced and removed files; on the same file system.
     trash: PathBuf,
-    /// Its own number, so that several can share a trash.
+    /// A unique number, so that several disks can share a trash directory.
     born: u64,
-    /// Where programs that do not come through here list the files that they write.
+    /// A file in which external processes list the files that they write.
     others: Option<PathBuf>,
     state: Mutex<FaultState>,
 }
@@ -98,11 +97,11 @@ struct FaultState {
     dirty: BTreeSet<PathBuf>,
 }
 
-/// A change of names that is not durable yet.
+/// A directory entry change that is not durable yet.
 #[derive(Debug)]
 struct Pending {
     undo: Undo,
-    /// The folders that must be synced before it is durable.
+    /// The directories that must be fsynced before it is durable.
     folders: BTreeSet<PathBuf>,
 }
 
@@ -124,57 +123,52 @@ enum Undo {
 }
 
 impl FaultyDisk {
-    /// Makes one; `trash` must be an existing folder on the same file system, apart from the trees
-    /// under test.
+    /// `trash` must be an existing directory on the same file system, outside the trees under test.
     pub fn new(trash: &Path, fault: Fault) -> Self {
         let state = FaultState { fault, ..FaultState::default() };
         let born = BORN.fetch_add(1, Ordering::Relaxed);
         Self { trash: trash.to_path_buf(), born, others: None, state: Mutex::new(state) }
     }
 
-    /// Also loses the bytes of files that others write: they append each one's path to `list`, a line
-    /// each.
+    /// Also loses the bytes of files written by external processes, which append each path to `list`, one per line.
     #[must_use]
     pub fn with_others(self, list: &Path) -> Self {
         Self { others: Some(list.to_path_buf()), ..self }
     }
 
-    /// Chooses what goes wrong next, counting from here.
+    /// Sets the next fault; operations are counted from here.
     pub fn set(&self, fault: Fault) {
         let mut state = self.state();
         (state.fault, state.operations, state.syncs) = (fault, 0, 0);
     }
 
-    /// Returns the number of changing operations so far.
+    /// The number of mutating operations so far.
     pub fn operations(&self) -> u64 {
         self.state().operations
     }
 
-    /// Returns how many of them did more than to make durable what was there.
+    /// The number of mutating operations so far, excluding fsyncs.
     pub fn changes(&self) -> u64 {
         let state = self.state();
         state.operations - state.syncs
     }
 
-    /// Returns the number of reads so far.
     pub fn reads(&self) -> u64 {
         self.state().reads
     }
 
-    /// Tells whether a crash happened.
     pub fn crashed(&self) -> bool {
         self.state().crashed
     }
 
-    /// The process that met the fault is gone and the machine goes on: the disk works again, without
-    /// a fault.
+    /// Simulates a process restart without a reboot: the disk works again, without a fault.
     pub fn revive(&self) {
         let mut state = self.state();
         state.crashed = false;
         state.fault = Fault::None;
     }
 
-    /// Takes back what was not durable. Afterwards the disk works again, without a fault.
+    /// Reverts everything that was not durable. Afterwards the disk works again, without a fault.
     pub fn lose_power(&self) -> io::Result<()> {
         let mut state = self.state();
         self.hear_of_others(&mut state)?;
@@ -185,7 +179,7 @@ impl FaultyDisk {
         }
         while let Some(pending) = state.pending.pop() {
             match pending.undo {
-                // Others may have removed it.
+                // An external process may have removed it.
                 Undo::RemoveFile(path) => match fs::remove_file(path) {
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                     other => other?,
@@ -210,14 +204,14 @@ impl FaultyDisk {
         self.state.lock()
     }
 
-    /// Notes what others have written since the last time.
+    /// Marks as dirty the files that external processes have written since the last call.
     fn hear_of_others(&self, state: &mut FaultState) -> io::Result<()> {
         let Some(list) = self.others.as_ref().filter(|list| list.exists()) else { return Ok(()) };
         state.dirty.extend(fs::read_to_string(list)?.lines().map(PathBuf::from));
         fs::remove_file(list)
     }
 
-    /// Counts an operation that changes something and decides whether it may happen.
+    /// Counts a mutating operation, and fails it if the fault applies.
     fn change(&self) -> io::Result<MutexGuard<'_, FaultState>> {
         let mut state = self.state();
         self.hear_of_others(&mut state)?;
@@ -237,14 +231,14 @@ impl FaultyDisk {
         }
     }
 
-    /// The same for one that makes durable what is there.
+    /// Counts an fsync as a mutating operation, and fails it if the fault applies.
     fn sync(&self) -> io::Result<MutexGuard<'_, FaultState>> {
         let mut state = self.change()?;
         state.syncs += 1;
         Ok(state)
     }
 
-    /// Keeps a file's inode under another name and returns that name.
+    /// Hard-links a file into the trash and returns the link's path.
     fn keep(&self, state: &mut FaultState, path: &Path) -> io::Result<PathBuf> {
         let kept = self.trash.join(format!("{}-{}", self.born, state.trashed));
         state.trashed += 1;
@@ -302,7 +296,7 @@ impl Disk for FaultyDisk {
         Ok(file)
     }
 
-    /// It has no such thing: whatever is copied is written, and counted.
+    /// No reflinks: every copied byte is written, and counted.
     fn share_blocks(&self, _: &File, _: &File, _: &Path) -> io::Result<bool> {
         Ok(false)
     }
@@ -389,7 +383,7 @@ impl Disk for FaultyDisk {
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.change()?;
         RealDisk.remove_dir(path)?;
-        // What happened in a folder that is gone for good is settled with the folder.
+        // Pending changes inside a removed directory become durable with its removal.
         let above = path.parent().unwrap_or(path);
         for pending in &mut state.pending {
             if pending.folders.remove(path) {
@@ -456,21 +450,21 @@ pub struct LossyFile(Arc<Mutex<Content>>);
 
 #[derive(Debug, Default)]
 struct Content {
-    /// What survives.
+    /// The bytes that survive a power loss.
     durable: Vec<u8>,
     /// What a reader sees.
     seen: Vec<u8>,
     /// Writes since the last sync: offset and bytes.
     pending: Vec<(usize, Vec<u8>)>,
-    /// Those of them whose sync has failed: as in Linux, the next one takes them for written.
+    /// Pending writes whose sync failed. As on Linux, the next sync treats them as written.
     forgiven: Vec<(usize, Vec<u8>)>,
-    /// What has replaced it all since the last sync.
+    /// The content that has replaced the entire file since the last sync.
     replaced: Option<Vec<u8>>,
     /// Bytes that the file may grow to.
     room: Option<usize>,
     /// The next sync fails.
     sync_fails: bool,
-    /// The next sync says that it hangs, and waits.
+    /// The next sync signals that it has started, and blocks.
     sync_hangs: Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>,
     /// Reads fail.
     unreadable: bool,
@@ -486,8 +480,7 @@ impl LossyFile {
         content.forgiven.clear();
     }
 
-    /// Power is lost while the last write was on its way: only the bytes that `kept` says, by
-    /// their place in the file, have arrived.
+    /// Simulates a torn write: power is lost, and only the unsynced bytes whose file offset satisfies `kept` survive.
     pub fn lose_power_keeping(&self, kept: impl Fn(usize) -> bool) {
         let mut content = self.content();
         let replaced = content.replaced.take().filter(|_| kept(0));
@@ -514,12 +507,12 @@ impl LossyFile {
         self.content().room = room;
     }
 
-    /// Makes the next sync fail.
     pub fn fail_sync(&self) {
         self.content().sync_fails = true;
     }
 
-    /// Makes the next sync hang. It tells the first channel when it does, and returns when the second one is dropped.
+    /// Makes the next sync block. It signals the returned receiver when it does, and resumes when the returned sender
+    /// is dropped.
     pub fn hang_sync(&self) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
         let ((hangs, hanging), (end, ended)) = (mpsc::channel(), mpsc::channel());
         self.content().sync_hangs = Some((hangs, ended));
@@ -531,12 +524,10 @@ impl LossyFile {
         self.content().unreadable = unreadable;
     }
 
-    /// Returns the durable bytes.
     pub fn bytes(&self) -> Vec<u8> {
         self.content().durable.clone()
     }
 
-    /// Makes a file of these bytes.
     pub fn of(bytes: Vec<u8>) -> Self {
         let seen = bytes.clone();
         Self(Arc::new(Mutex::new(Content { durable: bytes, seen, ..Content::default() })))
@@ -639,13 +630,13 @@ impl Storage for LossyFile {
     }
 }
 
-/// An installation of cluster `trade` with everything below `dir`, and nothing there yet.
+/// An installation of cluster `trade` with all paths under `dir`. Nothing is created on disk.
 pub fn installation(dir: &Path) -> Installation {
     let server_dir = dir.join("server");
     let work_dir = server_dir.join("clusterDemo");
     Installation {
         cluster: "trade".parse().expect("a good id"),
-        // Not `node`: without root, another account's Node.js could not be told from it.
+        // Not `node`: without root, it could not be distinguished from another account's Node.js.
         executable: "testnode".to_owned(),
         package_dir: dir.join("packages"),
         backup_dir: dir.join("backups"),
@@ -665,7 +656,7 @@ pub fn installation(dir: &Path) -> Installation {
     }
 }
 
-/// Makes work for host `host43` of cluster `trade`, whose plan is empty: tests change what they need.
+/// A step input for host `host43` of cluster `trade`, with an empty plan. Tests change what they need.
 pub fn work() -> StepInput {
     let host: HostId = "host43".parse().expect("a good id");
     let installation = installation(Path::new("/s"));
@@ -717,7 +708,7 @@ impl std::fmt::Debug for Meanwhile {
 }
 
 impl FakeEnvironment {
-    /// Makes a context for one step of `work`, with a limit of one minute.
+    /// Creates a context for one step of `work`, with a timeout of one minute.
     pub fn context(self: &Arc<Self>, work: StepInput, step: Step) -> Context {
         let whole = Context::new(
             Arc::new(work),
@@ -733,47 +724,47 @@ impl FakeEnvironment {
         self.with(|inner| inner.records.clone())
     }
 
-    /// Every passing report: step, undo, what.
+    /// Every transient report: step, undo flag, kind.
     pub fn passing(&self) -> Vec<(Step, bool, ReportKind)> {
         self.with(|inner| inner.passing.clone())
     }
 
-    /// Which nodes a permit was asked for, in order.
+    /// The nodes of each permit request, in order.
     pub fn asked(&self) -> Vec<Vec<NodeAlias>> {
         self.with(|inner| inner.asked.clone())
     }
 
-    /// Says no to every permit from now on.
+    /// Denies every permit from now on.
     pub fn deny(&self, denied: PermitDenied) {
         self.with(|inner| inner.denied = Some(denied));
     }
 
-    /// Fails every durable write from now on, as a full disk does; `None` mends it.
+    /// Fails every durable write from now on, as a full disk does; `None` repairs it.
     pub fn break_ledger(&self, error: Option<StepError>) {
         self.with(|inner| inner.broken = error);
     }
 
-    /// Has this done while each entry is written.
+    /// Runs `act` during each append.
     pub fn while_writing(&self, act: impl Fn(&Event) + Send + Sync + 'static) {
         self.with(|inner| inner.meanwhile = Some(Meanwhile(Arc::new(act))));
     }
 
-    /// Says whether the first-start intent is durable.
+    /// Sets whether the first-start intent is durable.
     pub fn set_first_start(&self, on: bool) {
         self.with(|inner| inner.first_start = on);
     }
 
-    /// Says which nodes this lock has stopped whose undoing failed.
+    /// Sets the nodes that were stopped under this lock and whose undo failed.
     pub fn set_left_down(&self, nodes: Option<Vec<NodeAlias>>) {
         self.with(|inner| inner.left_down = nodes);
     }
 
-    /// Says whether start and join are repeated without an operator's order.
+    /// Sets whether start and join are repeated without an operator's order.
     pub fn set_repeats(&self, on: bool) {
         self.with(|inner| inner.repeats = on);
     }
 
-    /// Says whether an operator retries although undoing has failed.
+    /// Sets whether an operator retries after a failed undo.
     pub fn set_backup_may_be_old(&self, on: bool) {
         self.with(|inner| inner.backup_may_be_old = on);
     }
@@ -783,7 +774,7 @@ impl FakeEnvironment {
         self.with(|inner| inner.package = Some(bytes));
     }
 
-    /// Empties a step's journal, as its finished undo does.
+    /// Clears a step's journal, as its completed undo does.
     pub fn undone(&self, undone: Step) {
         self.with(|inner| {
             inner.records.retain(|r| !matches!(r, Event::Journal { step, .. } if *step == undone));

@@ -1,10 +1,10 @@
 //! Which threads may block.
 //!
-//! The running host agent has two threads for its link, its looks and its deadlines. Whoever waits for a disk there
-//! holds all of them up, for hours if the volume is silent. So work with files is done in `spawn_blocking`, or within
-//! [`may_block`] or [`may_block_in`], which first hand the other tasks to another thread.
+//! The running host agent has two worker threads for its link, probes and deadlines. Disk I/O on them stalls all of
+//! these, for hours if the volume is unresponsive. So file I/O runs in `spawn_blocking`, or inside [`may_block`] or
+//! [`may_block_in`], which first move the other tasks to another thread.
 //!
-//! Debug builds check that at the door to the files ([`blocks`]), so every lab does.
+//! Debug builds check this at every entry point to file I/O ([`blocks`]), so every lab does.
 
 use std::{cell::Cell, future::poll_fn, io, task::Poll, time::Duration};
 
@@ -14,16 +14,16 @@ use tokio::{
     time::timeout,
 };
 
-/// Threads for what does not block: looks at a hundred nodes, the link, the loops. Little stacks and
-/// arenas keep the idle host agent small.
+/// Worker threads for non-blocking work: probes of a hundred nodes, the link, the loops. Few stacks and arenas keep the
+/// idle host agent small.
 const WORKERS: usize = 2;
 
 thread_local! {
-    /// This thread belongs to the running host agent. A command that a person has typed holds up nobody else.
+    /// This thread belongs to the running host agent. An interactive command stalls nothing else.
     static SERVES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Shared by steps between two of their waits, and taken by the end of the process.
+/// Read-locked by steps while they are polled, and write-locked at shutdown.
 static AT_WORK: RwLock<()> = RwLock::const_new(());
 
 fn builder() -> Builder {
@@ -32,32 +32,32 @@ fn builder() -> Builder {
     builder
 }
 
-/// Makes the runtime of a command that a person has typed.
+/// Creates the runtime of an interactive command.
 pub(crate) fn for_command() -> io::Result<Runtime> {
     builder().build()
 }
 
-/// Makes the runtime of the running host agent, which the calling thread will drive.
+/// Creates the runtime of the running host agent, which the calling thread will drive.
 pub(crate) fn for_service() -> io::Result<Runtime> {
     SERVES.set(true);
     builder().on_thread_start(|| SERVES.set(true)).build()
 }
 
-/// Ends that runtime. Steps stop at their next wait first: they would take the loss of its clocks and sockets for a fault
-/// of the host. They have `limit` for that, and other work as much again.
+/// Shuts down the service runtime. Steps first stop at their next await point: they would mistake the loss of its
+/// timers and sockets for a fault of the host. They get `limit` for that, and other work as long again.
 pub(crate) fn end_service(runtime: Runtime, limit: Duration) {
     let _no_more_steps = runtime.block_on(async { timeout(limit, AT_WORK.write()).await });
-    // A task that comes back from `may_block` from now on finds no clock, and ends as if it had been cancelled.
+    // From here on, a task that returns from `may_block` finds no timer, and ends as if it had been cancelled.
     std::panic::set_hook(Box::new(
         |panic| tracing::debug!(%panic, "a task has outlived the runtime"),
     ));
     runtime.shutdown_timeout(limit);
 }
 
-/// Does something that may block, while other tasks go on. What else the calling task waits for, waits. Not for what an
-/// idle host agent does again and again: each thread that the tasks move to keeps memory of its own.
+/// Runs `work`, which may block, while other tasks continue. Other futures of the calling task stall. Not for an idle
+/// host agent's periodic work: each thread that the tasks move to retains memory of its own.
 pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
-    // A test with a clock of its own has one thread, and nobody to hand anything to.
+    // A test with its own clock has a single thread, so there is none to move the tasks to.
     let has_others = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if Handle::try_current().is_ok_and(has_others) {
         tokio::task::block_in_place(work)
@@ -66,7 +66,8 @@ pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// The same for a future that may block anywhere between its waits, as a step does. Tasks that it spawns may not.
+/// Like [`may_block`], for a future that may block anywhere between its await points, as a step does. Tasks that it
+/// spawns must not block.
 pub(crate) fn may_block_in<T>(future: impl Future<Output = T>) -> impl Future<Output = T> {
     let mut future = Box::pin(future);
     poll_fn(move |waker| {
@@ -75,14 +76,14 @@ pub(crate) fn may_block_in<T>(future: impl Future<Output = T>) -> impl Future<Ou
     })
 }
 
-/// Stands before what blocks.
+/// Call before any blocking operation.
 ///
 /// # Panics
-/// In a debug build, if the running host agent would block a thread that others wait for.
+/// In a debug build, if the running host agent would block one of its worker threads.
 #[track_caller]
 pub(crate) fn blocks() {
     if cfg!(debug_assertions) && SERVES.get() {
-        // Only the runtime knows which of its threads are lent out just now, and this is how it tells.
+        // Only the runtime knows which of its threads may block right now; `blocking_lock` panics on the others.
         drop(Mutex::new(()).blocking_lock());
     }
 }

@@ -27,7 +27,7 @@ pub use self::rpc_status::{CODE, LEADER, STALE, refused, status_with};
 pub(crate) use self::rpc_status::{bad_request, describe_status, has_code, is_refusal};
 use crate::raft::Store;
 
-/// A read waits up to 2 s for the confirmation of the lead.
+/// A read waits up to 2 s for leadership to be confirmed.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn bounded<T>(
@@ -70,13 +70,13 @@ pub(crate) fn control_answer(applied: Applied) -> ControlAnswer {
     }
 }
 
-/// The longest id of a request.
+/// The maximum length of a request id.
 const REQUEST_ID_MAX: usize = 128;
 
-/// The longest reason of an operator that is stored.
+/// The maximum length of an operator's reason that is stored.
 const REASON_MAX: usize = 4_096;
 
-/// Checks the id of a request that changes something: a repeat must be known as one.
+/// Validates the id of a mutating request: a retry must be recognizable as one.
 pub(crate) fn check_request_id(id: &str) -> Result<(), Status> {
     if id.is_empty() || id.len() > REQUEST_ID_MAX {
         let why = format!("each request needs an ID of its own, with 1 to {REQUEST_ID_MAX} bytes");
@@ -94,7 +94,7 @@ pub(crate) fn check_reason(reason: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Makes an id that people can type. `apply` refuses one that is taken.
+/// Generates a rollout id that people can type. `apply` refuses one that is taken.
 pub(crate) fn new_id(state: &State) -> RolloutId {
     loop {
         let random = uuid::Uuid::new_v4().simple().to_string();
@@ -106,7 +106,7 @@ pub(crate) fn new_id(state: &State) -> RolloutId {
     }
 }
 
-/// Returns who calls.
+/// Returns the caller's identity.
 pub fn identity<T>(request: &Request<T>) -> Result<Identity, Status> {
     certificates::of_peer(request)
         .map_err(|e| status_with(Code::BadIdentity, tonic::Code::Unauthenticated, &e.to_string()))
@@ -117,7 +117,7 @@ fn not_allowed(who: &Identity, what: &str) -> Status {
     status_with(Code::NotAllowed, tonic::Code::PermissionDenied, &why)
 }
 
-/// Somebody who may change things.
+/// A caller who may change things.
 #[derive(Debug, Clone)]
 pub struct Operator {
     /// The name in the certificate.
@@ -126,7 +126,7 @@ pub struct Operator {
     pub certificate: String,
 }
 
-/// Returns the operator who calls. The certificate that was used is logged.
+/// Requires an operator, and returns it. The certificate that was used is logged.
 pub fn operator<T>(request: &Request<T>) -> Result<Operator, Status> {
     match identity(request)? {
         Identity::Operator(name) => {
@@ -140,12 +140,12 @@ pub fn operator<T>(request: &Request<T>) -> Result<Operator, Status> {
     }
 }
 
-/// Tells whether an operator calls, where a viewer may as well. Nothing is logged.
+/// Returns whether the caller is an operator, for calls that a viewer may make as well. Nothing is logged.
 pub fn is_operator<T>(request: &Request<T>) -> bool {
     matches!(identity(request), Ok(Identity::Operator(_)))
 }
 
-/// Returns the name of somebody who may look.
+/// Requires a viewer or an operator, and returns the name.
 pub fn viewer<T>(request: &Request<T>) -> Result<String, Status> {
     match identity(request)? {
         Identity::Operator(name) | Identity::Viewer(name) => Ok(name),
@@ -155,7 +155,7 @@ pub fn viewer<T>(request: &Request<T>) -> Result<String, Status> {
     }
 }
 
-/// Lets host agents and coordinators fetch packages.
+/// Requires a host agent or a coordinator: only they may fetch packages.
 pub fn fetcher<T>(request: &Request<T>, state: &State) -> Result<(), Status> {
     match identity(request)? {
         Identity::HostAgent { .. } => enrolled(request, state).map(drop),
@@ -166,7 +166,7 @@ pub fn fetcher<T>(request: &Request<T>, state: &State) -> Result<(), Status> {
     }
 }
 
-/// Returns the id of another coordinator.
+/// Requires another coordinator, and returns its id.
 pub fn coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
     match identity(request)? {
         Identity::Coordinator(id) => Ok(id),
@@ -178,8 +178,8 @@ pub fn coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
     }
 }
 
-/// Returns the host and generation of a host agent whose certificate counts: no newer one was issued, and the
-/// host has not left. A session is refused in words of its own.
+/// Requires a host agent whose certificate is current: no newer one was issued, and the host has not left. Returns its
+/// host and generation. A session is refused with a message of its own.
 pub fn enrolled<T>(request: &Request<T>, state: &State) -> Result<(HostId, Generation), Status> {
     let (host, generation) = host_agent(request)?;
     if state.is_spent(&host, generation) {
@@ -190,7 +190,7 @@ pub fn enrolled<T>(request: &Request<T>, state: &State) -> Result<(HostId, Gener
     Ok((host, generation))
 }
 
-/// Returns the host and generation of a host agent.
+/// Requires a host agent, and returns its host and generation.
 pub fn host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation), Status> {
     match identity(request)? {
         Identity::HostAgent { host, generation } => Ok((host, generation)),
@@ -200,21 +200,21 @@ pub fn host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation), Statu
     }
 }
 
-// What stands before each service: who may call it, and how many calls of one client are under way at once. Both are
-// decided before anything of a request is read: some services take messages of many megabytes. Whoever is refused,
-// here or by the call itself, is in the log.
+// The middleware in front of each service: who may call it, and how many calls one client may have in flight. Both are
+// decided before any of the request is read, because some services take messages of many megabytes. Every refusal, here
+// or by the handler, is logged.
 
-/// Sessions of one host agent, and other calls to the same service. It has one, and now and then a second one
-/// that has just begun.
+/// The limit on one host agent's sessions and other calls to the same service. It has one session, and occasionally a
+/// second that has just begun.
 const OF_HOST_AGENT: usize = 16;
 
-/// Calls of anybody to another service.
+/// The limit on any one caller's concurrent calls to the other services.
 const OF_ANYBODY: usize = 256;
 
-/// The one call of people that a diverged coordinator answers.
+/// The only call from operators and viewers that a diverged coordinator serves.
 const GROUP_STATUS: &str = "/grayfin.v1.Operator/Coordinators";
 
-/// Says that a coordinator is diverged, and what to type.
+/// Describes that a coordinator is diverged, and what to run.
 pub(crate) fn describe_divergence(id: u64) -> String {
     format!(
         "coordinator {id} lacks the state that was restored before it was added: `grayfin coordinator status` names the repair"
@@ -228,29 +228,29 @@ pub(crate) struct AuthLayer<S> {
     may: fn(&Request<()>) -> Result<(), Status>,
     max: usize,
     under_way: Arc<ConcurrencyLimits>,
-    /// The large messages that arrive now, where they are counted.
+    /// The large messages currently arriving, for services that count them.
     large: Option<Arc<ConcurrencyLimits>>,
-    /// What people are answered from, where they may call.
+    /// The store that operators and viewers are served from, for services that they may call.
     store: Option<Arc<dyn Store>>,
 }
 
 impl<S> AuthLayer<S> {
-    /// Lets in whoever has a certificate: each call looks at the role.
+    /// Admits any caller with a certificate: each handler checks the role.
     pub(crate) fn of_anybody(service: S, store: &Arc<dyn Store>) -> Self {
         Self { store: Some(Arc::clone(store)), ..Self::before(service, OF_ANYBODY, |_| Ok(())) }
     }
 
-    /// Lets operators and viewers in.
+    /// Admits operators and viewers.
     pub(crate) fn of_people(service: S, store: &Arc<dyn Store>) -> Self {
         Self { may: |it| viewer(it).map(drop), ..Self::of_anybody(service, store) }
     }
 
-    /// Lets other coordinators in.
+    /// Admits other coordinators.
     pub(crate) fn of_coordinators(service: S) -> Self {
         Self::before(service, OF_ANYBODY, |it| coordinator(it).map(drop))
     }
 
-    /// Lets host agents in.
+    /// Admits host agents.
     pub(crate) fn of_host_agents(service: S) -> Self {
         let calls = Self::before(service, OF_HOST_AGENT, |it| host_agent(it).map(drop));
         Self { large: Some(Arc::default()), ..calls }
@@ -260,15 +260,15 @@ impl<S> AuthLayer<S> {
         Self { service, may, max, under_way: Arc::default(), large: None, store: None }
     }
 
-    /// Takes a place for a call, if its caller may make it and has not too many already.
+    /// Acquires a slot for a call, if its caller is authorized and below the concurrency limit.
     fn admit(&self, request: &Request<()>) -> Result<Arc<CallSlot>, Status> {
         (self.may)(request)?;
         if let Some(store) = self.store.as_deref().filter(|store| store.is_diverged())
             && viewer(request).is_ok()
             && route(request) != GROUP_STATUS
         {
-            // It would answer from a wrong state, and does not know all revoked certificates. With this code the command
-            // line tries the next coordinator.
+            // It would respond from a wrong state, and does not know all revoked certificates. This code makes the CLI
+            // try the next coordinator.
             let why = describe_divergence(store.id());
             return Err(status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
         }
@@ -315,7 +315,7 @@ where
         let answering = self.service.call(http::Request::from_parts(parts, body));
         Box::pin(async move {
             let answer = answering.await?;
-            // Until here it was under way. A stream that goes on keeps the place by itself.
+            // The call was in flight until here. A stream that continues holds the slot itself.
             drop(place);
             Ok(call.judged(answer))
         })
@@ -326,7 +326,7 @@ impl<S: NamedService> NamedService for AuthLayer<S> {
     const NAME: &'static str = S::NAME;
 }
 
-/// Returns what keeps a call counted, for one that goes on with its stream.
+/// Returns the slot that keeps a call counted, for a call that continues as a stream.
 pub(crate) fn slot_of<T>(request: &Request<T>) -> Option<Arc<CallSlot>> {
     request.extensions().get().cloned()
 }
@@ -358,10 +358,10 @@ impl Call {
         tracing::warn!(route, who, ?from, why = status.message(), "call refused");
     }
 
-    /// Looks at the answer of a service. A request that was too large is refused in words that say what to do.
+    /// Inspects a service's response. A request that was too large is refused with a message that says what to do.
     fn judged(&self, answer: http::Response<Body>) -> http::Response<Body> {
         let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
-        // Nobody else says this: the request was not read.
+        // No handler returns this code: the request was not read.
         if status.code() == tonic::Code::OutOfRange {
             let status = too_large(&status);
             self.refused(&status);
@@ -374,7 +374,7 @@ impl Call {
     }
 }
 
-/// Keeps the numbers: how many bytes it has, and how many it may have.
+/// Rewrites the status but keeps the numbers: the request's size and the limit.
 fn too_large(status: &Status) -> Status {
     let said = status.message();
     let numbers = said.split_once("too large: ").map_or(said, |(_, numbers)| numbers);

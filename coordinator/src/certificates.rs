@@ -1,5 +1,5 @@
-//! This coordinator's own certificate: renewed in time with the CA in `issuer_dir`, and told of when
-//! that is not possible.
+//! This coordinator's own certificate: renewed in time with the CA in `issuer_dir`, with a warning when that is not
+//! possible.
 
 use std::{
     collections::BTreeSet,
@@ -23,14 +23,14 @@ use crate::{
     context::CoordinatorContext,
 };
 
-/// Between two looks at the files. Months are left when the certificate is renewed; but what somebody
-/// has put there by hand is to be used soon.
+/// The interval between checks of the files. Months are left when the certificate is renewed, but one that was
+/// installed by hand should be used soon.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
 
-/// How often the same trouble is told.
+/// How often the same error is logged.
 const TOLD_EVERY: Duration = Duration::from_hours(24);
 
-/// Looks after the certificate, for ever.
+/// Keeps the certificate current, forever.
 pub(crate) async fn run(shared: Arc<CoordinatorContext>, server: server::TlsServer) -> Infallible {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     let mut told: Option<(String, Instant)> = None;
@@ -52,16 +52,15 @@ pub(crate) async fn run(shared: Arc<CoordinatorContext>, server: server::TlsServ
     }
 }
 
-/// Reads certificate and key again; open streams go on with the old ones. With a pair that does not fit
-/// nobody could connect any more.
+/// Reloads the certificate and key; open streams continue with the old ones. With a mismatched pair nobody could
+/// connect any more.
 pub(crate) fn read_again(config: &Config, server: &server::TlsServer) -> Result<(), String> {
     config.tls.check().map_err(|e| error_chain(&e))?;
     config.own_identity().map_err(|e| error_chain(&e))?;
     server.reload().map_err(|e| error_chain(&e))
 }
 
-/// Uses what is new in the files, and renews the certificate if it is time. Otherwise it says what is in
-/// the way, and what to type.
+/// Picks up changed files, and renews the certificate if it is due. The error says what is in the way, and what to run.
 fn check_expiry(
     config: &Config,
     revoked: &BTreeSet<String>,
@@ -79,11 +78,11 @@ fn check_expiry(
     }
     let life = config.tls.lifetime().map_err(|e| unusable(error_chain(&e)))?;
     let now_ms = system_ms();
-    // One that is not valid yet was made while the clock was ahead.
+    // A certificate that is not valid yet was issued while the clock was ahead.
     if !life.is_late(now_ms) && life.from_ms <= now_ms {
         return Ok(());
     }
-    // The same key has the same number.
+    // The same key has the same serial number.
     let serial = config.tls.serial().map_err(|e| unusable(error_chain(&e)))?;
     let renewed = renew(config, revoked.contains(&serial));
     let life = renewed.map_err(|why| format!("{}. {why}", how_long(life, now_ms)))?;
@@ -107,7 +106,7 @@ fn how_long(life: Validity, now_ms: u64) -> String {
     }
 }
 
-/// Renews the certificate, or says why that is not possible, and what to type.
+/// Renews the certificate, or returns why that is not possible and what to run.
 fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
     let file = config.file.display();
     let Some(ca) = config.issuer_dir.as_deref() else {
@@ -115,7 +114,7 @@ fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
         return Err(format!("{why}. {}", by_hand(config, None)));
     };
     if is_revoked {
-        // Whoever has stolen the key could use the new one, too.
+        // Anyone who has stolen the key could use the new certificate, too.
         return Err(format!(
             "It was revoked, so its key is not used again. {}",
             by_hand(config, Some(ca))
@@ -127,7 +126,7 @@ fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
     })
 }
 
-/// Says what to type when the CA in `issuer_dir` has not renewed the certificate.
+/// Describes what to run when the CA in `issuer_dir` has not renewed the certificate.
 fn help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     let cannot_read = || {
         let (file, folder, key) = (config.file.display(), ca.display(), config.tls.key.display());
@@ -158,7 +157,7 @@ fn help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     }
 }
 
-/// Says how to make a certificate by hand. The CA may be on another machine, or not be Grayfin's.
+/// Describes how to issue a certificate by hand. The CA may be on another machine, or not be Grayfin's.
 fn by_hand(config: &Config, ca: Option<&Path>) -> String {
     let (id, cert, key) = (config.id, config.tls.cert.display(), config.tls.key.display());
     let Some(ca) = ca.map(Path::display) else {

@@ -1,4 +1,4 @@
-//! `coordinator.toml`: read whole, checked whole, before anything is opened or bound.
+//! `coordinator.toml`: fully read and validated before anything is opened or bound.
 
 use std::{
     collections::BTreeMap,
@@ -46,9 +46,9 @@ impl FromStr for Duration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PackageLimits {
-    /// The largest package. The vendor's have some hundred MiB.
+    /// The maximum package size. The vendor's packages are a few hundred MiB.
     pub package_bytes_max: u64,
-    /// What this coordinator sends in a second, to all who fetch packages together; 0 for no limit.
+    /// The total bandwidth at which this coordinator serves packages; 0 for no limit.
     pub bytes_per_second_max: u64,
 }
 
@@ -59,13 +59,13 @@ impl Default for PackageLimits {
     }
 }
 
-/// How often host agents look, unless configured otherwise; three looks fit `fact_age_max_ms`.
+/// The default probe interval of host agents; three probes fit into `fact_age_max_ms`.
 const LOOK_INTERVAL_MS: u64 = 5_000;
 
-/// The shortest look interval: a look asks every node of a host, which takes some 10 ms.
+/// The shortest probe interval: a probe queries every node of a host, which takes some 10 ms.
 const LOOK_INTERVAL_MIN_MS: u64 = 50;
 
-/// The longest look interval that makes sense beside the recovery of a host, which takes minutes.
+/// The longest probe interval that is sensible relative to a host's recovery, which takes minutes.
 const LOOK_INTERVAL_MAX_MS: u64 = 60_000;
 
 /// How many host agents a coordinator serves, unless configured otherwise.
@@ -83,7 +83,7 @@ pub enum Error {
     #[error("`{}` line {line}{}: {why}", file.display(), shown(text))]
     Line {
         file: PathBuf,
-        /// Which line, from 1.
+        /// The line number, from 1.
         line: usize,
         /// The line itself.
         text: String,
@@ -94,7 +94,7 @@ pub enum Error {
     Value {
         file: PathBuf,
         field: String,
-        /// What is wrong with it and what would do.
+        /// What is wrong with the value, and what would be valid.
         why: String,
     },
     #[error("the `[tls]` section of `{}`", file.display())]
@@ -172,7 +172,7 @@ struct RawWebConfig {
 #[derive(Debug, Clone)]
 pub struct WebConfig {
     pub listen: SocketAddr,
-    /// Where browsers reach it, without a slash at the end.
+    /// The URL for browsers, without a trailing slash.
     pub url: String,
     /// The site's certificate, or else the coordinator's; none for plain HTTP.
     pub tls: Option<certificate_files::TlsFiles>,
@@ -223,13 +223,13 @@ impl RawWebConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftConfig {
-    /// The leader speaks at least this often; also the deadline of one append, so it must exceed a
-    /// follower's slow fsync (12.6 ms p99 measured on a 4 ms disk) plus the round trip.
+    /// The leader's heartbeat interval; also the deadline of one append, so it must exceed a follower's slow fsync
+    /// (12.6 ms p99 measured on a 4 ms disk) plus the round trip.
     pub heartbeat_ms: u64,
-    /// A follower that heard nothing for a random time between the two asks for votes.
+    /// The minimum election timeout. The actual one is random, between this and the maximum.
     pub election_min_ms: u64,
-    /// See `election_min_ms`. For so long a follower also trusts a leader that it heard of last, so that a
-    /// failover takes this and the random time together: 1.2 to 1.5 s with the defaults.
+    /// See `election_min_ms`. It is also the leader lease on a follower, so a failover takes this plus the random
+    /// timeout: 1.2 to 1.5 s with the defaults.
     pub election_max_ms: u64,
 }
 
@@ -239,45 +239,45 @@ impl Default for RaftConfig {
     }
 }
 
-/// The checked configuration.
+/// The validated configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The file it came from.
     pub file: PathBuf,
     /// This coordinator's id, as its certificate has it.
     pub id: u64,
-    /// Log, state and events are kept here.
+    /// Log, state and events are stored here.
     pub state_dir: PathBuf,
     pub listen: SocketAddr,
-    /// Where others reach it.
+    /// The address at which others reach this coordinator.
     pub advertise: String,
-    /// With an empty state folder, wait to be added to a group instead of forming one.
+    /// With an empty state directory, wait to be added to a group instead of forming one.
     pub join: bool,
-    /// How often host agents look.
+    /// The probe interval of host agents.
     pub look_interval: std::time::Duration,
-    /// How many host agents are served; others are refused until there is room.
+    /// The maximum number of host agents served; more are refused until there is capacity.
     pub host_agents_max: u32,
-    /// Packages for hosts that have none; none if it does not serve any.
+    /// Packages for hosts that lack them; `None` if this coordinator serves none.
     pub package_dir: Option<PathBuf>,
     /// Limits of the packages that operators add.
     pub packages: PackageLimits,
-    /// That of notices, of reports, and of the page until its reader chooses.
+    /// The language of notifications and reports, and the web page's default.
     pub language: Language,
-    /// How the site is told of rollouts; none if it is not.
+    /// Notifications about rollouts; `None` if disabled.
     pub notify: Option<notifiers::NotifyConfig>,
-    /// The page for browsers; none if there is none.
+    /// The web page; `None` if disabled.
     pub web: Option<WebConfig>,
-    /// Where Prometheus reads; none if nowhere.
+    /// The address that Prometheus scrapes; `None` if disabled.
     pub metrics: Option<SocketAddr>,
-    /// Where the CA is with which it renews certificates of host agents, and its own one; none if it
-    /// renews none.
+    /// The directory of the CA that renews host agents' certificates and this coordinator's own; `None` disables
+    /// renewal.
     pub issuer_dir: Option<PathBuf>,
     pub tls: certificate_files::TlsFiles,
     /// Timing of the Raft engine.
     pub raft: RaftConfig,
-    /// Limits where a cluster has none of its own.
+    /// The default policy, for clusters without their own.
     pub policy: Policy,
-    /// Limits of single clusters, merged with the default ones.
+    /// Per-cluster policies, merged with the default one.
     pub policies: BTreeMap<ClusterId, Policy>,
 }
 
@@ -290,12 +290,12 @@ const fn default_host_agents_max() -> u32 {
 }
 
 impl Config {
-    /// Reads and checks a configuration file. Relative paths in it start at its own folder.
+    /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
     pub fn read(file: &Path) -> Result<Self, Error> {
         Self::parse(file, &read_text(file)?)
     }
 
-    /// Checks a file's text; `file` is only named in errors.
+    /// Parses and validates the text of `file`, which is not read.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let located = |e: &toml::de::Error| line_error(file, text, e);
         let fragment: RawConfig = toml::from_str(text).map_err(|e| located(&e))?;
@@ -341,7 +341,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Returns the limits for a cluster.
+    /// Returns the effective policy of a cluster.
     pub fn policy(&self, cluster: &ClusterId) -> &Policy {
         self.policies.get(cluster).unwrap_or(&self.policy)
     }
@@ -402,7 +402,7 @@ impl Config {
         if heartbeat_ms < 10 {
             return Err(self.value("raft.heartbeat_ms", "must be at least 10"));
         }
-        // Two lost heartbeats must not cost the lead.
+        // Two lost heartbeats must not trigger an election.
         if election_min_ms < heartbeat_ms.saturating_mul(3) {
             return Err(self.value(
                 "raft.election_min_ms",
@@ -418,7 +418,7 @@ impl Config {
     fn check_policy(&self, section: &str, policy: &Policy) -> Result<(), Error> {
         let age = std::time::Duration::from_millis(policy.fact_age_max_ms);
         if age < self.look_interval.saturating_mul(2) {
-            // One late look would hold the rollout for ever.
+            // One late probe would block the rollout forever.
             return Err(self.value(
                 &format!("{section}.fact_age_max_ms"),
                 format!(
@@ -444,7 +444,7 @@ impl Config {
     }
 }
 
-/// Lays each cluster's own limits over the default ones.
+/// Overlays each cluster's own policy on the default one.
 fn merged_policies<'a>(
     file: &Path,
     document: &toml::Table,
@@ -479,7 +479,7 @@ fn address(file: &Path, field: &str, text: &str) -> Result<SocketAddr, Error> {
         .ok_or_else(|| bad(format!("`{text}` has no address")))
 }
 
-/// Reads a file that somebody wrote. Its comments may be Chinese, from an editor on Windows.
+/// Reads and decodes a hand-written file. It may have Chinese comments from an editor on Windows.
 pub(crate) fn read_text(file: &Path) -> Result<String, Error> {
     let bytes =
         std::fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })?;
@@ -496,7 +496,7 @@ pub(crate) fn line_error(file: &Path, text: &str, error: &toml::de::Error) -> Er
     Error::Line { file: file.to_owned(), line, text: told(text), why }
 }
 
-/// Leaves out what stands behind `https://`: that of a webhook may hold a secret, and errors are logged.
+/// Redacts everything in a URL after the scheme: a webhook URL may hold a secret, and errors are logged.
 fn without_addresses(text: &str) -> String {
     let mut parts = text.split("://");
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -512,10 +512,9 @@ fn shown(line: &str) -> String {
     if line.is_empty() { String::new() } else { format!(" (`{line}`)") }
 }
 
-// The shipped unit lets the service write into its own folders alone. Whoever keeps something elsewhere learns how that
-// folder is opened.
+// The shipped unit lets the service write only to its own directories. These hints explain how to allow another one.
 
-/// Says how the service may write into a folder.
+/// Explains how to let the service write to a directory.
 pub(crate) fn how_to_open_folder(folder: &Path) -> String {
     format!(
         "Let the service write there: type `sudo systemctl edit grayfin-coordinator`, write the two lines `[Service]` and `ReadWriteDirectories={}`, then type `sudo systemctl restart grayfin-coordinator`",
@@ -523,9 +522,9 @@ pub(crate) fn how_to_open_folder(folder: &Path) -> String {
     )
 }
 
-/// The same if that is why a file or folder could not be written.
+/// Returns the hint on write access if a write failed on a read-only file system.
 pub(crate) fn read_only_remedy(path: &Path, error: &io::Error) -> Option<String> {
-    // One that is not there would keep the service from starting.
+    // Listing a missing directory would keep the service from starting.
     let folder = path.ancestors().find(|it| it.is_dir())?;
     (error.kind() == io::ErrorKind::ReadOnlyFilesystem).then(|| how_to_open_folder(folder))
 }

@@ -1,4 +1,4 @@
-//! The one loop that drives: look, decide, propose, send. Only the leader runs it.
+//! The driver loop: observe, decide, propose, send. Only the leader runs it.
 
 use std::{
     collections::BTreeMap,
@@ -35,24 +35,24 @@ use crate::{
     windows::{self, Windows},
 };
 
-/// Time alone changes something: facts get too old, limits are passed, answers are late.
+/// Time alone causes changes: facts go stale, deadlines pass, responses become overdue.
 const TICK: Duration = Duration::from_millis(200);
 
-/// While nothing is under way it changes little, and a round goes through every host: the next one comes after so many
-/// times what this one took, at the latest after [`IDLE_TICK_MAX`].
+/// While idle, little changes, and a round visits every host. So the next round starts after this multiple of the last
+/// one's duration, at the latest after [`IDLE_TICK_MAX`].
 const IDLE_ROUNDS: u32 = 300;
 const IDLE_TICK_MAX: Duration = Duration::from_secs(2);
 
-/// The longest rest between two rounds; a round of a small group takes far less than 1 ms.
+/// The longest pause between two rounds; a round of a small group takes far less than 1 ms.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// Between two tries to confirm a lead.
+/// The backoff between attempts to confirm leadership.
 const CONFIRM_AGAIN: Duration = Duration::from_millis(200);
 
 /// Why the driver loop ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DriverExit {
-    /// Another term began, or the lead is gone.
+    /// Another term began, or leadership was lost.
     LeadLost,
     /// The coordinator stops.
     Stopped,
@@ -66,7 +66,7 @@ pub async fn run(shared: Arc<CoordinatorContext>) {
             () = shared.stopped() => return,
             lead = leadership.wait_for(|l| l.leads || l.fatal.is_some()) => match lead {
                 Ok(lead) if lead.fatal.is_none() => lead.clone(),
-                // Whoever runs us ends the process then.
+                // The caller then exits the process.
                 _ => return,
             },
         };
@@ -75,14 +75,13 @@ pub async fn run(shared: Arc<CoordinatorContext>) {
         shared.driving.send_replace(None);
         DOZES.store(false, Ordering::Relaxed);
         shared.agent_sessions.end_all(&shared.sent_on());
-        // What was seen is the next leader's business; for this one it is old by the time it leads
-        // again.
+        // Observing is up to the next leader; this view would be stale by the time this one leads again.
         shared.view.update(|view| *view = View::default());
         if end == DriverExit::Stopped {
             return;
         }
         tracing::warn!(term = %lead.term, "this coordinator does not lead any more");
-        // The engine may say for a moment longer that it leads.
+        // The engine may report leadership for a moment longer.
         tokio::time::sleep(CONFIRM_AGAIN).await;
     }
 }
@@ -92,14 +91,14 @@ async fn drive(shared: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
     let lost = |l: &Leadership| !l.leads || l.term != term || l.fatal.is_some();
     tokio::select! {
         () = shared.stopped() => DriverExit::Stopped,
-        // Whatever the loop is at: it ends at once.
+        // Cancels the loop immediately, wherever it is.
         _ = leadership.wait_for(lost) => DriverExit::LeadLost,
         () = rounds(shared, term) => DriverExit::LeadLost,
         () = fleet::run(shared) => DriverExit::LeadLost,
     }
 }
 
-/// Confirms and records the lead, then decides round after round. Returns when the lead is lost.
+/// Confirms and records leadership, then runs decision rounds. Returns when leadership is lost.
 async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
     if take_over(shared, term).await.is_err() {
         return;
@@ -125,7 +124,7 @@ async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
         match next {
             Ok(None) => {}
             Ok(Some(tick)) => {
-                // Facts of thousands of hosts arrive all the time: half of the time is for others.
+                // Facts from thousands of hosts arrive continuously: leave half of the time to other tasks.
                 tokio::time::sleep(begun.elapsed().min(REST_MAX)).await;
                 tokio::select! {
                     _ = changes.changed() => {}
@@ -154,7 +153,7 @@ async fn take_over(shared: &CoordinatorContext, term: Term) -> Result<(), StoreR
     }
     let mut commands = Vec::new();
     if store.state().group.is_empty() {
-        // A group is founded before it grows. Whoever was added to one has to get its id from the others.
+        // A group is founded before it grows. An added member must get the group id from the others.
         if store.members().len() > 1 {
             return Err(StoreRefusal::NotLeader { leader: None });
         }
@@ -171,7 +170,7 @@ async fn take_over(shared: &CoordinatorContext, term: Term) -> Result<(), StoreR
     }
 }
 
-/// One round. Returns when the next one should follow at the latest; none for at once.
+/// Runs one round. Returns the longest delay until the next one; `None` for immediately.
 async fn round(
     shared: &CoordinatorContext,
     windows: &mut Windows,
@@ -196,7 +195,7 @@ async fn round(
         tracing::trace!(?waiting, "waiting");
     }
     let next = shared.agent_sessions.send_due(&wanted, &state, &shared.authority(), &tempo);
-    // Whatever is seen or recorded begins a round by itself: only the next look has to be asked for on time.
+    // Every observation or commit triggers a round, so only the next probe needs a timer.
     let is_idle = is_idle(&state, &wanted);
     DOZES.store(is_idle && state.hosts.len() >= LARGE_FLEET, Ordering::Relaxed);
     let tick =
@@ -223,14 +222,14 @@ async fn round(
         }
     }
     if !progress {
-        // The same would be decided again at once; something has to change first.
+        // The same decision would repeat immediately; something has to change first.
         tokio::time::sleep(TICK).await;
     }
     Ok(None)
 }
 
-/// Tells whether nothing is under way. A campaign may wait for days, for an approval or a window: it counts only while
-/// it watches upgraded clusters, and how long their nodes are away.
+/// Whether nothing is in progress. A fleet rollout may wait days for an approval or a window: it counts only while it
+/// soaks upgraded clusters and measures their nodes' downtime.
 fn is_idle(state: &State, wanted: &DesiredRequests) -> bool {
     let mut members = state.fleet.active().into_iter().flat_map(|it| it.members.values());
     *wanted == DesiredRequests::default()
@@ -238,15 +237,14 @@ fn is_idle(state: &State, wanted: &DesiredRequests) -> bool {
         && members.all(|member| member.state != ClusterState::Soaking)
 }
 
-/// Stops every rollout that runs, also those that somebody starts or resumes later: an invariant is broken, which is a
-/// fault of ours.
+/// Halts every running rollout, including those started or resumed later: a broken invariant is a bug in Grayfin.
 async fn halt_all(
     shared: &CoordinatorContext,
     violations: &[Violation],
 ) -> Result<Option<Duration>, StoreRefusal> {
     let text: Vec<String> = violations.iter().map(|v| format!("{}: {}", v.id, v.detail)).collect();
     let runs = |state: RolloutState| {
-        // Others are not halted.
+        // Rollouts in these states are not halted.
         !state.is_final() && !matches!(state, RolloutState::Halted | RolloutState::Aborting)
     };
     let state = shared.store.state();
@@ -268,16 +266,16 @@ async fn halt_all(
     Ok(Some(TICK))
 }
 
-// A large fleet at rest: some host agent says something every millisecond, and waking up for it costs more than what it
-// says. So what arrives is left to gather for a moment, as network cards do it.
+// In a large idle fleet, some host agent sends a message every millisecond, and the wakeup costs more than the message.
+// So incoming messages are batched briefly, like interrupt coalescing in network cards.
 
-/// So much later anybody may be heard.
+/// The latency that this adds at most.
 const DOZE: Duration = Duration::from_millis(10);
 
-/// This process leads a large fleet in which nothing is under way, and nobody waits for a look.
+/// Set while this process leads a large idle fleet with no probe pending.
 static DOZES: AtomicBool = AtomicBool::new(false);
 
-/// For a thread of the runtime that has nothing left to do.
+/// Called by a runtime thread that has run out of work.
 #[expect(clippy::disallowed_methods, reason = "it would sleep anyway")]
 pub(crate) fn doze() {
     if DOZES.load(Ordering::Relaxed) {
@@ -285,23 +283,21 @@ pub(crate) fn doze() {
     }
 }
 
-// How soon to look again: a rollout that waits for something to be seen must not lose time to the
-// look interval, and one that waits for hours must not be looked at ten times a second.
+// Probe pacing: a rollout that waits for an observation must not lose time to the probe interval, and one that waits
+// for hours must not be probed ten times a second.
 //
-// One rule serves every wait: look again after a twentieth of the time that it has taken so far. Only a soak's end is
-// known, so its last look comes exactly then. `context/host_agents.rs` keeps to this pace. It never spends more
-// than half of the time on looks, and looks at once when something has just happened.
+// One rule serves every wait: re-probe after a twentieth of the time waited so far. Only a soak has a known end, so its
+// last probe comes exactly then. `context/host_agents.rs` applies this pace. It never spends more than half of the time
+// on probes, and probes immediately when something has just happened.
 
-/// The shortest time between two looks. Half of it is lost on average with each wait; closer looks would cost the
-/// database's hosts more than that is worth.
+/// The shortest interval between probes. Each wait loses half of it on average; more frequent probes would not be worth
+/// the load on the database hosts.
 const SHORTEST: Duration = Duration::from_millis(200);
 
-/// A wait is looked at again after this part of the time that it has taken so far: looking then
-/// costs at most a twentieth of the time that is waited anyway.
+/// A wait is re-probed after its elapsed time divided by this, so probing adds at most a twentieth to the wait.
 const PART: u32 = 20;
 
-/// Returns after which time each waiting cluster is to be looked at again; also asks the host that is in turn for
-/// looks at itself.
+/// Returns the probe interval of each waiting cluster. Also requests probes of the current host from its own agent.
 fn pace(
     state: &State,
     view: &View,
@@ -326,7 +322,7 @@ fn pace(
     pace
 }
 
-/// Returns how long a rollout and its host have stood where they stand.
+/// Returns how long a rollout and its current host have been in their present state.
 fn waited(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
     let rollouts_ms = view.stages.get(&rollout.id).map(|seen| seen.at_ms);
     let hosts_ms = view.turns.get(&rollout.id).and_then(|turn| turn.since_ms);
@@ -334,7 +330,7 @@ fn waited(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
     Duration::from_millis(now_ms.saturating_sub(since_ms))
 }
 
-/// Tells whether the next thing to happen depends on what is seen.
+/// Whether the rollout's next step depends on probe results.
 fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
     match rollout.state {
         RolloutState::Running | RolloutState::Paused => match turn.map(|run| run.phase()) {
@@ -363,17 +359,17 @@ fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
     }
 }
 
-/// Returns the host that was prepared alone, as long as others wait for what is seen of it.
+/// Returns the host that was staged first and alone, while the others wait for it to be observed.
 fn watched(rollout: &Rollout) -> Option<&HostRun> {
     let watched = rollout.watched.as_ref().filter(|_| rollout.state == RolloutState::Staging)?;
     rollout.host(&watched.host)
 }
 
-/// Returns how long a soak that goes well still takes: its last look has to come then.
+/// Returns the remaining time of a healthy soak: its last probe is due then.
 fn soak_left(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Duration> {
     let (soak, soak_ms) = (view.soaks.get(&rollout.id)?, rollout.plan.policy.soak_ms);
     if soak.soaked_ms() >= Some(soak_ms) {
-        // What is still missing, as a scan of the chunks, may take minutes.
+        // What is still missing, such as a chunk scan, may take minutes.
         return None;
     }
     let end = soak.good_since_ms?.saturating_add(soak_ms);

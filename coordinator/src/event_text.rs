@@ -1,4 +1,4 @@
-//! Describes rollout events in words, and writes each to the coordinator's log once.
+//! Describes rollout events as text, and writes each to the coordinator's log once.
 
 use std::collections::BTreeMap;
 
@@ -29,12 +29,12 @@ pub(crate) struct EventLogger {
 }
 
 impl EventLogger {
-    /// Begins with what comes after this state.
+    /// Starts with the events that follow this state.
     pub(crate) fn new(state: &State) -> Self {
         Self { told: state.rollouts.values().map(|r| (r.id.clone(), r.last_seq)).collect() }
     }
 
-    /// Tells what is new.
+    /// Logs the events that are new since the last call.
     pub(crate) fn log_new(&mut self, store: &dyn Store) {
         let state = store.state();
         self.told.retain(|id, _| state.rollouts.contains_key(id));
@@ -78,7 +78,7 @@ fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
     }
 }
 
-/// Says what happened, for the log and for whoever watches.
+/// Describes an event, for the log and for watchers.
 pub(crate) fn describe_event(event: &Event) -> String {
     match &event.body {
         EventBody::Started { plan } => {
@@ -218,7 +218,7 @@ fn reasons_in_line(reasons: &[Reason]) -> String {
     joined(&waits(reasons))
 }
 
-/// Writes what is waited for in one line.
+/// Formats waits as one line.
 pub(crate) fn joined(waits: &[Wait]) -> String {
     let words: Vec<_> = waits.iter().map(|wait| format!("{} ({})", wait.text, wait.code)).collect();
     words.join("; ")
@@ -231,13 +231,13 @@ pub(crate) fn title(status: &RolloutStatus) -> String {
     }
 }
 
-/// Writes a time in a zone.
+/// Formats a timestamp in a time zone.
 pub(crate) fn formatted(ms: u64, zone: &TimeZone, form: &str) -> Option<String> {
     let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
     Some(at.to_zoned(zone.clone()).strftime(form).to_string())
 }
 
-/// Returns a wave's state in a word.
+/// Returns a short label for a wave's state.
 pub(crate) const fn wave_label(state: WaveState) -> &'static str {
     match state {
         WaveState::ToCome => "to come",
@@ -249,7 +249,7 @@ pub(crate) const fn wave_label(state: WaveState) -> &'static str {
     }
 }
 
-/// Returns a cluster's state in a word.
+/// Returns a short label for a cluster's state.
 pub(crate) const fn cluster_label(state: ClusterState) -> &'static str {
     match state {
         ClusterState::Waiting => "waiting",
@@ -263,7 +263,7 @@ pub(crate) const fn cluster_label(state: ClusterState) -> &'static str {
     }
 }
 
-/// In this order states are shown where there are many clusters.
+/// The display order of states when there are many clusters.
 pub(crate) const fn rank(state: ClusterState) -> u8 {
     match state {
         ClusterState::Halted => 0,

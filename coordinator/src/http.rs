@@ -1,4 +1,4 @@
-//! One connection of a browser or of Prometheus.
+//! Serves one HTTP connection from a browser or Prometheus.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,13 +14,13 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::context::CoordinatorContext;
 
-/// Whoever has not shown within this time who he is keeps no place from others.
+/// A client that has not authenticated within this time is disconnected, to free its slot.
 const STRANGER_MAX: Duration = Duration::from_secs(30);
 
-/// A phone that has left the network is noticed after twice this time.
+/// A phone that has left the network is detected after twice this time.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// Comes with each request of a connection.
+/// Attached to each request of a connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnectInfo(Arc<Mutex<Client>>);
 
@@ -28,22 +28,23 @@ pub(crate) struct ConnectInfo(Arc<Mutex<Client>>);
 #[derive(Debug, Default)]
 struct Client {
     is_known: bool,
-    /// What counts the connection: for its address at first, then for the person.
+    /// The slots that count the connection: against its address at first, then against the user.
     _places: Vec<CallSlot>,
 }
 
 impl ConnectInfo {
-    /// Begins a visit that is counted by these places until somebody shows who he is.
+    /// Starts a connection that holds these slots until the client authenticates.
     pub(crate) fn anonymous(places: Vec<CallSlot>) -> Self {
         Self(Arc::new(Mutex::new(Client { is_known: false, _places: places })))
     }
 
-    /// Somebody has shown who he is: the connection may stay.
+    /// Marks the client as authenticated, so that the connection may stay open.
     pub(crate) fn keep_alive(&self) {
         self.client().is_known = true;
     }
 
-    /// The same, if `count` finds a place for it among the person's connections. Tells whether it may stay.
+    /// Marks the client as authenticated if `count` finds a slot among the user's connections. Returns whether the
+    /// connection may stay open.
     pub(crate) fn keep_alive_counted(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
         let mut client = self.client();
         if !client.is_known
@@ -59,7 +60,7 @@ impl ConnectInfo {
     }
 }
 
-/// Serves it to its end, or until the coordinator stops.
+/// Serves a connection until it closes, or the coordinator stops.
 pub(crate) async fn serve(
     shared: Arc<CoordinatorContext>,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -1,4 +1,4 @@
-//! Who joins with a token, and who leaves.
+//! Joining with a token, and leaving.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,21 +47,21 @@ use crate::{
     raft::{StoreRefusal, sha256_hex},
 };
 
-// The one call that needs no certificate: somebody joins with a token.
+// The only call that needs no certificate: joining with a token.
 //
-// It has a server of its own, which knows nothing else, and connections that TLS has kept apart from all
-// others (`grayfin_proto::joining`). A wrong token is noticed before anything is written down.
+// It has its own server, which serves nothing else, on connections that TLS has separated from all others
+// (`grayfin_proto::joining`). A wrong token is rejected before anything is persisted.
 
-/// For one call, the certificate included.
+/// The timeout for one call, including issuing the certificate.
 const CALL_MAX: Duration = Duration::from_secs(12);
 
-/// The largest request: two requests for certificates have 2 KiB.
+/// The maximum request size: two certificate signing requests take 2 KiB.
 const REQUEST_MAX: usize = 64 << 10;
 
 /// More nodes on one machine are a mistake.
 const ADDRESSES_MAX: usize = 256;
 
-/// More clusters are one, too.
+/// More clusters on one machine are a mistake.
 const CLUSTERS_MAX: usize = 64;
 
 /// The `Joining` service of this coordinator.
@@ -70,7 +70,7 @@ struct JoiningService {
     shared: Arc<CoordinatorContext>,
 }
 
-/// Serves those who have no certificate, until the coordinator is told to stop.
+/// Serves clients without a certificate, until the coordinator stops.
 pub(crate) async fn run(
     shared: Arc<CoordinatorContext>,
     joining: ReceiverStream<io::Result<ClientConnection>>,
@@ -98,7 +98,6 @@ fn refused_with(code: Code, why: impl Into<String>) -> JoinAnswer {
     JoinAnswer { code: code.to_string(), why: why.into(), ..JoinAnswer::default() }
 }
 
-/// Reads a file of the CA.
 async fn read(file: &Path) -> Result<String, JoinFailure> {
     tokio::fs::read_to_string(file).await.map_err(|e| {
         tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
@@ -118,7 +117,7 @@ impl From<JoinAnswer> for JoinFailure {
     }
 }
 
-/// Finds out whether somebody could join, on a copy of the state.
+/// Dry-runs a join on a copy of the state.
 fn ensure_would_join(
     state: &State,
     known: &JoinToken,
@@ -162,7 +161,7 @@ impl JoiningService {
             )
             .into());
         };
-        // Or a token would be used up for nothing.
+        // Check this first, or the token would be consumed for nothing.
         self.issuer_file("ca.key").await?;
         match request.who {
             Some(Who::Host(host)) if request.trial => {
@@ -175,7 +174,7 @@ impl JoiningService {
         }
     }
 
-    /// What a host should know before it asks its operator anything.
+    /// The dry run for a host: returns what it should know before it prompts its operator.
     fn try_host(
         &self,
         state: &State,
@@ -199,7 +198,7 @@ impl JoiningService {
                 refused("the token has expired: `grayfin token create` makes a new one").into()
             );
         }
-        // An older host agent, and one that has no name yet, do not say which machine it is.
+        // An older host agent, or one without a name yet, sends no machine id.
         if !host.machine.is_empty() {
             let name = HostId::new(named).map_err(|e| refused(e.to_string()))?;
             self.ensure_free(&name)?;
@@ -224,7 +223,7 @@ impl JoiningService {
         })
     }
 
-    /// Refuses a name under which somebody else works now.
+    /// Refuses a name that another host agent is using.
     fn ensure_free(&self, name: &HostId) -> Result<(), JoinFailure> {
         if self.shared.view.read(|view| view.is_connected(name)) {
             return Err(refused(format!(
@@ -264,7 +263,7 @@ impl JoiningService {
             return Err(refused("its machine has too long an id").into());
         }
         let key = certificates::key_of(&host.request).map_err(|e| refused(e.to_string()))?;
-        // Whoever asks again may be connected already.
+        // A host that retries may already be connected.
         let again = known.used.as_ref().is_some_and(|used| used.key == key);
         if !again {
             self.ensure_free(&name)?;
@@ -312,7 +311,7 @@ impl JoiningService {
         }
         let next = coordinators::next_number(&self.shared);
         self.join(known, token, key, Joiner::Coordinator(next)).await?;
-        // Whoever asks again has a number already.
+        // A coordinator that retries already has an id.
         let state = self.shared.store.state();
         let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
         let id = used.and_then(TokenUse::coordinator);
@@ -333,7 +332,7 @@ impl JoiningService {
         })
     }
 
-    /// Uses the token up: from here on nobody else joins with it.
+    /// Consumes the token, so that nobody else can join with it.
     async fn join(
         &self,
         known: &JoinToken,
@@ -400,7 +399,7 @@ impl JoiningService {
 
     /// The clusters that host agents see, by their controllers.
     fn clusters(&self, state: &State) -> Vec<KnownCluster> {
-        // Where nodes are whose hosts have joined. A host whose agent never came may be part of any cluster.
+        // The node addresses of hosts that have joined. A host whose agent never connected may belong to any cluster.
         let mut by_cluster: BTreeMap<&ClusterId, BTreeSet<String>> = BTreeMap::new();
         let mut of_any: BTreeSet<String> = BTreeSet::new();
         for (host, joined) in state.joining.hosts.iter().filter(|(_, joined)| !joined.left) {
@@ -455,7 +454,7 @@ impl Joining for JoiningService {
     }
 }
 
-/// A token that lies around for longer is forgotten by everybody but the one who finds it.
+/// The maximum validity of a token. An older one is forgotten by everybody but whoever finds it.
 const VALID_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// The `Admission` service of this coordinator.
@@ -524,7 +523,7 @@ impl AdmissionService {
         Ok(TokenAnswer { accepted, code, why, id: made.id, token, until_ms, coordinators })
     }
 
-    /// Where whoever joins finds the coordinators; this one first, for it is known to be reached.
+    /// The coordinator addresses for a joiner; this one first, as it is known to be reachable.
     fn coordinators(&self) -> Vec<String> {
         let own = self.shared.config.advertise.clone();
         let others = self.shared.store.members().into_iter().map(|member| member.address);
@@ -541,7 +540,7 @@ impl AdmissionService {
         Ok(documents::wrap(&lines))
     }
 
-    /// A host leaves. Its agent's session ends, and its certificate is of no use any more.
+    /// Removes a host. Its agent's session ends, and its certificate becomes useless.
     async fn leave(
         &self,
         host: HostId,
@@ -562,7 +561,7 @@ impl AdmissionService {
         let HostName { name, reason } = request.into_inner();
         let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
         check_reason(&reason)?;
-        // Host agents are connected to the leader, so nobody else knows whether this one runs.
+        // Host agents connect to the leader, so only the leader knows whether this one runs.
         must_lead(&self.shared).await?;
         if self.shared.view.read(|view| view.is_connected(&host)) {
             let why =

@@ -1,4 +1,4 @@
-//! The coordinator and the operator's command line in one program.
+//! The coordinator and the operator's command line in one binary.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
-//! `[metrics]`: numbers for Prometheus, for whoever has a viewer's certificate.
+//! `[metrics]`: Prometheus metrics, for clients with a viewer's certificate.
 //!
-//! Only the coordinator that leads knows hosts and rollouts. What is not known has no sample: it is never told as 0.
+//! Only the leader knows hosts and rollouts. An unknown value has no sample: it is never reported as 0.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -106,7 +106,7 @@ fn seconds(ms: u64) -> f64 {
     ms as f64 / 1_000.0
 }
 
-/// Blocks.
+/// Encodes all metrics. Blocking.
 fn gather(shared: &CoordinatorContext, leads: bool) -> prometheus::Result<String> {
     let mut out = Samples::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
@@ -185,7 +185,7 @@ fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteRes
     Ok(())
 }
 
-/// The newest one of a cluster.
+/// Gathers the metrics of a cluster's newest rollout.
 fn rollout(
     out: &mut Samples,
     shared: &CoordinatorContext,

@@ -1,9 +1,9 @@
-//! Nobody has to watch: the leading coordinator tells the site when a rollout halts, waits for a person or
-//! ends, and when a campaign waits for a person.
+//! Notifications: the leader notifies the site when a rollout halts, waits for an operator or ends, and when a fleet
+//! rollout waits for an operator.
 //!
-//! What is to be told is part of the replicated state, written in the same step as what happened, and goes
-//! only when it was told in every way. Until then each coordinator that takes the lead tells it in all ways, for it
-//! does not know what the one before it has done; the id in the document is the same then.
+//! Pending notifications are part of the replicated state, written atomically with their cause, and removed only after
+//! delivery on every channel. Until then, each new leader sends them on all channels, as it does not know what its
+//! predecessor delivered; the id in the document stays the same.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,10 +30,10 @@ use crate::{
     raft::monotonic_ms,
 };
 
-/// How often it is looked whether there is something to tell.
+/// The poll interval for pending notifications.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Whoever has just taken the lead has seen nothing yet. For so long that is no reason to wake anybody.
+/// A new leader has no observations yet. For this long, that is no reason to page anybody.
 const FIRST_LOOKS_MS: u64 = 20_000;
 
 /// Retries last some three hours: a site's alerting may be down for an hour, and the news still counts then.
@@ -48,21 +48,21 @@ type DeliveryResult = (usize, String, Result<(), DeliveryError>);
 struct DeliveryContext<'a> {
     settings: &'a NotifyConfig,
     unsent: &'a DeliveryFailures,
-    /// Adds how things stand now.
+    /// Adds the current status to a notification.
     message: &'a dyn Fn(&Notice) -> Message,
 }
 
 /// Attempts and backoff of one notification. Not replicated: a new leader starts again.
 #[derive(Debug)]
 struct DeliveryState {
-    /// Rounds that were begun: each tries every way that has not worked yet.
+    /// Rounds started so far: each tries every channel that has not succeeded yet.
     count: usize,
     backoff: Backoff,
-    /// When the next round is due; none if it was given up.
+    /// When the next round is due; `None` after giving up.
     next: Option<Instant>,
-    /// Ways that took it: only the others are tried again.
+    /// Channels that succeeded: only the others are retried.
     told: BTreeSet<usize>,
-    /// The ways that are tried now. Nobody waits for them: another notice may be more urgent.
+    /// Deliveries in flight. They are not awaited: another notification may be more urgent.
     trying: JoinSet<DeliveryResult>,
 }
 
@@ -72,7 +72,7 @@ impl DeliveryState {
         Self { count: 0, backoff: BACKOFF, next, told, trying }
     }
 
-    /// Hears what came of the last round, and begins the next one when it is due. Tells whether there is nothing
+    /// Collects the results of the last round, and starts the next one when it is due. Returns whether there is nothing
     /// more to do.
     fn go_on(&mut self, notice: &Notice, round: &DeliveryContext<'_>) -> bool {
         let DeliveryContext { settings, unsent, message } = round;
@@ -136,14 +136,14 @@ impl DeliveryState {
         }
     }
 
-    /// Tells whether a way is still being tried.
+    /// Whether a delivery is still in flight.
     fn is_under_way(&mut self) -> bool {
         while self.trying.try_join_next().is_some() {}
         !self.trying.is_empty()
     }
 }
 
-/// Tells what there is to tell, until the coordinator stops.
+/// Delivers pending notifications until the coordinator stops.
 pub async fn run(shared: Arc<CoordinatorContext>) {
     tokio::select! {
         () = shared.stopped() => {}
@@ -157,7 +157,7 @@ async fn work(shared: &CoordinatorContext) {
     loop {
         tokio::time::sleep(TICK).await;
         if !shared.drives() {
-            // Whoever leads now tells it anyway; but no command of the site is ended half-way for that.
+            // The new leader sends them anyway, but a running command of the site is not killed for that.
             all.retain(|_, telling| telling.is_under_way());
             waits = WaitTracker::default();
             continue;
@@ -165,7 +165,7 @@ async fn work(shared: &CoordinatorContext) {
         let state = shared.store.state();
         let mut commands: Vec<Cmd> = Vec::new();
         let mut pending: Vec<Notice> = state.notices.pending.iter().cloned().collect();
-        // Without settings nobody wants to know. A site that is configured later is not told old news.
+        // Without `[notify]`, pending notifications are dropped, so a site that configures it later gets no stale ones.
         let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
         if let Some(settings) = &shared.config.notify {
             let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
@@ -194,7 +194,7 @@ async fn work(shared: &CoordinatorContext) {
     }
 }
 
-/// Tells whether somebody who has led for so long may send a message.
+/// Whether a coordinator that has been the leader for `led_ms` may send a message.
 fn may_begin(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
     led_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
 }
@@ -211,7 +211,7 @@ fn message(shared: &CoordinatorContext, state: &State, notice: &Notice) -> Messa
     Message { notice: notice.clone(), outlook, page, language }
 }
 
-/// Tells what is due. Returns the ids of what need not be told any more.
+/// Starts the deliveries that are due. Returns the ids of finished notifications.
 fn start_deliveries(
     round: &DeliveryContext<'_>,
     pending: &[Notice],
@@ -243,7 +243,7 @@ impl NoticeService {
 
 #[tonic::async_trait]
 impl Notices for NoticeService {
-    /// Whoever leads: each one may have to tell some day.
+    /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let by = auth::operator(&request)?.name;
         let coordinator = self.shared.store.id();

@@ -37,10 +37,10 @@ use crate::{
 /// A plan waits up to 45 s for fresh facts.
 const PLAN_MAX: Duration = Duration::from_secs(60);
 
-/// A command waits up to 5 s for a majority.
+/// A command waits up to 5 s for a quorum.
 pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(10);
 
-/// Streams of events that one person has at a time.
+/// The maximum number of concurrent event streams per user.
 const WATCHES_MAX: usize = 1_024;
 
 /// The `Operator` service of this coordinator.
@@ -56,8 +56,8 @@ impl OperatorService {
         Self { shared, watches: Arc::default() }
     }
 
-    /// Returns whether an answer from here may be old: nobody is known to lead, or the lead could
-    /// not be confirmed. A caller who can be sent to the leader is.
+    /// Returns whether a response from here may be stale: no leader is known, or leadership could not be confirmed. If
+    /// another leader is known, redirects the caller.
     async fn is_stale(&self) -> Result<bool, Status> {
         match leads(&self.shared).await {
             Ok(()) => Ok(false),
@@ -190,7 +190,7 @@ impl OperatorService {
         let proposed = self.shared.store.propose_signed(&by.certificate, command).await;
         let applied = proposed.map_err(|e| auth::refused(&e))?;
         if let Some(host) = readmitted.filter(|_| applied == Applied::Done) {
-            // It takes the act in when it says hello.
+            // The host agent receives the readmission at its next hello.
             self.shared
                 .agent_sessions
                 .end(&host, Status::unavailable("the host was readmitted: connect again"));
@@ -198,7 +198,8 @@ impl OperatorService {
         Ok(control_answer(applied))
     }
 
-    /// Reads what is to be done. A readmission (S8) and a vouch (S9) are judged here, by what is seen.
+    /// Resolves a request to an action. A readmission (S8) and a vouch (S9) are reviewed here, against the current
+    /// view.
     fn judged(
         &self,
         wish: &ControlRequest,
@@ -296,7 +297,7 @@ fn none_yet(cluster: Option<&ClusterId>) -> Status {
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
-/// Finds a rollout by its id, or the beginning of one; without an id, the newest.
+/// Finds a rollout by its id or an id prefix; without an id, the newest.
 fn find<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout, Status> {
     if name.id.is_empty() {
         let cluster = match name.cluster.as_str() {
@@ -318,7 +319,7 @@ fn find<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout, Status>
     }
 }
 
-/// Finds the rollout that is to be changed. An empty ID is what a refused start returns: it must not stand for the newest.
+/// Finds the rollout that is to be changed. A refused start returns an empty ID, which must not select the newest.
 fn named<'a>(state: &'a State, id: &str) -> Result<&'a Rollout, Status> {
     if id.is_empty() {
         return Err(bad_request("the ID of the rollout is missing: nothing was changed"));
@@ -326,8 +327,8 @@ fn named<'a>(state: &'a State, id: &str) -> Result<&'a Rollout, Status> {
     find(state, &RolloutName { id: id.to_owned(), cluster: String::new() })
 }
 
-/// Finds the rollout that an act on a host belongs to: the newest one that names it. Where there never
-/// was one, the act is recorded with the host alone.
+/// Finds the rollout that an action on a host belongs to: the newest one that includes the host. If there is none, the
+/// action is recorded with the host alone.
 fn rollout_of(state: &State, host: &HostId) -> RolloutId {
     let named = state.rollouts.values().filter(|r| r.host(host).is_some());
     named
@@ -466,19 +467,19 @@ impl Operator for OperatorService {
     }
 }
 
-/// Events read from the store at once.
+/// The batch size for reading events from the store.
 const READ_MAX: usize = 256;
 
-/// Events that wait for the watcher.
+/// The capacity of a watcher's event queue.
 const QUEUE: usize = 64;
 
-/// A watcher that takes no event for so long is cut off; it can attach again where it was.
+/// A watcher that accepts no event for this long is disconnected; it can resume where it was.
 const SEND_MAX: Duration = Duration::from_mins(1);
 
-/// A rollout that was started on another coordinator shows here a moment later.
+/// A rollout that was started on another coordinator appears here a moment later.
 const APPEARS_MAX: Duration = Duration::from_secs(2);
 
-/// Starts a stream. It has its place until its end.
+/// Starts an event stream, which holds its slot until it ends.
 async fn start_watch(
     shared: &Arc<CoordinatorContext>,
     rollout: RolloutId,
@@ -502,7 +503,7 @@ async fn start_watch(
     Ok(ReceiverStream::new(stream))
 }
 
-/// Without a known leader for so long nothing new can come here; another coordinator may have it.
+/// After this long without a known leader, nothing new can arrive here; another coordinator may have it.
 const LEADERLESS_MAX: Duration = Duration::from_secs(6);
 
 /// Streams one rollout's events to one gRPC client.
@@ -544,7 +545,7 @@ impl Watcher {
         }
     }
 
-    /// Sends what is there. Returns whether more may come.
+    /// Sends the available events. Returns whether more may come.
     async fn send_new(&mut self) -> Result<bool, Status> {
         // The state is read first: it may know fewer events than are read then, never more.
         let state = self.shared.store.state();
@@ -567,13 +568,13 @@ impl Watcher {
         }
         Ok(match last {
             Some((last, ended)) => !ended || self.next <= last,
-            // Forgotten meanwhile, events and all: it had ended long ago.
+            // The rollout was evicted meanwhile, with its events: it had ended long ago.
             None => false,
         })
     }
 }
 
-/// Returns when nobody was known to lead for a while.
+/// Resolves once no leader has been known for a while.
 async fn leaderless(shared: &CoordinatorContext) {
     let mut leadership = shared.store.leadership();
     loop {

@@ -1,4 +1,4 @@
-//! The service around packages: operators bring them, coordinators and host agents fetch them.
+//! The package service: operators upload packages; coordinators and host agents fetch them.
 
 use std::{
     collections::BTreeMap,
@@ -56,15 +56,15 @@ use crate::{
     raft::Member,
 };
 
-/// For another coordinator to give a piece that this one lacks. The host agent waits for 30 s, and there may be two
-/// to be asked.
+/// The timeout for fetching a missing chunk from another coordinator. The host agent waits 30 s, and there may be two
+/// to ask.
 const HELP_MAX: Duration = Duration::from_secs(10);
 
 /// The `Packages` service of this coordinator.
 #[derive(Debug, Clone)]
 pub(crate) struct PackageService {
     shared: Arc<CoordinatorContext>,
-    /// The coordinator that had the last piece that this one lacked: it is asked first.
+    /// The coordinator that last supplied a missing chunk: it is asked first.
     helped: Arc<AtomicU64>,
 }
 
@@ -85,12 +85,12 @@ fn named(package: Option<PackageFile>) -> Result<PackageFile, Status> {
 }
 
 impl PackageService {
-    /// Serves packages.
     pub(crate) fn new(shared: Arc<CoordinatorContext>) -> Self {
         Self { shared, helped: Arc::default() }
     }
 
-    /// Another package of this name must be removed first: nobody should wonder which one a host has.
+    /// Refuses a different package of the same name, which must be removed first, so that a name is unambiguous.
+    /// Returns whether this very package was already added.
     fn refuse_another(&self, package: &PackageFile) -> Result<bool, Status> {
         let state = self.shared.store.state();
         let Some(known) = state.packages.get(&package.file) else { return Ok(false) };
@@ -110,7 +110,7 @@ impl PackageService {
         applied.map(control_answer).map_err(|e| auth::refused(&e))
     }
 
-    /// What each coordinator has of each package.
+    /// Adds how much of each package each coordinator has.
     async fn copies(&self, lines: &mut [PackageLine]) {
         let own = self.shared.store.id();
         let mut asked = JoinSet::new();
@@ -146,14 +146,14 @@ impl PackageService {
         PackagesHeld { packages: held.collect() }
     }
 
-    /// Gives a host agent what only another coordinator has. The one that leads may have no room for a package, or
-    /// have lost it, and host agents know no other.
+    /// Proxies a chunk from another coordinator to a host agent. The leader may lack the disk space for a package, or
+    /// have lost it, and host agents know no other coordinator.
     async fn ask_others(
         &self,
         package: PackageFile,
         offset: u64,
     ) -> Result<Response<PackagePiece>, Status> {
-        // This costs more than reading it, also if nobody has it: it takes its place in the line.
+        // This costs more than a local read, even if nobody has the package, so it is rate-limited too.
         let piece = piece_for(self.shared.store.state().hosts.len());
         match self.shared.shelf.reserve(Instant::now(), piece) {
             Ok(line) => tokio::time::sleep(line).await,
@@ -178,13 +178,13 @@ impl PackageService {
     }
 }
 
-/// Sends somebody away for so long: others are served first.
+/// Tells the caller to retry after this delay: others are served first.
 fn later(line: Duration) -> Response<PackagePiece> {
     let again_ms = u32::try_from(millis(line)).unwrap_or(u32::MAX);
     Response::new(PackagePiece { data: Vec::new(), again_ms })
 }
 
-/// Asks another coordinator what it has.
+/// Asks another coordinator which packages it has.
 async fn ask(shared: &CoordinatorContext, member: &Member) -> Result<PackagesHeld, String> {
     let channel = channel_to(shared, &member.address)?;
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
@@ -204,7 +204,7 @@ fn copy(id: u64, held: Result<&PackagesHeld, &String>, line: &PackageLine) -> Co
     let is_it = |one: &&PackageHeld| {
         one.package.as_ref().is_some_and(|it| it.file == line.file && it.sha256 == line.sha256)
     };
-    // One that has not heard of it yet has none of it.
+    // A coordinator that does not know the package yet has 0 bytes of it.
     let found = held.packages.iter().find(is_it);
     let why = found.map(|one| one.why.clone()).unwrap_or_default();
     CoordinatorCopy { id, bytes: Some(found.map_or(0, |one| one.received)), why }
@@ -213,7 +213,7 @@ fn copy(id: u64, held: Result<&PackagesHeld, &String>, line: &PackageLine) -> Co
 #[tonic::async_trait]
 impl Packages for PackageService {
     async fn put(&self, request: Request<PackagePut>) -> Result<Response<PackageReceived>, Status> {
-        // Each call of an operator is logged; of an upload the question before its pieces is enough.
+        // Every operator call is logged; for an upload, logging the offset query before its chunks is enough.
         let goes_on = !request.get_ref().data.is_empty()
             && matches!(certificates::of_peer(&request), Ok(Identity::Operator(_)));
         if !goes_on {
@@ -247,7 +247,7 @@ impl Packages for PackageService {
         let answer =
             self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name }).await?;
         if answer.accepted {
-            // Should this coordinator end here, it does so at its next start.
+            // If this coordinator crashes here, it completes the rename at its next start.
             on_shelf(shelf, &package, |shelf, it| shelf.settle(it))
                 .await
                 .map_err(|e| refused(&e))?;
@@ -286,12 +286,12 @@ impl Packages for PackageService {
         auth::fetcher(&request, &state)?;
         let most = piece_for(state.hosts.len());
         drop(state);
-        // Coordinators ask each other by themselves.
+        // Proxy only for host agents: coordinators ask each other directly.
         let is_host = matches!(certificates::of_peer(&request), Ok(Identity::HostAgent { .. }));
         let PackageGet { package, offset } = request.into_inner();
         let package = named(package)?;
         let shelf = &self.shared.shelf;
-        // Thousands may ask again and again: nothing is read for one that is sent away.
+        // Thousands of hosts may keep retrying: read nothing for a caller that is throttled.
         if let Err(line) = shelf.reserve(Instant::now(), 0) {
             return Ok(later(line));
         }
@@ -330,22 +330,22 @@ impl Packages for PackageService {
     }
 }
 
-/// Lists that wait for a host agent to read them: the newest one says it all.
+/// The queue of package lists for a host agent: the newest one supersedes the others.
 const QUEUE: usize = 2;
 
-/// How often it is looked what there is, at least. What a host needs changes with what is seen of it.
+/// The longest poll interval in a small fleet. What a host needs changes with its facts.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
-/// For each host: with thousands of them it is looked less often, and takes no more time than with hundreds.
+/// The poll interval grows by this per host, so that thousands of hosts cost no more time than hundreds.
 const LOOK_EACH: Duration = Duration::from_millis(3);
 
-/// What is said beyond this is no list of packages.
+/// The maximum number of packages in a host agent's report.
 const SAID_MAX: usize = 1_000;
 
-/// Streams are numbered: one that a host agent has given up may end after its next one has begun.
+/// Streams are numbered: one that a host agent has abandoned may end after its next one has begun.
 static STREAMS: AtomicU64 = AtomicU64::new(1);
 
-/// Begins to follow a host agent, and to be followed. The stream is `counted` until its end.
+/// Starts the bidirectional package stream with a host agent. It holds the slot `counted` until it ends.
 fn begin(
     shared: &Arc<CoordinatorContext>,
     host: HostId,
@@ -362,7 +362,7 @@ fn begin(
             end = follow(&shared, &host, number, said, &out) => end,
         };
         shared.view.update_silently(|view| view.packages.ended(&host, number));
-        // It may be gone already.
+        // The host agent may be gone already.
         drop(out.try_send(Err(end)));
         drop(counted);
     });
@@ -428,16 +428,16 @@ fn wanted(shared: &CoordinatorContext, host: &HostId) -> PackagesWanted {
     PackagesWanted { packages: offered.into_iter().map(one).collect() }
 }
 
-/// For one piece; its sender may let it wait in line.
+/// The timeout for one chunk; its sender may throttle it.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 
-/// For all pieces from one coordinator. Then the next one is asked for the rest.
+/// The timeout for all chunks from one coordinator. Then the next one is asked for the rest.
 const FETCH_MAX: Duration = Duration::from_mins(10);
 
-/// Between two tries, and between two looks whether a file was taken away.
+/// The interval between retries, and between checks for deleted files.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// At least, before a piece is asked for again that did not come.
+/// The minimum backoff before an undelivered chunk is requested again.
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
 /// Fetches and removes packages until the coordinator stops.
@@ -470,19 +470,19 @@ async fn keep(shared: &Arc<CoordinatorContext>) {
                 });
             }
         }
-        // Each command wakes this up; hardly one is about packages.
+        // Every command wakes this, but few concern packages.
         let other = changes.wait_for(|_| shared.store.state().packages != now);
         drop(tokio::time::timeout(AGAIN, other).await);
         before = now;
     }
 }
 
-/// The packages that are being fetched, side by side: one that does not come keeps no other one waiting.
+/// The running package fetches. They are concurrent, so a stalled one blocks no other.
 #[derive(Default)]
 struct Fetches(BTreeMap<String, JoinSet<()>>);
 
 impl Fetches {
-    /// Begins one, unless it is under way.
+    /// Spawns a fetch, unless one is running for that file.
     fn begin(&mut self, file: &str, fetch: impl Future<Output = ()> + Send + 'static) {
         let work = self.0.entry(file.to_owned()).or_default();
         if work.try_join_next().is_some() || work.is_empty() {
@@ -490,13 +490,13 @@ impl Fetches {
         }
     }
 
-    /// Ends the others.
+    /// Aborts the fetches of all other files.
     fn keep_only(&mut self, wanted: impl Fn(&str) -> bool) {
         self.0.retain(|file, _| wanted(file));
     }
 }
 
-/// Names a package on the wire.
+/// Converts a package record to its wire form.
 fn file_of(file: &str, added: &PackageRecord) -> PackageFile {
     PackageFile { file: file.to_owned(), sha256: added.sha256.clone(), bytes: added.bytes }
 }
@@ -505,7 +505,7 @@ async fn fetch_from_others(
     shared: &CoordinatorContext,
     package: &PackageFile,
 ) -> Result<(), String> {
-    // All of it may have come from an operator, right before this coordinator ended.
+    // An operator's upload may have completed right before this coordinator exited.
     if settle(&shared.shelf, package).await.is_ok() {
         return Ok(());
     }
@@ -536,24 +536,24 @@ async fn fetch_from_others(
     Err(whys.join("; "))
 }
 
-/// Makes a channel to another coordinator. One whose certificate was revoked is none.
+/// Creates a channel to another coordinator. A peer with a revoked certificate is rejected.
 fn channel_to(shared: &CoordinatorContext, address: &str) -> Result<Channel, String> {
     let revoked = revoked(shared.store.as_ref());
     shared.config.tls.channel_without(address, revoked).map_err(|e| e.to_string())
 }
 
-/// Checks what has arrived and gives it its name.
+/// Verifies a received package, and renames it to its final name.
 async fn settle(shelf: &Arc<PackageStore>, package: &PackageFile) -> Result<(), Error> {
     on_shelf(shelf, package, |shelf, it| shelf.prove(it).and_then(|()| shelf.settle(it))).await
 }
 
 /// Why a package could not be fetched from another coordinator.
 enum PeerFetchError {
-    /// This coordinator cannot take it.
+    /// This coordinator cannot store it.
     Here(Error),
-    /// The other one does not have it.
+    /// The peer does not have it.
     Missing,
-    /// The other one does not give it, and may have it.
+    /// The peer failed to deliver it, but may have it.
     There(String),
 }
 
@@ -598,7 +598,7 @@ async fn from(
     }
 }
 
-/// Works on the shelf on a thread that may block.
+/// Runs an operation of the package store on a blocking thread.
 async fn on_shelf<T: Send + 'static>(
     shelf: &Arc<PackageStore>,
     package: &PackageFile,
@@ -609,18 +609,17 @@ async fn on_shelf<T: Send + 'static>(
     done.unwrap_or_else(|e| Err(Error::Bad(format!("the work broke off: {e}"))))
 }
 
-// Packages for host agents that are too old to fetch them in pieces: from the coordinator's `package_dir`,
-// and those that were added by command.
+// Packages for host agents that are too old to fetch them chunk by chunk: from the coordinator's `package_dir`, and
+// those that were added by command.
 
-/// One piece; what the contract allows.
+/// The chunk size, as the protocol allows.
 const PIECE: usize = 1 << 20;
 
-/// Pieces that wait for the host agent: 4 MiB of memory per transfer.
+/// Chunks buffered for the host agent: 4 MiB of memory per transfer.
 const AHEAD: usize = 4;
 
-/// Streams a package. The digest that the plan pins is checked while it is read: a package that is
-/// another one ends with an error instead of its end, and the host agent checks it again anyway. The request is
-/// `counted` until then.
+/// Streams a package. The digest that the plan pins is checked while reading: a mismatch ends the stream with an error,
+/// and the host agent checks it again anyway. The slot `counted` is held until then.
 pub(crate) async fn send_to_host(
     host: &HostId,
     shared: &CoordinatorContext,
@@ -628,7 +627,7 @@ pub(crate) async fn send_to_host(
     counted: Option<Arc<CallSlot>>,
 ) -> Result<ReceiverStream<Result<PackageChunk, Status>>, Status> {
     let missing = |why: &str| auth::status_with(Code::PackageMissing, tonic::Code::NotFound, why);
-    // The folder is the site's: whatever else lies there is nobody's business.
+    // The directory is the site's: other files in it must not be served.
     if parse_name(&request.file).is_none() {
         return Err(auth::bad_request(
             "a package is asked for by the name that the vendor gave it",
@@ -649,7 +648,7 @@ pub(crate) async fn send_to_host(
     let wanted = request.sha256.clone();
     tokio::spawn(async move {
         if let Err(end) = send_file(file, &wanted, &out).await {
-            // Whoever does not listen any more needs no reason.
+            // A closed stream needs no error.
             drop(out.send(Err(end)).await);
         }
         drop(counted);
@@ -657,7 +656,7 @@ pub(crate) async fn send_to_host(
     Ok(ReceiverStream::new(stream))
 }
 
-/// Opens the first file that is there.
+/// Opens the first path that can be opened.
 fn open_first(paths: impl Iterator<Item = PathBuf>) -> io::Result<fs::File> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
     for path in paths {
@@ -669,8 +668,7 @@ fn open_first(paths: impl Iterator<Item = PathBuf>) -> io::Result<fs::File> {
     Err(last)
 }
 
-/// Sends a file piece by piece. A host agent that takes its time holds no thread meanwhile: there are a few hundred
-/// for all.
+/// Sends a file in chunks. A slow host agent holds no blocking thread meanwhile: there are only a few hundred in total.
 async fn send_file(
     mut file: fs::File,
     wanted: &str,
@@ -698,7 +696,7 @@ async fn send_file(
     Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
 }
 
-/// Reads the next piece, and adds it to the digest; an empty one is the end.
+/// Reads the next chunk, and adds it to the digest; an empty one marks the end.
 fn read_piece(mut file: fs::File, mut digest: Sha256) -> io::Result<(fs::File, Sha256, Vec<u8>)> {
     let mut data = vec![0; PIECE];
     let count = file.read(&mut data)?;

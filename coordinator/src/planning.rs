@@ -1,4 +1,4 @@
-//! Plans and starts: the cluster is looked at closely, and then the core decides.
+//! Plans and starts rollouts: the cluster is probed deeply, then the core decides.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,14 +23,14 @@ use crate::{
     raft::{monotonic_ms, sha256_hex},
 };
 
-/// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the
-/// first time; what is still unknown then is said to be unknown.
+/// The longest wait for fresh facts. Hashing and inflating a package of 1 GiB takes some 10 s the first time; whatever
+/// is still missing then is reported as unknown.
 const LOOK_MAX: Duration = Duration::from_secs(45);
 
-/// For how long after the answer the cluster is still looked at closely: a start often follows.
+/// How long deep probes continue after the response: a start often follows.
 const STAYS_WANTED_MS: u64 = 30_000;
 
-/// Makes a plan, or says what stands against it.
+/// Builds a plan, or reports what blocks it.
 pub(crate) async fn plan(
     shared: &Arc<CoordinatorContext>,
     mut request: PlanRequest,
@@ -38,21 +38,21 @@ pub(crate) async fn plan(
 ) -> Result<PlanResponse, Status> {
     request.by = by;
     must_lead(shared).await?;
-    // A text that is no version is refused without looking at the cluster.
+    // An invalid version is refused without probing the cluster.
     let state = shared.store.state();
     if let Ok(target) = shared.view.read(|view| plan::target_of(&state, view, &request)) {
-        // Its own cluster last: the plan is made of that.
+        // Probe the request's own cluster last: the plan is built from its facts.
         for cluster in state.beside(&request.cluster, request.turn.as_ref()) {
             look_closely(shared, cluster, &request.by, &target).await;
         }
         look_closely(shared, &request.cluster, &request.by, &target).await;
     }
-    // Looking took a while. The lead may be lost, and the state is another one.
+    // Probing took a while: leadership may be lost, and the state may have changed.
     must_lead(shared).await?;
     let state = shared.store.state();
     let policy = shared.config.policy(&request.cluster).clone();
     let view = shared.view.read(|view| view.for_plan(&state, &request.cluster));
-    // A cluster may have a hundred hosts and tens of thousands of places for its chunks: nobody else waits for it.
+    // A cluster may have a hundred hosts and tens of thousands of chunk placements, so plan on a blocking thread.
     let judge = move || plan::build(&state, &view, &request, &policy, &sha256_hex, monotonic_ms());
     let judged = tokio::task::spawn_blocking(judge).await;
     judged.map_err(|e| Status::internal(format!("{}: a plan was not made: {e}", Code::Internal)))
@@ -131,7 +131,7 @@ fn reused(request_id: &str) -> StartAnswer {
     refuse(unchecked(None), Reason::new(Code::BadRequest, request_id, requests::ID_REUSED, remedy))
 }
 
-/// An answer for which no check was run.
+/// A response for which no check was run.
 const fn unchecked(plan: Option<Plan>) -> PlanResponse {
     PlanResponse { plan, findings: Vec::new(), ready: true, assessment: None, preflight: None }
 }
@@ -153,8 +153,8 @@ fn refuse(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
     answered(String::new(), answer)
 }
 
-/// Asks every host agent of the cluster for a deep look and waits until the answers are there. One question
-/// at a time: two versions at once would take turns at the hosts, and neither would have all of its answers.
+/// Requests a deep probe from every host agent of the cluster, and waits for the results. One request at a time: two
+/// concurrent versions would alternate at the hosts, and neither would get all of its results.
 async fn look_closely(
     shared: &CoordinatorContext,
     cluster: &ClusterId,
@@ -162,7 +162,7 @@ async fn look_closely(
     target: &DdbVersion,
 ) {
     if shared.store.state().hosts_of(cluster).next().is_none() {
-        // Nobody to ask; the core says so.
+        // No host agent to ask; the core reports that.
         return;
     }
     let asked_ms = monotonic_ms();
@@ -172,14 +172,14 @@ async fn look_closely(
     };
     let looking = async {
         let _turn = shared.turns.take(cluster, by).await;
-        // Somebody else may have waited for just this.
+        // The previous request in the queue may have fetched the same facts.
         if is_seen() {
             return;
         }
         let mut changes = shared.view.changes();
         let until_ms =
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
-        // Before the driver wakes up: it would ask for the same looks twice.
+        // Before the driver wakes up, or it would request the same probes twice.
         shared.agent_sessions.expedite(cluster);
         shared.view.update(|view| view.demand(cluster, Some(target.clone()), until_ms));
         let _question = DeepProbeGuard { shared, cluster };
@@ -191,13 +191,13 @@ async fn look_closely(
     }
 }
 
-/// With more hosts than these, what was seen last has to do; it comes with its age.
+/// With more hosts than this, cached facts are used, and shown with their age.
 const LOOKED_AT_MAX: usize = 200;
 
-/// Somebody who asks how hosts are waits so long at most.
+/// The longest wait for fresh facts when listing hosts.
 const HOSTS_MAX: Duration = Duration::from_millis(1_500);
 
-/// Asks every host agent how its host is, and waits for the answers.
+/// Requests a probe from every host agent, and waits for the results.
 pub(crate) async fn probe_hosts(shared: &CoordinatorContext) {
     let state = shared.store.state();
     if state.hosts.is_empty() || state.hosts.len() > LOOKED_AT_MAX {
@@ -220,7 +220,7 @@ pub(crate) async fn probe_hosts(shared: &CoordinatorContext) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    // Whoever says nothing in time is shown as last seen.
+    // A host that does not respond in time is shown with its last known facts.
     tokio::time::timeout(HOSTS_MAX, looking).await.ok();
 }
 
@@ -236,8 +236,8 @@ impl Drop for DeepProbeGuard<'_> {
     }
 }
 
-/// Tells whether everything that a plan needs was seen since `asked_ms`. Hosts whose agents are
-/// not connected are not waited for: the gates name them.
+/// Whether everything that a plan needs was observed since `asked_ms`. Hosts with disconnected agents are not waited
+/// for: the checks report them.
 fn seen_closely(
     state: &State,
     view: &View,
@@ -269,23 +269,24 @@ fn seen_closely(
     hosts && observed
 }
 
-/// Tells whether a backup was weighed. A host agent that says which question it answers has weighed all that can be: a
-/// folder that Grayfin does not know is not backed up, and never has a size.
+/// Whether a backup's size was measured. A host agent that names the request it answers has measured all that it can: a
+/// directory that Grayfin does not know is not backed up, and never has a size.
 fn is_weighed(parts: &[BackupPart], answers_ms: Option<u64>) -> bool {
     // The installation itself is always part of it.
     !parts.is_empty()
         && (answers_ms.is_some() || parts.iter().all(|part| part.bytes.known().is_some()))
 }
 
-/// For so long after a question the chunks are waited for in any case: the controllers may just elect a leader, which
-/// takes up to 16 s.
+/// For this long after a request, the chunk scan is awaited in any case: the controllers may be electing a leader,
+/// which takes up to 16 s.
 const LEADERLESS_MS: u64 = 17_000;
 
-/// A host agent waits ten seconds for a scan of the chunks that runs; this is a little less.
+/// A host agent waits ten seconds for a running chunk scan; this is a little less.
 const SCAN_WAIT_MS: u64 = 9_000;
 
-/// Tells whether there will be no scan of the chunks. None runs if the host agent answered without one sooner than it
-/// waits for one: there is no leader to ask, or its account may not, or the leader is short of memory. It says which.
+/// Whether no chunk scan will come. None is running if the host agent responded without one before its wait was over:
+/// there is no leader to query, its account lacks the permission, or the leader is short of memory. The agent reports
+/// which.
 fn has_no_scan(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
     answers_ms.is_some_and(|answers_ms| {
         answers_ms >= asked_ms.saturating_add(LEADERLESS_MS)
@@ -293,8 +294,8 @@ fn has_no_scan(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool
     })
 }
 
-/// Tells whether a look came after a question: one that was under way then, or rests on what was weighed before,
-/// may have missed what was changed since. Older host agents do not say which request they came after.
+/// Whether a probe began after a request: one that was already in flight, or that reuses earlier measurements, may have
+/// missed later changes. Older host agents do not report which request a probe follows.
 fn is_later(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
     answers_ms.map_or(received_ms > asked_ms, |answers_ms| answers_ms >= asked_ms)
 }

@@ -1,4 +1,4 @@
-//! `grayfin serve`: everything is checked before a port is bound, and drained before the end.
+//! `grayfin serve`: everything is validated before a port is bound, and calls are drained before exit.
 
 mod file_limit;
 
@@ -38,10 +38,10 @@ use crate::{
     web,
 };
 
-/// How long running calls and streams may take to end.
+/// How long running calls and streams get to finish at shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// Why a coordinator does not start, or ended.
+/// Why a coordinator failed to start, or exited.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The configuration cannot be used.
@@ -62,20 +62,20 @@ pub enum Error {
     },
     #[error("{what}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         #[source]
         source: std::io::Error,
     },
-    /// The Raft engine died: the process must end and be started again.
+    /// The Raft engine died: the process must exit and be restarted.
     #[error("GF9999: the Raft engine has stopped: {0}")]
     Fatal(String),
-    /// The group has removed this coordinator, or goes on without what it knows.
+    /// The group has removed this coordinator, or continues without its state.
     #[error(
         "{said}; this coordinator ends. `grayfin help coordinators.md` says how its machine joins again"
     )]
     Removed {
-        /// The words of a member of the group.
+        /// The message from a member of the group.
         said: String,
     },
     #[error("serve")]
@@ -101,13 +101,13 @@ impl CoordinatorHandle {
         let identity = config.own_identity()?;
         let browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
         let room = raise(config.host_agents_max.saturating_add(browsers));
-        // Where there is not room for all, browsers get a quarter.
+        // If there are not enough file descriptors for all, browsers get a quarter.
         let browsers = browsers.min(room.saturating_sub(config.host_agents_max).max(room / 4));
         config.host_agents_max = room - browsers;
         let tls = config.tls.server()?;
         let entrance = web::WebListener::new(&config, &tls, browsers)?;
         if let Some(dir) = &config.package_dir {
-            // On a machine that took the place of a lost one, nobody has made it yet.
+            // On a machine that replaces a lost one, the directory does not exist yet.
             std::fs::read_dir(dir)
                 .map(drop)
                 .or_else(|missing| std::fs::create_dir(dir).map_err(|_| missing))
@@ -157,7 +157,7 @@ impl CoordinatorHandle {
             asking.compare_with_peers().await;
             driving.await;
         });
-        // They end when the coordinator is told to stop.
+        // These tasks exit when the coordinator shuts down.
         tokio::spawn(packages::keep_packages(Arc::clone(&shared)));
         tokio::spawn(notices::run(Arc::clone(&shared)));
         let pages = web::WebService::new(&shared, entrance.as_ref());
@@ -172,12 +172,11 @@ impl CoordinatorHandle {
         Ok(Self { shared, store, group, address, driver, server, tls })
     }
 
-    /// Returns the address that it is bound to.
+    /// The bound address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns what its parts share.
     pub const fn shared(&self) -> &Arc<CoordinatorContext> {
         &self.shared
     }
@@ -186,7 +185,7 @@ impl CoordinatorHandle {
         &self.store
     }
 
-    /// Reads certificate and key again; open streams go on with the old ones.
+    /// Reloads certificate and key; open streams continue with the old ones.
     pub fn reload_tls(&self) {
         match certificates::read_again(&self.shared.config, &self.tls) {
             Ok(()) => tracing::info!("certificate and key were read again"),
@@ -194,7 +193,7 @@ impl CoordinatorHandle {
         }
     }
 
-    /// Waits until it cannot go on by itself.
+    /// Waits for an error that the coordinator cannot recover from.
     pub async fn failed(&mut self) -> Error {
         let mut leadership = self.shared.store.leadership();
         tokio::select! {
@@ -212,7 +211,7 @@ impl CoordinatorHandle {
         }
     }
 
-    /// Ends: no new call is taken, running ones get a moment, the state is stored.
+    /// Shuts down gracefully: refuses new calls, briefly drains the running ones, and persists the state.
     pub async fn stop(mut self) -> Result<(), Error> {
         self.shared.stop();
         if tokio::time::timeout(DRAIN_MAX, &mut self.server).await.is_err() {
@@ -228,7 +227,7 @@ impl CoordinatorHandle {
     }
 }
 
-/// Binds the port of calls, and those for browsers and for metrics where they are set.
+/// Binds the gRPC port, and the web and metrics ports if they are configured.
 async fn bind_all(
     config: &Config,
 ) -> Result<(TcpListener, Option<TcpListener>, Option<TcpListener>), Error> {
@@ -244,7 +243,7 @@ async fn bind_all(
     Ok((bind(config.listen).await?, if_set(web).await?, if_set(config.metrics).await?))
 }
 
-/// Runs a coordinator until SIGTERM or SIGINT. SIGHUP makes it read its certificate again.
+/// Runs a coordinator until SIGTERM or SIGINT. SIGHUP reloads its certificate.
 pub async fn run(config_file: &Path) -> Result<(), Error> {
     let system = |what: &'static str| move |source| Error::System { what, source };
     let mut terminate = signal(SignalKind::terminate()).map_err(system("wait for SIGTERM"))?;
@@ -278,24 +277,24 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
     }
 }
 
-/// A silent connection is asked whether it lives after this time. That is for processes that hang: a machine that is gone
-/// is noticed sooner, by the kernel. Each connection is woken so often, also one that is not silent.
+/// The interval of HTTP/2 keepalive pings. They detect hung processes: the kernel detects a dead machine sooner. Every
+/// connection wakes up this often, even a busy one.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(11);
 
-/// One that does not answer in this time is dropped, and its host agent counts as gone.
+/// A connection that does not answer a ping in this time is dropped, and its host agent counts as disconnected.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The largest request to the service around packages. An older command line sends pieces of 1 MiB, and the package's
-/// name and digest with each: its uploads go on. Newer ones stay below [`REQUEST_MAX`].
+/// The largest request to the package service. An older CLI sends chunks of 1 MiB, each with the package's name and
+/// digest, and its uploads must keep working. Newer ones stay below [`REQUEST_MAX`].
 const PIECE_REQUEST_MAX: usize = PIECE + (4 << 10);
 
-/// Calls and streams at once on one connection. A host agent and a coordinator need a handful.
+/// Concurrent calls and streams per connection. A host agent and a coordinator need a handful.
 const CALLS_MAX: u32 = 64;
 
-/// A certificate that was revoked ends to be accepted within this time.
+/// A revocation takes effect within this time.
 const REVOKED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Serves until the coordinator is told to stop, and then until the calls that run have ended.
+/// Serves until shutdown is requested and the running calls have finished.
 pub async fn serve_calls(
     shared: Arc<CoordinatorContext>,
     group: GroupService,
@@ -352,7 +351,7 @@ pub async fn serve_calls(
     }
 }
 
-/// Accepts connections. Those without a certificate are accepted only where certificates are issued.
+/// Clients without a certificate are accepted only if this coordinator issues certificates.
 fn arrivals(
     shared: &CoordinatorContext,
     server: &server::TlsServer,
@@ -365,7 +364,7 @@ fn arrivals(
     }
 }
 
-/// Refuses certificates that were revoked.
+/// Periodically passes the revoked certificates to the TLS server, which refuses them.
 async fn refuse_revoked(shared: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
     let mut look = tokio::time::interval(REVOKED_WITHIN);
     loop {

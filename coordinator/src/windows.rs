@@ -1,4 +1,4 @@
-//! When a cluster's hosts may be taken down: its windows as real times, less the freezes.
+//! When a cluster's hosts may be taken down: its maintenance windows as absolute times, minus the freezes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,18 +26,18 @@ use tonic::Status;
 
 use crate::{auth, context::CoordinatorContext};
 
-/// So far ahead openings are known.
+/// How far ahead open windows are computed.
 const DAYS_AHEAD: i32 = 62;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Days on which a market trades, of the time that its calendar covers.
+/// A market's trading days, within the period that its calendar covers.
 struct Market {
     trades: BTreeSet<Date>,
 }
 
 impl Market {
-    /// None for a day of which the calendar says nothing.
+    /// `None` for a day outside the calendar.
     fn trades_on(&self, day: Date) -> Option<bool> {
         let known = self.trades.first()? <= &day && &day <= self.trades.last()?;
         known.then(|| self.trades.contains(&day))
@@ -47,7 +47,7 @@ impl Market {
 /// The open maintenance windows of each cluster.
 pub type OpenWindows = BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>;
 
-/// Returns the openings of every cluster that is bounded by windows or freezes.
+/// Returns the open windows of every cluster that is restricted by windows or freezes.
 pub fn openings(state: &State, now: Timestamp) -> OpenWindows {
     let fleet = &state.fleet;
     if fleet.changes == 0 {
@@ -64,7 +64,7 @@ pub fn openings(state: &State, now: Timestamp) -> OpenWindows {
         .collect()
 }
 
-/// Returns the present and next openings of a cluster, in order.
+/// Returns the current and upcoming open windows of a cluster, in order.
 pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<OpenWindow> {
     let declared = fleet.settings().and_then(|settings| settings.clusters.get(cluster));
     let windows = declared.map(|declared| declared.windows.as_slice()).unwrap_or_default();
@@ -87,22 +87,22 @@ pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<Ope
     spans.map(|span| OpenWindow { span, begins: format_time(span.from_ms, &tz, zone) }).collect()
 }
 
-/// Returns a time as the view and the state have it.
+/// Converts a timestamp to the representation of the view and the state.
 pub fn ms_of(at: Timestamp) -> u64 {
     u64::try_from(at.as_millisecond()).unwrap_or(0)
 }
 
 fn of_window(window: &MaintenanceWindow, market: Option<&Market>, now: Timestamp) -> Vec<Span> {
-    // A zone that is not known here opens nothing.
+    // A window in an unknown time zone never opens.
     let Ok(tz) = TimeZone::get(&window.zone) else { return Vec::new() };
     let today = now.to_zoned(tz.clone()).date();
-    // One that began days ago may still be open.
+    // A window that began days ago may still be open.
     let back = i32::try_from(window.duration_ms / DAY_MS).unwrap_or(DAYS_AHEAD).min(DAYS_AHEAD) + 1;
     let days = (-back..=DAYS_AHEAD).filter_map(|off| today.checked_add(off.days()).ok());
     let begins = days.filter(|day| is_meant(window, market, *day)).filter_map(|day| {
         let (hour, minute) = (window.start.hour, window.start.minute);
         let at = day.at(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0);
-        // A time that daylight saving leaves out is an hour later; one that comes twice counts the first time.
+        // A time that daylight saving skips moves an hour later; for an ambiguous time the first occurrence counts.
         Some(ms_of(at.to_zoned(tz.clone()).ok()?.timestamp()))
     });
     begins
@@ -127,7 +127,7 @@ fn is_meant(window: &MaintenanceWindow, market: Option<&Market>, date: Date) -> 
         })
 }
 
-/// Puts spans in order, and makes one of those that touch.
+/// Sorts the spans, and merges those that touch or overlap.
 fn joined(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_by_key(|span| span.from_ms);
     let mut out: Vec<Span> = Vec::new();
@@ -140,7 +140,6 @@ fn joined(mut spans: Vec<Span>) -> Vec<Span> {
     out
 }
 
-/// Takes a time out of spans.
 fn without(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
     let parts = |span: Span| {
         let before = Span { until_ms: span.until_ms.min(from_ms), ..span };
@@ -157,20 +156,20 @@ fn format_time(at_ms: u64, tz: &TimeZone, zone: &str) -> String {
     })
 }
 
-/// Clusters that appear are noticed, and openings that are over left out, after this time.
+/// After this time the windows are recomputed, which picks up new clusters and drops past windows.
 const RENEWED_AFTER: Duration = Duration::from_mins(5);
 
-/// Remembers the openings that the view knows.
+/// A cache of the open windows that the view has.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
-    /// What they follow from, and since when those of all clusters are known.
+    /// The input of the last computation, and when all clusters were last computed.
     known: Option<(Fleet, Instant)>,
     openings: OpenWindows,
 }
 
 impl Windows {
-    /// Works the openings out where that is due. It takes a while for hundreds of clusters, so nobody should
-    /// have to wait for it.
+    /// Recomputes the open windows if that is due. It takes a while for hundreds of clusters, so it should not block
+    /// others.
     pub(crate) fn renewed(&mut self, state: &State) -> Option<OpenWindows> {
         let fleet = &state.fleet;
         let known = self.known.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
@@ -182,7 +181,7 @@ impl Windows {
         let alike =
             known.filter(|(of, _)| of.declared == fleet.declared && of.freezes == fleet.freezes);
         let since = if let Some((of, since)) = alike {
-            // Only calendars have come. Hundreds of clusters tell theirs within a minute, one after the other.
+            // Only calendars have changed. Hundreds of clusters report theirs within a minute, one after the other.
             let asked_ms = |of: &Fleet, it: &ClusterId| of.calendars.get(it).map(|it| it.asked_ms);
             let told = fleet.calendars.keys().filter(|&it| asked_ms(of, it) != asked_ms(fleet, it));
             for cluster in told.filter(|&it| fleet.is_bounded(it)) {
@@ -194,7 +193,7 @@ impl Windows {
             self.openings = openings(state, now);
             Instant::now()
         };
-        // Whoever holds campaigns as well has them copied with each change.
+        // Holding on to the fleet rollouts as well would force a copy of them on each change.
         let of = Fleet { campaigns: SharedMap::default(), ..fleet.clone() };
         self.known = Some((of, since));
         Some(self.openings.clone())
@@ -208,10 +207,10 @@ pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
     }
 }
 
-/// Two years and a month have fewer days.
+/// An upper bound on the days in two years and a month.
 const DAYS_MAX: usize = 800;
 
-/// Takes what a host agent says, and returns what its clusters are to be asked for now.
+/// Records the calendars that a host agent reports, and returns those that its clusters should be queried for.
 pub(crate) async fn calendars_received(
     shared: &CoordinatorContext,
     host: &HostId,
@@ -235,7 +234,7 @@ fn clusters<'a>(state: &'a State, host: &HostId) -> BTreeSet<&'a ClusterId> {
     state.hosts.get(host).into_iter().flat_map(|known| &known.clusters).collect()
 }
 
-/// Only what is wanted is recorded, and once for each cluster, however much host agents say.
+/// Only requested calendars are recorded, and once per cluster, however many host agents report.
 fn commands(state: &State, host: &HostId, said: Vec<CalendarFacts>, now_ms: u64) -> Vec<Cmd> {
     let mut own = clusters(state, host);
     let wanted = |facts: &CalendarFacts| {

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-/// Writes a file: after a crash it has the old content or the new one. It gets `mode` whatever `umask` says.
+/// Writes a file atomically: after a crash it has the old content or the new one. It gets `mode` regardless of `umask`.
 pub fn write(file: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_as(file, bytes, mode, None)
 }

@@ -1,4 +1,4 @@
-//! The three files of a party (certificate, key, CA): whether they fit, how long they are good, which are revoked.
+//! A party's TLS files (certificate, key, CA): consistency checks, validity periods and revocation.
 
 mod revocation;
 
@@ -22,7 +22,7 @@ use rustls::{
 pub use self::revocation::RevocationFile;
 use crate::certificates;
 
-/// Tells whether a certificate is not good at this time.
+/// Whether the certificate is expired or not yet valid.
 pub(crate) const fn is_over(why: &CertificateError) -> bool {
     matches!(
         why,
@@ -33,8 +33,8 @@ pub(crate) const fn is_over(why: &CertificateError) -> bool {
     )
 }
 
-/// Tells whether another CA than the one that is trusted made a certificate. Two that Grayfin made have one
-/// name, so that the signature is what differs.
+/// Whether a CA other than the trusted one issued the certificate. All CAs that Grayfin creates have the same name, so
+/// only the signature differs.
 pub(crate) const fn is_of_another_ca(why: &CertificateError) -> bool {
     matches!(why, CertificateError::UnknownIssuer | CertificateError::BadSignature)
 }
@@ -42,8 +42,8 @@ pub(crate) const fn is_of_another_ca(why: &CertificateError) -> bool {
 /// Ping a silent peer after this; with [`KEEPALIVE_TIMEOUT`] a dead one is noticed in 5 s.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A ping not answered in this time ends the connection. A link that is slow, or a machine so busy that an
-/// answer takes a second, would otherwise be cut off again and again.
+/// A ping not answered in this time closes the connection. With less, a slow link, or a machine so busy that a reply
+/// takes a second, would be disconnected again and again.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The paths of CA, certificate and key.
@@ -105,7 +105,7 @@ pub fn serial_of(file: &Path) -> Result<String, Error> {
     only(file).serial()
 }
 
-/// Reads whose certificate a PEM file has.
+/// Reads the identity from the certificate in a PEM file.
 pub fn identity_of(file: &Path) -> Result<certificates::Identity, Error> {
     only(file).own_identity()
 }
@@ -142,7 +142,6 @@ impl TlsFiles {
             .map_err(|e| self.content("certificate", &e.to_string()))
     }
 
-    /// Reads the certificates of the CA.
     pub(crate) fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         let read = CertificateDer::pem_slice_iter(&read(&self.ca)?).collect::<Result<Vec<_>, _>>();
         let bad = |why: String| Error::Content { file: self.ca.clone(), what: "certificate", why };
@@ -150,7 +149,6 @@ impl TlsFiles {
         if all.is_empty() { Err(bad("there is none in it".to_owned())) } else { Ok(all) }
     }
 
-    /// Reads whom to trust.
     pub(crate) fn roots(&self) -> Result<rustls::RootCertStore, Error> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in self.authorities()? {
@@ -167,7 +165,6 @@ impl TlsFiles {
         })
     }
 
-    /// Reads certificate and key.
     pub(crate) fn certified(&self) -> Result<rustls::sign::CertifiedKey, Error> {
         let bad_key =
             |why: String| Error::Content { file: self.key.clone(), what: "private key", why };
@@ -177,7 +174,7 @@ impl TlsFiles {
         Ok(rustls::sign::CertifiedKey::new(self.chain()?, signer))
     }
 
-    /// Checks that the key is that of the certificate, whoever has issued it.
+    /// Checks that the key matches the certificate, regardless of the issuer.
     pub fn check_pair(&self) -> Result<(), Error> {
         let why = format!("it does not go with the key `{}`", self.key.display());
         self.certified()?.keys_match().map_err(|_| self.content("certificate", &why))
@@ -238,8 +235,8 @@ pub enum CertMismatch {
 }
 
 impl TlsFiles {
-    /// Checks that certificate and key belong together. Whether the certificate has ended is for the clock of
-    /// whoever looks at it: [`TlsFiles::lifetime`].
+    /// Checks that certificate and key match. Expiry is not checked, since it depends on the verifier's clock: see
+    /// [`TlsFiles::lifetime`].
     pub fn check(&self) -> Result<(), CertMismatch> {
         let (cert, key) = (self.cert.clone(), self.key.clone());
         let chain = self.chain()?;
@@ -265,8 +262,7 @@ impl TlsFiles {
         Ok(())
     }
 
-    /// Checks that the CA made the certificate. While one CA takes the place of another it may be from the
-    /// older one, and good all the same.
+    /// Checks that the CA issued the certificate. During a CA rotation it may be from the older CA, and still be valid.
     pub fn check_issuer(&self) -> Result<(), CertMismatch> {
         let chain = self.chain()?;
         if is_issued(&chain, self.roots()?) {
@@ -287,12 +283,12 @@ impl TlsFiles {
     }
 }
 
-/// Tells whether one of these CAs made a certificate. What else may be wrong with it does not count here.
+/// Whether one of these CAs issued the certificate. Any other defect is ignored.
 fn is_issued(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) -> bool {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let (Ok(verifier), Some((own, rest))) = (built, chain.split_first()) else { return false };
-    // In the middle of its life, for one that has ended was issued all the same.
+    // Verify in the middle of the validity period, so that expiry does not hide the issuer.
     let at_ms = Validity::of(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
     let verified = verifier.verify_client_cert(own, rest, at);
@@ -302,14 +298,14 @@ fn is_issued(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) ->
 /// A day, in milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// A third of a year. A certificate that is good for many years is not renewed before: the new one would
-/// not last longer.
+/// A third of a year. A certificate that is valid for many years is not renewed earlier: the new one would not last
+/// longer.
 const LATE_MS: u64 = 122 * DAY_MS;
 
 /// Why a certificate cannot be renewed with a local CA.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
-    /// Certificate, key and CA do not belong together.
+    /// Certificate, key and CA do not match.
     #[error(transparent)]
     Misfit(#[from] CertMismatch),
     /// The CA cannot be used.
@@ -322,7 +318,7 @@ pub enum RenewalError {
         cert: PathBuf,
         names: String,
     },
-    /// A file cannot be read or written, or the new certificate is of no use.
+    /// A file cannot be read or written, or the new certificate is unusable.
     #[error(transparent)]
     Files(#[from] Error),
 }
@@ -330,23 +326,22 @@ pub enum RenewalError {
 /// A certificate's validity period, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// From when.
+    /// The certificate's `notBefore`.
     pub from_ms: u64,
-    /// Until when.
+    /// The certificate's `notAfter`.
     pub until_ms: u64,
 }
 
-/// The last day that has a name with four digits for its year.
+/// The last day with a four-digit year.
 const LAST_DAY_MS: u64 = 253_402_214_400_000;
 
-/// Writes the day of a time in milliseconds since 1970, as `2026-12-19` (UTC).
+/// Formats Unix milliseconds as a date such as `2026-12-19` (UTC).
 pub fn day(ms: u64) -> String {
     let since_1970 = Duration::from_millis(ms.min(LAST_DAY_MS));
     (rcgen::date_time_ymd(1970, 1, 1) + since_1970).date().to_string()
 }
 
 impl Validity {
-    /// Reads it from a DER certificate.
     pub fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let validity = certificate.validity();
@@ -357,13 +352,12 @@ impl Validity {
         })
     }
 
-    /// Whole days that are left; 0 also when it is over.
+    /// Full days until expiry; 0 once expired.
     pub const fn days_left(&self, now_ms: u64) -> u64 {
         self.until_ms.saturating_sub(now_ms) / DAY_MS
     }
 
-    /// Tells whether less than a third of its life is left, and less than four months: time to renew
-    /// it, and to say so.
+    /// Whether less than a third of the lifetime is left, and less than four months: time to renew and to warn.
     pub const fn is_late(&self, now_ms: u64) -> bool {
         let left_ms = self.until_ms.saturating_sub(now_ms);
         left_ms < LATE_MS && left_ms < self.until_ms.saturating_sub(self.from_ms) / 3
@@ -371,15 +365,15 @@ impl Validity {
 }
 
 impl TlsFiles {
-    /// Reads how long this party's own certificate is good.
+    /// Reads the validity period of this party's own certificate.
     pub fn lifetime(&self) -> Result<Validity, Error> {
         let chain = self.chain()?;
         let first = chain.first().and_then(|der| Validity::of(der));
         first.ok_or_else(|| self.content("certificate", "it cannot be read"))
     }
 
-    /// Puts a renewed certificate in the place of this party's own: the same identity and key, and a later
-    /// end. New connections use it.
+    /// Replaces this party's certificate with a renewed one: the same identity and key, and a later expiry. New
+    /// connections use it.
     pub fn renew(&self, pem: &str) -> Result<Validity, Error> {
         let (chain, old) = (self.chain_of(pem.as_bytes())?, self.chain()?);
         let refused = |why: &str| self.content("certificate", &format!("the renewed one {why}"));
@@ -396,12 +390,12 @@ impl TlsFiles {
         if key(new) != key(old) {
             return Err(refused("is for another key"));
         }
-        // With it nobody would let this party in any more.
+        // Every peer would reject such a certificate.
         if !is_issued(&chain, self.roots()?) {
             return Err(refused("is from another CA: look at `issuer_dir` of the coordinator"));
         }
-        // An old one that begins after the new one was made while a clock was ahead, and nobody
-        // accepts it yet.
+        // An old certificate that starts later than the new one was issued while a clock was ahead, and is not valid
+        // yet.
         let is_better = |new: &Validity, old: Validity| {
             new.until_ms > old.until_ms || new.from_ms < old.from_ms
         };
@@ -413,12 +407,11 @@ impl TlsFiles {
         Ok(later)
     }
 
-    /// Makes a new certificate with the CA in a folder, for the same key and the same names, and puts
-    /// it in the place of this party's own. It is good for a year, also where the CA ends before:
-    /// TLS does not ask when a CA ends that is trusted.
+    /// Issues a new certificate for the same key and names from the CA in `ca_dir`, and installs it. It is valid for a
+    /// year, even if the CA expires earlier: TLS does not check the expiry of a trust anchor.
     pub fn renew_with(&self, ca_dir: &Path) -> Result<Validity, RenewalError> {
         self.check()?;
-        // Others may know only the CA that made the old one.
+        // Peers may trust only the CA that issued the old certificate.
         Self { ca: ca_dir.join("ca.pem"), ..self.clone() }.check_issuer()?;
         let chain = self.chain()?;
         let old = chain.first().ok_or_else(|| self.content("certificate", "it is empty"))?;
@@ -433,7 +426,7 @@ impl TlsFiles {
     }
 }
 
-/// Returns the names in a certificate, each with its kind.
+/// Each name includes its kind.
 fn names(der: &[u8]) -> BTreeSet<String> {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
         return BTreeSet::new();

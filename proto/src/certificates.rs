@@ -1,4 +1,4 @@
-//! The private CA, the certificates of all parties, and who a certificate says its owner is.
+//! The private CA, the certificates of all parties, and the identities in them.
 
 use std::{
     fmt, fs,
@@ -17,7 +17,7 @@ use rcgen::{
 };
 use sha2::{Digest, Sha256};
 
-/// Why a certificate could not be made.
+/// Why a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("`{0}` exists already: choose another folder, or move it away first")]
@@ -38,22 +38,22 @@ pub enum Error {
         /// Why; never the key itself.
         why: String,
     },
-    /// A certificate that is to be renewed is none of ours.
+    /// The certificate to renew is not a Grayfin certificate.
     #[error("the certificate cannot be renewed: {0}")]
     NotOurs(String),
     #[error("make a certificate: {0}")]
     Generate(#[from] rcgen::Error),
 }
 
-/// How long a certificate is good unless somebody chooses.
+/// The default lifetime of a certificate.
 pub const YEAR: Duration = Duration::from_secs(365 * DAY_S);
 
-/// How long a CA is.
+/// The lifetime of a CA.
 pub const CA_LIFE: Duration = Duration::from_secs(20 * 365 * DAY_S);
 
 const DAY_S: u64 = 24 * 60 * 60;
 
-/// Clocks of hosts differ: a certificate is good since the day before it was made.
+/// Allows for clock skew: a certificate is valid from one day before it was issued.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(DAY_S);
 
 /// Subject and lifetime of a certificate to issue.
@@ -61,9 +61,9 @@ const CLOCKS_DIFFER: Duration = Duration::from_secs(DAY_S);
 pub struct CertParams<'a> {
     /// What the certificate proves: a role, and a name or a host.
     pub identity: &'a Identity,
-    /// The clusters that a host agent may speak for; any if there are none.
+    /// The clusters that a host agent is authorized for; empty means any.
     pub clusters: &'a [String],
-    /// How long.
+    /// The lifetime.
     pub life: Duration,
 }
 
@@ -87,7 +87,6 @@ impl CertParams<'_> {
     }
 }
 
-/// Sets from when to when a certificate is good.
 fn last(params: &mut CertificateParams, life: Duration) {
     let since_1970 = Duration::from_millis(crate::clock::system_ms());
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -95,7 +94,8 @@ fn last(params: &mut CertificateParams, life: Duration) {
     params.not_after = epoch + since_1970 + life;
 }
 
-/// Makes a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is from a run that was cut off, and gets one.
+/// Creates a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is left from an interrupted run, and is
+/// reused.
 pub fn make_ca(dir: &Path) -> Result<(), Error> {
     let (ca_file, key_file) = (dir.join("ca.pem"), dir.join("ca.key"));
     if ca_file.exists() {
@@ -121,13 +121,12 @@ pub fn make_ca(dir: &Path) -> Result<(), Error> {
     write_new(&ca_file, params.self_signed(&key)?.pem().as_bytes(), 0o644)
 }
 
-/// Issues a certificate for `identity`, good for a year, from the CA in `ca_dir`: `<out>.pem` and
-/// `<out>.key`.
+/// Issues a certificate for `identity`, valid for a year, from the CA in `ca_dir`: `<out>.pem` and `<out>.key`.
 pub fn issue(ca_dir: &Path, identity: &Identity, out: &Path) -> Result<(), Error> {
     issue_as(ca_dir, &CertParams { identity, clusters: &[], life: YEAR }, out)
 }
 
-/// The same on other terms.
+/// Like `issue`, with explicit clusters and lifetime.
 pub fn issue_as(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(), Error> {
     let key = KeyPair::generate()?;
     let certificate = terms.params()?.signed_by(&key, &issuer(ca_dir)?)?;
@@ -135,8 +134,8 @@ pub fn issue_as(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(),
     write_new(&with_suffix(out, ".pem"), certificate.pem().as_bytes(), 0o644)
 }
 
-/// Issues the certificate of a peer again, for the same key: it has just proven that it has it. The new one is
-/// valid whenever the old one was: with a wrong clock here, others would refuse it otherwise.
+/// Reissues a peer's certificate for the same key, which the peer has just proven to possess. The new validity period
+/// includes the old one: otherwise a wrong clock here would make others reject it.
 pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String, Error> {
     let not_ours = |e: &dyn fmt::Display| Error::NotOurs(e.to_string());
     let identity = of_certificate(certificate).map_err(|e| not_ours(&e))?;
@@ -153,7 +152,7 @@ pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String
 /// A new private key and its certificate signing request, both PEM.
 #[derive(Clone)]
 pub struct KeyAndCsr {
-    /// The key. It stays where it was made.
+    /// The private key. It never leaves the machine that generated it.
     pub key: String,
     pub request: String,
 }
@@ -164,20 +163,20 @@ impl fmt::Debug for KeyAndCsr {
     }
 }
 
-/// Makes a key, and asks for a certificate. Who it is for is the issuer's to say.
+/// Generates a key and a certificate signing request. The issuer decides on the identity.
 pub fn ask() -> Result<KeyAndCsr, Error> {
     let key = KeyPair::generate()?;
     let request = CertificateParams::new(Vec::new())?.serialize_request(&key)?;
     Ok(KeyAndCsr { key: key.serialize_pem(), request: request.pem()? })
 }
 
-/// Returns a hash of the key that a request is for, which was signed with it.
+/// Verifies the signature of a CSR and returns a hash of its public key.
 pub fn key_of(request: &str) -> Result<String, Error> {
     let asked = CertificateSigningRequestParams::from_pem(request)?;
     Ok(HEXLOWER.encode(&Sha256::digest(asked.public_key.der_bytes())))
 }
 
-/// Issues a certificate for the key of a request. Whatever else the request says does not count.
+/// Issues a certificate for the key of a CSR. Everything else in the CSR is ignored.
 pub fn grant(ca_dir: &Path, terms: &CertParams<'_>, request: &str) -> Result<String, Error> {
     let asked = CertificateSigningRequestParams::from_pem(request)?;
     Ok(terms.params()?.signed_by(&asked.public_key, &issuer(ca_dir)?)?.pem())
@@ -222,7 +221,7 @@ fn write_new(file: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
     handle.write_all(content).and_then(|()| handle.sync_all()).map_err(failed)
 }
 
-/// What a URI name begins with that names a cluster for which a host agent may speak.
+/// The prefix of a URI name that authorizes a host agent for a cluster.
 const CLUSTER: &str = "urn:grayfin:cluster:";
 
 /// An identity read from, or to be written into, a certificate's URI name.
@@ -236,9 +235,9 @@ pub enum Identity {
         /// The generation; an older one is refused.
         generation: Generation,
     },
-    /// A person or program that may change things.
+    /// A user or client with write access.
     Operator(String),
-    /// A person or program that may only look.
+    /// A user or client with read-only access.
     Viewer(String),
 }
 
@@ -304,14 +303,14 @@ pub fn serial_of_peer<T>(request: &tonic::Request<T>) -> String {
     first.map(|der| serial(der)).unwrap_or_default()
 }
 
-/// Reads the serial number of a DER certificate; empty if it is none.
+/// Empty if the bytes are not a certificate.
 pub fn serial(der: &[u8]) -> String {
     let parsed = x509_parser::parse_x509_certificate(der);
     let text = parsed.map(|(_, certificate)| certificate.raw_serial_as_string());
     text.ok().and_then(|text| normal_serial(&text)).unwrap_or_default()
 }
 
-/// Writes a serial number as we compare them, however a tool has printed it: `3F:2A`, `0x3f2a`, `003f2a`.
+/// Normalizes a serial number for comparison, however a tool has printed it: `3F:2A`, `0x3f2a`, `003f2a`.
 pub fn normal_serial(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let digits: String = text.trim_start_matches("0x").chars().filter(|c| *c != ':').collect();
@@ -321,21 +320,20 @@ pub fn normal_serial(text: &str) -> Option<String> {
     fine.then(|| digits.to_owned())
 }
 
-/// Reads for which clusters a host agent's certificate was issued. None if it names none, as older
-/// certificates do.
+/// Reads the clusters that a host agent's certificate was issued for. Empty if it names none, as with older
+/// certificates.
 pub fn clusters_of_peer<T>(request: &tonic::Request<T>) -> Vec<String> {
     let certificates = request.peer_certs();
     let first = certificates.as_ref().and_then(|all| all.first());
     first.map(|der| clusters(der)).unwrap_or_default()
 }
 
-/// The same of a DER certificate.
+/// Reads the clusters that a DER certificate was issued for.
 pub fn clusters(der: &[u8]) -> Vec<String> {
     let named = |uri: &str| uri.strip_prefix(CLUSTER).map(str::to_owned);
     uris(der).unwrap_or_default().iter().filter_map(|uri| named(uri)).collect()
 }
 
-/// Reads the identity from a DER certificate.
 pub fn of_certificate(der: &[u8]) -> Result<Identity, IdentityError> {
     let uris = uris(der)?;
     let first = uris.iter().find(|uri| !uri.starts_with(CLUSTER));

@@ -1,8 +1,8 @@
 //! The gRPC client: mTLS channels to coordinators, with keepalive. It rejects a coordinator whose certificate is
 //! revoked.
 //!
-//! A connection is not used before the coordinator has spoken: only then it is known that it took the
-//! caller's certificate. What goes wrong until then is a [`ConnectError`] with the reason in it.
+//! A connection is not used until the coordinator has sent its first bytes: only then is the client certificate known
+//! to be accepted. Any earlier failure is a [`ConnectError`] with the reason.
 
 mod address;
 
@@ -36,20 +36,21 @@ use crate::{
     dial,
 };
 
-/// For a connection with its handshake, once it is known where the name leads.
+/// The timeout for connect and handshake, after name resolution.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// Offered beside `h2` by the command line, and never chosen. A coordinator whose certificate is not accepted never sees
-/// the caller's: by this it tells a person from a host agent.
+/// An ALPN protocol that the CLI offers next to `h2`, and that is never selected. A coordinator whose certificate is
+/// rejected never sees the client's, so it uses this to distinguish a user from a host agent.
 pub(crate) const PERSON: &[u8] = b"grayfin-person";
 
-/// A coordinator speaks first, right after the handshake. One that does not is spoken to all the same.
+/// The timeout for the coordinator's first bytes, which it sends right after the handshake. After the timeout the
+/// connection is used anyway.
 const FIRST_WORD_MAX: Duration = Duration::from_millis(500);
 
 /// A TLS stream that the server accepted. The buffer keeps the bytes read while checking that.
 type AcceptedStream = BufReader<TlsStream<TcpStream>>;
 
-/// For the other machine to acknowledge what was sent, where pings are seldom.
+/// `TCP_USER_TIMEOUT` for connections with infrequent pings.
 const ACKNOWLEDGED_MAX_MS: u32 = 5_000;
 
 /// Connects to coordinators over mTLS. It holds a snapshot of the TLS files: later changes do not affect it.
@@ -63,15 +64,15 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Asks a silent coordinator whether it lives after this time, if that is later than usual. A machine or a link that
-    /// is gone is noticed all the same, when it does not acknowledge what is sent.
+    /// Sets the keepalive ping interval, if `time` is longer than the default. A dead machine or link is still detected
+    /// when it does not acknowledge what is sent.
     #[must_use]
     pub fn with_keepalive(self, time: Duration) -> Self {
         Self { ping_after: time.max(KEEPALIVE_INTERVAL), ..self }
     }
 
-    /// Makes a lazily connecting channel to a coordinator at `address` (host:port). One whose certificate has one of
-    /// these serial numbers is refused.
+    /// Creates a lazily connecting channel to a coordinator at `address` (host:port). A coordinator whose certificate's
+    /// serial number is in `revoked` is refused.
     pub fn channel_without(
         &self,
         address: &str,
@@ -91,7 +92,7 @@ impl Connector {
             async move {
                 let stream = dial(config, &told, &revoked).await?;
                 if is_seldom {
-                    // Without it the pings notice, later.
+                    // If this fails, the pings still detect a dead peer, only later.
                     set_tcp_user_timeout(stream.get_ref().get_ref().0, ACKNOWLEDGED_MAX_MS).ok();
                 }
                 Ok::<_, ConnectError>(TokioIo::new(stream))
@@ -101,7 +102,7 @@ impl Connector {
 }
 
 impl TlsFiles {
-    /// Reads the files once, for all channels that are made with them.
+    /// Reads the files once, for all channels that the connector creates.
     pub fn caller(&self) -> Result<Connector, Error> {
         Ok(Connector {
             config: Arc::new(self.client()?),
@@ -112,12 +113,12 @@ impl TlsFiles {
         })
     }
 
-    /// Makes a lazily connecting channel to a coordinator at `address` (host:port).
+    /// Creates a lazily connecting channel to a coordinator at `address` (host:port).
     pub fn channel(&self, address: &str) -> Result<Channel, Error> {
         self.channel_without(address, Arc::default())
     }
 
-    /// The same; a coordinator whose certificate has one of these serial numbers is refused.
+    /// Like `channel`, but refuses a coordinator whose certificate's serial number is in `revoked`.
     pub fn channel_without(
         &self,
         address: &str,
@@ -139,14 +140,14 @@ impl TlsFiles {
         if let Ok(Identity::Operator(_) | Identity::Viewer(_)) = self.own_identity() {
             config.alpn_protocols.push(PERSON.to_vec());
         }
-        // Each connection shows the certificate anew.
+        // Each connection presents the certificate again.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(config)
     }
 }
 
-/// What channels have in common. The connection that is made for one speaks TLS; to the layers above it is
-/// a plain one.
+/// The settings that all channels share. The connector does the TLS, so to the layers above the connection is plain
+/// HTTP.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Error::Address { address: address.to_owned() })?;
@@ -194,8 +195,8 @@ async fn shake(
     connecting.await.map_err(|e| told.of_handshake(&e))
 }
 
-/// Connects to the first place that answers. Each has its share of the time that is left: a server has addresses in
-/// several networks, and a firewall may swallow what is sent to one of them.
+/// Connects to the first address that responds. Each gets a share of the remaining time: a server has addresses in
+/// several networks, and a firewall may drop the packets to one of them.
 async fn connect(places: &[SocketAddr]) -> io::Result<TcpStream> {
     let ends = Instant::now() + CONNECT_MAX;
     let mut left = u32::try_from(places.len()).unwrap_or(u32::MAX);
@@ -217,56 +218,56 @@ fn late() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
-// Why a coordinator cannot be spoken to, in words that name what to mend.
+// Connection errors, with messages that say what to fix.
 //
-// TLS tells each side something else: who refuses knows why, and the other side gets a number. Both are
-// put into words here, so that a person reads the same wherever it goes wrong.
+// TLS gives each side different information: the side that rejects knows why, and the other only gets an alert code.
+// Both are turned into messages here, so that the user reads the same wherever it fails.
 
 /// Why a connection to a coordinator failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
     #[error("this machine does not know the name `{host}`: {why}")]
     Nameless {
-        /// The name.
+        /// The host name.
         host: String,
-        /// The resolver's words.
+        /// The resolver's error message.
         why: String,
     },
     #[error("`{address}` does not answer: {why}")]
     Silent {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
-        /// The system's words.
+        /// The system's error message.
         why: String,
     },
     #[error("what answers at `{address}` is not a Grayfin coordinator")]
     Other {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
     },
     /// The coordinator's certificate is not from the caller's CA.
     #[error("`{address}` was not certified by {ca}: these coordinators have another one")]
     OtherCa {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
-        /// The caller's CA, in words.
+        /// A description of the caller's CA.
         ca: String,
     },
     #[error(
         "the certificate of the coordinator at `{address}` has ended, or the clock of this machine is wrong"
     )]
     CoordinatorEnded {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
     },
     #[error("GF0103: the certificate of the coordinator at `{address}` was revoked")]
     Revoked {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
     },
     #[error("`{address}` refused the certificate `{cert}`: {why}")]
     Refused {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
         /// The caller's certificate.
         cert: String,
@@ -277,7 +278,7 @@ pub enum ConnectError {
         "`{address}` lets nobody join: its `grayfin` is older, or `issuer_dir` is not set in its coordinator.toml"
     )]
     Closed {
-        /// The coordinator's address, as it was called.
+        /// The coordinator's address, as dialed.
         address: String,
     },
 }
@@ -295,7 +296,7 @@ pub enum CertRejection {
     Unsaid,
 }
 
-/// Writes an error with everything that caused it, as a person reads it in one line.
+/// Formats an error with all of its sources on one line.
 pub fn error_chain(error: &(dyn StdError + 'static)) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -308,7 +309,7 @@ pub fn error_chain(error: &(dyn StdError + 'static)) -> String {
 }
 
 impl ConnectError {
-    /// Finds it among the causes of an error.
+    /// Finds a connect error among an error and its sources.
     pub fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
         let mut next = Some(error);
         while let Some(error) = next {
@@ -320,13 +321,13 @@ impl ConnectError {
         None
     }
 
-    /// Tells whether waiting mends nothing.
+    /// Whether retrying cannot help.
     pub const fn lasts(&self) -> bool {
-        // Whoever hangs up may be ending itself.
+        // A peer that closes the connection may be shutting down.
         !matches!(self, Self::Silent { .. } | Self::Refused { why: CertRejection::Unsaid, .. })
     }
 
-    /// Tells whether one side refuses the other one: they found each other.
+    /// Whether the peer was reached, and one side rejected the other.
     pub const fn is_refusal(&self) -> bool {
         !matches!(self, Self::Silent { .. } | Self::Nameless { .. } | Self::Other { .. })
     }
@@ -338,7 +339,7 @@ pub(crate) struct ConnectErrorContext {
     pub(crate) address: String,
     pub(crate) ca: String,
     pub(crate) cert: String,
-    /// When the caller's certificate ends, in milliseconds since 1970.
+    /// When the caller's certificate expires, in Unix milliseconds.
     pub(crate) ends_ms: u64,
 }
 
@@ -361,7 +362,7 @@ impl ConnectErrorContext {
         ConnectError::Refused { address: self.address.clone(), cert: self.cert.clone(), why }
     }
 
-    /// Reads what went wrong in a handshake, or right after it.
+    /// Classifies an error during or right after the handshake.
     fn of_handshake(&self, error: &io::Error) -> ConnectError {
         let address = self.address.clone();
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>());
@@ -401,25 +402,25 @@ impl ConnectErrorContext {
     }
 }
 
-/// For a name that was never found: if the first DNS server is dead, the next one is asked after five seconds. Callers
-/// give up after eight, and should hear before that it is the name.
+/// The DNS timeout for a name that was never resolved: if the first DNS server is dead, the next one is queried after
+/// five seconds. Callers give up after eight, and should learn before then that resolution is the problem.
 const FIRST_MAX: Duration = Duration::from_secs(7);
 
-/// For one that was: then its last addresses do.
+/// The DNS timeout for a name that was resolved before: its cached addresses are the fallback.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
 
-/// What each name led to when it was last found.
+/// The last resolved addresses of each name.
 static KNOWN: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
 fn known() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
     KNOWN.lock()
 }
 
-/// Returns where `host:port` leads. If that cannot be found out now, it is what it was before.
+/// Resolves `host:port`. Falls back to the cached addresses if the lookup fails or times out.
 async fn find_name(address: &str) -> io::Result<Vec<SocketAddr>> {
     let before = known().get(address).cloned();
     let patience = if before.is_some() { AGAIN_MAX } else { FIRST_MAX };
-    // It goes on when nobody waits any more: the next call has its answer.
+    // The lookup continues after the timeout, so that the next call has its result.
     let asking = tokio::spawn(look_up(address.to_owned()));
     let found = match timeout(patience, asking).await {
         Ok(Ok(found)) => found,

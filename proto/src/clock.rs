@@ -9,20 +9,20 @@ use std::{
 
 use grayfin_types::{rule::TestSwitch, text::millis};
 
-/// How wrong a test lets the clock be ([`TestSwitch::ClockOffset`]): milliseconds, or the path of a file that holds them and
-/// may change at any time.
+/// The clock skew that a test injects ([`TestSwitch::ClockOffset`]): milliseconds, or the path of a file that holds
+/// them and may change at any time.
 #[derive(Debug)]
 enum ClockOffset {
     Fixed(i64),
     File(PathBuf),
 }
 
-/// Returns milliseconds since 1970; 0 if the clock stands before that. It may jump.
+/// Returns Unix milliseconds; 0 if the clock is before 1970. It may jump.
 pub fn wall_ms() -> u64 {
     system_ms().saturating_add_signed(offset_ms())
 }
 
-/// The same by the clock that certificates are checked by, which no test changes.
+/// Unix milliseconds by the real system clock, which certificates are checked against and no test skews.
 pub fn system_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }

@@ -1,5 +1,5 @@
-//! Protobuf with small buffers. A stream keeps two of them for as long as it lasts, and each host agent has two streams:
-//! with tonic's own size they would be a third of what a coordinator takes for it.
+//! Protobuf with small buffers. A stream holds two of them for its lifetime, and each host agent has two streams: at
+//! tonic's default size they would be a third of the coordinator's memory per host agent.
 
 use std::marker::PhantomData;
 
@@ -7,10 +7,10 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::ProstCodec;
 
-/// What a buffer begins with; it grows with a larger message.
+/// The initial size of a buffer; it grows for a larger message.
 const FIRST_BYTES: usize = 256;
 
-/// Messages that are ready are sent together up to this, as in tonic.
+/// Messages that are ready are batched up to this size, as in tonic.
 const TOGETHER_BYTES: usize = 32 << 10;
 
 /// A prost codec with small buffers, which encodes `T` and decodes `U`.

@@ -1,4 +1,4 @@
-//! What both command lines share: the language, hidden questions, wrapped text, manual pages.
+//! Shared by both CLIs: language selection, prompts, text wrapping, man pages.
 
 mod man_pages;
 mod wrap;
@@ -32,7 +32,7 @@ pub struct LanguageOption {
 }
 
 impl LanguageOption {
-    /// Chooses the language of this process, and says why if it is not the one that was wished for.
+    /// Sets the language of this process, and prints a warning if it is not the requested one.
     pub fn grant(self) {
         let chosen = Language::choose(self.lang, &locale(), io::stdout().is_terminal());
         if self.lang.is_some_and(|wish| wish != chosen) {
@@ -61,17 +61,17 @@ pub enum TokenInputError {
     },
     #[error("ask for the token: {0}")]
     Terminal(#[from] io::Error),
-    /// It is none.
+    /// The input is not a valid token.
     #[error(transparent)]
     Bad(#[from] joining::Error),
 }
 
-/// Tells whether a person can be asked.
+/// Whether stdin and stderr are terminals, so that the user can be prompted.
 pub fn is_somebody_there() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Reads a token: from the file, or the environment, or else from whoever sits at the terminal.
+/// Reads a token from the file, or the environment, or else by prompting at the terminal.
 pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if let Some(file) = file {
         let failed = |source| TokenInputError::File { file: file.to_owned(), source };
@@ -86,14 +86,14 @@ pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     Ok(hidden("Token (it is not shown): ")?.parse()?)
 }
 
-/// Asks for something that is not shown while it is typed.
+/// Prompts for input with echo turned off.
 pub fn hidden(question: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let before = tcgetattr(io::stdin())?;
     let mut silent = before.clone();
     silent.local_modes.remove(LocalModes::ECHO);
     silent.local_modes.insert(LocalModes::ECHONL);
-    // Before it is asked: what is typed earlier is dropped, and a program may answer at once.
+    // Before the prompt is printed: earlier input is discarded, and a script may answer immediately.
     tcsetattr(io::stdin(), OptionalActions::Flush, &silent)?;
     write!(stderr, "{}", sanitize(&translate(question)))?;
     stderr.flush()?;
@@ -104,7 +104,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
     Ok(answer.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Asks something; an empty answer means what is offered.
+/// Prompts for a line; an empty answer means `offered`.
 pub fn ask_openly(question: &str, offered: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let offer = if offered.is_empty() { String::new() } else { format!(" [{offered}]") };

@@ -1,8 +1,9 @@
-//! Outgoing connections that keep off the ports of DolphinDB's nodes.
+//! Outgoing connections whose source ports avoid the ports of DolphinDB's nodes.
 //!
-//! The kernel gives an outgoing connection any port of its range that is free, and on some sites the nodes' ports are
+//! The kernel gives an outgoing connection any free port of its ephemeral range, and on some sites the nodes' ports are
 //! in that range. While a node is down its port is free. A connection that got it, and lives for days, would keep the
-//! node from starting. So the host agent chooses ports itself there, and never has one of these, not even for a moment.
+//! node from starting. So on such sites the host agent chooses source ports itself, and never binds a node's port, not
+//! even briefly.
 
 use std::{
     collections::BTreeSet,
@@ -21,17 +22,17 @@ use tokio::{
     time::timeout,
 };
 
-/// What the kernel chooses from, and what it leaves out: two numbers, and ranges with commas between them.
+/// The kernel's ephemeral port range (two numbers), and the ports reserved from it (comma-separated ranges).
 const RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
 
-/// Ports that are tried for one connection, at most.
+/// The maximum number of source ports tried for one connection.
 const TRIES: usize = 2_000;
 
-/// The nodes' ports. They hold for all connections of this process, whoever makes them.
+/// The nodes' ports. They are avoided by all connections of this process.
 static NODES: RwLock<BTreeSet<u16>> = RwLock::new(BTreeSet::new());
 
-/// Keeps all later connections of this process off these ports.
+/// Makes all later connections of this process avoid these source ports.
 pub fn keep_off(ports: impl IntoIterator<Item = u16>) {
     let new: Vec<u16> = {
         let known = NODES.read();
@@ -42,14 +43,15 @@ pub fn keep_off(ports: impl IntoIterator<Item = u16>) {
     }
 }
 
-/// How long an address is tried alone. Then the next one is tried beside it: a server may have an IPv6 address that
-/// leads nowhere, and healthy nodes would seem silent.
+/// The delay before the next address is tried concurrently: a server may have an unroutable IPv6 address, and healthy
+/// nodes would seem unresponsive.
 const ALONE: Duration = Duration::from_millis(250);
 
-/// Connects to the first address that accepts, from a port that is no node's. Whoever calls this sets a limit.
+/// Connects to the first address that accepts, from a source port that belongs to no node. The caller must set a
+/// timeout.
 ///
 /// # Errors
-/// Why the last address cannot be connected to.
+/// The error of the last address that failed.
 pub async fn connect(to: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
     let places: Vec<SocketAddr> = lookup_host(to).await?.collect();
@@ -85,7 +87,7 @@ struct SourcePorts {
 }
 
 impl SourcePorts {
-    /// None where the kernel would give no node's port away.
+    /// `None` if the kernel would never assign a node's port.
     fn now() -> Option<Self> {
         let nodes = NODES.read().clone();
         if nodes.is_empty() {
@@ -110,7 +112,7 @@ impl SourcePorts {
         Some(Self { range, not })
     }
 
-    /// The ports, beginning anywhere: those at the beginning of the range would soon be used up.
+    /// The usable ports, from a random offset: those at the start of the range would soon be used up.
     fn ports(&self) -> impl Iterator<Item = u16> {
         let count = self.range.clone().count().max(1);
         let anywhere = usize::try_from(RandomState::new().hash_one(0) >> 33).unwrap_or(0) % count;
@@ -126,7 +128,7 @@ impl SourcePorts {
         };
         for port in self.ports().take(TRIES) {
             let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-            // What is left of an earlier connection is in nobody's way.
+            // Leftovers of an earlier connection must not block the port.
             socket.set_reuseaddr(true)?;
             let made = match socket.bind(SocketAddr::new(any, port)) {
                 Ok(()) => socket.connect(to).await,

@@ -1,4 +1,4 @@
-//! Typed JSON inside gRPC messages, and how large they may be; texts in any encoding.
+//! Typed JSON inside gRPC messages, with its size limits; and decoding of text in any encoding.
 
 mod encoding;
 
@@ -15,7 +15,7 @@ pub enum Error {
         "a `{what}` document has schema {found}, this build reads up to {known}: upgrade this side"
     )]
     Newer {
-        /// Which document.
+        /// The document type.
         what: &'static str,
         /// Its schema.
         found: u32,
@@ -29,14 +29,14 @@ pub enum Error {
         "a `{what}` document has the unknown key `{key}`: correct it, or upgrade the coordinators"
     )]
     UnknownKey {
-        /// Which document.
+        /// The document type.
         what: &'static str,
         /// The path of the key, with dots.
         key: String,
     },
     #[error("a `{what}` document is malformed")]
     Malformed {
-        /// Which document.
+        /// The document type.
         what: &'static str,
         /// Where and why.
         #[source]
@@ -44,7 +44,7 @@ pub enum Error {
     },
 }
 
-/// Wraps a value. Panics never: our types have no map with keys other than text.
+/// Serializes a value. Never panics: our types have no maps with non-string keys.
 pub fn wrap<T: Serialize>(value: &T) -> Document {
     Document {
         schema: grayfin_types::SCHEMA,
@@ -52,7 +52,7 @@ pub fn wrap<T: Serialize>(value: &T) -> Document {
     }
 }
 
-/// The same for a reader of its reasons: each gets the facts of which its texts are made.
+/// Serializes a value, and adds to each of its reasons the placeholder values of the reason's texts.
 pub fn wrap_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
     for reason in value.reasons_mut() {
         let facts = grayfin_language::facts([reason.evidence.as_str(), &reason.remedy]).into_iter();
@@ -61,7 +61,7 @@ pub fn wrap_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
     wrap(&value)
 }
 
-/// Reads a document that must be there.
+/// Deserializes a required document.
 pub fn read<T: DeserializeOwned>(
     what: &'static str,
     document: Option<&Document>,
@@ -73,7 +73,7 @@ pub fn read<T: DeserializeOwned>(
     serde_json::from_slice(&document.json).map_err(|source| Error::Malformed { what, source })
 }
 
-/// The same for a request. An unknown key is refused: its sender expects an effect, as of `dry_run`.
+/// Deserializes a request. An unknown key is refused: its sender expects it to have an effect, as with `dry_run`.
 pub fn read_request<T: DeserializeOwned>(
     what: &'static str,
     document: Option<&Document>,
@@ -84,20 +84,20 @@ pub fn read_request<T: DeserializeOwned>(
         unknown.get_or_insert_with(|| grayfin_types::text::cut(&path.to_string()).to_string());
     });
     match unknown {
-        // First, for a misspelt key is also a missing one.
+        // Reported first, because a misspelt key is also a missing one.
         Some(key) => Err(Error::UnknownKey { what, key }),
         None => request.map_err(|source| Error::Malformed { what, source }),
     }
 }
 
-/// The largest one, in bytes. Settings of thousands of clusters fit, and so does any plan's request.
+/// The maximum size of a request, in bytes. Settings of thousands of clusters fit, and so does any plan's request.
 pub const REQUEST_MAX: usize = 1 << 20;
 
-/// One piece of a package that an operator sends, in bytes. On a slow line a larger one would hold up the pings behind
-/// it, and the connection would end.
+/// The chunk size of an operator's package upload, in bytes. On a slow link a larger chunk would delay the pings behind
+/// it, and the connection would be dropped.
 pub const PIECE_SENT: usize = 256 << 10;
 
-/// Returns how many bytes a request takes on its way.
+/// The size of a request on the wire, in bytes.
 pub fn size(request: &impl prost::Message) -> usize {
     request.encoded_len()
 }

@@ -14,17 +14,16 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct SentFacts {
     takes_looked_again: bool,
-    /// The look that began last, as coordinators keep it.
+    /// Per cluster, the facts of the probe that started last, as the coordinators store them.
     newest: BTreeMap<ClusterId, HostFacts>,
 }
 
 impl SentFacts {
-    /// Begins with a session.
     pub fn after(welcome: &Welcome) -> Self {
         Self { takes_looked_again: welcome.takes_looked_again, newest: BTreeMap::new() }
     }
 
-    /// Makes the message of a look. Each must be sent, in this order.
+    /// Encodes a probe's facts, in full or as a delta. Every message must be sent, in this order.
     pub fn message(&mut self, facts: HostFacts) -> Message {
         let known = self.newest.get_mut(&facts.cluster);
         if !self.takes_looked_again || known.as_ref().is_some_and(|known| known.look > facts.look) {

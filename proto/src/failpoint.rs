@@ -1,10 +1,9 @@
-//! Fail points: named places where a test can end the process at once, or let it stand still.
+//! Fail points: named places where a test can kill or suspend the process.
 //!
-//! Debug builds only; release builds contain none. `GRAYFIN_FAILPOINT=NAME[:N],…` ends the process
-//! with code `EXIT_CODE` when it reaches one of the places NAME for the N-th time (1 by default).
-//! `GRAYFIN_STOPPOINTS=NAME,NAME,…` makes the process stand still (SIGSTOP) when it first reaches
-//! each of these places, so that a test can do something meanwhile and let it go on (SIGCONT).
-//! Coordinator and host agent each list their places: `fail-points` prints them.
+//! Debug builds only; release builds contain none. `GRAYFIN_FAILPOINT=NAME[:N],…` makes the process exit with code
+//! `EXIT_CODE` when it hits one of the points NAME for the N-th time (1 by default). `GRAYFIN_STOPPOINTS=NAME,NAME,…`
+//! suspends the process (SIGSTOP) when it first hits each of these points, so that a test can do something meanwhile
+//! and then resume it (SIGCONT). Coordinator and host agent each list their points: `fail-points` prints them.
 
 use std::{
     sync::{
@@ -23,23 +22,23 @@ pub const EXIT_CODE: i32 = 77;
 /// The environment variable that names the fail point.
 pub const VARIABLE: &str = TestSwitch::FailPoint.variable();
 
-/// The environment variable that names the places at which the process stands still.
+/// The environment variable that names the stop points, at which the process suspends itself.
 pub const STOPS: &str = TestSwitch::StopPoints.variable();
 
-/// The target of what is logged here; in debug builds each passed place is traced.
+/// The log target of this module; debug builds trace every fail point that is hit.
 pub const TARGET: &str = "grayfin_failpoint";
 
 /// In this time a process that was sent SIGSTOP has stopped.
 const STOPS_WITHIN: Duration = Duration::from_millis(500);
 
-/// A fail point that a test has enabled, with the passes left until it fires.
+/// A fail point that a test has enabled, with the hits left until it fires.
 struct ArmedFailPoint {
     name: String,
     left: AtomicU32,
 }
 
 impl ArmedFailPoint {
-    /// Reads `NAME[:N],…`.
+    /// Parses `NAME[:N],…`.
     fn all(text: &str) -> Vec<Self> {
         let arm = |place: &str| {
             let (name, times) = place.rsplit_once(':').unwrap_or((place, "1"));
@@ -49,7 +48,7 @@ impl ArmedFailPoint {
         text.split(',').filter(|it| !it.is_empty()).map(arm).collect()
     }
 
-    /// Counts a pass of the place made of these parts. True if it is this one, and for the N-th time.
+    /// Counts a hit if `parts` name this fail point. True on the N-th hit.
     fn fires(&self, parts: &[&str]) -> bool {
         self.name.split('.').eq(parts.iter().flat_map(|part| part.split('.')))
             && self.left.fetch_sub(1, Ordering::SeqCst) == 1
@@ -61,16 +60,16 @@ fn armed() -> &'static [ArmedFailPoint] {
     ARMED.get_or_init(|| ArmedFailPoint::all(&TestSwitch::FailPoint.value().unwrap_or_default()))
 }
 
-/// Tells whether the process should end now, at the place made of these parts.
+/// Counts a hit of the fail point named by `parts`, and returns whether the process should exit now.
 pub fn is_fail_point(parts: &[&str]) -> bool {
     if cfg!(debug_assertions) {
-        // For tests that ask which places a run passes.
+        // For tests that check which fail points a run hits.
         tracing::trace!(target: TARGET, place = parts.join("."), "passed");
     }
     armed().iter().any(|armed| armed.fires(parts))
 }
 
-/// Takes a place off the list of those at which the process stands still, if it is on it.
+/// Removes the point from the pending stop points, and returns whether it was one.
 fn is_stop(parts: &[&str]) -> bool {
     static LEFT: OnceLock<Mutex<Vec<String>>> = OnceLock::new();
     let left = LEFT.get_or_init(|| {
@@ -88,8 +87,8 @@ fn wait_for_stop() {
     std::thread::sleep(STOPS_WITHIN);
 }
 
-/// Stands still until somebody sends SIGCONT. Another thread than this one may be the one that
-/// takes the signal, and this one must not run on until the whole process has stopped.
+/// Suspends the process until SIGCONT. Another thread may take the signal, so this one must not continue until the
+/// whole process has stopped.
 fn stand_still(place: &str) {
     tracing::warn!(target: TARGET, place, "stop point reached");
     let own = rustix::process::getpid();
@@ -99,8 +98,8 @@ fn stand_still(place: &str) {
     wait_for_stop();
 }
 
-/// Ends the process if this is the place, or lets it stand still. Steps may have places of their
-/// own, named `step.NAME.WHAT`.
+/// Suspends or exits the process if a test has armed this point. Steps may have their own points, named
+/// `step.NAME.WHAT`.
 pub fn pass_fail_point(parts: &[&str]) {
     if is_stop(parts) {
         stand_still(&parts.join("."));
@@ -110,7 +109,7 @@ pub fn pass_fail_point(parts: &[&str]) {
     }
 }
 
-/// Ends the process at once, without unwinding, flushing or saying goodbye.
+/// Exits immediately, without unwinding, flushing or a graceful shutdown.
 #[expect(clippy::exit, reason = "a fail point stands in for kill -9")]
 pub fn end_at_fail_point(place: &str) -> ! {
     tracing::error!(target: TARGET, place, "fail point reached");

@@ -1,9 +1,9 @@
-//! Joining: how somebody without a certificate speaks to a coordinator, once.
+//! Joining: the one call that a party without a certificate makes to a coordinator.
 //!
-//! It is told from everybody else by the protocol that it names in its TLS hello, before anything is read
-//! from it. The coordinator then asks for no certificate, shows its CA beside its own one, and hands the
-//! connection to a server that knows nothing but `Joining.Join`. The joining side sends nothing before the
-//! coordinator's certificate has proven to be from the CA that the token names.
+//! A joining client is recognized by the ALPN protocol in its TLS hello, before anything else is read from it. The
+//! coordinator then requests no client certificate, presents its CA along with its own certificate, and hands the
+//! connection to a server that offers only `Joining.Join`. The client sends nothing until it has verified that the
+//! coordinator's certificate is from the CA that the token names.
 
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
 
@@ -33,13 +33,13 @@ use crate::{
     v1::{JoinAnswer, JoinRequest, joining_client::JoiningClient},
 };
 
-/// What somebody who joins names in the TLS hello; a coordinator that lets nobody join does not know it.
+/// The ALPN protocol of a joining client; a coordinator that accepts no joins does not support it.
 pub(crate) const PROTOCOL: &[u8] = b"grayfin-join/1";
 
-/// For an answer: a majority of the coordinators writes it down, and a certificate is made.
+/// The timeout for a response: a quorum of the coordinators records the join, and a certificate is issued.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// Makes the server side for those who have no certificate.
+/// The TLS configuration for clients without a certificate.
 pub(crate) fn server(
     resolver: &Arc<Reloadable>,
 ) -> Result<rustls::ServerConfig, certificate_files::Error> {
@@ -82,7 +82,7 @@ fn listed(troubles: &[String]) -> String {
     troubles.join("; ")
 }
 
-/// Sends a request to whichever coordinator leads: `first`, if one is given, then those that the token names.
+/// Sends a join request to the leader. Tries `first`, if given, then the coordinators that the token names.
 pub async fn ask(
     token: &JoinToken,
     first: Option<&str>,
@@ -122,7 +122,7 @@ async fn ask_one(
     }
 }
 
-/// Connects without a certificate, once the coordinator's own one has proven to be from this CA.
+/// Connects without a client certificate, and verifies that the coordinator's certificate is from this CA.
 pub async fn channel(ca: &Fingerprint, address: &str) -> Result<Channel, String> {
     let failed = |why: &dyn fmt::Display| format!("`{address}`: {why}");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -205,30 +205,30 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 }
 
-// What somebody joins with who has no certificate yet: one short text.
+// Join tokens: one short text for a party that has no certificate yet.
 //
-// It says where the coordinators are and how to know them, and carries a secret that is good for one
-// party. The coordinators keep a hash of the secret, and nothing else of it.
+// A token says where the coordinators are and how to authenticate them, and carries a secret that is valid for one
+// party. The coordinators store only a hash of the secret.
 
-/// What every token begins with, so that a password which was pasted by mistake is not taken for one.
+/// The prefix of every token, so that a password pasted by mistake is not taken for one.
 const PREFIX: &str = "GFJ";
 
-/// The form of what is in it.
+/// The format version of a token.
 const FORM: u8 = 1;
 
-/// Bytes of its id: enough for all tokens that a site ever makes.
+/// Bytes of the token's id: enough for all tokens that a site ever creates.
 const ID: usize = 5;
 
-/// Bytes of its secret: nobody guesses it.
+/// Bytes of the token's secret: too many to guess.
 const SECRET: usize = 16;
 
-/// Bytes of the CA's hash. Nobody finds another certificate with the same ones.
+/// Bytes of the CA's hash: too many to find another certificate with the same ones.
 const FINGERPRINT: usize = 20;
 
-/// Bytes that show that a letter is wrong.
+/// Bytes of the checksum, which detects typos.
 const CHECK: usize = 3;
 
-/// No token is longer. It names sixteen coordinators at most.
+/// The maximum length of a token. It names sixteen coordinators at most.
 const TEXT_MAX: usize = 4_096;
 
 /// A CA's certificate, by its hash.
@@ -238,23 +238,23 @@ pub struct Fingerprint(Vec<u8>);
 /// What a party without a certificate joins with.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Which one it is; no secret.
+    /// Identifies the token; not secret.
     pub id: String,
     secret: Vec<u8>,
     /// The CA that the coordinators' certificates are from.
     pub ca: Fingerprint,
-    /// Where the coordinators are.
+    /// The coordinators' addresses.
     pub addresses: Vec<String>,
-    /// The name that the host gets, if whoever made the token has chosen one.
+    /// The name that the host gets, if the token's creator has chosen one.
     pub host: Option<HostId>,
 }
 
-/// Why a text is no token. The text is never part of it.
+/// Why a text is not a token. The error never contains the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("that is not a token: one begins with `{PREFIX}`, and `grayfin token create` makes it")]
     NoToken,
-    /// A part is missing, or a letter is another one.
+    /// The token is truncated or mistyped.
     #[error("the token is not complete, or a letter in it is wrong: copy it once more")]
     Damaged,
     #[error("the token is of a newer Grayfin: install the same version here")]
@@ -287,7 +287,7 @@ impl fmt::Debug for JoinToken {
 }
 
 impl JoinToken {
-    /// Makes one with a new id and a new secret; none if the system has no randomness.
+    /// Generates a token with a new id and secret; `None` if the system has no randomness.
     pub fn make(ca: Fingerprint, addresses: Vec<String>, host: Option<HostId>) -> Option<Self> {
         let mut random = [0_u8; ID + SECRET];
         rustls::crypto::ring::default_provider().secure_random.fill(&mut random).ok()?;
@@ -300,7 +300,7 @@ impl JoinToken {
         &self.secret
     }
 
-    /// Returns the token's text: the only place where the secret can be read.
+    /// Encodes the token as text: the only output that reveals the secret.
     pub fn text(&self) -> String {
         let id = BASE32_NOPAD.decode(self.id.to_ascii_uppercase().as_bytes()).unwrap_or_default();
         let host = self.host.as_ref().map(HostId::as_str).unwrap_or_default();
@@ -314,7 +314,7 @@ impl JoinToken {
     }
 }
 
-/// Returns what the coordinators keep of a secret.
+/// The hash that the coordinators store in place of a secret.
 pub fn hash_of(secret: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(secret))
 }
@@ -330,7 +330,7 @@ fn check(bytes: &[u8]) -> Vec<u8> {
 impl FromStr for JoinToken {
     type Err = Error;
 
-    /// Reads a token however it was copied: in several lines, with spaces, in small letters.
+    /// Accepts line breaks, spaces and lower case, which copying may introduce.
     fn from_str(text: &str) -> Result<Self, Error> {
         if text.len() > TEXT_MAX {
             return Err(Error::NoToken);

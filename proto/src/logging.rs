@@ -5,14 +5,14 @@ use std::io::Write;
 use grayfin_types::rule::TestSwitch;
 use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// Ours are the state changes; what libraries tell at `info` is about single connections, votes and entries.
+/// Our own `info` logs are state changes; those of libraries are about single connections, votes and entries.
 const DEFAULT_FILTER: &str = "info,openraft=warn,h2=warn,hyper=warn,tower=warn,rustls=warn";
 
 fn logs_json() -> bool {
     std::env::var("GRAYFIN_LOG_FORMAT").is_ok_and(|format| format == "json")
 }
 
-/// Says on stderr which test switches this debug build obeys, if any is set. No filter of the log hides that.
+/// Prints a warning on stderr if this debug build has active test switches. No log filter hides it.
 pub fn warn_of_test_switches() {
     let switches = TestSwitch::in_force();
     if switches.is_empty() {
@@ -27,7 +27,7 @@ pub fn warn_of_test_switches() {
     writeln!(std::io::stderr(), "{line}").ok();
 }
 
-/// Starts logging for this process. A second call changes nothing.
+/// Initializes logging for this process. Idempotent.
 pub fn start_logging() {
     let filter =
         EnvFilter::try_from_env("GRAYFIN_LOG").unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));

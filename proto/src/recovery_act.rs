@@ -1,7 +1,7 @@
 //! Signing and verifying the operator's act that raises a group's incarnation (S2).
 //!
-//! The signature is made with the key of an operator's certificate, so that a host agent needs
-//! nothing but the CA's certificate to tell an operator's act from a copied folder.
+//! The signature is made with the key of an operator's certificate, so that a host agent needs only the CA's
+//! certificate to distinguish an operator's act from a copied state directory.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     certificates::{self, Identity},
 };
 
-/// What `grayfin pki` makes first; keys of a site's own CA after it.
+/// First the scheme of the keys that `grayfin pki` generates, then those of a site's own CA.
 const SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::ECDSA_NISTP256_SHA256,
     SignatureScheme::ECDSA_NISTP384_SHA384,
@@ -35,7 +35,7 @@ pub enum Error {
     NotOperator(Identity),
     #[error("the signer's certificate")]
     Identity(#[from] certificates::IdentityError),
-    /// The act or its signature is not what it should be.
+    /// The act or its signature is invalid.
     #[error("{0}")]
     Invalid(String),
 }
@@ -75,7 +75,7 @@ pub fn verify(ca: &Path, signed: &SignedRecoveryAct) -> Result<(RecoveryAct, Str
     verify_at(ca, signed, UnixTime::now())
 }
 
-/// The certificate may have ended since: a host that was away gets the act when it is back.
+/// The certificate may have expired since signing: a host that was offline gets the act when it returns.
 fn verify_at(
     ca: &Path,
     signed: &SignedRecoveryAct,

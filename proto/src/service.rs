@@ -1,6 +1,7 @@
-//! Our own programs as services: of systemd, or of the scripts in `/etc/init.d` that a package has put there.
+//! Runs our own binaries as services: under systemd, or through the scripts that a package has installed in
+//! `/etc/init.d`.
 //!
-//! Nothing here is newer than systemd 219. A unit that is there, from a package or by hand, is used as it is.
+//! Nothing here needs more than systemd 219. An existing unit, from a package or written by hand, is used as it is.
 
 use std::{
     fs, io,
@@ -8,42 +9,42 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// It exists where systemd is the first process, and nowhere else.
+/// This directory exists if and only if systemd is PID 1.
 const RUNS: &str = "/run/systemd/system";
 
-/// Where a unit that is made here goes.
+/// The directory for units that Grayfin creates.
 const OWN: &str = "/etc/systemd/system";
 
-/// Where others put theirs.
+/// The directories with units from other sources.
 const OTHERS: [&str; 3] =
     ["/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// Where scripts start services, without systemd.
+/// The directory of init scripts, for machines without systemd.
 const SCRIPTS: &str = "/etc/init.d";
 
-/// The first line of a unit that was made here, and may therefore be removed.
+/// The first line of a unit that Grayfin created, and may therefore remove.
 const MARK: &str = "# Made by Grayfin, which removes it again.";
 
-/// What the shipped units say of where the programs are.
+/// The directory of the binaries in the shipped units.
 const SHIPPED: &str = "/opt/grayfin/bin/";
 
-/// Why a service is not as it should be.
+/// Why managing a service failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{action} `{}`", file.display())]
     File {
         /// `write`, `remove`.
         action: &'static str,
-        /// The file that it was done to.
+        /// The affected file.
         file: PathBuf,
         #[source]
         source: io::Error,
     },
     #[error("`{command}` failed: {why}")]
     Refused {
-        /// What was asked.
+        /// The command that was run.
         command: String,
-        /// Its words.
+        /// Its error message.
         why: String,
     },
 }
@@ -66,7 +67,7 @@ enum ServiceManager {
 }
 
 impl Service {
-    /// Returns it if something on this machine can run it.
+    /// Returns the service if this machine has a service manager that can run it.
     pub fn here(self) -> Option<Self> {
         self.manager().map(|_| self)
     }
@@ -83,13 +84,13 @@ impl Service {
         self.unit.trim_end_matches(".service")
     }
 
-    /// Returns the unit's file, wherever it came from; none without systemd.
+    /// The unit's file, whoever installed it; `None` without systemd.
     pub fn file(&self) -> Option<PathBuf> {
         let all = std::iter::once(&OWN).chain(&OTHERS);
         all.map(|folder| Path::new(folder).join(self.unit)).find(|file| file.exists())
     }
 
-    /// Makes the unit for a program, unless something starts it already.
+    /// Creates the systemd unit for a binary, unless a unit or an init script exists.
     pub fn install(&self, program: &Path) -> Result<(), Error> {
         if self.manager() != Some(ServiceManager::Systemd) || self.file().is_some() {
             return Ok(());
@@ -99,14 +100,13 @@ impl Service {
         fs::write(&file, self.text(program)).map_err(failed)
     }
 
-    /// The unit's text: the shipped one, with the place where the program is.
+    /// The shipped unit, with the binary's actual directory.
     fn text(&self, program: &Path) -> String {
         let folder = program.parent().unwrap_or_else(|| Path::new("/"));
         let place = format!("{}/", folder.display().to_string().trim_end_matches('/'));
         format!("{MARK}\n{}", self.shipped.replace(SHIPPED, &place))
     }
 
-    /// Tells whether it runs.
     pub fn is_active(&self) -> bool {
         match self.manager() {
             Some(ServiceManager::Systemd) => {
@@ -117,9 +117,9 @@ impl Service {
         }
     }
 
-    /// Starts it, or starts it again with what is new, now and at each boot.
+    /// Enables the service at boot, and starts or restarts it.
     pub fn start(&self) -> Result<(), Error> {
-        // A script that is there is run at each boot.
+        // An installed init script always runs at boot.
         if let Some(ServiceManager::Script(script)) = self.manager() {
             return run(&script, &["restart"]);
         }
@@ -128,9 +128,9 @@ impl Service {
         systemctl(&["restart", self.unit])
     }
 
-    /// Ends it, and keeps it from being started at the next boot.
+    /// Stops the service, and disables it at boot.
     pub fn stop(&self) -> Result<(), Error> {
-        // At a boot the script does nothing without the configuration, which goes next.
+        // At boot the script does nothing without the configuration, which is removed next.
         if let Some(ServiceManager::Script(script)) = self.manager() {
             return run(&script, &["stop"]);
         }
@@ -138,7 +138,7 @@ impl Service {
         systemctl(&["disable", self.unit])
     }
 
-    /// Removes the unit if it was made here.
+    /// Removes the unit if Grayfin created it.
     pub fn remove(&self) -> Result<(), Error> {
         let file = Path::new(OWN).join(self.unit);
         if !fs::read_to_string(&file).is_ok_and(|text| text.starts_with(MARK)) {
@@ -149,7 +149,7 @@ impl Service {
         systemctl(&["daemon-reload"])
     }
 
-    /// What a person types to start it.
+    /// The command that a user types to start the service.
     pub fn how_to_start(&self) -> String {
         match self.manager() {
             Some(ServiceManager::Script(script)) => format!("sudo {} start", script.display()),
@@ -160,7 +160,7 @@ impl Service {
         }
     }
 
-    /// What a person types to have it read its configuration again.
+    /// The command that a user types to make the service reread its configuration.
     pub fn how_to_restart(&self) -> String {
         match self.manager() {
             Some(ServiceManager::Script(script)) => format!("sudo {} restart", script.display()),
@@ -170,7 +170,7 @@ impl Service {
         }
     }
 
-    /// Where it writes what goes wrong.
+    /// Where a user finds the service's log.
     pub fn log(&self) -> String {
         match self.manager() {
             Some(ServiceManager::Script(_)) => format!("`/var/log/{}.log`", self.name()),

@@ -1,7 +1,7 @@
-//! What the ledger consists of.
+//! The ledger's entry types.
 //!
-//! Stored as JSON behind a version byte ([`VERSION`]). A field is never given another meaning; new
-//! fields have defaults, new variants raise the version.
+//! Stored as JSON behind a version byte ([`VERSION`]). A field never changes its meaning; new fields have defaults, new
+//! variants raise the version.
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
@@ -15,16 +15,16 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The key under which the step `backup` notes a backup that is taken and proven: a [`VerifiedBackup`] and more.
+/// The journal key under which the step `backup` records a verified backup: a [`VerifiedBackup`] with extra fields.
 pub const BACKUP_TAKEN: &str = "taken";
 
-/// The key under which a step notes the units that went down with a node and do not run again.
+/// The journal key under which a step records the units that went down with a node and are not running again.
 pub const UNITS_DOWN: &str = "units-down";
 
-/// The newest form of entries that this build knows; it reads this one and older ones. Each entry is
-/// written in the oldest form that has it ([`EntryBody::version`]).
+/// The newest entry format version; this build reads it and older ones. Each entry is written in the oldest version
+/// that can represent it ([`EntryBody::version`]).
 ///
-/// 6: a start that changed nothing is taken back. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
+/// 6: undo of a start that changed nothing. 7: another tool takes the host's turn. 8: an operator vouches for a fact.
 pub const VERSION: u8 = 8;
 
 /// An entry of the write-ahead ledger. Positions count from 1.
@@ -40,94 +40,90 @@ pub struct LedgerEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum EntryBody {
-    /// The ledger was made; always the first entry and only that.
+    /// The ledger was created. Always the first entry, and never a later one.
     Made {
         /// Its random id (S8).
         ledger: LedgerId,
-        /// Whose it is.
+        /// The host that owns the ledger.
         host: HostId,
     },
     /// A higher authority than before was seen (S2).
     Raised {
-        /// The authority that counts from now on; orders of an older one are refused.
+        /// The new authority; orders from an older one are refused.
         authority: Authority,
     },
-    /// A coordinator that leads presented itself with a newer authority or membership.
+    /// A leader connected with a newer authority or membership.
     Welcomed {
         /// Its authority; a higher incarnation came with an operator's signed act.
         authority: Authority,
-        /// Place in the log of the group's membership.
+        /// Raft log index of the group's membership.
         membership: u64,
     },
     /// A token was promised: it and all lower ones are refused from here on (S2).
     Promised {
-        /// For which cluster it was asked.
+        /// The cluster that the promise was requested for.
         cluster: ClusterId,
         token: Token,
-        /// Who asked.
+        /// The requester.
         authority: Authority,
-        /// The host that is to be held under it; none from a coordinator that does not say it.
+        /// The host to be locked under the token; `None` if the coordinator does not send it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         held: Option<HostId>,
     },
-    /// An operator readmitted the host, its state proven (S8): the open lock is closed, the floor
-    /// taken.
+    /// An operator readmitted the host after verifying its state (S8): closes the open lock and adopts the token floor.
     Readmitted {
         /// The operator's act, with the token floor and the lock that it closes.
         readmit: Readmit,
-        /// Who says so.
+        /// The coordinator that delivered it.
         authority: Authority,
     },
-    /// An order was taken up or refused; its number is used up.
+    /// An order was accepted or rejected; its number is consumed.
     Ordered {
         order: Box<Order>,
-        /// What was answered, and is answered again to repeats.
+        /// The response, which is replayed for duplicates.
         answer: OrderResponse,
         /// The kernel's boot id at this time.
         boot_id: String,
     },
-    /// The preparation of a rollout went on.
+    /// Staging progress.
     Staging {
         cluster: ClusterId,
         number: OrderNumber,
-        /// What happened.
         event: StagingEvent,
     },
-    /// A canary order was carried out and its report was handed over.
+    /// A canary order was executed and its report was handed off.
     CanaryAnswered { cluster: ClusterId, number: OrderNumber },
-    /// Intent: the controller of this host is about to get these temporary settings, or to be restored (S10).
-    /// Without changes: it is restored.
+    /// Intent: these temporary settings are about to be applied to this host's controller (S10). Without changes, the
+    /// controller is about to be restored.
     Temporary {
         cluster: ClusterId,
         asked: TemporarySettings,
-        /// What is changed on the controller from here on, or may be, with what was there before.
+        /// The settings that may be changed on the controller from here on, with their original values.
         changed: Vec<TemporarySetting>,
     },
-    /// The intent of an older host agent to change a setting on every controller, or to restore it. It is not
-    /// written any more.
+    /// Legacy, no longer written: an older host agent's intent to change or restore a setting on every controller.
     Effect {
         cluster: ClusterId,
-        /// The setting, and what was there before.
+        /// The setting and its original value.
         debt: LegacySettingOrder,
     },
-    /// The sequence of the open lock went on.
+    /// Progress of the open lock's host sequence.
     Sequence {
-        /// The lock.
+        /// The lock's fencing token.
         token: Token,
-        /// What happened.
         event: Event,
     },
 }
 
 impl EntryBody {
-    /// Returns the oldest form that has it.
+    /// Returns the oldest format version that can represent this entry.
     pub fn version(&self) -> u8 {
         match self {
             Self::Ordered { order, .. } if matches!(&order.task, Task::Run { plan } if plan.turn.is_some()) => {
                 7
             }
             Self::Ordered { order, .. } if matches!(order.task, Task::Vouch { .. }) => 8,
-            // The first entry about it.
+            // The first entry of a start's undo.
             Self::Sequence { event: Event::UndoStarted { step: Step::Start, .. }, .. } => 6,
             Self::Temporary { .. } => 5,
             Self::Sequence { event: Event::UndoStarted { again: true, .. }, .. } => 4,
@@ -154,7 +150,7 @@ impl EntryBody {
     }
 }
 
-/// Who commands: terms compare only within one incarnation, incarnations only within one group.
+/// A coordinator's authority. Terms compare only within one incarnation, incarnations only within one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
     /// Random id of the coordinator group.
@@ -165,16 +161,16 @@ pub struct Authority {
     pub term: Term,
 }
 
-/// An order of a coordinator, with its document read.
+/// A coordinator's order, with its payload parsed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// Who sent it.
+    /// The sender's authority.
     pub authority: Authority,
-    /// For which installation.
+    /// The target cluster.
     pub cluster: ClusterId,
     /// Its number for this cluster and host.
     pub number: OrderNumber,
-    /// The lock's token; 0 where none is needed.
+    /// The lock's fencing token; 0 where none is needed.
     pub token: Token,
     pub rollout: RolloutId,
     /// What to do.
@@ -189,13 +185,13 @@ pub enum Task {
     Stage { plan: Box<Plan> },
     /// Run the host sequence under the token.
     Run { plan: Box<Plan> },
-    /// Go on after a failure.
+    /// Resume after a failure.
     Retry,
-    /// Take back what was done, as S12 allows.
+    /// Roll back, as far as S12 allows.
     Undo,
-    /// Undo before the upgrade, else go forward to up.
+    /// Roll back if the upgrade has not begun, else continue until the host is up.
     Abort,
-    /// An operator vouches for a fact that this host's nodes do not tell, until the lock is closed.
+    /// An operator vouches for a fact that this host's nodes do not report. Valid until the lock is closed.
     Vouch {
         /// The fact, and who vouches for it.
         vouch: Vouch,
@@ -209,23 +205,23 @@ pub enum Task {
     },
     /// Stop writing.
     CanaryStop {
-        /// Which writer.
+        /// The writer to stop.
         canary: CanaryOrder,
     },
     /// Read acknowledged rows back.
     CanaryCheck {
-        /// Of which rollout.
+        /// Identifies the rollout.
         canary: CanaryOrder,
     },
-    /// The outcome of a [`EntryBody::Effect`]. It is not ordered any more.
+    /// Legacy, no longer sent: the outcome of a [`EntryBody::Effect`].
     Debt {
-        /// The change, and whether it was made or undone.
+        /// The change, and whether it was applied or reverted.
         debt: LegacySettingOrder,
     },
 }
 
 impl Task {
-    /// Tells whether it belongs to a lock, so that its token counts.
+    /// Whether the task belongs to a lock and so needs a fencing token.
     pub const fn needs_token(&self) -> bool {
         match self {
             Self::Run { .. }
@@ -246,11 +242,10 @@ impl Task {
 /// The host agent's response to an order. It is stored, so that a repeated order gets the same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderResponse {
-    /// It was taken up.
     pub accepted: bool,
-    /// Why not.
+    /// The error code of a rejection.
     pub code: Option<Code>,
-    /// Why not, in words.
+    /// The message of a rejection.
     pub why: String,
     /// The sequence's state after it, for orders with a token.
     pub state: Option<SequenceState>,
@@ -266,11 +261,11 @@ impl OrderResponse {
     }
 }
 
-/// What happened while staging.
+/// A staging event in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
 pub enum StagingEvent {
-    /// It is about to begin.
+    /// Intent: staging is about to begin.
     Started {
         /// Which attempt, from 1; a crash makes another one.
         attempt: u32,
@@ -278,23 +273,20 @@ pub enum StagingEvent {
     /// The package is here, verified and unpacked.
     Finished {
         seen: String,
-        /// How long it took.
         took_ms: u64,
     },
     /// It failed; nothing was disturbed.
     Failed {
-        /// The error code, which has a page.
         code: Code,
-        /// In words.
         message: String,
     },
 }
 
-/// What happened in a sequence.
+/// A host sequence event in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
 pub enum Event {
-    /// Intent: the step is about to be done.
+    /// Intent: the step is about to run.
     Started {
         step: Step,
         /// Which attempt, from 1; a crash makes another one.
@@ -306,60 +298,53 @@ pub enum Event {
     Finished {
         step: Step,
         seen: String,
-        /// How long it took.
         took_ms: u64,
-        /// The backup that was taken, where that was the step.
+        /// The backup that was taken, for the step `backup`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backup: Option<VerifiedBackup>,
-        /// What it noted under [`UNITS_DOWN`].
+        /// The units that the step recorded under [`UNITS_DOWN`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
     },
     /// The step refused or failed.
     Failed {
         step: Step,
-        /// The error code, which has a page.
         code: Code,
-        /// In words.
         message: String,
     },
-    /// Intent: the step is about to be undone. Of the step `start` this is the question whether it has changed
-    /// anything: the executable is held again, and the metadata are compared with the backup.
+    /// Intent: the step is about to be undone. For the step `start` this checks whether it changed anything: the
+    /// executable is held again, and the metadata are compared with the backup.
     UndoStarted {
         step: Step,
         /// Which attempt, from 1.
         attempt: u32,
-        /// It was undone earlier in this lock and not begun since: what has gone down again in the
-        /// meantime is brought back.
+        /// The step was undone earlier under this lock and not started since. Nodes that have gone down again meanwhile
+        /// are brought back up.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         again: bool,
     },
-    /// The step is undone; its journal is empty again. Of the step `start`: nothing of the new version can have run
-    /// that the old one could not follow, and there is a way back again (S12).
+    /// The step is undone and its journal cleared. For the step `start`: the new version cannot have done anything that
+    /// the old one could not follow, so rollback is possible again (S12).
     Undone {
         step: Step,
         seen: String,
-        /// How long it took.
         took_ms: u64,
     },
     /// The step could not be undone.
     UndoFailed {
         step: Step,
-        /// The error code, which has a page.
         code: Code,
-        /// In words.
         message: String,
     },
     /// An original value, captured once for the whole lock (S10).
     Captured {
-        /// Its name.
         key: String,
         value: Value,
     },
     /// A line of a step's journal.
     Journal {
         step: Step,
-        /// What kind of line.
+        /// The kind of journal line.
         key: String,
         value: Value,
     },
@@ -367,30 +352,30 @@ pub enum Event {
     GoingDown {
         /// The nodes that are stopped next.
         nodes: Vec<NodeAlias>,
-        /// Keys that are captured with it, as `true`: no other entry may stand between the last check and the signal.
+        /// Keys captured as `true` in the same entry: no other entry may come between the last check and the signal.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         marks: Vec<String>,
     },
-    /// The machine was restarted since the last entry that knew the boot id.
+    /// The machine rebooted since the last entry with a boot id.
     HostRestarted {
         /// The new boot id.
         boot_id: String,
     },
-    /// The sequence has ended. Only an order, or a restart of the machine, makes it go on.
+    /// The sequence has ended. Only an order or a reboot resumes it.
     Ended {
-        /// Which: up, refused, undone or failed.
+        /// The final state: up, refused, undone or failed.
         state: SequenceState,
     },
 }
 
-// What the coordinator is told about each entry. A pure function of the entry, so that after a
-// reconnect the same reports are sent again.
+// Maps entries to reports for the coordinator. A pure function of the entry, so that the same reports are resent after
+// a reconnect.
 
 /// Token, step, whether it is an undo, kind of report, and its summary.
 type ReportContent = (Token, Step, bool, ReportKind, String);
 
-/// Returns the report for the entry at `position`, if it makes one. `chain` is the ledger's running
-/// hash there.
+/// Returns the report for the entry at `position`, if it has one. `chain` is the ledger's running hash at that
+/// position.
 pub fn report_of(host: &HostId, position: u64, chain: &str, entry: &LedgerEntry) -> Option<Report> {
     let (token, step, undo, happened, seen) = match &entry.body {
         EntryBody::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
@@ -432,12 +417,12 @@ fn sequence(token: Token, event: &Event) -> Option<ReportContent> {
             let happened = ReportKind::Failed { code: *code, message: message.clone() };
             (token, *step, false, happened, nothing())
         }
-        // The sequence may have ended before: it is at work again.
+        // The sequence may have ended before, so report that it is running again.
         Event::UndoStarted { step, again: true, .. } => {
             let state = SequenceState::Running { step: *step };
             (token, *step, true, ReportKind::State { state }, nothing())
         }
-        // It goes on with the start, as far as anybody knows; the end of the sequence says what was found.
+        // Reported as part of the start; the sequence's final state carries the result.
         Event::UndoStarted { step: Step::Start, .. } => {
             let seen = "it failed; are the metadata as they were?".to_owned();
             (token, Step::Start, false, ReportKind::Started, seen)
@@ -478,7 +463,7 @@ fn staging(event: &StagingEvent) -> ReportContent {
     (Token(0), Step::Stage, false, happened, seen)
 }
 
-/// Returns the step that a state is about.
+/// Returns the step that a state refers to.
 const fn step_of(state: &SequenceState) -> Step {
     match state {
         SequenceState::Running { step }

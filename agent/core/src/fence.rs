@@ -1,4 +1,4 @@
-//! The fence: which promises may be given and which orders are taken (S2, S3, S8).
+//! Fencing: which promises may be given and which orders are accepted (S2, S3, S8).
 
 use grayfin_types::{
     ClusterId, Code, HostId, Token,
@@ -14,53 +14,51 @@ use crate::{
     state::{LastOrder, State},
 };
 
-/// Why something is refused without leaving a trace in the ledger.
+/// A refusal that is not recorded in the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub code: Code,
-    /// In words.
     pub why: String,
 }
 
-/// What to do about an authority.
+/// How an authority compares with the highest known one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthorityRank {
     /// It is the highest known.
     Known,
-    /// It is higher than all before: record it before it is obeyed.
+    /// It is higher than any before: record it before obeying it.
     Higher,
 }
 
 /// The fence's decision on a promise request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PromiseVerdict {
-    /// Record it, then say yes.
+    /// Record the entry, then grant the promise.
     Record(EntryBody),
-    /// Say yes: what is promised holds already.
+    /// Grant it: the promise already holds.
     Already,
-    /// Say no.
     Refuse(Refusal),
 }
 
 /// The fence's decision on a readmission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadmissionVerdict {
-    /// Record it, and say hello again.
+    /// Record the entry, then send a new hello.
     Record(Box<EntryBody>),
-    /// It is recorded.
+    /// The readmission is already recorded.
     Already,
-    /// Not now.
+    /// Refused for now.
     Refuse(Refusal),
 }
 
 /// The fence's decision on an order: record it, answer a duplicate, or refuse it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OrderVerdict {
-    /// Record it, then give the answer, then act.
+    /// Record the entry, then respond, then act.
     Record(Box<EntryBody>, OrderResponse),
-    /// It was answered before: the same again.
+    /// A duplicate: replay the stored response.
     Repeat(OrderResponse),
-    /// It is stale or not for us: say no, record nothing.
+    /// Stale or misaddressed: refuse, record nothing.
     Refuse(Refusal),
 }
 
@@ -72,8 +70,8 @@ fn outdated(why: String) -> Refusal {
     Refusal { code: Code::CoordinatorRefused, why }
 }
 
-/// Checks a coordinator that presents itself as the one that leads. `recovery_act` is an operator's act
-/// whose signature was verified. Returns what to record before it is listened to.
+/// Checks a coordinator that claims to be the leader. The signature of `recovery_act` must already be verified. Returns
+/// the entry to record before the coordinator is obeyed.
 pub fn welcome(
     state: &State,
     asked: &Authority,
@@ -107,7 +105,8 @@ pub fn welcome(
     Ok(news.then(|| EntryBody::Welcomed { authority: asked.clone(), membership }))
 }
 
-/// Checks who commands. A higher incarnation is never taken from here: [`welcome`] wants proof.
+/// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the proof that [`welcome`]
+/// checks.
 pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refusal> {
     if asked.group.is_empty() {
         return Err(stale("it names no coordinator group".to_owned()));
@@ -139,8 +138,8 @@ pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refu
     }
 }
 
-/// Checks a request to promise that every token up to `token` will be refused here. `held` is the host
-/// that is to be held under it, where the coordinator says it.
+/// Checks a request to promise that every token up to `token` will be refused here. `held` is the host to be locked
+/// under it, if the coordinator sends it.
 pub fn promise(
     state: &State,
     asked: &Authority,
@@ -175,10 +174,9 @@ pub fn promise(
     PromiseVerdict::Record(EntryBody::Promised { cluster, token, authority, held })
 }
 
-/// Checks an operator's readmission that came with the welcome of `by` (S8). `stale_ledger` says whether the
-/// coordinators call this ledger an old one. If they do not, an open lock is finished first: its sequence
-/// ends, and after a restart of the machine the host is up again. The caller makes sure that nothing runs
-/// that an earlier step began.
+/// Checks an operator's readmission that came with the welcome of `by` (S8). `stale_ledger` is set if the coordinators
+/// consider this ledger stale. Otherwise an open lock must finish first: its sequence ends, and after a reboot the host
+/// is up again. The caller ensures that no process of an earlier step still runs.
 pub fn readmission(
     state: &State,
     by: &Authority,
@@ -212,7 +210,7 @@ pub fn readmission(
     ReadmissionVerdict::Record(Box::new(EntryBody::Readmitted { readmit, authority }))
 }
 
-/// Checks an order. `boot_id` is the kernel's, now.
+/// Checks an order. `boot_id` is the kernel's current boot id.
 pub fn order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict {
     if let Err(refusal) = authority(state, &order.authority) {
         return OrderVerdict::Refuse(refusal);
@@ -238,7 +236,7 @@ pub fn order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict {
     OrderVerdict::Record(Box::new(body), answer)
 }
 
-/// Says why an order is not the next one, nor the last one again.
+/// Explains why an order is neither the next one nor a duplicate of the last.
 fn not_in_turn(order: &Order, last: &LastOrder) -> String {
     if order.number < last.number {
         return format!("order {} comes after order {} was taken", order.number, last.number);
@@ -366,7 +364,7 @@ fn undo(lock: &HostLock) -> OrderResponse {
     after(lock, HostLock::undo)
 }
 
-/// Says yes with the state that follows.
+/// Accepts the order, with the state that results from `change`.
 fn after(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> OrderResponse {
     let mut lock = lock.clone();
     change(&mut lock);
@@ -377,7 +375,7 @@ fn close(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     let closed = || OrderResponse::accept(Some(SequenceState::Closed));
     match &state.lock {
         Some(lock) if lock.token == order.token => {
-            // The sequence may not have noticed a restart yet, and nobody else brings the nodes up.
+            // The sequence may not have noticed a reboot yet, and nothing else brings the nodes up.
             let lock = lock.in_boot(boot_id);
             if lock.may_close() && lock.repeated_undo().is_none() {
                 return closed();
@@ -394,7 +392,7 @@ fn close(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     }
 }
 
-/// Says where a sequence stands, for messages.
+/// Describes a sequence state, for messages.
 pub fn describe_state(state: &SequenceState) -> String {
     match state {
         SequenceState::Running { step } => format!("running, at step `{step}`"),

@@ -1,5 +1,5 @@
-//! S4 from this host: may its nodes go down, by facts that were just seen from here? The rules are those of
-//! [`grayfin_types::cluster`], by which coordinators go as well.
+//! The local S4 check: may this host's nodes go down, given facts just probed from this host? It uses the rules in
+//! [`grayfin_types::cluster`], as the coordinators do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +14,8 @@ use grayfin_types::{
 /// Why the nodes must not go down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// The error code, which has a page.
     pub code: Code,
-    /// What was seen, with the node, chunk or group.
+    /// The finding, naming the node, chunk or group.
     pub message: String,
 }
 
@@ -27,22 +26,22 @@ fn refuse(code: Code, message: String) -> Refusal {
 /// Input of the local safety check before nodes stop (S4).
 #[derive(Debug, Clone)]
 pub struct GuardInput<'a> {
-    /// What was seen from this host, just now.
+    /// Facts just probed from this host.
     pub facts: &'a ClusterFacts,
     /// Every node of this host; all count as gone.
     pub gone: &'a BTreeSet<NodeAlias>,
-    /// Any of them has a process. Otherwise no replica goes with them: one that is missing may be here, and only
-    /// the upgrade may bring it back.
+    /// Whether any of these nodes has a process. If not, stopping them loses no replica: a missing one may be on this
+    /// host, and only the upgrade may bring it back.
     pub runs: bool,
     /// Which host each node is on, as the plan has it.
     pub hosts: &'a BTreeMap<NodeAlias, HostId>,
-    /// Facts older than this refuse; a scan of the chunks may be as old as its ration makes it.
+    /// Older facts cause a refusal. The chunk scan may be older by as much as its rate limit requires.
     pub fact_age_max_ms: u64,
-    /// An operator set aside that new partitions need room: the one part of S4 that can be.
+    /// An operator overrode the capacity check for new partitions, the only part of S4 that can be overridden.
     pub capacity_overridden: bool,
 }
 
-/// Evaluates a question. Returns in words what stays alive, or the first reason against stopping the nodes.
+/// Runs the safety check. Returns a description of what stays up, or the first reason not to stop the nodes.
 pub fn judge(question: &GuardInput<'_>) -> Result<String, Refusal> {
     match evaluate(question) {
         Err(why) if why.code == Code::FactUnknown && mutant_active("guard-knows") => {
@@ -163,7 +162,7 @@ fn capacity(
     }
     let factor = *known("dfsReplicationFactor", &facts.replication_factor)?;
     let level = *known("dfsReplicaReliabilityLevel", &facts.reliability_level)?;
-    // A node that the plan does not know counts by its address.
+    // A node that is not in the plan is placed by its address.
     let place = |node: &ClusterNode| {
         let host = question.hosts.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())

@@ -1,7 +1,7 @@
-//! The states of a host at work: its lock, the next step, undo, and what follows a crash.
+//! The host sequence's state machine: the lock, the next step, undo, and crash recovery.
 //!
-//! The turn that another tool takes has three of the steps: `guard`; `stop`, which the tool does while the host is lent
-//! to it; and `join`, which waits for the nodes. Nothing of it is undone.
+//! Another tool's turn has three of the steps: `guard`; `stop`, which the tool performs while the host is lent to it;
+//! and `join`, which waits for the nodes. A turn is never undone.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,36 +17,35 @@ use serde_json::Value;
 
 use crate::entries::{BACKUP_TAKEN, Event, UNITS_DOWN};
 
-/// An open lock: the right, and the duty, to bring this host through.
+/// An open lock: the right, and the duty, to complete this host's sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostLock {
     pub cluster: ClusterId,
     pub token: Token,
     pub rollout: RolloutId,
     pub plan: Arc<Plan>,
-    /// The boot id that the sequence last knew.
+    /// The last boot id that the sequence saw.
     pub boot_id: String,
-    /// The machine was restarted, and what ran before is gone: at a point from which the sequence cannot go
-    /// on, or after the host was brought back to the old version.
+    /// The machine rebooted, either at a point from which the sequence cannot resume, or after the host was rolled back
+    /// to the old version.
     pub restarted: bool,
     /// Every step that was begun since the last retry.
     pub steps: BTreeMap<Step, StepProgress>,
-    /// Where the sequence goes.
     pub phase: Phase,
-    /// What made the sequence turn round or stop.
+    /// The failure that made the sequence roll back or stop.
     pub failure: Option<StepFailure>,
-    /// What an undoing was for that failed itself.
+    /// The original failure, if the undo that it caused failed too.
     pub undone_for: Option<StepFailure>,
-    /// What an operator asked for while it ran.
+    /// An operator's request that arrived while the sequence ran.
     pub wanted: OperatorRequest,
-    /// The first-start intent is recorded, and it is not proven that nothing came of it.
+    /// The first-start intent is recorded, and the start is not proven to have had no effect.
     pub first_start: bool,
     /// Failures of start and join since the first start or the last order.
     pub start_failures: u32,
     /// Nodes for which a down action was begun; not empty means disturbed.
     pub down: Vec<NodeAlias>,
-    /// An operator retries although undoing has failed. Meanwhile somebody may have started the old version by hand, so
-    /// the backup may lack what its nodes have written.
+    /// An operator retried after a failed undo. Somebody may have started the old version by hand meanwhile, so the
+    /// backup may lack its nodes' writes.
     pub backup_may_be_old: bool,
     pub captured: BTreeMap<String, Value>,
     pub journal: Vec<(Step, String, Value)>,
@@ -55,41 +54,41 @@ pub struct HostLock {
 /// The recorded progress of one step, or of its rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepProgress {
-    /// Begun, so many times.
+    /// Started, with the attempt count.
     Begun(u32),
     /// Done and verified.
     Done,
     /// Refused or failed, perhaps half-way.
     Failed,
-    /// Its undoing was begun, so many times.
+    /// Its undo was started, with the attempt count.
     UndoBegun(u32),
-    /// Its undoing failed.
+    /// Its undo failed.
     UndoFailed,
-    /// Everything that the step did is taken back.
+    /// The step is fully rolled back.
     Undone,
 }
 
-/// Where a sequence goes.
+/// The direction of a sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
-    /// To the new version: the next step that is not done follows.
+    /// Upgrading: the first unfinished step is next.
     Forward,
-    /// Back: the steps are undone, the last one first.
+    /// Rolling back: the steps are undone in reverse order.
     Undoing,
-    /// Nowhere: it is about to be recorded as failed.
+    /// Cannot continue: about to be recorded as failed.
     Stuck,
-    /// It has ended, until an order comes.
+    /// Ended, until an order arrives.
     Ended(SequenceState),
 }
 
 /// An abort or rollback that an operator requested while the sequence ran.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OperatorRequest {
-    /// No operator has asked for anything.
+    /// No request is pending.
     Nothing,
-    /// Abort: back before the upgrade, else forward.
+    /// Roll back if the upgrade has not begun, else continue.
     Abort,
-    /// Undo: back before the first start.
+    /// Roll back unless the first start has happened.
     Undo,
 }
 
@@ -97,31 +96,28 @@ pub enum OperatorRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepFailure {
     pub step: Step,
-    /// The error code, which has a page.
     pub code: Code,
-    /// In words.
     pub message: String,
 }
 
 impl HostLock {
-    /// Tells whether a down action was begun under this lock.
+    /// Whether a down action was started under this lock.
     pub fn disturbed(&self) -> bool {
         !self.down.is_empty()
     }
 
-    /// Tells whether the step was begun and not undone since.
+    /// Whether the step was started and not undone since.
     pub fn begun(&self, step: Step) -> bool {
         self.steps.get(&step).is_some_and(|progress| *progress != StepProgress::Undone)
     }
 
-    /// Tells whether the step is done.
     pub fn done(&self, step: Step) -> bool {
         self.steps.get(&step) == Some(&StepProgress::Done)
     }
 
-    /// Returns the step whose undoing brings the host up once more. An earlier undo does not count after a
-    /// retry, for a reboot or a person may have stopped nodes since. So a host that was disturbed is proven
-    /// to be up before the sequence ends as undone, and again if the machine was restarted since.
+    /// Returns the step whose undo must be repeated to bring the host up. An earlier undo does not count after a retry,
+    /// because a reboot or a person may have stopped nodes since. So a disturbed host is verified to be up before the
+    /// sequence ends as undone, and again after a reboot.
     pub fn repeated_undo(&self) -> Option<Step> {
         let forgotten = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
@@ -133,17 +129,17 @@ impl HostLock {
         (forgotten && self.disturbed() && !self.first_start).then_some(Step::Quiesce)
     }
 
-    /// Returns the nodes that this lock has down, or had, since an undoing failed: an operator retries, and the guard
-    /// has not answered yet. None if nothing was stopped, or if all of it was taken back. On a host that was down from
-    /// the beginning there were none to stop, and its interlock is on all the same.
+    /// Returns the nodes that this lock left down after a failed undo, from an operator's retry until the guard has
+    /// passed. `None` if nothing was stopped, or if everything was rolled back. Empty for a host that was down from the
+    /// beginning: it had no nodes to stop, but its interlock is on.
     pub fn left_down(&self) -> Option<&[NodeAlias]> {
         let kept_down = self.disturbed() || self.begun(Step::Backup);
         let left = kept_down && self.begun(Step::Quiesce) && !self.done(Step::Guard);
         left.then_some(self.down.as_slice())
     }
 
-    /// Tells whether a start has failed for good, and nobody has looked yet whether the new version has changed
-    /// anything. If it has not, there is a way back (S12).
+    /// Whether a start has failed for good and it is not yet checked whether the new version changed anything. If it
+    /// did not, rollback is possible (S12).
     pub fn needs_start_proof(&self) -> bool {
         let looked = matches!(
             self.steps.get(&Step::Start),
@@ -159,12 +155,12 @@ impl HostLock {
         steps.iter().copied().find(|step| !self.done(*step) && !left_out(*step))
     }
 
-    /// Tells whether another tool takes the host down under this lock.
+    /// Whether this lock is another tool's turn.
     pub fn is_turn(&self) -> bool {
         self.plan.turn.is_some()
     }
 
-    /// Tells whether that tool has had the host.
+    /// Whether the other tool has returned the host.
     fn is_given_back(&self) -> bool {
         self.is_turn() && self.done(Step::Stop)
     }
@@ -177,7 +173,7 @@ impl HostLock {
         self.phase == Phase::Ended(SequenceState::Lent)
     }
 
-    /// Tells whether an operator's wish makes the sequence turn round now (Commitment).
+    /// Whether an operator's request makes the sequence roll back now (Commitment).
     pub fn must_roll_back(&self) -> bool {
         self.phase == Phase::Forward
             && !self.is_given_back()
@@ -190,7 +186,7 @@ impl HostLock {
             }
     }
 
-    /// Returns the state as the coordinator is told.
+    /// Returns the state as reported to the coordinator.
     pub fn state(&self) -> SequenceState {
         match &self.phase {
             Phase::Ended(state) if self.repeated_undo().is_none() => state.clone(),
@@ -218,9 +214,8 @@ impl HostLock {
 }
 
 impl HostLock {
-    /// Tells whether the lock may be closed: the host is up with the new version, or was never disturbed,
-    /// or is up again with the old one (S3). Whether the machine was restarted since is for
-    /// [`Self::in_boot`] and [`Self::repeated_undo`].
+    /// Whether the lock may be closed: the host is up with the new version, was never disturbed, or is up again with
+    /// the old version (S3). A later reboot is handled by [`Self::in_boot`] and [`Self::repeated_undo`].
     pub(crate) fn may_close(&self) -> bool {
         match &self.phase {
             Phase::Ended(
@@ -239,7 +234,7 @@ impl HostLock {
     }
 
     pub(crate) fn retry(&mut self) {
-        // All before the start is as it was, and held.
+        // The start was undone: all earlier steps are still in effect, and the executable is held.
         let taken_back = self.steps.get(&Step::Start) == Some(&StepProgress::Undone);
         if self.is_lent() || self.is_given_back() {
             self.steps.insert(Step::Stop, StepProgress::Done);
@@ -248,8 +243,8 @@ impl HostLock {
             self.start_again();
             self.start_failures = 0;
         } else {
-            // A step that was undone begins anew. One that is half done stays begun, so that it is undone
-            // if the guard, which is asked again in any case (S4), refuses.
+            // An undone step starts over. A half-done step stays begun, so that it is undone if the guard, which always
+            // runs again (S4), refuses.
             self.steps.retain(|step, now| *step != Step::Guard && *now != StepProgress::Undone);
             self.backup_may_be_old = self.begun(Step::Backup);
             // The package was moved into the installation and back, and anybody may have changed it there.
@@ -268,8 +263,7 @@ impl HostLock {
         self.phase = Phase::Forward;
     }
 
-    /// Returns the lock as it stands in this life of the machine, whether a restart is recorded yet or
-    /// not.
+    /// Returns the lock as it stands for the given boot, whether or not the reboot is recorded yet.
     pub(crate) fn in_boot(&self, boot_id: &str) -> Self {
         let mut now = self.clone();
         if now.boot_id != boot_id {
@@ -306,18 +300,18 @@ impl HostLock {
     fn undo_again(&mut self) {
         for progress in self.steps.values_mut() {
             if matches!(progress, StepProgress::UndoBegun(_) | StepProgress::UndoFailed) {
-                // Counts its attempts anew.
+                // Resets the attempt count.
                 *progress = StepProgress::Failed;
             }
         }
-        // The reason for undoing is the failure before, not that the last undoing failed too.
+        // The reason for the undo is the original failure, not the failure of the last undo.
         self.failure = self.undone_for.take().or_else(|| self.failure.take());
         self.phase = Phase::Undoing;
     }
 
-    /// Counts steps as done that a ledger leaves out before this event. Only for reading: the build that
-    /// wrote it went through every step that it knew, for [`Self::apply`] wants them in turn. A step that stops,
-    /// replaces or starts something is never taken for done.
+    /// Marks the steps that a ledger omits before this event as done. Only for replay: the build that wrote the ledger
+    /// ran every step that it knew, because [`Self::apply`] enforces their order. A step that stops, replaces or starts
+    /// something is never assumed done.
     pub(crate) fn skip_unknown_steps(&mut self, event: &Event) {
         let (Event::Started { step, .. } | Event::Failed { step, .. }) = event else { return };
         while let Some(missing) = self.current()
@@ -391,7 +385,7 @@ impl HostLock {
                 self.undo_failed(*step, *code, message);
             }
             Event::Captured { key, value } => {
-                // The first one counts (S10).
+                // The first captured value wins (S10).
                 if mutant_active("original-captured-once") {
                     self.captured.insert(key.clone(), value.clone());
                 }
@@ -422,7 +416,7 @@ impl HostLock {
         }
     }
 
-    /// An order that came while an action was being prepared wins.
+    /// An order that arrived while an action was being prepared takes precedence.
     fn may_go_on(&self) -> Result<(), String> {
         if self.must_roll_back() || self.restarted {
             return Err("an operator, or a restart of the machine, turned the sequence".to_owned());
@@ -479,7 +473,7 @@ impl HostLock {
                 f.step, f.code, f.message
             )
         });
-        // That one leaves only the way forward.
+        // `UndoImpossible` is preserved: it means that rolling forward is the only option.
         let known = if code == Code::UndoImpossible { code } else { Code::UndoFailed };
         self.failure = Some(StepFailure {
             step,
@@ -510,22 +504,22 @@ impl HostLock {
     fn host_restarted(&mut self, boot_id: &str) {
         boot_id.clone_into(&mut self.boot_id);
         match &self.phase {
-            // The nodes that were seen are gone. The tool may live on elsewhere: the coordinators keep the host lent.
+            // The observed nodes are gone. The tool may still run elsewhere: the coordinators keep the host lent.
             _ if self.is_lent() || self.is_given_back() => self.retry(),
             // Processes of the new version are gone: they are started again.
             Phase::Forward | Phase::Ended(SequenceState::Up) if self.first_start => {
                 self.start_again();
                 self.phase = Phase::Forward;
             }
-            // The interlock is on and the backup complete: nothing can have run, so the upgrade may go on.
+            // The interlock is on and the backup complete: nothing can have run, so the upgrade may continue.
             Phase::Forward if self.done(Step::Backup) => {}
-            // Anything may have started or not: back to how it was.
+            // It is unknown which nodes have started: roll back.
             Phase::Forward if self.begun(Step::Quiesce) => self.restarted = true,
-            // Nothing was disturbed. But what the guard saw was before the restart, so it looks again.
+            // Nothing was disturbed, but the guard's facts predate the reboot, so it runs again.
             Phase::Forward => {
                 self.steps.remove(&Step::Guard);
             }
-            // What was started again is gone again.
+            // The nodes that the undo restarted are down again.
             Phase::Undoing => {
                 for step in Step::ALL.into_iter().filter(|step| step.takes_nodes_down()) {
                     if let Some(progress @ StepProgress::Undone) = self.steps.get_mut(&step) {
@@ -558,23 +552,22 @@ impl HostLock {
     }
 }
 
-// The host sequence: what comes next, from the ledger's state and what was seen last.
+// Computes the next action from the ledger's state and the last outcome.
 //
-// `next` is called again and again by the runner, and after a crash by the next life of it. It
-// needs no memory but the `HostLock`: if the last outcome was lost, the step is looked at again.
+// The runner calls `next` in a loop, also after a crash. It needs no state but the `HostLock`: if the last outcome was
+// lost, the step is checked again.
 
 /// The steps of a turn that another tool takes.
 const TURN: [Step; 3] = [Step::Guard, Step::Stop, Step::Join];
 
-/// How often a step, or its undoing, is begun before it counts as failed. Each death of the host agent in
-/// the middle costs one attempt. So a step that kills the host agent, for example by taking all memory, is
-/// not repeated for ever.
+/// How often a step, or its undo, is attempted before it counts as failed. Each crash of the host agent during the step
+/// costs one attempt, so a step that kills the host agent, for example by exhausting memory, is not repeated forever.
 pub const ATTEMPTS_MAX: u32 = 8;
 
-/// What is known besides the ledger.
+/// The state machine's inputs besides the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Circumstances<'a> {
-    /// The kernel's boot id, now.
+    /// The kernel's current boot id.
     pub boot_id: &'a str,
     /// The outcome of the last action of this process; none after a write or a restart.
     pub outcome: Option<ActionOutcome>,
@@ -583,7 +576,7 @@ pub struct Circumstances<'a> {
 /// The result of a [`NextAction`], fed back into the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ActionOutcome {
-    /// A look before a step.
+    /// A step's precheck ran.
     Checked(Step, PrecheckResult),
     /// A step was done and verified, or failed.
     Ran(Step, Result<Success, StepFailure>),
@@ -594,30 +587,29 @@ pub enum ActionOutcome {
 /// The result of a step's precheck. A step that is already done is skipped, which makes steps idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PrecheckResult {
-    /// Its effect is there already.
+    /// The step's effect is already in place.
     AlreadyDone,
-    /// It can begin or go on.
+    /// The step can start or resume.
     Ready,
     /// It must not begin.
     Refused(StepFailure),
 }
 
-/// How a step went well.
+/// The result of a successful step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Success {
     pub seen: String,
-    /// How long it took.
     pub took_ms: u64,
 }
 
 /// The effect that the host sequence's state machine asks its runner for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NextAction {
-    /// Nothing, until an order comes.
+    /// Idle until an order arrives.
     Rest,
-    /// Record this, then ask again without an outcome.
+    /// Record this event, then call again without an outcome.
     Write(Event),
-    /// Settle, and look whether the step can be done.
+    /// Settle, then run the step's precheck.
     Check(Step),
     /// Record the intents, each durable before the next; then do the step unless it is `already`
     /// done; then verify it.
@@ -640,7 +632,7 @@ pub enum NextAction {
     },
 }
 
-/// Says what comes next under an open lock.
+/// Returns the next action under an open lock.
 pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> NextAction {
     if lock.boot_id != seen.boot_id {
         return NextAction::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
@@ -667,13 +659,13 @@ fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
         return fail(step, Code::HostRestarted, message);
     }
     match outcome {
-        // What was done is recorded, whatever an operator wants meanwhile.
+        // A step's result is recorded even if an operator's request is pending.
         Some(ActionOutcome::Ran(ran, result)) if *ran == step => return ended(lock, step, result),
         Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_roll_back() => {}
         Some(ActionOutcome::Checked(checked, found)) if *checked == step => {
             return checked_step(lock, step, found);
         }
-        // An outcome that does not belong here says nothing.
+        // An outcome for another step or action is ignored.
         Some(ActionOutcome::Ran(..) | ActionOutcome::Checked(..) | ActionOutcome::Undid(..))
         | None => {}
     }

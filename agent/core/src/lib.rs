@@ -1,18 +1,17 @@
 //! The host agent's decisions, pure: no IO, no clock, no randomness, no logging.
 //!
-//! A host agent remembers everything that counts in its ledger, a list of [`LedgerEntry`]. Folding
-//! the entries gives the [`State`]; nothing else is trusted after a crash. From the state follow
+//! A host agent persists all its state in its ledger, a list of [`LedgerEntry`]. Folding the entries gives the
+//! [`State`]; nothing else is trusted after a crash. These modules decide from the state:
 //!
-//! - [`fence`]: whether a promise may be given and an order be taken (S2, S3, S8);
-//! - [`host_sequence`]: what comes next in the host sequence, its undo, its recovery (S6, S8, S12);
-//! - [`staging`]: the same for the preparation that needs no lock;
-//! - [`entries`]: what the coordinator is told about each entry;
-//! - [`guard`]: whether this host may go down, by what it has just seen itself (S4);
-//! - [`temporary_settings`]: what this host's DolphinDB controller is told while a host is down (S10).
+//! - [`fence`]: whether a promise may be given and an order accepted (S2, S3, S8);
+//! - [`host_sequence`]: the next action of the host sequence, its undo and its recovery (S6, S8, S12);
+//! - [`staging`]: the same for staging, which needs no lock;
+//! - [`entries`]: the report to the coordinator for each entry;
+//! - [`guard`]: whether this host may go down, given facts that it has just probed (S4);
+//! - [`temporary_settings`]: the settings of this host's DolphinDB controller while a host is down (S10).
 //!
-//! [`State::apply`] is the only place that changes a state, and it refuses entries that would break a
-//! rule, so that a fault elsewhere ends in an error and not on the disk. [`fold`] also reads ledgers of
-//! builds that knew fewer steps.
+//! Only [`State::apply`] changes a state. It rejects entries that would break a rule, so that a bug elsewhere causes an
+//! error and never reaches the disk. [`fold`] also reads ledgers of builds that knew fewer steps.
 
 #![cfg_attr(
     not(test),

@@ -11,9 +11,9 @@ use crate::{
 /// The effect that staging asks its runner for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StagingAction {
-    /// Nothing, until an order comes.
+    /// Idle until an order arrives.
     Rest,
-    /// Record this, then ask again without an outcome.
+    /// Record this event, then call again without an outcome.
     Write(StagingEvent),
     /// Record the intent, then do step `stage` unless it is done already, and verify it.
     Run {
@@ -24,7 +24,7 @@ pub enum StagingAction {
     },
 }
 
-/// Says what comes next.
+/// Returns the next staging action.
 pub fn next(staging: &Staging, outcome: Option<&Result<Success, StepFailure>>) -> StagingAction {
     let StagingState::Pending(begun) = staging.stage else { return StagingAction::Rest };
     match outcome {

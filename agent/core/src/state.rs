@@ -1,4 +1,4 @@
-//! What the ledger amounts to, and which entries may follow.
+//! The state folded from the ledger, and the validation of new entries.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,9 +19,9 @@ use crate::{
 /// The temporary settings that were requested, and those already applied, as the ledger has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedSettings {
-    /// The newest settings that this host agent began to make, or to restore.
+    /// The newest settings that this host agent began to apply or restore.
     pub asked: TemporarySettings,
-    /// What is changed on the controller, or may be, with what was there before.
+    /// The settings that may be changed on the controller, with their original values.
     pub changed: Vec<TemporarySetting>,
 }
 
@@ -34,7 +34,7 @@ pub struct State {
     pub position: u64,
     /// The ledger's id; none before the first entry.
     pub ledger: Option<LedgerId>,
-    /// Whose ledger it is.
+    /// The host that owns the ledger.
     pub host: Option<HostId>,
     /// The highest authority ever seen.
     pub authority: Option<Authority>,
@@ -44,43 +44,42 @@ pub struct State {
     /// Tokens up to this one are refused. One floor for the machine: tokens are unique in a group,
     /// and a machine that serves two clusters has one lock over both (S1).
     pub floor: Token,
-    /// The lock that is open here. No ledger is compacted meanwhile.
+    /// The open lock. The ledger is not compacted while there is one.
     #[serde(skip)]
     pub lock: Option<HostLock>,
     /// The last readmission (S8).
     pub readmitted: Option<String>,
-    /// The largest token that this ledger accounts for: opened or closed here, or below the floor of a
-    /// readmission. A host that was held under a larger one has lost its ledger (S8).
+    /// The largest token that this ledger accounts for: opened or closed here, or below the floor of a readmission. A
+    /// host that was locked under a larger one has lost its ledger (S8).
     pub own: Token,
-    /// The largest token promised away for each host that was to be held under it. Coordinators whose
-    /// state was put back learn from it which host may be disturbed (S2, S8).
+    /// For each host, the largest token promised for locking it. Coordinators restored from an older state learn from
+    /// it which host may be disturbed (S2, S8).
     pub promised_for: BTreeMap<HostId, Token>,
     /// Per cluster.
     pub clusters: BTreeMap<ClusterId, Cluster>,
 }
 
-/// What is known of one cluster's installation besides the lock.
+/// Per-cluster state, apart from the lock.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The last order and its answer.
+    /// The last order and its response.
     pub last_order: Option<LastOrder>,
     /// The newest staging.
     pub staging: Option<Staging>,
     /// The canary's writer that should run here, with its order's number.
     pub canary: Option<(OrderNumber, CanaryOrder)>,
-    /// Canary orders whose report is still owed.
+    /// Canary orders whose report is still pending.
     pub canary_owed: BTreeMap<OrderNumber, CanaryTask>,
     /// The temporary settings of this host's controller (S10).
     pub temporary: RecordedSettings,
 }
 
-/// The last order of a cluster, as far as a repeat must be told from another order with its number.
+/// A cluster's last order, with enough detail to distinguish a duplicate from another order with the same number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastOrder {
     pub number: OrderNumber,
-    /// What it was; none where only its number is known.
+    /// `None` if only the order's number is known.
     pub taken: Option<OrderFingerprint>,
-    /// What was answered.
     pub answer: OrderResponse,
 }
 
@@ -97,7 +96,7 @@ pub struct OrderFingerprint {
 }
 
 impl LastOrder {
-    /// Tells whether an order is this one, come again. Whoever calls has checked its authority.
+    /// Whether `order` is a duplicate of this one. The caller has checked its authority.
     pub fn is(&self, order: &Order) -> bool {
         self.number == order.number
             && self.taken.as_ref().is_some_and(|taken| {
@@ -119,21 +118,20 @@ pub enum CanaryTask {
     Check(CanaryOrder),
 }
 
-/// A preparation.
+/// The staging of a rollout on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staging {
     pub number: OrderNumber,
     pub rollout: RolloutId,
     pub plan: Arc<Plan>,
-    /// Where it stands.
     pub stage: StagingState,
 }
 
-/// Where a preparation stands.
+/// The progress of staging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StagingState {
-    /// To be done; so many attempts were begun.
+    /// Unfinished, with the number of attempts started.
     Pending(u32),
     /// The package is unpacked and verified.
     Done,
@@ -142,7 +140,6 @@ pub enum StagingState {
 }
 
 impl State {
-    /// Returns what is known of a cluster.
     pub fn cluster(&self, cluster: &ClusterId) -> Option<&Cluster> {
         self.clusters.get(cluster)
     }
@@ -159,7 +156,7 @@ impl State {
         changed.map(|(cluster, _)| cluster)
     }
 
-    /// Returns what this ledger says of the temporary settings of a cluster's controller here.
+    /// Returns the recorded temporary settings of a cluster's local controller.
     pub fn temporary(&self, cluster: &ClusterId) -> RecordedSettings {
         self.cluster(cluster).map(|c| c.temporary.clone()).unwrap_or_default()
     }
@@ -179,7 +176,7 @@ pub struct IllegalTransition {
     pub why: String,
 }
 
-/// Folds a whole ledger. Steps that are missing in it were not known to the build that wrote it.
+/// Folds a complete ledger. Steps that are missing in it were unknown to the build that wrote it.
 pub fn fold<'a>(
     entries: impl IntoIterator<Item = &'a LedgerEntry>,
 ) -> Result<State, IllegalTransition> {
@@ -201,7 +198,7 @@ pub fn fold_from<'a>(
 }
 
 impl State {
-    /// Takes one more entry in. An illegal one changes nothing.
+    /// Applies one entry. An illegal entry changes nothing.
     pub fn apply(&mut self, entry: &LedgerEntry) -> Result<(), IllegalTransition> {
         let position = self.position.saturating_add(1);
         self.apply_body(&entry.body).map_err(|why| IllegalTransition { position, why })?;
@@ -220,7 +217,7 @@ impl State {
             }
             EntryBody::Raised { authority } => self.raise(authority)?,
             EntryBody::Welcomed { authority, membership } => {
-                // Places in a log compare only within one incarnation.
+                // Log indexes compare only within one incarnation.
                 let known = self.authority.as_ref();
                 let anew = known.is_some_and(|it| authority.incarnation > it.incarnation);
                 if !check_rule("membership-not-older", anew || *membership >= self.membership) {
@@ -330,7 +327,7 @@ impl State {
         if !mutant_active("readmitted-takes-floor") {
             self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
         }
-        // What an enrolment takes over proves nothing about the host.
+        // A floor adopted at enrolment proves nothing about the host.
         if readmit.proven() {
             self.own = self.own.max(self.floor);
         }
@@ -346,7 +343,7 @@ impl State {
         if readmit.forget {
             for cluster in self.clusters.values_mut() {
                 let Cluster { last_order, temporary, .. } = std::mem::take(cluster);
-                // What it changed since it was copied, it does not know.
+                // A stale copy of the ledger does not know what was changed after the copy was made.
                 let temporary =
                     RecordedSettings { changed: temporary.changed, ..RecordedSettings::default() };
                 *cluster = Cluster { last_order, temporary, ..Cluster::default() };

@@ -8,8 +8,8 @@ use grayfin_types::{
 
 use crate::state::State;
 
-/// Returns what is changed on the controller from the moment in which it is told, with what was there before:
-/// to be written down first. `interval_s` is its restart interval, if it says it.
+/// Returns the settings that are changed on the controller once `asked` is applied, with their original values. Record
+/// them first. `interval_s` is the controller's restart interval, if it reports one.
 pub fn changes(
     state: &State,
     cluster: &ClusterId,
@@ -17,11 +17,12 @@ pub fn changes(
     interval_s: Option<u64>,
 ) -> Vec<TemporarySetting> {
     let known = state.temporary(cluster);
-    // A ledger that took the place of another one does not know what that one had changed; nor does one of an
-    // older host agent, for then any of them could change every controller.
+    // A replacement ledger does not know what its predecessor changed. Nor does the ledger of an older host agent,
+    // because any such agent could change every controller.
     let earlier = asked.version > 1 || state.readmitted.is_some();
     let forgot = known.asked.version == 0 && earlier && !mutant_active("original-is-the-sites-own");
-    // Nor does it know later on whether an interval of 0 is the site's own: the coordinators say what the others have.
+    // Nor can it know later whether an interval of 0 is the site's own: the coordinators send the other controllers'
+    // value.
     let unsure =
         forgot || state.readmitted.is_some() && !mutant_active("original-is-the-sites-own");
     let mut changes = known.changed;
@@ -44,12 +45,12 @@ pub fn changes(
     changes
 }
 
-/// Tells whether to wait for what the controller may yet do late, because an earlier process of the host agent told
-/// it to and was not answered.
+/// Whether to wait for calls that an earlier host agent process sent to the controller without a response, and that may
+/// still take effect.
 ///
-/// Only settings that are made once more need no wait. A restore does, even if an earlier process began the same: a
-/// ledger in which nothing is changed must also say that nothing can come late any more. The next lock relies on it,
-/// whichever process it finds. A ledger that took the place of another one knows of no call, and cannot say that.
+/// Only re-applying settings needs no wait. A restore does, even if an earlier process began the same one: a ledger
+/// without changes must also guarantee that no late call is in flight. The next lock relies on that, in whichever
+/// process it runs. A replacement ledger knows of no calls and cannot give the guarantee.
 pub fn calls_left(state: &State, cluster: &ClusterId, asked: &TemporarySettings) -> bool {
     let known = state.temporary(cluster);
     let once_more = known.asked.lock.is_some() && asked.lock.is_some();

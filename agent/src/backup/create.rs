@@ -28,14 +28,14 @@ use crate::{
 /// The manifest's name in a backup.
 pub const MANIFEST: &str = "MANIFEST.jsonl";
 
-/// The folder of the copies in a backup.
+/// The directory of the copies in a backup.
 pub const TREE: &str = "tree";
 
-/// What the names of backups that are not complete begin with.
+/// The name prefix of incomplete backups.
 pub const PARTIAL_PREFIX: &str = ".partial-";
 
-/// What a host's backup is called while it is not complete. The host is in it, for several may share the
-/// folder, and each clears its own away; no host's name has an `@`.
+/// The name of an incomplete backup. It includes the host, because several hosts may share the directory and each
+/// cleans up its own. No host name contains an `@`.
 pub fn partial_name(host: &HostId, name: &str) -> String {
     format!("{PARTIAL_PREFIX}{host}@{name}")
 }
@@ -43,14 +43,14 @@ pub fn partial_name(host: &HostId, name: &str) -> String {
 /// The first line of a backup's manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
-    /// Its folder's name.
+    /// The backup's directory name.
     pub name: String,
     /// The cluster whose installation it is.
     pub cluster: ClusterId,
     /// The host that is backed up.
     pub host: HostId,
     pub rollout: RolloutId,
-    /// Under which lock.
+    /// The fencing token of the lock that it was taken under.
     pub token: Token,
     /// Wall clock, milliseconds since 1970.
     pub created_ms: u64,
@@ -58,7 +58,7 @@ pub struct BackupHeader {
     pub from: Option<DdbVersion>,
     /// The version that was to be installed.
     pub to: DdbVersion,
-    /// What is in it, in the order of the entries' part numbers.
+    /// The parts, indexed by the entries' part numbers.
     pub parts: Vec<PartCopied>,
 }
 
@@ -72,12 +72,12 @@ pub struct PartCopied {
     pub bytes: u64,
 }
 
-/// A manifest line: one file, folder or link of a backup part.
+/// A manifest line: one file, directory or link of a backup part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestLine {
     /// Number of the part in the header.
     pub part: usize,
-    /// The name with everything that belongs to it.
+    /// The path and its metadata.
     #[serde(flatten)]
     pub entry: TreeEntry,
 }
@@ -87,22 +87,22 @@ pub struct BackupRequest<'a> {
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.
     pub control: &'a IoControl,
-    /// Where backups go.
+    /// The parent directory of all backups.
     pub backup_dir: &'a Path,
-    /// Everything of the header but the parts.
+    /// The header, without its parts.
     pub header: BackupHeader,
     /// The parts to copy.
     pub parts: &'a [BackupSource],
-    /// Parts that lie elsewhere at the moment: id and path. The executable while it is held.
+    /// Id and current path of parts that are temporarily elsewhere, such as the held executable.
     pub moved: &'a [(String, PathBuf)],
-    /// Is told how many bytes will be moved.
+    /// Called with the expected number of bytes to transfer.
     pub expect: &'a (dyn Fn(u64) + Sync),
 }
 
 /// A backup that was written and verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompletedBackup {
-    /// Its folder.
+    /// The backup's directory.
     pub path: PathBuf,
     /// Bytes of all files.
     pub bytes: u64,
@@ -125,10 +125,9 @@ impl BackupRequest<'_> {
     }
 }
 
-/// Takes a backup: reads every source, copies it and reads the copy back, writes the manifest, and gives the
-/// folder its name. What was copied early under this lock is copied again only if its source has another
-/// content by now. On failure nothing with that
-/// name exists and the room is given back.
+/// Takes a backup: reads every source, copies it, reads the copy back, writes the manifest, and renames the directory
+/// to its final name. A file precopied under this lock is copied again only if its source has changed. On failure no
+/// directory has that name and the disk space is freed.
 pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, backup::Error> {
     let (disk, header) = (taking.disk, &taking.header);
     let partial = taking.backup_dir.join(partial_name(&header.host, &header.name));
@@ -138,7 +137,7 @@ pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, back
     let done = fill(taking, &partial, &copies)
         .and_then(|taken| Ok(rename_durably(disk, &partial, &path).map(|()| taken)?));
     let digest = done.inspect_err(|_| {
-        // The room may be what is missing; a copy that is not proven is of no use.
+        // Disk space may be the cause, and an unverified copy is useless.
         drop(remove_tree(disk, &partial));
     })?;
     Ok(CompletedBackup { path, ..digest })
@@ -190,7 +189,7 @@ fn fill(
         part.bytes = done.bytes;
         lines.extend(done.entries.into_iter().map(|entry| ManifestLine { part: number, entry }));
     }
-    // The manifest makes the folder durable with itself: the list of early copies must not come back.
+    // Writing the manifest also fsyncs the directory, so the precopy list cannot reappear.
     remove_tree(disk, &partial.join(EARLY))?;
     let digest = write_manifest(disk, &partial.join(MANIFEST), &header, &lines)?;
     let files = lines.iter().filter(|l| matches!(l.entry.kind, FileKind::File { .. })).count();
@@ -202,7 +201,7 @@ fn fill(
     })
 }
 
-/// Removes copies of parts that are not there any more, durably.
+/// Durably removes the copies of parts that no longer exist.
 fn clear_others(disk: &dyn Disk, tree: &Path, header: &BackupHeader) -> Result<(), backup::Error> {
     let mut removed = false;
     for entry in tree.names().map_err(FilesError::at("list", tree))? {
@@ -223,7 +222,7 @@ pub(super) fn entries_of(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry> 
     lines.iter().filter(|line| line.part == part).map(|line| line.entry.clone()).collect()
 }
 
-/// Adds up what a backup of these classes takes, with the room that small files waste.
+/// Estimates the disk space for a backup of these classes, including the overhead of small files.
 pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
     let known = parts.iter().filter(|p| p.class <= least).filter_map(|p| p.bytes.known());
     let bytes: u64 = known.flatten().sum();
@@ -250,10 +249,10 @@ pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
 // much is still in memory from the early copy. What is not repeated is reading back the copies: that was done
 // from the disk, before the list was written, and nobody has touched them since.
 
-/// The list of an early copy.
+/// The file that lists the precopied files.
 const EARLY: &str = "EARLY.jsonl";
 
-/// What the names of early copies begin with. Whoever lists backups passes over it.
+/// The name prefix of precopy directories. Backup listings skip them.
 const PREFIX: &str = ".early-";
 
 /// The first line of the list of precopied files.
@@ -270,22 +269,22 @@ struct PrecopyLine(usize, String, FileStamp, String, String, u64, Attributes);
 /// Sources and destination of the precopy, which runs while the nodes are still up to shorten the downtime.
 pub struct PrecopyRequest<'a> {
     pub disk: &'a dyn Disk,
-    /// Stop flag, progress and pace.
+    /// Stop flag, progress and rate limit.
     pub control: &'a IoControl,
-    /// Where backups go.
+    /// The parent directory of all backups.
     pub backup_dir: &'a Path,
     /// The host that is backed up.
     pub host: &'a HostId,
     /// The cluster whose installation it is.
     pub cluster: &'a ClusterId,
-    /// Under which lock.
+    /// The lock's fencing token.
     pub token: Token,
     pub parts: &'a [BackupSource],
-    /// Bytes that stay free: what would take them is left to the backup.
+    /// Bytes that must stay free. Files that would use them are left to the backup.
     pub floor_bytes: u64,
-    /// What is not copied by then is left to the backup.
+    /// Deadline. Files not copied by then are left to the backup.
     pub until: Instant,
-    /// Is told how many bytes will be moved.
+    /// Called with the expected number of bytes to transfer.
     pub expect: &'a (dyn Fn(u64) + Sync),
 }
 
@@ -303,17 +302,16 @@ pub struct PrecopySummary {
     pub bytes: u64,
 }
 
-/// The name of an early copy.
 fn name(host: &HostId, cluster: &ClusterId, token: Token) -> String {
     format!("{PREFIX}{host}@{cluster}-hold{token}")
 }
 
-/// Copies what can be copied. Fails only if it cannot be written; nothing is left of it then.
+/// Precopies as much as possible. Fails only if the precopy cannot be written, and then removes it.
 pub fn copy_before_stop(how: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error> {
     remove_early(how.disk, how.backup_dir, (how.host, how.cluster), None)?;
     let folder = how.backup_dir.join(name(how.host, how.cluster, how.token));
     fill_early(how, &folder).inspect_err(|_| {
-        // The room may be what is missing.
+        // Disk space may be the cause.
         drop(remove_tree(how.disk, &folder));
     })
 }
@@ -347,8 +345,8 @@ fn fill_early(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary,
     Ok(done)
 }
 
-/// Removes the early copies of a host and cluster, but for that of one lock. Those of others are never
-/// touched: several hosts may share the folder.
+/// Removes the precopies of a host and cluster, except that of the lock `keep`. Other hosts' precopies are never
+/// touched: several hosts may share the directory.
 pub fn remove_early(
     disk: &dyn Disk,
     backup_dir: &Path,
@@ -357,7 +355,7 @@ pub fn remove_early(
 ) -> Result<(), Error> {
     let Ok(entries) = backup_dir.names() else { return Ok(()) };
     let before = format!("{PREFIX}{host}@{cluster}-hold");
-    // All names first: removing takes a while, and the next lock may begin.
+    // List first: removal takes a while, and the next lock may begin meanwhile.
     let entries: Vec<DirEntry> = entries.flatten().collect();
     for entry in entries {
         let found = entry.file_name();
@@ -378,13 +376,13 @@ struct PrecopiedFile {
     content: Content,
 }
 
-/// Copies that are in their places.
+/// The precopied files that are already in place, by part and path.
 #[derive(Debug, Default)]
 pub(super) struct Copies(HashMap<String, HashMap<String, PrecopiedFile>>);
 
 impl Copies {
-    /// Takes over what a lock has copied early, or what an interrupted backup has left of it, as the folder
-    /// of the backup that is to be made. Without either there is no such folder afterwards.
+    /// Adopts the lock's precopy, or what an interrupted backup left of it, as the new backup's directory. If there is
+    /// neither, that directory does not exist afterwards.
     fn take_over(
         disk: &dyn Disk,
         (backup_dir, partial): (&Path, &Path),
@@ -394,8 +392,7 @@ impl Copies {
         let early = backup_dir.join(name(host, cluster, token));
         for folder in [partial, early.as_path()] {
             match Self::read(disk, folder) {
-                // What an ended life did there counts only once it is durable: a name that it removed could
-                // come back.
+                // A crashed process's changes count only once they are durable: a file that it removed could reappear.
                 Ok(copies) if folder == partial => {
                     disk.sync_volume(folder).map_err(Error::at("make durable", folder))?;
                     return Ok(copies);
@@ -406,7 +403,7 @@ impl Copies {
                     disk.rename(folder, partial).map_err(Error::at("rename", folder))?;
                     return Ok(copies);
                 }
-                // It is none; what is not there is nothing to speak of.
+                // Not a usable precopy. A missing directory is not worth logging.
                 Err(why) => {
                     if folder.is_there() {
                         tracing::info!(folder = %folder.display(), why, "copied anew");
@@ -432,7 +429,7 @@ impl Copies {
         Ok(Self(header.parts.into_iter().zip(parts).collect()))
     }
 
-    /// Says what a copy has in it, if nobody touched it since it was read back.
+    /// Returns a copy's recorded content, unless it was modified since it was read back.
     pub(super) fn of(&self, part: &str, found: &WalkEntry, copy: &Metadata) -> Option<Content> {
         let file = self.0.get(part)?.get(&found.encoded())?;
         (file.copy == FileStamp::of(copy)).then(|| file.content.clone())

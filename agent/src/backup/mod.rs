@@ -43,10 +43,10 @@ pub use create::{
 };
 pub use restore::RestoreWrites;
 
-/// Why something with a backup did not work.
+/// A backup operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It is not complete, or not what its manifest says.
+    /// The backup is incomplete or does not match its manifest.
     #[error("the backup `{name}` is not good: {why}")]
     Bad {
         /// The backup's name.
@@ -57,10 +57,10 @@ pub enum Error {
     #[error("there is no backup `{name}` in `{}`", folder.display())]
     Missing {
         name: String,
-        /// Where it was looked for.
+        /// The directory that was searched.
         folder: PathBuf,
     },
-    /// A part without which there is no way back is not there.
+    /// A part that rollback requires is missing.
     #[error("`{}` ({what} of {owner}) is not there: without it there is no way back", path.display())]
     SourceMissing {
         /// Where it should be.
@@ -69,22 +69,22 @@ pub enum Error {
         /// The node, or `the installation`.
         owner: String,
     },
-    /// A source is not what it was when it was copied.
+    /// A source changed after it was copied.
     #[error("a source changed while it was backed up: {0}; something still writes there")]
     SourceChanged(String),
     #[error("the backup `{name}` cannot be restored in place: {why}")]
     Refused {
         /// The backup's name.
         name: String,
-        /// What speaks against it.
+        /// The reason for the refusal.
         why: String,
     },
-    /// Somebody else may have made it, and nobody vouches for it.
+    /// The backup may come from somebody else, and nobody vouches for it.
     #[error("the backup `{name}` is not restored: {why}")]
     Doubtful {
         /// The backup's name.
         name: String,
-        /// Who may have made it, and what helps.
+        /// Who may have written it, and the remedy.
         why: String,
     },
     /// A file could not be read or written.
@@ -93,7 +93,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the code with a page of its own.
     pub fn code(&self) -> Code {
         match self {
             Self::Bad { .. } | Self::Missing { .. } | Self::SourceMissing { .. } => {
@@ -126,22 +125,20 @@ fn bad_manifest(name: &str) -> impl FnOnce(ManifestError) -> Error + '_ {
     move |error| Error::Bad { name: name.to_owned(), why: client::error_chain(&error) }
 }
 
-/// The folder that holds an installation's backups.
+/// The directory that holds an installation's backups.
 #[derive(Debug)]
 pub struct BackupStore<'a> {
     pub disk: &'a dyn Disk,
-    /// Where backups go.
     pub folder: &'a Path,
 }
 
-/// A backup whose manifest is whole.
+/// A backup with an intact manifest.
 #[derive(Debug, Clone)]
 pub struct Backup {
-    /// Its folder.
+    /// The backup's directory.
     pub path: PathBuf,
-    /// Who, when, what.
     pub header: BackupHeader,
-    /// Every name.
+    /// The manifest's entries.
     pub lines: Vec<ManifestLine>,
     /// SHA-256 of the manifest.
     pub digest: String,
@@ -150,13 +147,13 @@ pub struct Backup {
 /// A line of `backup list`.
 #[derive(Debug)]
 pub struct BackupListing {
-    /// Its folder's name.
+    /// The backup's directory name.
     pub name: String,
-    /// Its header, or why it is not good.
+    /// Its header, or why it is invalid.
     pub state: Result<BackupHeader, Error>,
 }
 
-/// The conditions of a restore in place: no open lock, no running process.
+/// The preconditions of an in-place restore: an open lock, and no running process.
 #[derive(Debug, Clone, Copy)]
 pub struct RestorePreconditions<'a> {
     /// The lock that is open on this host.
@@ -184,11 +181,11 @@ impl RestorePreconditions<'_> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredCopy {
     pub id: String,
-    /// Where it belongs.
+    /// The destination.
     pub path: PathBuf,
-    /// Where it is.
+    /// The restored copy's path.
     fresh: PathBuf,
-    /// Where that goes which is in its place now.
+    /// Where the destination's current content is moved.
     aside: PathBuf,
 }
 
@@ -203,13 +200,13 @@ impl RestoredCopy {
         Self { id: part.id.clone(), path, fresh, aside }
     }
 
-    /// Removes it again.
+    /// Removes the restored copy.
     pub fn discard(&self, disk: &dyn Disk) -> Result<(), FilesError> {
         remove_tree(disk, &self.fresh)
     }
 }
 
-/// What follows from a restore in place, to be told to the person.
+/// The warning shown to the operator after an in-place restore.
 pub const CATCH_UP: &str = "a controller whose metadata was restored is behind the others: it must \
     catch up from the leader before it counts, and what was written since the backup is not in it";
 
@@ -223,7 +220,7 @@ impl<'a> BackupStore<'a> {
         let manifest = path.join(MANIFEST);
         let (header, lines, digest): (BackupHeader, Vec<ManifestLine>, String) =
             read_manifest(self.disk, &manifest).map_err(bad_manifest(name))?;
-        // Whatever it was called when it was taken.
+        // The directory's current name overrides the one in the manifest.
         let header = BackupHeader { name: name.to_owned(), ..header };
         let bad = |why: String| Error::Bad { name: name.to_owned(), why };
         if lines.iter().any(|line| line.part >= header.parts.len()) {
@@ -238,7 +235,7 @@ impl<'a> BackupStore<'a> {
         Ok(Backup { path, header, lines, digest })
     }
 
-    /// Tells whether the manifest of a backup is still the one with this digest, which names all of it.
+    /// Whether a backup's manifest still has this digest, which identifies the entire backup.
     pub fn has_manifest(
         &self,
         name: &str,
@@ -252,7 +249,7 @@ impl<'a> BackupStore<'a> {
         }
     }
 
-    /// Lists all backups, newest first; those that are not good come last.
+    /// Lists all backups, newest first; invalid ones come last.
     pub fn list(&self) -> Result<Vec<BackupListing>, Error> {
         let at = |e| FilesError::at("list", self.folder)(e);
         let mut all = Vec::new();
@@ -314,7 +311,7 @@ impl<'a> BackupStore<'a> {
         Ok(all)
     }
 
-    /// Restores parts (all, if none are named) below a folder that must be empty or not exist.
+    /// Restores parts (all, if none are named) into a directory that must be empty or not exist.
     pub fn restore_to(
         &self,
         backup: &Backup,
@@ -336,8 +333,8 @@ impl<'a> BackupStore<'a> {
         Ok(restored)
     }
 
-    /// Restores parts beside the places where they belong, whole and durable; [`Self::swap`] then
-    /// puts them there. See [`CATCH_UP`].
+    /// Restores parts next to their destinations, complete and durable; [`Self::swap`] then moves them into place. See
+    /// [`CATCH_UP`].
     pub fn restore_beside(
         &self,
         backup: &Backup,
@@ -355,13 +352,13 @@ impl<'a> BackupStore<'a> {
                 self.write_part(backup, number, copied, &one.fresh, OwnerPolicy::Exact, control)
             });
         written.inspect_err(|_| {
-            // The nodes need that room to start.
+            // The nodes need that disk space to start.
             all.iter().for_each(|one| drop(one.discard(self.disk)));
         })?;
         Ok(all)
     }
 
-    /// Puts restored parts where they belong. What is there now is moved aside.
+    /// Renames restored parts into place. The current content is moved aside.
     pub fn swap(&self, all: &[RestoredCopy]) -> Result<(), Error> {
         for one in all {
             if one.path.is_there() {
@@ -372,7 +369,7 @@ impl<'a> BackupStore<'a> {
         Ok(())
     }
 
-    /// Copies a part out of a backup, gives it the attributes of the manifest, and proves it.
+    /// Copies a part out of a backup, applies the manifest's attributes, and verifies it.
     fn write_part(
         &self,
         backup: &Backup,
@@ -400,10 +397,10 @@ impl<'a> BackupStore<'a> {
         }
     }
 
-    /// Removes what is too old of one host and cluster: keeps the newest `keep` good ones (at least
-    /// one), and removes nothing good at all unless the newest one proves good in full. One that was taken
-    /// under the lock that `ended` has just been proven; it stays whatever the clock said. What was interrupted
-    /// goes too. Others' backups in the same folder are never touched. Returns what was removed.
+    /// Prunes the backups of one host and cluster, and returns the removed names. Keeps the newest `keep` valid ones
+    /// (at least one), and removes no valid one unless the newest passes full verification. A backup taken under the
+    /// lock `ended` was just verified, and stays regardless of its timestamp. Interrupted backups are removed too.
+    /// Other owners' backups in the same directory are never touched.
     pub fn apply_retention(
         &self,
         owner: (&HostId, &ClusterId),
@@ -437,7 +434,7 @@ impl<'a> BackupStore<'a> {
             self.verify(newest, control)?;
         }
         for (old, _) in good.into_iter().skip(keep).filter(|(_, header)| !just_taken(header)) {
-            // Its name goes first: a half-removed one must not look whole.
+            // Rename first: a half-removed backup must not look complete.
             let gone = self.folder.join(partial_name(host, old));
             remove_tree(self.disk, &gone)?;
             rename_durably(self.disk, &self.folder.join(old), &gone)?;
@@ -455,11 +452,11 @@ pub fn name(cluster: &ClusterId, created_ms: u64, token: Token) -> String {
     format!("{cluster}-{}-hold{token}", time.strftime(TIME))
 }
 
-/// How the time stands in names.
+/// The timestamp format in backup names.
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 
-/// Tells whether a name is an interrupted backup of a host and cluster. One without a host is of an
-/// older build, and might be another host's that is being made.
+/// Whether `name` is an interrupted backup of this host and cluster. A name without a host comes from an older build,
+/// and might be another host's backup in progress.
 fn is_partial_of(name: &str, host: &HostId, cluster: &ClusterId) -> bool {
     let rest = name
         .strip_prefix(&partial_name(host, ""))
@@ -470,12 +467,12 @@ fn is_partial_of(name: &str, host: &HostId, cluster: &ClusterId) -> bool {
 }
 
 impl Backup {
-    /// Parts that were there, with their numbers.
+    /// The parts that existed at backup time, with their numbers.
     pub fn present(&self) -> impl Iterator<Item = (usize, &PartCopied)> {
         self.header.parts.iter().enumerate().filter(|(_, part)| part.present)
     }
 
-    /// Where the copy of a part is.
+    /// The path of a part's copy inside the backup.
     pub fn copy_of(&self, copied: &PartCopied) -> PathBuf {
         self.path.join(TREE).join(&copied.part.id)
     }
@@ -499,12 +496,12 @@ impl Backup {
         Ok(self.present().filter(|(_, p)| ids.is_empty() || ids.contains(&p.part.id)).collect())
     }
 
-    /// The same of those that can be put in their places by a rename. One that was named and cannot is refused.
+    /// Selects the parts that can be renamed into place. Fails if an explicitly named part cannot.
     fn swappable(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
         let mut all = self.chosen(ids)?;
         let refused = |why: String| Error::Refused { name: self.header.name.clone(), why };
-        // Undoing an upgrade puts the software back, file by file; a part of it alone would be a
-        // mixture. And only whole folders can be swapped.
+        // Undoing an upgrade restores the software file by file; restoring one part alone would mix versions. And only
+        // entire directories can be swapped.
         let is_apart = |part: &BackupSource| {
             part.scope == crate::host::state_folders::Scope::Whole && part.id != "executable"
         };
@@ -526,8 +523,8 @@ impl Backup {
         Ok(all)
     }
 
-    /// Compares what is on the host with the backup: parts for which `wanted` says yes. `moved`
-    /// names parts that lie elsewhere.
+    /// Compares the host's files with the backup, for the parts that `wanted` selects. `moved` names parts that are
+    /// temporarily elsewhere.
     pub fn compare_sources(
         &self,
         disk: &dyn Disk,
@@ -558,7 +555,7 @@ impl Backup {
     }
 }
 
-/// A name that is not taken.
+/// Returns `path`, with a numeric suffix if it already exists.
 fn free_name(path: &Path) -> PathBuf {
     let mut free = path.to_path_buf();
     let mut number = 2_u32;
@@ -570,12 +567,13 @@ fn free_name(path: &Path) -> PathBuf {
     free
 }
 
-/// Makes the folder of backups, durably.
+/// Durably creates the backup directory.
 pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
     Ok(create_dirs_durably(disk, folder, 0o700)?)
 }
 
-/// Names the first entry that does not lie in a folder of the same manifest. Through a link it would go anywhere.
+/// Returns the first entry whose parent is not a directory of the same manifest. Through a symlink it could be written
+/// anywhere.
 fn outside_folders(entries: &[TreeEntry]) -> Option<&str> {
     let (mut folders, mut seen) = (BTreeSet::<PathBuf>::new(), BTreeSet::new());
     for entry in entries {

@@ -1,6 +1,6 @@
-//! A restore by hand: whether a backup can be anything else than what we have written, and what is taken from it then.
+//! Manual restore: whether a backup may have been tampered with, and how it is sanitized if so.
 //!
-//! The way back that the host agent goes by itself needs none of this: its ledger knows the digest of the manifest.
+//! The host agent's automatic rollback needs none of this: its ledger has the manifest's digest.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,11 @@ use crate::{
     files::{Attributes, FileKind, belongs_to, changeable},
 };
 
-/// Bits that give whoever runs a file the rights of its owner or group.
+/// The setuid and setgid bits.
 const PRIVILEGED: u32 = 0o6000;
 
-/// Extended attributes that give no rights: those of users, access lists, and the label that every file has.
+/// Extended attributes that grant no privileges: user attributes, POSIX ACLs, and the SELinux label that every file
+/// has.
 const HARMLESS: [&str; 3] = ["user.", "system.posix_acl_", "security.selinux"];
 
 /// The files and bytes that a restore writes to one destination.
@@ -20,7 +21,7 @@ const HARMLESS: [&str; 3] = ["user.", "system.posix_acl_", "security.selinux"];
 pub struct RestoreWrites {
     /// The part.
     pub id: String,
-    /// Where it belongs.
+    /// The destination.
     pub place: PathBuf,
     /// Number of files.
     pub files: usize,
@@ -28,7 +29,7 @@ pub struct RestoreWrites {
 }
 
 impl Backup {
-    /// Says why somebody else than root may have written its manifest; none if nobody can have.
+    /// Explains why an account other than root may have written the manifest; `None` if none can have.
     pub fn doubt(&self) -> Option<String> {
         match changeable(&self.path.join(MANIFEST)) {
             Ok(None) => None,
@@ -39,8 +40,8 @@ impl Backup {
         }
     }
 
-    /// Leaves out what would let others use the rights of a file's owner. Copies are compared with the manifest only
-    /// after they were written, and no state of a database needs that.
+    /// Strips the mode bits and extended attributes that grant privileges. Copies are compared with the manifest only
+    /// after they are written, and no database state needs them.
     #[must_use]
     pub fn disarmed(mut self) -> Self {
         for entry in self.lines.iter_mut().map(|line| &mut line.entry) {
@@ -53,7 +54,7 @@ impl Backup {
         self
     }
 
-    /// Gives everything to one account, whatever the manifest says.
+    /// Assigns every entry to one account, overriding the manifest.
     #[must_use]
     pub fn owner_for(self, (uid, gid): (u32, u32)) -> Self {
         let mut backup = self.disarmed();
@@ -80,8 +81,8 @@ impl Backup {
         Ok(chosen.into_iter().map(writes).collect())
     }
 
-    /// Refuses places that are not the nodes' own: those of another account than theirs, or, where they run as root,
-    /// outside of the installation.
+    /// Refuses destinations that do not belong to the nodes: those owned by another account or, if the nodes run as
+    /// root, outside the installation.
     pub fn stays_inside_target(
         &self,
         writes: &[RestoreWrites],

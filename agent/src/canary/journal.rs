@@ -28,25 +28,25 @@ use crate::canary::{Tally, WriterStats};
 pub enum JournalEntry {
     /// The first line.
     Begun {
-        /// What is written.
+        /// The order that the writer executes.
         order: CanaryOrder,
         /// The storage engine of the table. Empty where it is not known, and in journals of older host agents, which
         /// know the canary's table in the engine OLAP only.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         engine: String,
     },
-    /// A group, four times a second.
+    /// A group commit, four times a second.
     Group {
-        /// Wall clock, milliseconds since 1970: to tell the writer's own outages.
+        /// Wall clock, milliseconds since 1970; used to detect the writer's own outages.
         at_ms: u64,
         /// Rows below this number may have been sent.
         planned: u64,
         /// Rows acknowledged since the last group.
         acked: Vec<(u64, u64)>,
-        /// Now and then, and at the end.
+        /// Present periodically, and in the last entry.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         figures: Option<WriterStats>,
-        /// The writer was stopped; nothing is on its way.
+        /// The writer was stopped; no rows are in flight.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         ended: bool,
     },
@@ -57,14 +57,14 @@ pub enum JournalEntry {
 pub enum Error {
     #[error("{action} the canary's journal `{}`", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
         /// The journal's file.
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// It is damaged: which rows were sent is not known, so none is sent again in its epoch.
+    /// The journal is corrupt. It is unknown which rows were sent, so no more are sent in its epoch.
     #[error("{0}")]
     Damaged(String),
     #[error("the canary's journal `{}` is of another order", path.display())]
@@ -84,19 +84,19 @@ impl Error {
 /// The result of replaying a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JournalContents {
-    /// What was written.
+    /// The order that the writer executed.
     pub order: CanaryOrder,
     /// The storage engine of the table; empty if it is not known.
     pub engine: String,
-    /// How far it got.
+    /// The writer's progress.
     pub tally: Tally,
     /// Wall clock of the last entry.
     pub last_ms: u64,
-    /// The writer was stopped, not cut off.
+    /// The writer stopped cleanly.
     pub ended: bool,
-    /// The first damage, with the way out, in a person's words.
+    /// A message that describes the first corruption and its remedy.
     pub damage: Option<String>,
-    /// Bytes before a line that was not finished.
+    /// The length in bytes, without a torn last line.
     good_bytes: u64,
 }
 
@@ -108,7 +108,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal of an order, or begins it. Returns what it said so far.
+    /// Opens or creates the journal of an order. Also returns its contents so far.
     pub fn open(
         path: &Path,
         order: &CanaryOrder,
@@ -183,7 +183,7 @@ impl JournalContents {
         }
     }
 
-    /// Figures are written less often than groups. So at least the rows that the groups name were sent.
+    /// Statistics are written less often than groups, so raise `sent` to at least the rows that the groups name.
     fn settle(&mut self) {
         let sent = if self.ended { self.tally.acked.count() } else { self.tally.planned };
         self.tally.figures.sent = self.tally.figures.sent.max(sent);
@@ -199,7 +199,7 @@ pub fn read(path: &Path) -> Result<Option<JournalContents>, Error> {
     }
 }
 
-/// Understands what is in a journal; `path` is for errors.
+/// Replays a journal's bytes; `path` is for error messages.
 pub fn understand(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Error> {
     let mut told: Option<JournalContents> = None;
     let mut good_bytes = 0_u64;
@@ -226,8 +226,8 @@ pub fn understand(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, 
     Ok(told)
 }
 
-/// Tells whether a bad last line is one that a crash cut off, of which nothing had followed yet: it has no
-/// end, or holes where a power loss came before the disk had written all of it.
+/// Whether a bad last line is a torn write, on which nothing depended yet: it has no newline, or has holes from a power
+/// loss.
 fn is_unfinished(text: &[u8]) -> bool {
     !text.ends_with(b"\n") || text.contains(&0)
 }
@@ -240,7 +240,7 @@ fn damaged(path: &Path, number: u64) -> String {
 }
 
 fn line(entry: &JournalEntry) -> Vec<u8> {
-    // Plain data without maps of other keys than numbers: it always has a JSON form.
+    // Plain data whose only map keys are numbers: serialization cannot fail.
     let json = serde_json::to_vec(entry).unwrap_or_default();
     let mut line = format!("{:08x} ", crc32fast::hash(&json)).into_bytes();
     line.extend(json);

@@ -1,13 +1,13 @@
-//! The canary: a writer that proves, row by row, that what the cluster acknowledged during a rollout
-//! is still there (S11). It notices a loss, and cannot prevent one.
+//! The canary: a writer that proves, row by row, that what the cluster acknowledged during a rollout is still there
+//! (S11). It detects data loss, but cannot prevent it.
 //!
-//! - `writer` sends rows (epoch, sequence, attempt, part, sent) at an even pace; a row whose outcome is unknown is sent
-//!   again with the next attempt, so it may be there twice, and that is counted apart. Each storage engine that the
-//!   site's data is in has a table and a writer of its own, and they share the rows a second that an order wants.
-//! - [`journal`] is its durable memory, one for each epoch and engine: it survives a restart of the host agent, and
+//! - `writer` sends rows (epoch, sequence, attempt, part, sent) at a steady rate. A row whose outcome is unknown is
+//!   resent with the next attempt number, so it may be duplicated, which is counted separately. Each storage engine
+//!   that holds the site's data has its own table and writer; they share the order's row rate.
+//! - [`journal`] is a writer's durable state, one per epoch and engine. It survives a restart of the host agent, and
 //!   each host keeps the journals of the last rollout that it wrote for.
-//! - `table` reads every acknowledged row back and tells verified, lost and repeated ones.
-//! - This file keeps the figures; gaps of the cluster and outages of the writer are told apart.
+//! - `table` reads every acknowledged row back and counts verified, lost and duplicate rows.
+//! - This file keeps the statistics, and separates the cluster's gaps from the writer's own outages.
 
 pub mod journal;
 mod range_set;
@@ -54,13 +54,13 @@ use crate::{
 pub use self::range_set::RangeSet;
 pub(crate) use table::own_databases;
 
-/// The writer reports this often: well below the age at which facts count as old.
+/// The report interval: well below the age at which facts count as stale.
 const REPORT_EVERY: Duration = Duration::from_millis(500);
-/// What journals are called. That of the engine OLAP, or of a table of the site, has the epoch alone before it:
-/// `3.journal`, `3.tsdb.journal`. So older host agents find what they know.
+/// The journals' file suffix. For the engine OLAP, or a table of the site, only the epoch precedes it: `3.journal`,
+/// `3.tsdb.journal`. So older host agents find the journals that they know.
 const SUFFIX: &str = ".journal";
 
-/// The time limits of the canary's calls to DolphinDB.
+/// The timeouts of the canary's calls to DolphinDB.
 #[derive(Debug, Clone)]
 pub struct CanaryTimeouts {
     /// To connect and log in.
@@ -68,7 +68,7 @@ pub struct CanaryTimeouts {
     /// For one batch to be acknowledged. A transaction waits for a replica that has just died until
     /// the controller counts it as gone (8 s by default); longer than that a node is hung.
     pub insert: Duration,
-    /// For one question of a check.
+    /// For one query of a check.
     pub read: Duration,
     /// For a check as a whole, while no data node answers.
     pub check: Duration,
@@ -96,7 +96,7 @@ impl Default for CanaryTimeouts {
 pub struct CanaryCluster {
     prober: Prober,
     limits: CanaryTimeouts,
-    /// Tells whether this host is held now: its own nodes are not used then.
+    /// Whether this host is currently locked; its own nodes are not used then.
     held: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -107,7 +107,7 @@ impl fmt::Debug for CanaryCluster {
 }
 
 impl CanaryCluster {
-    /// Names a cluster. `held` tells whether this host is held at the moment.
+    /// `held` returns whether this host is currently locked.
     pub fn new(
         prober: Prober,
         limits: CanaryTimeouts,
@@ -116,7 +116,7 @@ impl CanaryCluster {
         Self { prober, limits, held: Box::new(held) }
     }
 
-    /// The data nodes to write to and to read from. Those of a held host are left out.
+    /// The data nodes to write to and read from, without this host's while it is locked.
     async fn data_nodes(&self) -> Vec<NodeSpec> {
         let own = if (self.held)() { self.prober.own_nodes().await } else { vec![] };
         let all = self.prober.nodes().await;
@@ -132,11 +132,11 @@ impl CanaryCluster {
 struct ActiveWriters {
     order: CanaryOrder,
     writers: Arc<Writers>,
-    /// What they write is in these.
+    /// The writers' journal files.
     journals: Vec<PathBuf>,
     command: watch::Sender<WriterCommand>,
     tasks: Vec<JoinHandle<()>>,
-    /// The tasks for pulse and reports, which end together with this value.
+    /// The pulse and report tasks, aborted on drop.
     helpers: Vec<JoinHandle<()>>,
 }
 
@@ -160,8 +160,8 @@ pub struct Canaries {
 }
 
 impl Canaries {
-    /// Makes them; nothing is written yet. Journals lie below `state_dir`. Writers send their reports to
-    /// `reports`, and drop one if there is no room.
+    /// Writes nothing yet. Journals are stored under `state_dir`. Writers send their reports to `reports`, and drop a
+    /// report if the channel is full.
     pub fn new(
         host: HostId,
         state_dir: &std::path::Path,
@@ -187,8 +187,8 @@ impl coordinator_client::Canary for Canaries {
         });
     }
 
-    /// Starts the writer of an order, or goes on with it. Starting one that runs only sets its rate;
-    /// another one is stopped first.
+    /// Starts or resumes the writer of an order. If it already runs, only its rate is set; another order's writer is
+    /// stopped first.
     async fn start(&self, cluster: &ClusterId, order: &CanaryOrder) {
         let mut running = self.running.lock().await;
         if let Some(run) = running.get_mut(cluster).filter(|run| run.order.is_same_writer(order)) {
@@ -218,8 +218,7 @@ impl coordinator_client::Canary for Canaries {
         }
     }
 
-    /// Stops the writer of an order and returns how it stands. Nothing is sent any more when this
-    /// returns. The journal stays.
+    /// Stops the writer of an order and returns its status. No row is sent after this returns. The journal stays.
     async fn stop(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
         let run = {
             let mut running = self.running.lock().await;
@@ -234,8 +233,8 @@ impl coordinator_client::Canary for Canaries {
         may_block(|| self.kept(cluster, order))
     }
 
-    /// Reads back all rows of the rollout that journals of this host call acknowledged, whether a
-    /// writer runs or not.
+    /// Reads back all rows of the rollout that this host's journals record as acknowledged, whether or not a writer
+    /// runs.
     async fn check(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
         let mut sum = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
         let Some(site) = self.sites.get(cluster) else {
@@ -287,15 +286,15 @@ impl coordinator_client::Canary for Canaries {
 }
 
 impl Canaries {
-    /// How the writer of a cluster stands, if one runs.
+    /// The status of a cluster's writer, if one runs.
     pub async fn status(&self, cluster: &ClusterId) -> Option<(CanaryOrder, CanaryStatus)> {
         let running = self.running.lock().await;
         let run = running.get(cluster)?;
         Some((run.order.clone(), run.writers.status()))
     }
 
-    /// Tells whether the rows that a check has missed went with their table, when a later rollout began. For the command
-    /// line only: to the rollout that wrote them, missing rows are lost.
+    /// Whether the rows that a check found missing were dropped with their table when a later rollout began. For the
+    /// command line only: for the rollout that wrote them, missing rows are lost.
     pub async fn is_superseded(
         &self,
         cluster: &ClusterId,
@@ -325,13 +324,13 @@ impl Canaries {
         cluster: &ClusterId,
         order: &CanaryOrder,
     ) -> Result<Option<ActiveWriters>, String> {
-        // Names that cannot be are refused before anybody is asked.
+        // Reject invalid names before querying any node.
         CanaryTable::of(&order.spec, "")?;
         let site = self.sites.get(cluster);
         let site = site.ok_or_else(|| format!("this host has no installation of `{cluster}`"))?;
         let mut wanted = writer::wanted(site, &order.spec).await;
         if matches!(order.spec, CanarySpec::New { .. }) {
-            // Whoever began with an engine goes on with it after a restart, also if nobody can be asked now.
+            // After a restart, resume every engine that has a journal, even if no node can be queried now.
             let begun = may_block(|| self.journals(cluster, &order.rollout)).unwrap_or_default();
             for (_, path) in begun.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
                 let told =
@@ -405,10 +404,10 @@ impl Canaries {
         tracing::error_span!("rollout", rollout = %order.rollout, %cluster, host = %self.host)
     }
 
-    /// Stops a writer and waits until nothing is on its way.
+    /// Stops the writers and waits until no rows are in flight.
     async fn end(&self, cluster: &ClusterId, mut run: ActiveWriters) {
         run.command.send_replace(WriterCommand::Stop);
-        // A batch under way has its own deadline, so has everything else that the writer does.
+        // No timeout here: an in-flight batch has its own deadline, like every other call of the writer.
         for task in &mut run.tasks {
             if task.await.is_err() {
                 tracing::error!(%cluster, rollout = %run.order.rollout, "the canary's writer broke off");
@@ -417,7 +416,7 @@ impl Canaries {
         tracing::info!(%cluster, rollout = %run.order.rollout, epoch = run.order.epoch, "the canary's writer stopped");
     }
 
-    /// What the journals of an order say.
+    /// Sums up the journals of an order.
     fn kept(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
         let mut sum = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
         "ended".clone_into(&mut sum.state);
@@ -444,7 +443,7 @@ impl Canaries {
         sum
     }
 
-    /// Where the rows in a table are written down.
+    /// The journal file for one table's rows.
     fn journal(&self, cluster: &ClusterId, order: &CanaryOrder, target: &CanaryTable) -> PathBuf {
         let engine = match name_of(order, &target.engine) {
             engine if target.own && engine != OLAP => format!(".{}", engine.to_lowercase()),
@@ -479,12 +478,12 @@ impl Canaries {
     }
 }
 
-/// What the journal of a writer that has ended says.
+/// The status of a stopped writer, from its journal.
 fn said(told: &JournalContents) -> CanaryStatus {
     CanaryStatus { problem: told.damage.clone(), ..told.tally.status("ended") }
 }
 
-/// Reads back what the tally of one epoch calls acknowledged in one engine.
+/// Reads back the rows that one epoch's tally records as acknowledged in one engine.
 async fn read_one(
     site: &CanaryCluster,
     (order, engine): (&CanaryOrder, &str),
@@ -496,7 +495,7 @@ async fn read_one(
         let column = column_epoch(&order.rollout, order.epoch);
         let found = table::read_back(site, &target, order.epoch, column, tally, until).await;
         found.into_status(&mut status);
-        // A live writer may have been told of more rows since the tally was taken.
+        // A live writer may have had more rows acknowledged since the tally was taken.
         status.acknowledged = tally.acked.count();
         if target.own && engine != OLAP {
             status
@@ -508,7 +507,7 @@ async fn read_one(
     of_engine(status, engine)
 }
 
-/// Reports again and again how the writers stand.
+/// Periodically reports the writers' status.
 async fn report_all(
     cluster: ClusterId,
     order: CanaryOrder,
@@ -517,9 +516,9 @@ async fn report_all(
 ) {
     loop {
         let status = writers.status();
-        // If there is no room, the next report says all of it.
+        // If the channel is full, the next report covers this one.
         drop(reports.try_send(report(&cluster, &order, &status)));
-        // The next host is locked only after a row was acknowledged, so report that at once.
+        // The next host is locked only after a row was acknowledged, so report that immediately.
         drop(tokio::time::timeout(REPORT_EVERY, writers.news.notified()).await);
     }
 }
@@ -534,8 +533,8 @@ fn report(cluster: &ClusterId, order: &CanaryOrder, status: &CanaryStatus) -> v1
     }
 }
 
-/// Latencies below this many milliseconds have a class each; above it there are eight classes per
-/// doubling, so a class is never off by more than an eighth.
+/// Latencies below this many milliseconds have a histogram bucket each. Above it there are eight buckets per doubling,
+/// so the error is at most an eighth.
 const EXACT_MS: u64 = 16;
 
 /// A writer's counters. They are journaled periodically, so that they survive a restart.
@@ -543,33 +542,32 @@ const EXACT_MS: u64 = 16;
 pub struct WriterStats {
     /// Rows that were handed to a node at least once.
     pub sent: u64,
-    /// Rows that were sent, surely not taken, and given up when the writer stopped.
+    /// Rows that were sent, definitely not applied, and abandoned when the writer stopped.
     #[serde(default)]
     pub refused: u64,
     /// Rows sent again after an unknown outcome.
     pub retries: u64,
-    /// Longest time between two acknowledgements, the writer's own outages apart.
+    /// Longest time between two acknowledgements, excluding the writer's own outages.
     pub longest_gap_ms: u64,
     /// Longest time that the writer itself did not run.
     pub writer_outage_ms: u64,
-    /// Acknowledged rows by class of latency.
+    /// Histogram of acknowledged rows by latency bucket.
     pub latency: BTreeMap<u32, u64>,
 }
 
-/// Everything about one epoch of a writer.
+/// A writer's progress and statistics for one epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tally {
     /// Rows below this number may have been sent.
     pub planned: u64,
     /// Rows that were acknowledged.
     pub acked: RangeSet,
-    /// The rest.
     pub figures: WriterStats,
 }
 
 impl Tally {
-    /// A batch of rows is handed to a node, for the first time or again. `unknown` says that an
-    /// earlier attempt may have been applied.
+    /// Records that a batch is sent to a node, for the first time or again. `unknown` means that an earlier attempt may
+    /// have been applied.
     pub fn sending(&mut self, rows: u64, first: bool, unknown: bool) {
         if first {
             self.figures.sent += rows;
@@ -579,27 +577,27 @@ impl Tally {
         }
     }
 
-    /// A batch was acknowledged after `latency_ms`; the acknowledgement before it was `gap_ms` ago,
-    /// the writer's own outages taken off.
+    /// Records that a batch was acknowledged after `latency_ms`. `gap_ms` is the time since the previous
+    /// acknowledgement, excluding the writer's own outages.
     pub fn acknowledged(&mut self, from: u64, to: u64, latency_ms: u64, gap_ms: Option<u64>) {
         self.acked.add(from, to);
         *self.figures.latency.entry(class_of(latency_ms)).or_default() += to.saturating_sub(from);
         self.gap(gap_ms.unwrap_or(0));
     }
 
-    /// A time without acknowledgements.
+    /// Records a period without acknowledgements.
     pub fn gap(&mut self, gap_ms: u64) {
         let gap_ms = if mutant_active("gaps-counted") { 0 } else { gap_ms };
         self.figures.longest_gap_ms = self.figures.longest_gap_ms.max(gap_ms);
     }
 
-    /// A time in which the writer itself did not run.
+    /// Records a period in which the writer itself did not run.
     pub fn outage(&mut self, ms: u64) {
         let ms = if mutant_active("outages-counted") { 0 } else { ms };
         self.figures.writer_outage_ms = self.figures.writer_outage_ms.max(ms);
     }
 
-    /// A latency that this share (per thousand) of the acknowledged rows did not exceed.
+    /// The latency quantile of the acknowledged rows, given in thousandths.
     pub fn latency_ms(&self, per_mille: u64) -> u64 {
         let all = self.figures.latency.values().fold(0_u64, |all, rows| all.saturating_add(*rows));
         let wanted = (all.saturating_mul(per_mille)).div_ceil(1000).max(1);
@@ -613,7 +611,7 @@ impl Tally {
         0
     }
 
-    /// The status of this writer, without what a check finds.
+    /// This writer's status, without read-back results.
     pub fn status(&self, state: &str) -> CanaryStatus {
         let acknowledged = self.acked.count();
         CanaryStatus {
@@ -635,7 +633,7 @@ impl Tally {
     }
 }
 
-/// Says which engine a writer's figures are of. An empty name is one that is not known.
+/// Attributes a writer's statistics to a storage engine. An empty name means unknown.
 pub fn of_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
     if engine.is_empty() {
         return status;
@@ -653,7 +651,7 @@ pub fn of_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
     status
 }
 
-/// Adds the figures of several writers up, and those of each storage engine.
+/// Adds one writer's statistics to the sum, in total and per storage engine.
 pub fn add(sum: &mut CanaryStatus, one: &CanaryStatus) {
     for one in &one.engines {
         let sum = EngineRows::of(&mut sum.engines, &one.engine);
@@ -683,7 +681,6 @@ pub fn add(sum: &mut CanaryStatus, one: &CanaryStatus) {
     }
 }
 
-/// The class of a latency.
 fn class_of(ms: u64) -> u32 {
     let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
     if ms < EXACT_MS {
@@ -694,7 +691,7 @@ fn class_of(ms: u64) -> u32 {
     exact + doublings * 8 + eighth
 }
 
-/// The largest latency of a class.
+/// The largest latency in a bucket.
 fn upper_ms(class: u32) -> u64 {
     let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
     if class < exact {

@@ -1,4 +1,4 @@
-//! Sets of numbers, kept as ranges: millions of acknowledged rows are a handful of ranges.
+//! Integer sets stored as ranges: millions of acknowledged rows are a handful of ranges.
 
 /// A set of integers, as sorted, disjoint, half-open ranges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -8,7 +8,7 @@ pub struct RangeSet {
 }
 
 impl RangeSet {
-    /// Adds `from..to`. Adding what is there changes nothing.
+    /// Adds `from..to`. Idempotent.
     pub fn add(&mut self, from: u64, to: u64) {
         if from >= to {
             return;
@@ -27,12 +27,11 @@ impl RangeSet {
         self.count = self.count - replaced + (end - begin);
     }
 
-    /// How many numbers there are.
+    /// The number of integers in the set.
     pub const fn count(&self) -> u64 {
         self.count
     }
 
-    /// Tells whether a number is there.
     pub fn contains(&self, number: u64) -> bool {
         let at = self.ranges.partition_point(|(_, end)| *end <= number);
         self.ranges.get(at).is_some_and(|(begin, _)| *begin <= number)
@@ -43,7 +42,7 @@ impl RangeSet {
         self.ranges.iter().copied()
     }
 
-    /// Returns the part within `from..to`.
+    /// Returns the intersection with `from..to`.
     pub fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
         let first = self.ranges.partition_point(move |(_, end)| *end <= from);
         let rest = self.ranges.get(first..).unwrap_or_default();

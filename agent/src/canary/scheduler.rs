@@ -7,11 +7,11 @@ use grayfin_types::text::millis;
 
 use crate::canary::table::PARTS;
 
-/// The most rows in one batch. After a pause the writer does not make up for all that it missed.
+/// The maximum rows per batch. After a pause the writer does not catch up on all that it missed.
 const BATCH_MAX: u64 = 1000;
-/// A new partition this often.
+/// The interval between new partitions.
 const FRESH_EVERY: Duration = Duration::from_secs(10);
-/// Partitions made lately that are still written.
+/// How many recently created partitions stay in the rotation.
 const FRESH_KEPT: usize = 4;
 /// The shortest time between two batches.
 const BEAT: Duration = Duration::from_millis(20);
@@ -31,12 +31,12 @@ impl PartitionPicker {
         Self { base, turn: 0, fresh: Vec::new(), last_fresh: Instant::now(), own }
     }
 
-    /// Takes turns among so many partitions from now on, beside the new ones.
+    /// Sets the number of partitions in the round-robin, not counting the new ones.
     pub(super) fn spread(&mut self, base: u32) {
         self.base = base;
     }
 
-    /// The next partition in turn; now and then one that is new.
+    /// The next partition in the round-robin, or periodically a new one.
     pub(super) fn next(&mut self) -> u32 {
         if self.own && self.last_fresh.elapsed() >= FRESH_EVERY {
             self.last_fresh = Instant::now();
@@ -52,7 +52,7 @@ impl PartitionPicker {
         self.next_known()
     }
 
-    /// The next partition in turn, and never a new one.
+    /// The next partition in the round-robin, never a new one.
     pub(super) fn next_known(&mut self) -> u32 {
         self.turn = self.turn.wrapping_add(1);
         let all = self.base + u32::try_from(self.fresh.len()).unwrap_or(0);
@@ -61,8 +61,8 @@ impl PartitionPicker {
         fresh.unwrap_or(at)
     }
 
-    /// Another one after a refusal: a new partition needs as many data nodes as there are replicas,
-    /// and there may be too few just now.
+    /// Picks another partition after a refusal: a new partition needs as many data nodes as there are replicas, and
+    /// there may be too few right now.
     pub(super) fn instead_of(&mut self, refused: u32) -> u32 {
         self.fresh.retain(|part| *part != refused);
         self.next_known()
@@ -72,7 +72,7 @@ impl PartitionPicker {
 /// Rate limiter for the canary's rows. After a slow node the writer catches up, by one second's rows at most.
 #[derive(Debug)]
 pub(super) struct RowScheduler {
-    /// Rows a second of all writers.
+    /// Rows per second, over all writers.
     rate: u64,
     /// How many writers share them.
     writers: u64,
@@ -88,13 +88,12 @@ impl RowScheduler {
         Self { rate, writers, began: now, taken: 0, last: now }
     }
 
-    /// Begins anew: what was not written in a rest is not made up for.
+    /// Resets the schedule, so that the writer does not catch up on an idle period.
     pub(super) fn restart(&mut self) {
         (self.began, self.taken) = (Instant::now(), 0);
     }
 
-    /// How long each writer rests between two rows, so that all together write at most one row for each data node in
-    /// `idle`.
+    /// The time between two rows of each writer, so that all together write at most one row per data node in `idle`.
     pub(super) fn rest(&self, idle: Duration, data_nodes: usize) -> Duration {
         let turns = self.writers.div_ceil((data_nodes as u64).max(1));
         idle.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
@@ -107,7 +106,7 @@ impl RowScheduler {
         due.max(self.last + BEAT)
     }
 
-    /// Takes what is due now: one row at least.
+    /// Takes the rows that are due now, at least one.
     pub(super) fn take(&mut self) -> u64 {
         self.last = Instant::now();
         let due =
@@ -115,7 +114,7 @@ impl RowScheduler {
         let arrears = due.saturating_sub(self.taken);
         let second = (self.rate / self.writers).max(1);
         if arrears > second {
-            // Begun anew, with a second's worth.
+            // Too far behind: reset, with one second's worth of rows.
             self.began = self.last;
             self.taken = 0;
             return second.min(BATCH_MAX);

@@ -1,12 +1,13 @@
-//! The tables that are written: our own, made on first use, or one that the site provides.
+//! The canary's tables: its own, created on first use, or one that the site provides.
 //!
-//! There is one of our own for each storage engine that the site's data is in, for each has its own files, caches and
-//! logs, which an upgrade can break by itself. Its database has one partition per value of `part`, thousands of them
-//! declared at once and each made by its first row: so there are new partitions whenever the writer wants one, without
-//! `newValuePartitionPolicy=add`, which is off by default and without which rows of an undeclared partition vanish
-//! silently.
+//! The canary has its own table for each storage engine that holds the site's data, because each engine has its own
+//! files, caches and logs, which an upgrade can break independently. The database has one partition per value of
+//! `part`. Thousands are declared up front and each is created by its first row. So the writer gets a new partition
+//! whenever it wants one, without `newValuePartitionPolicy=add`, which is off by default and without which rows of an
+//! undeclared partition vanish silently.
 //!
-//! The first writer of a rollout drops our table and makes it anew, so that it holds the rows of one rollout only.
+//! The first writer of a rollout drops and recreates the canary's own table, so that it holds the rows of one rollout
+//! only.
 
 use std::{
     collections::HashMap,
@@ -45,7 +46,7 @@ const COLUMNS: [&str; 5] = ["epoch", "seq", "attempt", "part", "sent"];
 /// The engines in which the canary can have a database of its own.
 const ENGINES: [&str; 3] = [OLAP, "TSDB", "PKEY"];
 
-/// Lists every database that the canary may have made.
+/// Lists every database that the canary may have created.
 pub(crate) fn own_databases() -> impl Iterator<Item = String> {
     ENGINES.into_iter().filter_map(own_database)
 }
@@ -57,25 +58,25 @@ pub(super) struct CanaryTable {
     table: String,
     /// Its storage engine; empty if that is not known.
     pub(super) engine: String,
-    /// It is ours: made if it is not there, and new partitions are used now and then.
+    /// The canary owns the table: it creates it if missing, and periodically writes to new partitions.
     pub(super) own: bool,
-    /// Of all tables together.
+    /// The total over all tables.
     pub(super) rows_per_second: u32,
 }
 
 /// Why the canary's table cannot be written to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CanaryTableError {
-    /// It is not there, and DolphinDB refuses to make it.
+    /// The table is missing, and DolphinDB refuses to create it.
     NotMade(String),
-    /// It could not be asked for just now.
+    /// Its existence could not be determined right now.
     Unknown(String),
 }
 
-/// Where the canary's own table of an engine lies; none where it knows no table for it.
+/// The canary's own database for an engine; `None` for an unsupported engine.
 fn own_database(engine: &str) -> Option<String> {
     match engine {
-        // As it has always been: sites have it.
+        // No suffix: existing sites have this name.
         "" | OLAP => Some(OWN_DATABASE.to_owned()),
         _ if ENGINES.contains(&engine) => Some(format!("{OWN_DATABASE}_{}", engine.to_lowercase())),
         _ => None,
@@ -83,8 +84,8 @@ fn own_database(engine: &str) -> Option<String> {
 }
 
 impl CanaryTable {
-    /// Reads what an order wants in a storage engine; none for no canary, and for an engine that the canary cannot
-    /// write to. Names of the site are checked, because they become part of scripts.
+    /// Returns the table that `spec` selects in a storage engine; `None` if the canary is off or cannot write to the
+    /// engine. Names from the site are validated, because they are interpolated into scripts.
     pub(super) fn of(spec: &CanarySpec, engine: &str) -> Result<Option<Self>, String> {
         match spec {
             CanarySpec::Off => Ok(None),
@@ -117,7 +118,7 @@ impl CanaryTable {
         }
     }
 
-    /// Makes the database and the table if they are ours and not there.
+    /// Creates the canary's own database and table if they are missing.
     pub(super) async fn ensure(
         &self,
         lease: &mut PooledConnection<'_>,
@@ -141,7 +142,7 @@ impl CanaryTable {
         let script = catalogue::make_canary_table(&self.database, &self.table, &self.engine, PARTS);
         let made = lease.script(&script, &call).await;
         let Err(error) = made else { return Ok(()) };
-        // Another writer may have made it at the same time.
+        // Another writer may have created it concurrently.
         match lease.function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
             Ok(Some(true)) => Ok(()),
             Ok(Some(false)) if error.is_server() => {
@@ -154,11 +155,11 @@ impl CanaryTable {
         }
     }
 
-    /// Drops our table if it has rows, and none of this rollout. A table of the site is never dropped, nor one that has
-    /// our name and other columns. If DolphinDB refuses, the rows stay: that only costs room.
+    /// Drops the canary's own table if it has rows and none are from this rollout. Never drops a table of the site, nor
+    /// one with the same name but other columns. If DolphinDB refuses, the rows stay, which only costs disk space.
     ///
     /// # Errors
-    /// The outcome is unknown. No row may be written then: the table may still go.
+    /// The outcome is unknown. No row may be written then: the drop may still take effect.
     pub(super) async fn reset(
         &self,
         lease: &mut PooledConnection<'_>,
@@ -202,7 +203,7 @@ impl CanaryTable {
         Ok(())
     }
 
-    /// Tells whether another rollout has written to our table after this time; false if no data node says so.
+    /// Whether another rollout wrote to the canary's own table after `after_ms`; false if no data node confirms it.
     pub(super) async fn is_reused(&self, site: &CanaryCluster, epoch: i64, after_ms: u64) -> bool {
         let query =
             catalogue::newest_other_row(&self.database, &self.table, epochs_of_rollout(epoch));
@@ -214,7 +215,7 @@ impl CanaryTable {
         false
     }
 
-    /// Says why there is no table, and what to do.
+    /// Explains why the table could not be created, with a remedy.
     fn not_made(&self, error: &Error) -> String {
         let (database, table, engine) = (&self.database, &self.table, &self.engine);
         let engine = if engine.is_empty() { OLAP } else { engine };
@@ -231,18 +232,18 @@ impl CanaryTable {
         )
     }
 
-    /// What inserts rows into it.
+    /// The partial application that inserts rows into the table.
     pub(super) fn insert(&self) -> PartialApplication {
         catalogue::insert_into(&self.database, &self.table)
     }
 
-    /// What counts how often each row of an epoch is there.
+    /// The query that counts the copies of each row of an epoch.
     pub(super) fn count(&self, epoch: i64, from: u64, to: u64) -> Script {
         catalogue::count_canary_rows(&self.database, &self.table, epoch, from, to)
     }
 }
 
-/// Some rows with following numbers, of one partition.
+/// Consecutively numbered rows of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) from: u64,
@@ -256,7 +257,6 @@ impl Batch {
         self.to - self.from
     }
 
-    /// The rows as a table.
     pub(super) fn table(&self, epoch: i64, sent_ms: u64) -> Table {
         let count = usize::try_from(self.rows()).unwrap_or(0);
         let seqs = (self.from..self.to).map(|seq| i64::try_from(seq).unwrap_or(i64::MAX)).collect();
@@ -274,8 +274,8 @@ impl Batch {
     }
 }
 
-/// The number that stands in the column `epoch`: rows of different rollouts lie in one table, so the
-/// rollout's id is part of it.
+/// The value of the column `epoch`. It includes a hash of the rollout's id, because rows of different rollouts share a
+/// table.
 pub(super) fn column_epoch(rollout: &RolloutId, epoch: u64) -> i64 {
     let mut hasher = Hasher::default();
     hasher.update(rollout.as_str().as_bytes());
@@ -286,17 +286,17 @@ pub(super) fn column_epoch(rollout: &RolloutId, epoch: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// The first and the last number in the column `epoch` that belong to the same rollout as this one.
+/// The first and last value of the column `epoch` that belong to the same rollout as `epoch`.
 const fn epochs_of_rollout(epoch: i64) -> (i64, i64) {
     (epoch & !0xffff, epoch | 0xffff)
 }
 
-/// Row numbers per question: the answer has at most this many rows of 16 bytes. Each question looks through the whole
-/// table, and the coordinator asks again after a minute: there must be few, even after days.
+/// Row numbers per query: the response has at most this many rows of 16 bytes. Each query scans the entire table, and
+/// the coordinator retries after a minute, so there must be few queries, even after days.
 const WINDOW: u64 = 500_000;
-/// Missing ranges that are named.
+/// The maximum number of missing ranges that are listed.
 const EXAMPLES_MAX: usize = 10;
-/// Between two rounds over all nodes.
+/// The backoff between two rounds over all nodes.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of verifying the acknowledged rows of one epoch.
@@ -311,7 +311,7 @@ pub(super) struct ReadBackResult {
 }
 
 impl ReadBackResult {
-    /// Puts the result into a status.
+    /// Copies the result into `status`.
     pub(super) fn into_status(self, status: &mut CanaryStatus) {
         status.verified = self.verified;
         status.lost = self.lost;
@@ -355,7 +355,7 @@ pub(super) async fn read_back(
     found
 }
 
-/// Asks one data node after the other until one answers.
+/// Queries the data nodes in turn until one responds.
 async fn counts(
     site: &CanaryCluster,
     query: &Script,
@@ -392,7 +392,7 @@ async fn ask(site: &CanaryCluster, node: &NodeSpec, query: &Script) -> Result<Va
     lease.script(query, &call).await.map_err(|error| error_chain(&error))
 }
 
-/// Reads how often each row is there.
+/// Parses the number of copies of each row.
 fn rows(answer: &Value) -> Result<HashMap<u64, u64>, String> {
     let table = answer.table().ok_or("it answered no table")?;
     let number = |name: &str, at: usize| {

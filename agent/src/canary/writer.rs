@@ -1,5 +1,5 @@
-//! The writer: sends rows at an even pace, to one data node at a time, and moves on when that one
-//! fails. What may be sent is durable before it is sent.
+//! The writer: sends rows at a steady rate to one data node at a time, and fails over to the next. Row numbers are
+//! journaled durably before the rows are sent.
 
 use std::{
     collections::BTreeMap,
@@ -34,23 +34,23 @@ use crate::{
     probe::OLAP,
 };
 
-/// Groups of rows are planned and acknowledgements made durable this often: four syncs a second.
+/// The group commit interval for planned rows and acknowledgements: four fsyncs a second.
 const GROUP: Duration = Duration::from_millis(250);
-/// Figures go into the journal every so many groups.
+/// Statistics are journaled once per this many groups.
 const FIGURES_EVERY: u32 = 20;
-/// While the writer looks for a node that takes rows, it asks this often which data nodes there are.
+/// How often the list of data nodes is refreshed while the writer searches for one that accepts rows.
 const LIST_AGE_MAX: Duration = Duration::from_secs(1);
-/// A node that did not answer in time is left alone for this long, if there are others.
+/// A node that timed out is avoided for this long, if there are others.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// Between two rounds over all nodes, and after a refusal.
+/// The backoff between two rounds over all nodes, and after a refusal.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Before a table that DolphinDB refused to make is asked for again.
+/// The backoff after DolphinDB refused to create the table.
 const TABLE_PAUSE: Duration = Duration::from_secs(5);
 /// Refusals in a row before another node is tried.
 const REFUSALS_MAX: u32 = 3;
-/// How often the writer looks whether it was held up itself.
+/// How often the writer checks whether its own process stalled.
 const PULSE: Duration = Duration::from_millis(50);
-/// Being later than this is an outage of the writer, not of the cluster.
+/// A longer delay counts as an outage of the writer, not of the cluster.
 const LATE: Duration = Duration::from_millis(250);
 /// After this long without an acknowledgement the writer reports that it has failed.
 const FAILED_AFTER: Duration = Duration::from_secs(10);
@@ -75,31 +75,31 @@ impl WriterCommand {
 #[derive(Debug)]
 pub(super) struct SharedWriterState {
     state: Mutex<WriterState>,
-    /// How many milliseconds the writer itself was held up, in all.
+    /// The total time that the writer itself was stalled.
     stalled_ms: AtomicU64,
-    /// Fires at the first acknowledged row, and at the first after a problem or a change of rate. Somebody waits for it,
+    /// Fires at the first acknowledged row, and at the first after a problem or a change of rate. One task waits on it
     /// for all writers.
     pub(super) news: Arc<Notify>,
 }
 
-/// The canary writer's live counters, from which its status is made.
+/// The canary writer's live counters, from which its status is derived.
 #[derive(Debug)]
 struct WriterState {
     tally: Tally,
-    /// The last acknowledgement, and how much the writer had been held up by then.
+    /// The time of the last acknowledgement, and `stalled_ms` at that time.
     last_ack: Option<(Instant, u64)>,
-    /// Rows that are on their way, or were refused. They do not count as rows of unknown outcome.
+    /// Rows that are in flight or were refused. They do not count as rows of unknown outcome.
     in_flight: u64,
     /// Why no row is acknowledged at the moment; the next acknowledgement clears it.
     problem: Option<String>,
     started: Instant,
-    /// It has ended by itself and will not go on.
+    /// The writer has failed permanently.
     broken: bool,
-    /// There is no table, and DolphinDB refuses to make it.
+    /// The table is missing, and DolphinDB refuses to create it.
     without_table: bool,
     /// No row is due just now, so no gap grows.
     resting: bool,
-    /// It has slowed down, and no row was acknowledged at the full rate since.
+    /// The writer has slowed down, and no row was acknowledged at the full rate since.
     idle: bool,
 }
 
@@ -107,7 +107,7 @@ impl SharedWriterState {
     fn new(told: &JournalContents, news: Arc<Notify>) -> Self {
         let mut tally = told.tally.clone();
         if told.last_ms > 0 && !told.ended {
-            // The writer's process died. From its last sign of life until now nobody wrote.
+            // The writer's process died. Nothing was written between its last journal entry and now.
             tally.outage(wall_ms().saturating_sub(told.last_ms));
         }
         let resumed = tally.acked.count() > 0;
@@ -131,14 +131,13 @@ impl SharedWriterState {
         self.state.lock()
     }
 
-    /// The time since the last acknowledgement, without the writer's own outages and rests.
+    /// The time since the last acknowledgement, excluding the writer's own outages and idle waits.
     fn gap_ms(&self, state: &WriterState) -> Option<u64> {
         let (at, stalled) = state.last_ack.filter(|_| !state.resting)?;
         let own = self.stalled_ms.load(Ordering::Relaxed).saturating_sub(stalled);
         Some(millis(at.elapsed()).saturating_sub(own))
     }
 
-    /// How it stands now.
     pub(super) fn status(&self) -> CanaryStatus {
         let state = self.state();
         let mut tally = state.tally.clone();
@@ -159,12 +158,12 @@ impl SharedWriterState {
         CanaryStatus { unknown, problem: state.problem.clone(), ..status }
     }
 
-    /// What has been acknowledged so far.
+    /// A snapshot of the tally.
     pub(super) fn tally(&self) -> Tally {
         self.state().tally.clone()
     }
 
-    /// Tells whether it has no table, and none can be made.
+    /// Whether the table is missing and cannot be created.
     fn is_without_table(&self) -> bool {
         self.state().without_table
     }
@@ -184,7 +183,7 @@ impl SharedWriterState {
         }
     }
 
-    /// Ends for good.
+    /// Marks the writer as permanently failed.
     fn broken(&self, why: String) {
         tracing::error!(reason = %why, "the canary's writer cannot go on");
         let mut state = self.state();
@@ -192,7 +191,7 @@ impl SharedWriterState {
         state.problem = Some(why);
     }
 
-    /// A rest has ended: a gap begins now, when the next row is due.
+    /// Ends an idle wait: the gap is measured from now, when the next row is due.
     fn wake(&self) {
         let (now, stalled) = (Instant::now(), self.stalled_ms.load(Ordering::Relaxed));
         let mut state = self.state();
@@ -216,7 +215,7 @@ impl SharedWriterState {
     }
 }
 
-/// Notices when this very process was held up: stopped, starved, or its machine asleep.
+/// Detects stalls of this process: stopped, starved, or its machine suspended.
 pub(super) async fn pulse(shown: Arc<SharedWriterState>) {
     loop {
         let began = Instant::now();
@@ -232,7 +231,7 @@ pub(super) async fn pulse(shown: Arc<SharedWriterState>) {
 /// Why a writer left its data node.
 enum Disconnect {
     Stopped,
-    /// Another node is to be tried.
+    /// Fail over to another node.
     Node(String),
     /// There is no table to write to.
     Table(String),
@@ -259,9 +258,9 @@ pub(super) struct Writer {
     parts: PartitionPicker,
     pace: RowScheduler,
     pending: Option<(Batch, bool)>,
-    /// How long it rests between two rows while it is idle.
+    /// The time between two rows while idle.
     rest: Duration,
-    /// A row was acknowledged since the last rest.
+    /// A row was acknowledged since the last idle wait.
     rest_due: bool,
     /// An insert of this round over all nodes has an unknown outcome.
     unsure: bool,
@@ -305,7 +304,7 @@ impl Writer {
     pub(super) async fn run(mut self) {
         let mut turn = 0_usize;
         let mut failures = 0_usize;
-        // Nodes that did not answer in time lately. The others are tried first.
+        // Nodes that timed out recently. The others are tried first.
         let mut slow: BTreeMap<NodeAlias, Instant> = BTreeMap::new();
         let mut listed: Option<(Instant, Vec<NodeSpec>)> = None;
         while !self.stopped() {
@@ -368,8 +367,8 @@ impl Writer {
         }
     }
 
-    /// Counts in what was still open when it was stopped: the time since the last acknowledgement,
-    /// and rows that were surely not taken.
+    /// Accounts for what was pending at the stop: the time since the last acknowledgement, and rows that were
+    /// definitely not applied.
     fn settle(&mut self) {
         let mut state = self.shown.state();
         let gap = self.shown.gap_ms(&state);
@@ -388,7 +387,7 @@ impl Writer {
         *self.command.borrow() == WriterCommand::Idle
     }
 
-    /// Waits this long, but only while it is told to be idle.
+    /// Waits up to `limit`, for as long as the command is `Idle`.
     async fn wait_while_idle(&mut self, limit: Duration) {
         drop(
             tokio::time::timeout(limit, self.command.wait_for(|it| *it != WriterCommand::Idle))
@@ -404,7 +403,7 @@ impl Writer {
         if !self.is_idle() || !std::mem::take(&mut self.rest_due) {
             return Ok(());
         }
-        // A crash during the rest must not make the last rows unknown ones.
+        // A crash during the idle wait must not turn the last rows into rows of unknown outcome.
         self.planned = self.planned.max(self.next_seq + 1);
         self.group(false).await?;
         {
@@ -431,7 +430,7 @@ impl Writer {
         outcome
     }
 
-    /// Waits for a moment, or until it is stopped.
+    /// Sleeps for `limit`, or until the writer is stopped.
     async fn pause(&mut self, limit: Duration) {
         // The sender lives as long as the writer's owner; without it the writer stops as well.
         drop(
@@ -440,7 +439,7 @@ impl Writer {
         );
     }
 
-    /// Writes over one connection until something is wrong with it.
+    /// Writes over one connection until it fails or the writer is stopped.
     async fn write_to(&mut self, node: &NodeSpec) -> Disconnect {
         let site = Arc::clone(&self.site);
         let opened = site.prober.pool().open(node, Account::Operate, site.limits.connect).await;
@@ -499,7 +498,7 @@ impl Writer {
         }
     }
 
-    /// Takes the next rows: as many as the pace asks for since the last ones.
+    /// Takes the next rows: as many as the rate limiter allows since the last batch.
     async fn next_batch(&mut self) -> Result<Batch, String> {
         let idle = self.is_idle();
         let rows = if idle { 1 } else { self.pace.take() };
@@ -511,7 +510,7 @@ impl Writer {
         }
         let from = self.next_seq;
         self.next_seq += rows;
-        // New partitions are as frequent as idle rows: each would make one.
+        // New partitions are as frequent as idle rows, so each idle row would create one.
         let part = if idle { self.parts.next_known() } else { self.parts.next() };
         Ok(Batch { from, to: from + rows, part, attempt: 1 })
     }
@@ -552,7 +551,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes durable what may be sent and what was acknowledged.
+    /// Durably journals the planned row numbers and the acknowledged rows.
     async fn group(&mut self, ended: bool) -> Result<(), String> {
         self.groups = self.groups.wrapping_add(1);
         let full = ended || self.groups.is_multiple_of(FIGURES_EVERY);
@@ -574,18 +573,18 @@ impl Writer {
     }
 }
 
-/// The node itself cannot take rows now; another one may.
+/// Whether this node cannot accept rows right now, while another may.
 fn turns_away(error: &Error) -> bool {
     error.is_shutting_down()
         || matches!(error.tag(), Some(RedirectTag::NotLeader | RedirectTag::NotReady))
 }
 
-/// The engine that an order's rows go to, if nobody says another one: none for a table of the site.
+/// Returns `engine`, or the order's default if it is empty: OLAP, or empty for a table of the site.
 pub(super) fn name_of<'a>(order: &CanaryOrder, engine: &'a str) -> &'a str {
     if engine.is_empty() && matches!(order.spec, CanarySpec::New { .. }) { OLAP } else { engine }
 }
 
-/// In which engines an order is to write. For a table of the site there is one, empty if it is not known.
+/// The engines that an order writes to. A table of the site has one, which is empty if unknown.
 pub(super) async fn wanted(site: &CanaryCluster, spec: &CanarySpec) -> Vec<String> {
     if *spec == CanarySpec::Off {
         return Vec::new();
@@ -609,16 +608,16 @@ pub(super) async fn wanted(site: &CanaryCluster, spec: &CanarySpec) -> Vec<Strin
 #[derive(Debug)]
 pub(super) struct Writers {
     pub(super) host: HostId,
-    /// With the engines that they write to.
+    /// Each writer's engine and state.
     pub(super) all: Vec<(String, Arc<SharedWriterState>)>,
     /// Engines in use that the canary cannot write to.
     pub(super) others: Vec<EngineRows>,
-    /// Fires when one of them has news.
+    /// Fires when a writer's status should be reported immediately.
     pub(super) news: Arc<Notify>,
 }
 
 impl Writers {
-    /// How they stand together.
+    /// Their combined status.
     pub(super) fn status(&self) -> CanaryStatus {
         let one = |(engine, shown): &(String, Arc<SharedWriterState>)| {
             (of_engine(shown.status(), engine), shown.is_without_table())
@@ -630,8 +629,8 @@ impl Writers {
     }
 }
 
-/// Adds up how writers stand. An engine in which no table can be made is named, and stops nobody as long as rows go to
-/// another one: what the canary proved before it knew of engines, it proves still.
+/// Merges the writers' statuses. An engine whose table cannot be created is listed, but blocks nothing as long as
+/// another engine accepts rows.
 fn together(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
     let some_write = writers.iter().any(|(_, without_table)| !without_table);
     let several = writers.len() > 1;

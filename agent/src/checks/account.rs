@@ -1,4 +1,4 @@
-//! As whom a node is started: whether root may run its scripts, and can still become its account.
+//! The account that starts a node: whether root may safely run its scripts, and can still switch to its account.
 
 use std::path::{Path, PathBuf};
 
@@ -15,10 +15,10 @@ use crate::{
     step_context::StepError,
 };
 
-/// A start script is smaller.
+/// The size limit for reading a start script.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
-/// Refuses a command that would run as root while others can change what it does.
+/// Refuses a command that would run as root while other accounts can modify its files.
 pub(crate) fn only_root_writes(
     owner: &Owner,
     installation: &Installation,
@@ -47,7 +47,8 @@ pub(crate) fn only_root_writes(
     Ok(())
 }
 
-/// Refuses a start script that changes to the node's account with `su`: only root may, and it is run as that account.
+/// Refuses a start script that switches to the node's account with `su`: only root may, and the script already runs as
+/// that account.
 pub(crate) fn changes_no_account(
     owner: &Owner,
     installation: &Installation,
@@ -70,7 +71,7 @@ pub(crate) fn changes_no_account(
     Ok(())
 }
 
-/// Tells whether a script runs a command that only root may use.
+/// Whether a script runs a command that only root may use.
 fn needs_root(script: &str) -> bool {
     if script.starts_with("\u{7f}ELF") {
         return false;
@@ -79,7 +80,7 @@ fn needs_root(script: &str) -> bool {
     let name_is = |command: &ShellCommand, names: &[&str]| {
         command.name().is_some_and(|name| names.contains(&&*name))
     };
-    // One that first looks who runs it may do without.
+    // A script that first checks who runs it may not need `su`.
     let names_user = |part: &WordPart| matches!(part, WordPart::Variable(name) if name.contains("USER") || name.contains("UID"));
     let asks = |command: &ShellCommand| {
         name_is(command, &["whoami", "id"])
@@ -91,18 +92,19 @@ fn needs_root(script: &str) -> bool {
     !commands.iter().any(asks) && commands.iter().any(changes)
 }
 
-/// A start script is smaller.
+/// The size limit for reading a start script.
 const SCRIPT_MAX: u64 = 1 << 20;
 
-/// The command, folder and account that start a node.
+/// The command, directory and account that start a node.
 #[derive(Debug)]
 pub(crate) struct StartMethod<'a> {
     pub(super) command: &'a [String],
-    /// Where it begins.
+    /// The command's initial working directory.
     folder: &'a Path,
-    /// Where it may go from there.
+    /// The directory that the command may change to.
     work_dir: &'a Path,
-    /// It begins as root: systemd runs a unit without `User=` so, and Grayfin a script as whom the node runs.
+    /// The command starts as root: systemd does so for a unit without `User=`, and Grayfin runs a script as the node's
+    /// account.
     pub(super) as_root: bool,
 }
 
@@ -128,7 +130,7 @@ impl<'a> StartMethod<'a> {
         }
     }
 
-    /// The scripts that the command names, with their texts.
+    /// The scripts that the command names, with their contents.
     pub(super) fn scripts(&self) -> impl Iterator<Item = (PathBuf, String)> {
         let mut files: Vec<PathBuf> = Vec::new();
         for folder in [self.folder, self.work_dir] {
@@ -143,9 +145,10 @@ impl<'a> StartMethod<'a> {
     }
 }
 
-// What would run as root. A node is started again as whom it ran, perhaps because somebody started it by hand, and the
-// site's other scripts run as the account of its nodes. As root that has to be meant, and it is refused where others
-// can change the script. It is found here, while everything runs: with the nodes down it would be too late.
+// Finds scripts that would run as root. A node is restarted as the account that it ran as, which may be root because
+// somebody started it by hand; the site's other scripts run as the nodes' account. Running as root must be configured
+// explicitly, and is refused if others can modify the script. This is checked while everything runs: with the nodes
+// down it would be too late.
 
 /// The key of the script that replaces the software, which only some rollouts run.
 pub(super) const UPGRADE_SCRIPT: &str = "upgrade_script";
@@ -179,7 +182,7 @@ fn runs_as_root(node: &RunningNode) -> bool {
     process::uid_of(node.process.pid) == Some(0)
 }
 
-/// Returns the script that starts a node again; none if systemd does, or its DolphinDB agent.
+/// Returns the script that restarts a node; `None` if systemd or its DolphinDB agent does.
 fn start_of<'a>(installation: &'a Installation, node: &RunningNode) -> Option<&'a Vec<String>> {
     if node.unit.is_some() {
         return None;
@@ -191,7 +194,7 @@ fn start_of<'a>(installation: &'a Installation, node: &RunningNode) -> Option<&'
     }
 }
 
-/// Returns what else of the site is run in an upgrade, with its key in `agent.toml`.
+/// Returns the site's other scripts that an upgrade runs, with their keys in `agent.toml`.
 fn scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
     let hooks = &installation.hooks;
     let mut all = vec![
@@ -209,7 +212,7 @@ fn scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
     all
 }
 
-/// Says what stands against running a command as root, if anything does.
+/// Returns the reason not to run a command as root, if there is one.
 fn against(
     installation: &Installation,
     is_meant: bool,
@@ -230,12 +233,11 @@ fn against(
     Some((Code::MayNotRestart, why))
 }
 
-// Whether `su` still lets root become the account that it starts a node as.
+// Checks that `su` still lets root switch to the account that a node is started as.
 //
-// What starts a node is not what runs now: since then the account's password may have expired, and `su` says so only
-// when it is called.
+// The account's password may have expired since the node started, and `su` reports that only when it is called.
 
-/// Programs that change the account.
+/// Commands that switch the account.
 const PROGRAMS: [&str; 2] = ["su", "runuser"];
 /// Their options that take a value.
 const WITH_VALUE: [&str; 10] = [
@@ -250,7 +252,7 @@ const WITH_VALUE: [&str; 10] = [
     "-w",
     "--whitelist-environment",
 ];
-/// What only runs another command.
+/// Wrappers that only run another command.
 const RUNNERS: [&str; 5] = ["exec", "nohup", "setsid", "time", "sudo"];
 
 /// A switch from root to another account, as by `su`.
@@ -258,12 +260,12 @@ const RUNNERS: [&str; 5] = ["exec", "nohup", "setsid", "time", "sudo"];
 pub struct LoginSwitch {
     /// `su` or `runuser`.
     pub program: String,
-    /// As whom.
+    /// The target account.
     pub account: String,
 }
 
 impl LoginSwitch {
-    /// What tries it: it runs nothing but a shell that ends, and has nothing to read, neither a terminal nor input.
+    /// The command that tests the switch. It runs only a shell that exits, without a terminal or input.
     pub fn trial(&self) -> Vec<String> {
         let trial =
             format!("exec {} -s /bin/sh {} -c true < /dev/null", self.program, self.account);
@@ -271,7 +273,7 @@ impl LoginSwitch {
     }
 }
 
-/// The accounts that root becomes where this node is started.
+/// The accounts that root switches to when this node is started.
 pub(super) fn by_root(installation: &Installation, node: &RunningNode) -> Vec<LoginSwitch> {
     let Some(start) = StartMethod::of(installation, node).filter(|start| start.as_root) else {
         return Vec::new();
@@ -315,7 +317,7 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Looks through a script, command by command.
+/// Finds the account switches in a script's commands.
 fn in_script(script: &str) -> Vec<LoginSwitch> {
     let of_command = |command: &ShellCommand| {
         let words = command.program().iter().map(Word::shown).skip_while(|word| word == "sudo");
@@ -326,7 +328,7 @@ fn in_script(script: &str) -> Vec<LoginSwitch> {
     shell::read(script).commands.iter().flat_map(of_command).collect()
 }
 
-/// Finds a program that changes the account, and as whom. What only a shell knows is not judged.
+/// Finds an account switch in a command's words. Account names that need shell expansion are ignored.
 fn in_words<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwitch> {
     let mut words = words.map(|word| word.trim_matches(['"', '\'']));
     let Some(program) = words.by_ref().map(file_name).find(|word| PROGRAMS.contains(word)) else {

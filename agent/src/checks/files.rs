@@ -1,4 +1,4 @@
-//! Whether a node's files let it start again: rights, folders, mounts, room, and what it has open.
+//! Whether a node's files let it restart: permissions, directories, mounts, disk space and open files.
 
 use std::{
     cell::{LazyCell, RefCell},
@@ -29,8 +29,9 @@ use crate::{
 };
 
 impl User {
-    /// What it needs of a file or folder in a part of its backup. It writes to what it cannot be without; the
-    /// rest may be the site's own, such as a start script of root's. What it made read-only itself stays so.
+    /// The permissions that the user needs on a file or directory in a backup part. It must be able to write to
+    /// essential parts; the rest may belong to the site, such as a start script owned by root. Files that it made
+    /// read-only itself may stay so.
     fn needs(&self, part: &BackupSource, file: &Metadata) -> u32 {
         let writes = part.class == BackupClass::Must;
         match file {
@@ -47,11 +48,11 @@ impl User {
     }
 }
 
-// Whether the user that a node runs as can still use its files.
+// Checks that the node's user can still access its files.
 //
-// A process keeps the files that it has open, whoever owns them now; the next one has to open them.
+// A process keeps its open files, whoever owns them now; the next process has to open them again.
 
-/// Names read in one part: metadata of ten million chunks has fewer.
+/// The maximum directory entries read per part. The metadata of ten million chunks has fewer.
 const NAMES_MAX: usize = 200_000;
 
 pub(super) fn rights(
@@ -59,11 +60,11 @@ pub(super) fn rights(
     node: &RunningNode,
     parts: &[BackupSource],
 ) -> Vec<Problem> {
-    // It has ended meanwhile: then others say so.
+    // The process has exited meanwhile; other checks report that.
     let Some(user) = User::of(node.process.pid).filter(|user| user.uid != 0) else {
         return Vec::new();
     };
-    // What nobody knows it may never have used.
+    // The node may never have used an unrecognized part.
     let own = node.parts(parts).filter(|part| !part.is_stray());
     let started_ms = started_ms(&node.process);
     let shut = own.filter_map(|part| {
@@ -79,8 +80,8 @@ pub(super) fn rights(
     found.iter().map(|file| closed(node, &user, file)).collect()
 }
 
-/// Finds a file or folder in a part that this user cannot use. What has been as it is since before the node started,
-/// such as a copy that root made there, did not keep it from starting.
+/// Finds a file or directory in a part that this user cannot access. Entries unchanged since before the node started,
+/// such as a copy made by root, are skipped: they did not keep it from starting.
 pub(super) fn first_closed(
     user: &User,
     part: &BackupSource,
@@ -91,7 +92,7 @@ pub(super) fn first_closed(
         let relative = path.strip_prefix(&root).unwrap_or(path);
         relative.as_os_str().is_empty() || !left_out(relative)
     };
-    // Also `chown` and `chmod` set this time, and nobody can set it back.
+    // `chown` and `chmod` also update ctime, and nobody can set it back.
     let is_older = |found: &Metadata| {
         let changed_ms =
             found.ctime().saturating_mul(1_000).saturating_add(found.ctime_nsec() / 1_000_000);
@@ -121,10 +122,10 @@ fn closed(node: &RunningNode, user: &User, file: &Path) -> Problem {
     )
 }
 
-// Whether the folders of a node's state are still those that it works in.
+// Checks that a node's state directories are still the ones that it works in.
 //
-// Whoever renames a folder and puts another one in its place does not disturb a process that has its
-// files open. The next process finds the other folder.
+// Renaming a directory and putting another in its place does not disturb a process that has its files open. The next
+// process finds the other directory.
 
 pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let must: Vec<&BackupSource> =
@@ -142,9 +143,9 @@ pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem>
             problem(&part.path(), detail)
         })
         .collect();
-    // Thousands of them may lie in a few folders, and only the folders matter.
+    // Thousands of open files may share a few directories, and only the directories matter.
     let open = open_folders(node.process.pid);
-    // A folder that nobody knows may be the moved one.
+    // An unrecognized directory may be the moved one.
     let known: Vec<PathBuf> =
         node.parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
     let is_another = |place: &PathBuf| known.iter().any(|path| path.starts_with(place));
@@ -164,7 +165,7 @@ pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem>
     found
 }
 
-/// Finds what no backup is made without: with the nodes stopped, it would be too late to say so.
+/// Finds required backup parts that are missing. With the nodes stopped, it would be too late to report them.
 pub(super) fn missing(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
     let is_gone = |path: &Path| {
         path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
@@ -180,8 +181,8 @@ pub(super) fn missing(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// Tells whether a folder has nothing in it that a running node must have put there. A data node without
-/// chunks has no metadata of them.
+/// Whether a directory is empty although the running node must have written to it. A data node without chunks has no
+/// chunk metadata.
 fn is_wrongly_empty(node: &RunningNode, folder: &Path) -> bool {
     let is_empty = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_none());
     let has_chunks = || folder.parent().is_some_and(|volume| has_entries(&volume.join("CHUNKS")));
@@ -192,7 +193,7 @@ fn has_entries(folder: &Path) -> bool {
     fs::read_dir(folder).is_ok_and(|mut all| all.next().is_some())
 }
 
-/// For each folder in which a process has files open, one of them, under its name of now.
+/// One open file, by its current path, for each directory in which a process has files open.
 fn open_folders(pid: u32) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return Vec::new() };
     let links = entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
@@ -204,8 +205,8 @@ fn open_folders(pid: u32) -> Vec<PathBuf> {
     by_folder.into_values().collect()
 }
 
-/// Returns the folder that a file lies in if that is `folder` under a longer name beside it:
-/// `raft.moved` for `raft`.
+/// Returns the directory that contains `file` if it is a sibling of `folder` with a longer name: `raft.moved` for
+/// `raft`.
 pub(super) fn moved_to(folder: &Path, file: &Path) -> Option<PathBuf> {
     let (beside, name) = (folder.parent()?, folder.file_name()?.to_str()?);
     let first = file.strip_prefix(beside).ok()?.components().next()?.as_os_str().to_str()?;
@@ -214,12 +215,12 @@ pub(super) fn moved_to(folder: &Path, file: &Path) -> Option<PathBuf> {
     (renamed && place.is_dir() && file != place).then_some(place)
 }
 
-// Whether the volumes that a node writes to would be mounted after a reboot.
+// Checks that the volumes that a node writes to would be mounted after a reboot.
 //
-// A volume that somebody mounted by hand is there until the machine restarts. Nodes that are started without it
-// begin on empty folders, and a host that loses its power while it is upgraded stays down.
+// A volume mounted by hand is gone after a reboot. Nodes started without it begin on empty directories, and a host that
+// loses power during its upgrade stays down.
 
-/// Where systemd looks for units; what it makes of `/etc/fstab` is among them.
+/// systemd's unit directories, including the one with units generated from `/etc/fstab`.
 const UNITS: [&str; 4] = [
     "/etc/systemd/system",
     "/run/systemd/generator",
@@ -255,20 +256,20 @@ pub(super) fn mount_notes(node: &RunningNode, parts: &[BackupSource]) -> Vec<Pro
         .collect()
 }
 
-/// Returns the mount that a place lies on, if nothing would mount it again.
+/// Returns the mount that contains `place`, if nothing would mount it after a reboot.
 pub(super) fn forgotten<'a>(
     place: &Path,
     mounts: &'a [Mount],
     table: &[PathBuf],
 ) -> Option<&'a Mount> {
     let here = above(place, mounts);
-    // The last one lies on top.
+    // The last mount is on top.
     let mount = here.last().filter(|it| it.place != Path::new("/"))?;
     let own_way = here.iter().any(|it| OWN_WAYS.contains(&it.kind.as_str()));
     (!own_way && !table.contains(&mount.place)).then_some(*mount)
 }
 
-/// The name of the systemd unit that mounts something at a place: `/data/db-1` is `data-db\x2d1.mount`.
+/// The name of the systemd mount unit for a path: `/data/db-1` is `data-db\x2d1.mount`.
 pub(super) fn unit_of(place: &Path) -> String {
     let mut name = String::new();
     for byte in place.to_string_lossy().trim_matches('/').bytes() {
@@ -282,12 +283,12 @@ pub(super) fn unit_of(place: &Path) -> String {
     name + ".mount"
 }
 
-/// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below this a
-/// running node is near its end as well.
+/// A start writes logs, locks and a checkpoint or two: some dozens of files, some megabytes. Below these limits a
+/// running node is about to fail as well.
 const FILES_MIN: u64 = 1_000;
 const BYTES_MIN: u64 = 64 << 20;
 
-/// Where a node writes.
+/// The paths that a node writes to.
 fn written_places(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
     let mut places: Vec<PathBuf> = node.parts(parts).map(BackupSource::path).collect();
     places.push(node.source.home.clone());
@@ -310,7 +311,7 @@ pub(super) fn room(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
 
 fn short(node: &RunningNode, place: PathBuf) -> Option<Problem> {
     let all = rustix::fs::statvfs(&place).ok()?;
-    // File systems that make inodes as they need them count none.
+    // File systems that allocate inodes dynamically report none.
     let files = (all.f_files > 0 && all.f_favail < FILES_MIN)
         .then(|| format!("only {} more files fit on its volume (`df -i`)", all.f_favail));
     let bytes =
@@ -321,15 +322,15 @@ fn short(node: &RunningNode, place: PathBuf) -> Option<Problem> {
     Some(problem(&place, detail))
 }
 
-// Whether a node could open again what it has open for writing, or make it anew where it was removed: its log, the
-// file that takes its output, its data.
+// Checks that a node could reopen the files that it has open for writing, or recreate removed ones: its log, its output
+// file, its data.
 //
-// The node that runs is the witness. Nobody has to know what it writes, and its own files stay open to it whoever owns
+// The list comes from the running node, so nobody has to know what it writes. Its files stay open to it whoever owns
 // them by now.
 
-/// A data node may have more files open than anybody wants to look at; what is wrong with one is wrong with many.
+/// The maximum open files inspected. A data node may have very many, and a problem with one usually affects many.
 const FILES_MAX: usize = 1_000;
-/// No files of a disk, though they may look so.
+/// Path prefixes that look like files on a disk but are not.
 const NO_FILES: [&str; 5] = ["/dev/", "/memfd:", "/proc/", "/sys/", "/SYSV"];
 /// Standard output and standard error.
 const OUTPUT: [u32; 2] = [1, 2];
@@ -337,9 +338,9 @@ const OUTPUT: [u32; 2] = [1, 2];
 /// A file that a process has open for writing.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct OpenFile {
-    /// As it is open: to write, or to read as well.
+    /// The access mode: write, or read and write.
     wanted: u32,
-    /// Whoever started the process opened it, not the process itself.
+    /// It is stdout or stderr, opened by the process's parent.
     is_output: bool,
 }
 
@@ -350,7 +351,7 @@ pub(super) fn inspect_open_files(
 ) -> StartFindings {
     let mut found = StartFindings::default();
     let pid = node.process.pid;
-    // It has ended meanwhile: then others say so.
+    // The process has exited meanwhile; other checks report that.
     let Some(user) = User::of(pid) else { return found };
     let log = real(&log_of(installation, node));
     let own = LazyCell::new(|| own_places(installation, node, parts));
@@ -386,7 +387,7 @@ pub(super) fn inspect_open_files(
     found
 }
 
-/// Where files of a node's own lie. What it has open elsewhere may only have been left to it by whoever started it.
+/// The directories of a node's own files. Files open elsewhere may only be inherited from its parent.
 fn own_places(
     installation: &Installation,
     node: &RunningNode,
@@ -398,7 +399,7 @@ fn own_places(
     places.iter().filter_map(|place| place.canonicalize().ok()).collect()
 }
 
-/// Returns the place of a file that may be gone, as the kernel names it.
+/// Canonicalizes the path of a file that may no longer exist.
 fn real(file: &Path) -> PathBuf {
     let in_folder = || Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?));
     file.canonicalize().ok().or_else(in_folder).unwrap_or_else(|| file.to_path_buf())
@@ -407,13 +408,13 @@ fn real(file: &Path) -> PathBuf {
 /// Who opens the file for a node's output at the next start.
 #[derive(Debug, PartialEq, Eq)]
 enum Opener {
-    /// Its own account.
+    /// The node's own account.
     Node,
-    /// Root, or the node's account once root has become it.
+    /// Root, or the node's account after root has switched to it.
     Unclear,
 }
 
-/// None if no script that starts the node names this file: then systemd opens it as root, or somebody's shell has.
+/// `None` if no start script names this file: then systemd opens it as root, or somebody's shell did.
 fn opener(installation: &Installation, node: &RunningNode, file: &Path) -> Option<Opener> {
     let start = StartMethod::of(installation, node)?;
     let name = file.file_name()?.to_str()?;
@@ -422,7 +423,7 @@ fn opener(installation: &Installation, node: &RunningNode, file: &Path) -> Optio
     is_named.then_some(if by_node { Opener::Node } else { Opener::Unclear })
 }
 
-/// Lists the files of a disk that a process has open for writing.
+/// Lists the regular files that a process has open for writing.
 fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
     let mut found: BTreeMap<PathBuf, OpenFile> = BTreeMap::new();
     let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return found };
@@ -451,7 +452,7 @@ fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
     found
 }
 
-/// The rights that a file was opened with; none if it is only read.
+/// The access mode of a file descriptor; `None` if it is read-only.
 fn written(pid: u32, number: u32) -> Option<u32> {
     let text = fs::read_to_string(process::path_of(pid, &format!("fdinfo/{number}"))).ok()?;
     let flags = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
@@ -474,24 +475,25 @@ struct ReopenError {
 struct MountNamespaceView {
     root: PathBuf,
     user: User,
-    /// Whether the user may not enter them: most files lie in a few folders.
+    /// Caches whether the user is denied entry to a directory: most files share a few directories.
     folders: RefCell<BTreeMap<PathBuf, bool>>,
 }
 
 impl MountNamespaceView {
-    /// The file as the node sees it.
+    /// The path through which the file is seen as the node sees it.
     fn seen(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// `is_needed` files are opened at each start; others the node may have made and removed itself.
+    /// Checks whether the node could reopen `file`. `is_needed` files are opened at each start; others the node may
+    /// have created and removed itself.
     fn fault(&self, file: &Path, open: &OpenFile, is_needed: bool) -> Option<ReopenError> {
         let there = match fs::symlink_metadata(self.seen(file)) {
             Ok(there) => there,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return self.cannot_make(file, is_needed);
             }
-            // What cannot be looked at by root either has no owner here.
+            // If even root cannot stat it, its owner cannot be checked.
             Err(_) => return None,
         };
         if there.is_dir() {
@@ -502,7 +504,7 @@ impl MountNamespaceView {
         if let Some(folder) = self.closed_way(file) {
             return Some(self.not_allowed(&folder, "enter", true));
         }
-        // What it has made read-only itself stays so.
+        // A file that the node made read-only itself may stay so.
         let made_so = there.uid() == self.user.uid && !is_needed;
         if !made_so && !self.user.may_use(&self.seen(file), &there, open.wanted) {
             return Some(self.not_allowed(file, "write", true));
@@ -526,11 +528,11 @@ impl MountNamespaceView {
         is_shut.then(|| self.not_allowed(folder, "begin a new log in", false))
     }
 
-    /// It was removed: whether it could be made anew.
+    /// Checks whether a removed file could be recreated.
     fn cannot_make(&self, file: &Path, is_needed: bool) -> Option<ReopenError> {
         let folder = file.parent()?;
         let Ok(there) = fs::metadata(self.seen(folder)) else {
-            // Nodes remove folders of their data with files that are still open.
+            // Nodes remove data directories that still have open files.
             let why = format!(
                 "the folder was removed while it writes `{}` there: make it again, and give it to {}",
                 file.file_name().unwrap_or_default().to_string_lossy(),
@@ -548,7 +550,7 @@ impl MountNamespaceView {
         self.shut_for_all(folder).map(|why| fault(folder, why, is_needed))
     }
 
-    /// A folder on the way to a file that the user may not enter.
+    /// An ancestor directory of `file` that the user may not enter.
     fn closed_way(&self, file: &Path) -> Option<PathBuf> {
         let mut known = self.folders.borrow_mut();
         let mut is_closed = |folder: &&Path| {
@@ -564,8 +566,8 @@ impl MountNamespaceView {
         file.ancestors().skip(1).find(|folder| is_closed(folder)).map(Path::to_path_buf)
     }
 
-    /// Tells whether the kernel refuses to open somebody else's file in a folder that everybody may write to, as a
-    /// script's `>` does it.
+    /// Whether the kernel refuses to open another user's file in a sticky, world-writable directory, as a script's `>`
+    /// does.
     fn is_guarded(&self, file: &Path, there: &Metadata) -> bool {
         if there.uid() == self.user.uid {
             return false;
@@ -579,7 +581,7 @@ impl MountNamespaceView {
         folder.is_some_and(|it| is_shared(&it)) && is_on()
     }
 
-    /// What keeps everybody from writing, root as well.
+    /// Why nobody can write to `path`, not even root.
     fn shut_for_all(&self, path: &Path) -> Option<String> {
         match rustix::fs::access(self.seen(path), Access::WRITE_OK) {
             Err(Errno::ROFS) => Some(

@@ -1,10 +1,9 @@
-//! Whether nodes that run could be started again (S14).
+//! Whether running nodes could be restarted (S14).
 //!
-//! A process that has run for a year shows nothing of what its next start needs: its files may belong
-//! to somebody else by now, a folder may have been replaced under it, its start script may have been
-//! edited. All of that is looked for before a node is stopped: at each full look, and again by the guard.
-//! What is found is a [`Problem`] with a remedy; nothing here changes anything. What is only worth knowing is
-//! a note and stands against nothing.
+//! A process that has run for a year shows nothing of what its next start needs: its files may have another owner by
+//! now, a directory may have been replaced under it, its start script may have been edited. All of that is checked
+//! before a node is stopped: at each full probe, and again by the guard. Each finding is a [`Problem`] with a remedy;
+//! nothing here changes anything. A merely informational finding is a note and blocks nothing.
 
 pub(crate) mod account;
 mod files;
@@ -40,11 +39,11 @@ use crate::{
 
 pub use account::LoginSwitch;
 
-/// To these a script is given by its name.
+/// Shells, which take a script's name as their argument.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
 
-/// Says what keeps a command from running, as far as its files show: the program, and the script that a shell is given.
-/// `path` is its `PATH`.
+/// Explains why a command cannot run, judging by its files: the executable, and the script passed to a shell. `path` is
+/// its `PATH`.
 pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Option<String> {
     let (program, arguments) = command.split_first()?;
     let in_path =
@@ -65,7 +64,7 @@ pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Optio
     let is_shell = SHELLS.contains(&program.rsplit('/').next().unwrap_or_default());
     let script = arguments.first().filter(|it| is_shell && !it.starts_with('-'))?;
     let file = folder.join(script);
-    // A shell looks for a bare name in its folder first, and then in `PATH`.
+    // A shell searches for a bare name in its working directory first, and then in `PATH`.
     let is_there = file.look_behind().is_ok() || (!script.contains('/') && in_path(script));
     (!is_there).then(|| format!("is not there: {}", display_path(&file)))
 }
@@ -73,14 +72,14 @@ pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Optio
 /// Certain and possible reasons why nodes would not start again.
 #[derive(Debug, Default)]
 pub struct StartFindings {
-    /// Stands against a stop.
+    /// These block a stop.
     pub sure: Vec<Problem>,
-    /// Is worth knowing.
+    /// These are only warnings.
     pub perhaps: Vec<Problem>,
 }
 
-/// Says what would keep running nodes from starting again, or from being the same nodes afterwards.
-/// `asked` is what somebody else had to be asked for. Blocks while it reads the names in their state folders.
+/// Finds what would keep running nodes from restarting, or from being the same nodes afterwards. `asked` has the
+/// results of the name lookups and login checks. Blocks while it walks the nodes' state directories.
 pub fn blockers(
     installation: &Installation,
     parts: &[BackupSource],
@@ -115,7 +114,8 @@ pub fn blockers(
     StartFindings { sure: each_once(found), perhaps: each_once(perhaps) }
 }
 
-/// Tells whether a step refuses the same again, with nodes down by then. So an operator cannot set it aside.
+/// Whether a later step would refuse for the same reason, with nodes down by then. An operator cannot override such a
+/// problem.
 pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
     let by_other_rollouts =
         mode != UpgradeMode::Script && problem.subject == account::UPGRADE_SCRIPT;
@@ -123,7 +123,7 @@ pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
         || problem.code == Code::RootScript && !by_other_rollouts
 }
 
-/// Says what is worth knowing before running nodes are started again.
+/// Returns non-blocking findings about restarting the running nodes.
 pub fn notes(
     installation: &Installation,
     parts: &[BackupSource],
@@ -139,7 +139,8 @@ pub fn notes(
     each_once(found)
 }
 
-/// The site's hooks that could not run: nothing is stopped without the one, and no other host follows without the other.
+/// Finds site hooks that cannot run. Nothing is stopped without `before_stop`, and no other host follows without
+/// `after_join`.
 fn hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
     let hooks = &installation.hooks;
     let both = [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)];
@@ -160,10 +161,11 @@ fn problem(subject: &Path, detail: String) -> Problem {
     Problem { code: Code::MayNotRestart, subject: subject.display().to_string(), detail }
 }
 
-/// The kernel tells the time of its own start in whole seconds, and a process's start from there on.
+/// The precision of a process's start time: the kernel reports its boot time in whole seconds, and start times relative
+/// to it.
 const START_KNOWN_MS: i64 = 2_000;
 
-/// Tells whether a file was changed after a process started; none if either is unknown.
+/// Whether a file was modified after a process started; `None` if either time is unknown.
 fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
     let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?;
     let changed =
@@ -171,7 +173,7 @@ fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
     Some(changed > started_ms(process)?.saturating_add(START_KNOWN_MS))
 }
 
-/// Says which running nodes nobody could start again, for this host has no DolphinDB agent. `own` are all nodes of
+/// Finds running nodes that nothing could restart, because this host has no DolphinDB agent. `own` are all nodes of
 /// this host.
 pub fn by_hand(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
     if own.iter().any(|spec| spec.role == NodeRole::DdbAgent) {
@@ -180,8 +182,8 @@ pub fn by_hand(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
     started_by_agent(nodes).map(nobody).collect()
 }
 
-/// Says which running nodes their DolphinDB agent may start with another home. By the manual, a node's is
-/// `<home of the agent>/<alias>` by default: that leaves open what else a site can do, so it stands against nothing.
+/// Finds running nodes that their DolphinDB agent may start with another home. By the manual, a node's home is
+/// `<home of the agent>/<alias>` by default. That leaves open what else a site can configure, so this blocks nothing.
 fn other_homes(nodes: &[RunningNode]) -> Vec<Problem> {
     let is_agent = |node: &&RunningNode| node.source.spec.role == NodeRole::DdbAgent;
     let Some(agent) = nodes.iter().find(is_agent).filter(|agent| says_its_home(agent)) else {
@@ -215,12 +217,13 @@ fn nobody(node: &RunningNode) -> Problem {
     problem(Path::new(node.alias()), detail.to_owned())
 }
 
-/// Without the option, its home is only assumed.
+/// Without `-home`, the agent's home is only assumed.
 fn says_its_home(agent: &RunningNode) -> bool {
     process::arguments(agent.process.pid).is_ok_and(|all| all.iter().any(|word| word == "-home"))
 }
 
-/// Returns the home folder that a node would get instead of its own; none if it is the same, or cannot be told.
+/// Returns the home directory that a node would get instead of its own; `None` if it is the same or cannot be
+/// determined.
 fn other_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
     let given = agent_home.join(node.spec.alias.as_str());
     let own = fs::metadata(&node.home).ok()?;
@@ -231,32 +234,32 @@ fn other_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
     is_other.then_some(given)
 }
 
-// What somebody else is asked anew before a node is stopped: the resolver, and `su`. Both may say something else by now
-// than when the node started.
+// The resolver and `su` are queried again before a node is stopped: their answers may have changed since the node
+// started.
 
 /// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResolvedName {
-    /// To these addresses.
+    /// It resolves to these addresses.
     Here(Vec<IpAddr>),
-    /// Nowhere, for this reason.
+    /// It does not resolve, for this reason.
     Nowhere(String),
-    /// Nobody said it in time.
+    /// The lookup timed out.
     Unknown,
 }
 
 /// The name lookups and login checks that a restart depends on, with their results.
 #[derive(Debug, Clone, Default)]
 pub struct StartChecks {
-    /// Where names lead by which nodes are configured.
+    /// The resolution of each host name in the nodes' configuration.
     pub names: BTreeMap<String, ResolvedName>,
     /// Controllers on other hosts that have such names.
     pub others: Vec<NodeSpec>,
-    /// What `su` says of accounts that it starts nodes as; an error is why it refuses one.
+    /// The result of `su` for each account that nodes are started as; an error is its reason for refusing.
     pub logins: BTreeMap<LoginSwitch, Result<(), String>>,
 }
 
-/// Returns the names that have to be looked up for these nodes, and the controllers of other hosts that have some.
+/// Returns the host names to resolve for these nodes, and the controllers on other hosts that are configured by name.
 pub fn names(all: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeSpec>) {
     let is_name = |spec: &&NodeSpec| spec.address.parse::<IpAddr>().is_err();
     let is_here = |spec: &NodeSpec| nodes.iter().any(|node| node.source.spec.alias == spec.alias);

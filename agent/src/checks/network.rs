@@ -21,16 +21,16 @@ use crate::{
     process::{self, installation::describe},
 };
 
-// Whether somebody else listens where a node has to when it starts.
+// Checks that no other process listens on a port that a node needs at startup.
 //
-// A node that listens on its port proves that it can. One whose port was changed since it started, or whose
-// listener was closed, does not: by now the port may be another program's.
+// A node that listens on its port proves that it can. One whose port was changed since it started, or whose listener
+// was closed, does not: another process may have the port by now.
 
-/// A table is read line by line. To fill more, the kernel searches the place of every connection that it could have,
-/// which takes milliseconds on a machine with much memory.
+/// The buffer size, so that a socket table is read line by line. To fill a larger buffer the kernel scans every slot
+/// for a possible connection, which takes milliseconds on a machine with much memory.
 const LINE_BYTES: usize = 128;
 
-/// A socket that takes connections.
+/// A listening TCP socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Listener {
     pub(super) address: IpAddr,
@@ -38,14 +38,14 @@ pub(super) struct Listener {
     pub(super) inode: u64,
 }
 
-/// Everything that listens on this host, as its nodes see it: they share a network.
+/// All listeners on this host, as its nodes see them: they share a network namespace.
 pub(super) fn all_listeners(nodes: &[RunningNode]) -> Vec<Listener> {
     let Some(first) = nodes.first() else { return Vec::new() };
     let read = |name: &str| {
         let file = File::open(process::path_of(first.process.pid, name)).ok()?;
         Some(listeners(BufReader::with_capacity(LINE_BYTES, file)))
     };
-    // The kernel would search its whole table for a first one.
+    // Skip an empty IPv6 table: the kernel would scan all of it for a first entry.
     let counts = fs::read_to_string(process::path_of(first.process.pid, "net/sockstat6"));
     let has_none = counts.is_ok_and(|counts| counts.lines().any(|line| line == "TCP6: inuse 0"));
     let tables = ["net/tcp"].into_iter().chain((!has_none).then_some("net/tcp6"));
@@ -55,7 +55,7 @@ pub(super) fn all_listeners(nodes: &[RunningNode]) -> Vec<Listener> {
 pub(super) fn ports(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
     let (pid, spec) = (node.process.pid, &node.source.spec);
     let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
-    // If they cannot be seen, what listens may well be the node.
+    // If the node's sockets cannot be read, the listener may well be the node.
     let own = if on_port.is_empty() { Vec::new() } else { sockets_of(pid)? };
     if on_port.iter().any(|it| own.contains(&it.inode)) {
         return None;
@@ -73,16 +73,16 @@ pub(super) fn ports(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
     Some(Problem { code: Code::MayNotRestart, subject, detail })
 }
 
-/// Tells whether a node could not listen beside it. A host may have several addresses.
+/// Whether `other` would keep the node from binding. A host may have several addresses.
 pub(super) fn is_in_the_way(other: &Listener, spec: &NodeSpec) -> bool {
     other.address.is_unspecified()
         || spec.address.parse::<IpAddr>().is_ok_and(|own| own == other.address)
 }
 
-/// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a hundred
-/// thousand connections behind them, and the kernel makes each line when it is read.
+/// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a hundred thousand
+/// connections after them, and the kernel generates each line on read.
 pub(super) fn listeners(table: impl BufRead) -> Vec<Listener> {
-    // Before Linux 4.4 half-open connections stand among them.
+    // Before Linux 4.4, half-open connections are listed among the listeners.
     let sockets = tcp_sockets(table).filter(|it| it.state != TcpState::SynRecv);
     let listener = |it: TcpNetEntry| Listener {
         address: it.local_address.ip().to_canonical(),
@@ -92,13 +92,13 @@ pub(super) fn listeners(table: impl BufRead) -> Vec<Listener> {
     sockets.take_while(|it| it.state == TcpState::Listen).map(listener).collect()
 }
 
-// Whether an outgoing connection may get the port of a node while the node is down.
+// Checks whether an outgoing connection may take a node's port while the node is down.
 //
-// The kernel gives each connection a port from a range. Most nodes have ports below it.
+// The kernel gives each connection a port from the ephemeral range. Most nodes have ports below it.
 
 const RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
-/// Where the setting outlasts a reboot.
+/// The file that persists the setting across reboots.
 const FILE: &str = "/etc/sysctl.d/90-reserved-ports.conf";
 
 pub(super) fn outgoing_ports(nodes: &[RunningNode]) -> Option<Problem> {
@@ -129,7 +129,7 @@ fn exposed(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> 
     Some(Problem { code: Code::StartAtRisk, subject: format!("port {own}"), detail })
 }
 
-/// Reads `8920-8922,9000`.
+/// Parses `8920-8922,9000`.
 fn ranges(text: &str) -> Vec<RangeInclusive<u16>> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -138,7 +138,7 @@ fn ranges(text: &str) -> Vec<RangeInclusive<u16>> {
     text.split(',').filter_map(range).collect()
 }
 
-/// Writes ports that are in order in the same form.
+/// Formats sorted ports as `8920-8922,9000`.
 fn written(ports: &[u16]) -> String {
     let runs = ports.chunk_by(|one, next| one.checked_add(1) == Some(*next));
     let run = |run: &[u16]| match run {
@@ -148,10 +148,11 @@ fn written(ports: &[u16]) -> String {
     runs.map(run).collect::<Vec<String>>().join(",")
 }
 
-// Whether a name still means the address on which its node listens, and whether this machine still has that address.
+// Checks that a node's host name still resolves to the address that it listens on, and that this machine still has that
+// address.
 //
-// A process listens on where its name led when it started, and old connections live on: neither shows that somebody has
-// changed `/etc/hosts` since.
+// A process keeps listening on the address that its name resolved to at startup, and old connections stay open: neither
+// shows that `/etc/hosts` has changed since.
 
 pub(super) fn address(node: &RunningNode, all: &[Listener], asked: &StartChecks) -> Vec<Problem> {
     let spec = &node.source.spec;
@@ -172,7 +173,7 @@ pub(super) fn address(node: &RunningNode, all: &[Listener], asked: &StartChecks)
     lost.chain(moved).collect()
 }
 
-/// A name that leads elsewhere by now.
+/// Checks that the node's name still resolves to an address that it listens on.
 fn moved(node: &RunningNode, place: &ResolvedName, own: &BTreeSet<IpAddr>) -> Option<Problem> {
     let (name, alias) = (&node.source.spec.address, node.alias());
     let found = match place {
@@ -185,7 +186,7 @@ fn moved(node: &RunningNode, place: &ResolvedName, own: &BTreeSet<IpAddr>) -> Op
         }
         ResolvedName::Unknown => return Some(unknown(name)),
     };
-    // On all addresses it is reached by whichever the name means.
+    // A wildcard listener is reachable on whichever address the name resolves to.
     let stays = own.is_empty()
         || own.iter().any(|address| address.is_unspecified() || found.contains(address));
     (!stays).then(|| {
@@ -198,7 +199,7 @@ fn moved(node: &RunningNode, place: &ResolvedName, own: &BTreeSet<IpAddr>) -> Op
     })
 }
 
-/// Names of other hosts' controllers, which a node looks for when it starts.
+/// Checks the names of other hosts' controllers, which a node resolves at startup.
 pub(super) fn of_others(asked: &StartChecks) -> Vec<Problem> {
     let found = asked.others.iter().filter_map(|spec| {
         let (name, alias) = (&spec.address, &spec.alias);
@@ -236,7 +237,7 @@ fn listed<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> String {
     all.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-/// Tells whether nobody could begin to listen on an address. The port is any that is free, and is given back at once.
+/// Whether the address can no longer be bound. Tests with an ephemeral port, which is released immediately.
 fn is_lost(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }

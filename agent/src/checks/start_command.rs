@@ -1,4 +1,4 @@
-//! Whether a node would be started as it runs: its command, limits, software and settings.
+//! Whether a node would restart the way it runs now: its command, limits, software and settings.
 
 use std::{
     collections::BTreeSet,
@@ -23,26 +23,26 @@ use crate::{
     shell::{self, ShellCommand, Word, WordPart},
 };
 
-// Whether a node would be started in the way in which it runs.
+// Checks that a node's start command would start it the way it runs now.
 //
-// What was not changed since it started would start it in the same way again. What was is compared with the
-// process: its command, folder, user, environment and limits.
+// A script or unit that is unchanged since the node started would do so. A changed one is compared with the process:
+// its command, directory, user, environment and limits.
 
-/// A start script is smaller.
+/// The size limit for reading a start script.
 const SCRIPT_MAX: u64 = 1 << 20;
 
-/// Where systemd looks for a program.
+/// systemd's search path for executables.
 const UNIT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Program, arguments, environment and open files of a running process.
+/// Executable, arguments, environment and open file limit of a running process.
 #[derive(Debug, Default)]
 pub(super) struct ProcessSnapshot {
-    /// The program's name, without its folder.
+    /// The executable's file name, without its directory.
     pub(super) program: String,
-    /// Behind the program's name.
+    /// The arguments after the executable's name.
     pub(super) arguments: Vec<String>,
     pub(super) environment: Vec<(String, String)>,
-    /// How many files it may open; none for no limit.
+    /// The open file limit; `None` for unlimited.
     pub(super) open_files: Option<u64>,
 }
 
@@ -59,8 +59,8 @@ impl ProcessSnapshot {
         })
     }
 
-    /// Tells whether it has another value of a variable, or none. Start scripts add folders of their own to a
-    /// search path.
+    /// Whether the variable is unset or does not contain `value` as a `:`-separated part. Start scripts add their own
+    /// directories to a search path.
     fn lacks(&self, name: &str, value: &str) -> bool {
         let value = format!(":{value}:");
         let is_same = |has: &str| format!(":{has}:").contains(&value);
@@ -75,7 +75,7 @@ pub(super) fn start_command(installation: &Installation, node: &RunningNode) -> 
         (Some(unit), _) => (&unit.command, unit.folder.as_deref().unwrap_or(root)),
         (None, NodeRole::Controller) => (&installation.start_controller, &*installation.work_dir),
         (None, NodeRole::DdbAgent) => (&installation.start_ddb_agent, &*installation.work_dir),
-        // Its DolphinDB agent starts it, by the configuration of the controllers.
+        // Its DolphinDB agent starts it, from the controllers' configuration.
         (None, NodeRole::DataNode | NodeRole::ComputeNode) => return Vec::new(),
     };
     if let Some(found) = no_way(installation, node, command, folder) {
@@ -129,14 +129,14 @@ fn key_of(role: NodeRole) -> &'static str {
     }
 }
 
-/// Tells whether a command is the node's executable itself.
+/// Whether a command is the node's executable itself.
 fn starts_itself(command: &[String], folder: &Path, executable: &str) -> bool {
     let real = |path: &Path| path.canonicalize().ok();
     let program = command.first().and_then(|program| real(&folder.join(program)));
     program.is_some() && program == real(Path::new(executable))
 }
 
-/// Says that the command that would start a node is not there. Where somebody typed it, no script ever was.
+/// Reports a start command that cannot run. A node started by hand may never have had a script.
 fn no_way(
     installation: &Installation,
     node: &RunningNode,
@@ -156,7 +156,7 @@ fn no_way(
     let key = key_of(node.source.spec.role);
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let executable = Path::new(&node.process.executable);
-    // Its relative paths begin where it works.
+    // The command's relative paths resolve against the node's working directory.
     let typed = typed_command(&arguments, executable, folder)
         .filter(|_| folder.canonicalize().is_ok_and(|it| it == *node.process.working_directory))
         .map(|typed| toml::Value::from(typed).to_string());
@@ -180,20 +180,20 @@ fn changed(node: &RunningNode, what: &Path, why: &str) -> Problem {
     problem(what, detail)
 }
 
-/// Reads a script; none if it is a program, or not there.
+/// Reads a script; `None` if it is a binary or missing.
 fn read_script(script: &Path) -> Option<String> {
     let text = files::read_text(script, SCRIPT_MAX).ok()??.text;
     (!text.starts_with("\u{7f}ELF")).then_some(text)
 }
 
-/// The commands of a script, word by word. What only a shell knows has a `$`.
+/// The words of each command in a script. Words that need shell expansion contain a `$`.
 fn commands(script: &str) -> Vec<Vec<String>> {
     let words = |command: &ShellCommand| command.words.iter().map(Word::shown).collect();
     shell::read(script).commands.iter().map(words).collect()
 }
 
-/// Compares the folder in which a script would be run with the one in which its node works. Relative paths in
-/// its command and configuration begin there. A script that goes elsewhere by itself does so again.
+/// Compares the directory that a script would run in with its node's working directory. Relative paths in the command
+/// and configuration resolve against it. A script that changes directory itself will do so again.
 pub(super) fn elsewhere(script: &str, folder: &Path, works_in: &Path) -> Option<String> {
     let starts = commands(script).iter().any(|words| behind(words, "-mode").is_some());
     let real = |path: &Path| path.canonicalize().ok();
@@ -208,10 +208,10 @@ pub(super) fn elsewhere(script: &str, folder: &Path, works_in: &Path) -> Option<
     ))
 }
 
-/// Tells whether a script goes to another folder, or may do so where it is not understood.
+/// Whether a script changes directory, or may do so in a part that cannot be parsed.
 fn moves(script: &str) -> bool {
     let read = shell::read(script);
-    // What a substitution does leaves the script where it is.
+    // A `cd` inside a command substitution does not affect the script.
     let parts = read.commands.iter().flat_map(|command| &command.words).flat_map(|word| &word.0);
     let inner: BTreeSet<usize> = parts
         .filter_map(|part| if let WordPart::Output(ran) = part { Some(ran) } else { None })
@@ -225,8 +225,8 @@ fn moves(script: &str) -> bool {
     read.commands.iter().any(goes) || read.unclear.is_some() && script.contains("cd ")
 }
 
-/// Compares the home folder that a script gives to a node with the one that it has. They differ without any
-/// change since its start if somebody started it in another way. What only a shell knows is not judged.
+/// Compares the home directory that a script passes to a node with the node's actual one. They can differ without any
+/// change since its start, if somebody started it another way. Values that need shell expansion are ignored.
 pub(super) fn other_home(
     script: &str,
     folder: &Path,
@@ -254,7 +254,7 @@ pub(super) fn other_home(
     ))
 }
 
-/// Compares a systemd unit that was changed since the node started.
+/// Compares the process with its systemd unit, if that changed since the node started.
 fn changed_unit(
     node: &RunningNode,
     unit: &UnitDefinition,
@@ -281,7 +281,7 @@ fn changed_unit(
     Some(changed(node, name, &why))
 }
 
-/// Says how a unit's own command and variables differ from those of a process.
+/// Describes how a unit's command and variables differ from those of a process.
 pub(super) fn other_unit(
     unit: &UnitDefinition,
     runs_with: &ProcessSnapshot,
@@ -299,14 +299,14 @@ pub(super) fn other_unit(
     starts_it.then(|| other_arguments(&arguments, &runs_with.arguments)).flatten()
 }
 
-/// Says how what a script starts differs from what a process was started with.
+/// Describes how a script's start command differs from what a process was started with.
 pub(super) fn difference(script: &str, runs_with: &ProcessSnapshot) -> Option<String> {
     let commands = commands(script);
     let Some(words) = commands.iter().rev().find(|words| behind(words, "-mode").is_some()) else {
         return Some("it starts no node in a way that can be read".to_owned());
     };
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    // Before it may stand `numactl` or `taskset`, with options of their own.
+    // `numactl` or `taskset` may precede the executable, with their own options.
     let is_program = |pair: &[&str]| {
         let [word, option] = pair else { return false };
         file_name(word) == runs_with.program && option.starts_with('-')
@@ -325,7 +325,7 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Tells whether only a shell knows what a word is.
+/// Whether a word's value depends on shell expansion or quoting.
 fn is_worked_out(word: &str) -> bool {
     word.contains(['$', '`', '"', '\''])
 }
@@ -343,8 +343,8 @@ fn other_arguments(words: &[&str], runs_with: &[String]) -> Option<String> {
     }
 }
 
-/// Says what a command of a script sets otherwise: a variable that its processes inherit, or the limit of open
-/// files. What is not set there, a start hands on as it is.
+/// Describes how a script's `export` or `ulimit` differs from the process. Whatever the script does not set, a start
+/// passes on unchanged.
 fn other_surroundings(words: &[String], runs_with: &ProcessSnapshot) -> Option<String> {
     let mut words = words.iter().map(String::as_str).filter(|word| !is_worked_out(word));
     match words.next()? {
@@ -363,8 +363,8 @@ fn other_surroundings(words: &[String], runs_with: &ProcessSnapshot) -> Option<S
     }
 }
 
-/// Makes a start command of what a node was started with, to be run in `work_dir`, where it works. None if an argument
-/// may be a secret: the command is written down and shown.
+/// Builds a start command from a node's arguments, to be run in its working directory `work_dir`. `None` if an argument
+/// may be a secret: the command is stored and displayed.
 pub(crate) fn typed_command(
     arguments: &[String],
     executable: &Path,
@@ -376,7 +376,7 @@ pub(crate) fn typed_command(
     if arguments.iter().any(is_hidden) {
         return None;
     }
-    // What was typed may have been found by the person's own `PATH`.
+    // The typed name may have been resolved through the operator's own `PATH`.
     let program = match executable.strip_prefix(work_dir) {
         Ok(inside) => format!("./{}", inside.display()),
         Err(_) => executable.display().to_string(),
@@ -384,11 +384,11 @@ pub(crate) fn typed_command(
     Some([&[program][..], arguments].concat())
 }
 
-// Whether a node would get the open files that it has now.
+// Checks that a node would keep its open file limit.
 //
-// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its own. Data
-// and compute nodes are started by their DolphinDB agent, which hands its own limits on: one that was started
-// by hand later may have smaller ones.
+// Nodes that Grayfin starts by a script get the limits that they ran with; a systemd unit has its own. Data and compute
+// nodes inherit the limits of the DolphinDB agent that starts them, and an agent that was started by hand later may
+// have lower ones.
 
 pub(super) fn limits(node: &RunningNode, all: &[RunningNode]) -> Option<Problem> {
     let (own, _) = open_files(node.process.pid)?;
@@ -414,7 +414,8 @@ pub(super) fn limits(node: &RunningNode, all: &[RunningNode]) -> Option<Problem>
     ))
 }
 
-/// Compares what a process has with the most that it could get; none stands for no limit.
+/// Describes how the limit that a process could get falls short of the one that it has. `None` as an argument means
+/// unlimited.
 pub(super) fn smaller(has: Option<u64>, could_get: Option<u64>) -> Option<String> {
     let most = could_get?;
     match has {
@@ -424,17 +425,17 @@ pub(super) fn smaller(has: Option<u64>, could_get: Option<u64>) -> Option<String
     }
 }
 
-/// Where distributions keep the loader that starts programs.
+/// The directories in which distributions keep the dynamic loader.
 const LOADERS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
 
-/// On old systems some sites patch the executable to start with a newer C library of their own. A package
-/// brings an executable without that.
+/// On old systems some sites patch the executable to use their own, newer C library. A package's executable lacks that
+/// patch.
 pub(super) fn private_loader(node: &RunningNode) -> Option<Problem> {
     let mut file = File::open(process::path_of(node.process.pid, "exe")).ok()?;
     lost_loader(node, &loader_of(&mut file)?)
 }
 
-/// Says what the executable of a package lacks, where a node runs with this loader.
+/// Reports a non-system loader, which a package's executable would not use.
 pub(super) fn lost_loader(node: &RunningNode, loader: &str) -> Option<Problem> {
     if LOADERS.iter().any(|folder| loader.starts_with(folder)) {
         return None;
@@ -448,11 +449,11 @@ pub(super) fn lost_loader(node: &RunningNode, loader: &str) -> Option<Problem> {
     Some(problem(Path::new(&node.process.executable), detail))
 }
 
-/// Some programs unpack a library there, load it, and remove it; or it never was in a folder.
+/// Temporary locations: some processes unpack a library there, load it and remove it, or load it from memory.
 const PASSING: [&str; 4] = ["/tmp/", "/var/tmp/", "/dev/shm/", "/memfd:"];
 
-/// Libraries and plugins that a node still has in its memory and that nobody can load any more. Those of the
-/// system are replaced by newer ones now and then, under other names.
+/// Finds libraries and plugins that a node still has mapped but that can no longer be loaded. System libraries are
+/// routinely replaced by newer ones under other names.
 pub(super) fn lost_libraries(node: &RunningNode) -> Vec<Problem> {
     let maps = fs::read_to_string(process::path_of(node.process.pid, "maps")).unwrap_or_default();
     let lost = gone_libraries(&maps).into_iter().filter(|file| !has_successor(file));
@@ -466,7 +467,7 @@ pub(super) fn lost_libraries(node: &RunningNode) -> Vec<Problem> {
     .collect()
 }
 
-/// Reads from `/proc/PID/maps` which libraries outside the system's folders are gone.
+/// Parses the deleted libraries outside the system directories from `/proc/PID/maps`.
 pub(super) fn gone_libraries(maps: &str) -> BTreeSet<PathBuf> {
     let names =
         maps.lines().filter_map(|line| line.split_once('/')?.1.strip_suffix(process::DELETED));
@@ -478,7 +479,7 @@ pub(super) fn gone_libraries(maps: &str) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Tells whether the library, or another version of it, lies in its folder.
+/// Whether the library, or another version of it, exists in its directory.
 pub(super) fn has_successor(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let name = name.split_once(".so").map_or(&*name, |(name, _)| name);
@@ -487,16 +488,15 @@ pub(super) fn has_successor(file: &Path) -> bool {
     beside.into_iter().flatten().flatten().any(|it| alike(&it.file_name().to_string_lossy()))
 }
 
-// Whether a node would start with other settings than it runs with.
+// Checks whether a node would start with other settings than it runs with.
 //
-// That is often meant so, and then the upgrade brings them into force. But until its host's turn a node may
-// have to start with them too, in the version that runs.
+// That is often intended, and the upgrade then brings them into effect. But before its host's turn a node may have to
+// restart with them too, in the old version.
 
-/// Keys that are named; the rest is counted.
+/// The maximum number of keys listed; the rest are counted.
 const KEYS_MAX: usize = 5;
 
-/// The file in which a controller or DolphinDB agent has its own settings. The others get theirs from the
-/// controllers.
+/// The configuration file of a controller or DolphinDB agent. Other nodes get their settings from the controllers.
 pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<PathBuf> {
     let name = match role {
         NodeRole::Controller => "controller.cfg",
@@ -511,7 +511,7 @@ pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<
     Some(named.map_or_else(default, |file| folder.join(file)))
 }
 
-/// Reads a file's settings; none if it cannot be read, which others say.
+/// Reads a file's settings; `None` if it cannot be read, which other checks report.
 pub fn read_settings(file: &Path) -> Option<Vec<(String, String)>> {
     let text = files::read_text(file, FILE_MAX).ok()??;
     Some(Properties::read("", &text).0.pairs())
@@ -542,7 +542,7 @@ pub(super) fn changed_settings(installation: &Installation, node: &RunningNode) 
     })
 }
 
-/// Names keys for people; none if there are none.
+/// Formats keys for a message; `None` if there are none.
 pub fn shown<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
     keys.sort();
@@ -553,7 +553,7 @@ pub fn shown<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
     (!keys.is_empty()).then(|| keys.join(", ") + &more)
 }
 
-/// A running node tells some values in another form than they were written in.
+/// Compares normalized values: a running node reports some in another form than they were written in.
 pub(super) fn same_value(one: &str, other: &str) -> bool {
     let plain = |text: &str| {
         let text = text.trim().to_ascii_lowercase();
@@ -566,10 +566,10 @@ pub(super) fn same_value(one: &str, other: &str) -> bool {
     plain(one) == plain(other)
 }
 
-/// Levels that leave the line out.
+/// Log levels that suppress the controller's startup line.
 const QUIET: [&str; 2] = ["WARNING", "ERROR"];
 
-/// Where a node logs: as its command line says, or where the vendor's scripts put it.
+/// A node's log file: from its command line, or the default of the vendor's scripts.
 pub(super) fn log_of(installation: &Installation, node: &RunningNode) -> PathBuf {
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let name = match node.source.spec.role {
@@ -583,7 +583,8 @@ pub(super) fn log_of(installation: &Installation, node: &RunningNode) -> PathBuf
     folder.join(given.unwrap_or_else(|| format!("log/{name}.log").into()))
 }
 
-/// Stands against nothing: the controller's own answers say that it has started.
+/// Checks that the controller's startup line can be read from its log. Only a warning: its responses also show that it
+/// has started.
 pub(super) fn log_line(installation: &Installation, node: &RunningNode) -> Option<Problem> {
     if node.source.spec.role != NodeRole::Controller {
         return None;

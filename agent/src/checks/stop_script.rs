@@ -1,5 +1,5 @@
-//! Whether the site's stop script ends the nodes that it is to end, and nothing else. It is judged again when it runs; with
-//! most nodes down already a refusal would come late.
+//! Checks that the site's stop script kills the intended nodes and nothing else. It is checked again when it runs, but
+//! with most nodes already down a refusal would come late.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ pub(super) fn problem(installation: &Installation, nodes: &[RunningNode]) -> Opt
     let StopMethod::Script(script) = &installation.stop else { return None };
     let uid = match &installation.user {
         Some(name) => Owner::named(name).ok()?.uid,
-        // As the script will run: as a node's account, best not as root.
+        // The account that the script will run as: a node's, preferably not root.
         None => {
             let uids = nodes.iter().filter_map(|node| process::uid_of(node.process.pid));
             uids.min_by_key(|uid| *uid == 0)?
@@ -35,16 +35,16 @@ pub(super) fn problem(installation: &Installation, nodes: &[RunningNode]) -> Opt
     Some(Problem { code: refused.code, subject: "stop_script".to_owned(), detail: refused.message })
 }
 
-// How far a stop script reaches.
+// The scope of a stop script.
 //
-// The vendor's script ends every process whose line in `ps` contains some words, whatever it is: an
-// editor, another cluster, ourselves. So we work out what a script would match, from the words that it looks for, and
-// it is run only if that is what is to be stopped. A script that cannot be judged so is not used.
+// The vendor's script kills every process whose line in `ps` contains certain words, be it an editor, another cluster
+// or the host agent. So the processes that a script would match are derived from its search patterns, and it runs only
+// if those are the ones to stop. A script that cannot be analyzed this way is not used.
 
-/// A script of more bytes than this is no stop script.
+/// The size limit for a stop script.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
-/// What an operator can do about any script.
+/// The remedy that works for any script.
 const REMEDY: &str = "write `stop = \"signal\"` into agent.toml, which ends exactly the processes of this installation, \
                       and restart the host agent";
 
@@ -55,8 +55,8 @@ struct MatchedProcess {
     line: String,
 }
 
-/// Refuses a stop script unless it would end these controllers, and nothing beyond the installation. The site's other
-/// nodes have gone before it runs, and the vendor has a script for controllers alone.
+/// Refuses a stop script unless it would kill these controllers, and nothing outside the installation. The site's other
+/// nodes have exited before it runs, and the vendor has a script for controllers alone.
 pub(crate) fn ends_only_ours(
     installation: &Installation,
     script: &[String],
@@ -100,7 +100,7 @@ fn matched_by_script(
         .ok_or_else(|| refused("its file was not found"))?;
     let text = files::read_text(&file, SCRIPT_BYTES_MAX).map_err(|e| refused(&e.to_string()))?;
     let text = text.ok_or_else(|| refused("its file has gone"))?;
-    // As the script's own environment has it.
+    // The value of `USER` in the script's environment.
     let user = user_name(uid).unwrap_or_else(|| uid.to_string());
     let choices = chosen(&shell::read(&text.text), &user).map_err(|unclear| {
         refused(&format!("line {} of {} has {}", unclear.line, file.display(), unclear.what))
@@ -113,8 +113,7 @@ fn matched_by_script(
     Ok(lines.into_iter().filter(is_chosen).collect())
 }
 
-/// The first match that is not one of ours, for people: without its arguments, which may hold
-/// passwords.
+/// Describes the first match outside the installation, without its arguments, which may hold passwords.
 fn outside(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
     let spared = |pid| check_rule("stop-script-spares-others", ours.contains(pid));
     matched.iter().find(|one| !spared(&one.pid)).map(|one| {
@@ -123,13 +122,13 @@ fn outside(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
     })
 }
 
-/// The first process that is to end and would not. Either the script does nothing, or it does something that we have not
-/// understood.
+/// The first process that should be killed but is not matched. Either the script does nothing, or the analysis
+/// misunderstood it.
 fn missed(matched: &[MatchedProcess], meant: &[u32]) -> Option<u32> {
     meant.iter().copied().find(|pid| matched.iter().all(|one| one.pid != *pid))
 }
 
-/// Every process but the first, as `ps` shows it.
+/// Every process except pid 1, as `ps` shows it.
 fn lines() -> std::io::Result<Vec<MatchedProcess>> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for entry in fs::read_dir("/proc")?.flatten() {
@@ -143,8 +142,8 @@ fn lines() -> std::io::Result<Vec<MatchedProcess>> {
     Ok(all)
 }
 
-/// What `ps -ef` would show of a process, roughly: user, pid, parent, arguments. Names of users are kept: a directory
-/// may take long to tell them.
+/// Approximates a process's line in `ps -ef`: user, pid, parent, arguments. User names are cached, because a directory
+/// service may be slow.
 fn line_of(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
     let arguments = fs::read(folder.join("cmdline")).ok()?;
     if arguments.is_empty() {
@@ -155,18 +154,19 @@ fn line_of(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
         .map(|word| String::from_utf8_lossy(word).into_owned())
         .collect();
     let uid = fs::metadata(folder).ok()?.uid();
-    // `ps` cuts long names off in its first column. The script's own user is what matters, so they stay whole here.
+    // `ps` truncates long names in its first column. The script's own user is what matters, so they are not truncated
+    // here.
     let own = names.entry(uid).or_insert_with(|| user_name(uid).unwrap_or_else(|| uid.to_string()));
     let pid = folder.file_name()?.to_str()?;
     Some(format!("{own} {pid} 0 {}", shown.join(" ")))
 }
 
-// How a stop script chooses what it ends.
+// Static analysis of which processes a stop script kills.
 //
-// It is understood if it ends only processes that `ps` lists and `grep` picks by words, and if nothing else in it could
-// end one. The vendor's scripts are like that. Everything else is named with its line.
+// A script is accepted if it kills only processes that `ps` lists and `grep` selects by literal words, and nothing else
+// in it could kill one. The vendor's scripts qualify. Anything else is reported with its line number.
 
-/// Programs that end nothing, whatever they are called with.
+/// Commands that kill nothing, whatever their arguments.
 const HARMLESS: [&str; 75] = [
     ":", "[", "[[", "basename", "break", "case", "cat", "cd", "chmod", "chown", "clear",
     "continue", "cp", "curl", "cut", "date", "declare", "dirname", "echo", "egrep", "esac", "exit",
@@ -177,7 +177,7 @@ const HARMLESS: [&str; 75] = [
     "tty", "ulimit", "umask", "uname", "uniq", "unset", "wait", "wc", "whoami",
 ];
 
-/// What only sets variables, where a script reads it.
+/// Files that only set variables when a script sources them.
 const PROFILES: [&str; 5] = ["profile", ".profile", ".bash_profile", ".bashrc", "functions"];
 
 /// A line of the stop script whose effect cannot be determined statically.
@@ -187,13 +187,14 @@ struct UnanalyzableAction {
     what: String,
 }
 
-/// Returns the patterns of each pipeline whose processes a script ends. All of them must match a process.
+/// Returns the patterns of each pipeline whose processes a script kills. A process must match all patterns of a
+/// pipeline.
 fn chosen(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, UnanalyzableAction> {
     if let Some(unclear) = script.unclear {
         return Err(UnanalyzableAction { line: unclear.line, what: unclear.what.to_owned() });
     }
     let mut choice = ProcessSelection { script, pids: BTreeMap::new(), ended: BTreeSet::new() };
-    // Who would run what is quoted is refused himself.
+    // Quoted commands are skipped: a command that would run them is itself refused.
     for command in script.commands.iter().filter(|command| !command.is_quoted) {
         let at = |what| UnanalyzableAction { line: command.line, what };
         choice.take(command).map_err(at)?;
@@ -211,7 +212,7 @@ type PidSource = Option<BTreeSet<usize>>;
 /// Works out which processes a script selects.
 struct ProcessSelection<'a> {
     script: &'a Script,
-    /// Variables, and what they hold.
+    /// The pid source of each variable.
     pids: BTreeMap<String, PidSource>,
     ended: BTreeSet<usize>,
 }
@@ -256,7 +257,7 @@ impl ProcessSelection<'_> {
         }
     }
 
-    /// Remembers where the values of variables come from.
+    /// Records where the values of variables come from.
     fn variables(&mut self, command: &ShellCommand) {
         for word in &command.words {
             let Some(name) = word.assigns() else { continue };
@@ -288,7 +289,7 @@ impl ProcessSelection<'_> {
         *known = known.take().zip(source).map(|(known, more)| &known | &more);
     }
 
-    /// Where the numbers in these words come from.
+    /// Where the pids in these words come from.
     fn source_of(&self, words: &[Word]) -> PidSource {
         let mut all = BTreeSet::new();
         for part in words.iter().flat_map(|word| &word.0) {
@@ -306,7 +307,7 @@ impl ProcessSelection<'_> {
         Some(all)
     }
 
-    /// Where the numbers come from that a pipeline prints.
+    /// Where the pids that a pipeline prints come from.
     fn printed(&self, pipeline: usize) -> PidSource {
         let first = self.script.commands.iter().find(|it| it.pipeline == pipeline)?;
         match first.name()?.as_str() {
@@ -316,7 +317,7 @@ impl ProcessSelection<'_> {
         }
     }
 
-    /// A `kill` with its arguments. One that `xargs` runs has `more` behind them.
+    /// Analyzes a `kill`. If `xargs` runs it, `more` is the source of the appended arguments.
     fn kill(&mut self, arguments: &[Word], by_xargs: bool, more: PidSource) -> Result<(), String> {
         let pids = match arguments {
             [option, _, rest @ ..] if option.is("-s") || option.is("-n") => rest,
@@ -351,7 +352,7 @@ impl ProcessSelection<'_> {
         }
     }
 
-    /// What a pipeline looks for in the lines of `ps`.
+    /// The patterns that a pipeline searches for in the output of `ps`.
     fn patterns(&self, pipeline: usize, user: &str) -> Result<Vec<Pattern>, UnanalyzableAction> {
         let value = |name: &str| {
             let is_own = ["USER", "LOGNAME"].contains(&name) && !self.pids.contains_key(name);
@@ -386,10 +387,10 @@ fn name_of(program: &[Word]) -> Option<String> {
     program.first()?.text()?.rsplit('/').next().map(str::to_owned)
 }
 
-/// Some texts, of which a line must have one.
+/// A set of alternatives, of which a line must contain one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pattern {
-    /// Letter by letter; none for any letter.
+    /// The characters of each alternative; `None` matches any character.
     texts: Vec<Vec<Option<char>>>,
     ignores_case: bool,
 }
@@ -403,7 +404,7 @@ enum PatternSyntax {
 }
 
 impl Pattern {
-    /// Reads a `grep` with its arguments. None if it only leaves lines out. `value` tells variables.
+    /// Parses a `grep` command. `None` if it only excludes lines. `value` resolves variables.
     fn of(grep: &[Word], value: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
         let mut words = Vec::new();
         for word in grep {
@@ -443,7 +444,7 @@ impl Pattern {
                         let next = if rest.is_empty() { words.next() } else { Some(rest) };
                         given.extend(next);
                     }
-                    // Whole words or lines: fewer than without.
+                    // These match no more lines than the pattern alone.
                     'w' | 'x' | 'a' => {}
                     _ => return Err(format!("a `grep` with `{word}`")),
                 }
@@ -484,7 +485,7 @@ impl Pattern {
     }
 }
 
-/// The texts that a pattern stands for; none if it is more than that.
+/// Parses a pattern into literal alternatives; `None` if it is a more complex regular expression.
 fn read(pattern: &str, form: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
     let mut texts = vec![Vec::new()];
     let mut letters = pattern.chars();

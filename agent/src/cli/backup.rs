@@ -159,7 +159,7 @@ pub(super) struct RestoreArgs {
     yes: bool,
 }
 
-/// Restores, and prints where to.
+/// Restores a backup and prints the destinations.
 fn restore(what: &RestoreArgs) -> Result<(), CliError> {
     let (settings, installation) = choose(&what.chosen)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
@@ -201,7 +201,8 @@ fn restore(what: &RestoreArgs) -> Result<(), CliError> {
 }
 
 impl RestoreArgs {
-    /// Returns a backup as it may be restored. One that only we can have written needs no question.
+    /// Returns the backup, sanitized for a restore. Asks for confirmation unless only the host agent can have written
+    /// it.
     fn settle(
         &self,
         backup: Backup,
@@ -209,7 +210,7 @@ impl RestoreArgs {
         installation: &Installation,
         person: &mut impl Prompter,
     ) -> Result<Backup, Error> {
-        // A ledger that cannot be read knows nothing.
+        // An unreadable ledger vouches for no backup.
         let is_ours = ledger::has_taken(&settings.state_dir, &backup.digest).unwrap_or(false);
         let Some(doubt) = (!is_ours).then(|| backup.doubt()).flatten() else {
             return Ok(backup.disarmed());
@@ -271,7 +272,7 @@ pub(super) struct MoveArgs {
     chosen: InstallationArgs,
 }
 
-/// Changes `backup_dir`, and starts the host agent again if it runs as a service.
+/// Changes `backup_dir`, and restarts the host agent if it runs as a service.
 fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     let (settings, installation) = choose(&asked.chosen)?;
     request::ensure_nothing_open(&settings)?;
@@ -308,7 +309,7 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     let stopped = running.map_or(Ok(()), |service| service.stop());
     stopped
         .map_err(|e| CliError::internal(error_chain(&e)))
-        // A rollout may have begun meanwhile: its backup is in the old folder.
+        // A rollout may have begun meanwhile: its backup is in the old directory.
         .and_then(|()| request::ensure_nothing_open(&settings))
         .and_then(|()| {
             let mut written = FileTransaction::default();
@@ -336,7 +337,7 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Where `join` would let them go.
+/// The backup directory that `join` would choose.
 fn usual(settings: &AgentConfig, installation: &Installation) -> PathBuf {
     let data = settings.state_dir.parent().unwrap_or(&settings.state_dir);
     roomiest(data, &installation.server_dir).join(installation.cluster.as_str())
@@ -355,7 +356,7 @@ struct BackupLocation {
     backup_dir: Spanned<String>,
 }
 
-/// Names another folder in a configuration, and leaves the rest as somebody wrote it.
+/// Replaces `backup_dir` in a configuration, preserving the rest of the text.
 fn with_backup_dir(text: &str, installation: &Installation, new: &Path) -> Option<String> {
     let named: InstallationArg = toml::from_str(text).ok()?;
     let ours = named.installation.iter().find(|it| it.cluster == installation.cluster.as_str())?;

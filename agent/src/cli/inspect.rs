@@ -44,7 +44,7 @@ pub(super) struct DoctorArgs {
     json: bool,
 }
 
-/// Looks, and prints what was found.
+/// Runs the diagnosis and prints the findings.
 pub(super) fn doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     match (&ask.files, &ask.replay) {
         (Some(folder), _) => read_files(folder, ask.json),
@@ -130,7 +130,6 @@ pub(super) enum CanaryCommand {
     },
 }
 
-/// Runs a verb.
 pub(super) fn canary(verb: &CanaryCommand) -> Result<(), CliError> {
     let CanaryCommand::Check { chosen, rollout, json } = verb;
     let (settings, installation) = choose(chosen)?;
@@ -157,7 +156,7 @@ pub(super) fn canary(verb: &CanaryCommand) -> Result<(), CliError> {
     });
     let canaries =
         Canaries::new(settings.host.clone(), &settings.state_dir, sites.collect(), reports);
-    // Which epochs there are, and what was written, the journals say.
+    // The epochs and the table come from the journals, not from this order.
     let order = CanaryOrder::new(rollout.clone(), 0, CanarySpec::Off);
     let runtime = runtime()?;
     let status = runtime.block_on(canaries.check(cluster, &order));

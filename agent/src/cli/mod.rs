@@ -85,18 +85,18 @@ enum Command {
     Idle(ConfigArg),
 }
 
-/// Runs the program with its arguments, the program's name first.
+/// Runs the command line. `args` starts with the executable's name.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(refused) => {
-            // Help and version come this way too; they go to stdout and are no error.
+            // Help and version also arrive as errors; they go to stdout and exit with 0.
             let exit = if refused.use_stderr() { 2 } else { 0 };
             drop(in_our_words(refused).print());
             return exit.into();
         }
     };
-    // What the service says is a log.
+    // The service's output is a log, which is not translated.
     if !matches!(cli.command, Command::Run(_)) {
         cli.wish.grant();
     }
@@ -110,16 +110,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Returns the definition of the command line.
+/// Returns the clap definition of the command line.
 pub fn definition() -> clap::Command {
     Cli::command()
 }
 
-/// Commands of `grayfin` that somebody who sets a server up may look for here.
+/// Subcommands of `grayfin` that somebody setting up a server may try here.
 const OF_GRAYFIN: [&str; 8] =
     ["coordinators", "hosts", "package", "plan", "preflight", "rollout", "setup", "token"];
 
-/// The parser does not know that there are two programs.
+/// Suggests `grayfin` for its subcommands: the parser does not know that there are two binaries.
 fn in_our_words(mut refused: clap::Error) -> clap::Error {
     use clap::error::{ContextKind, ContextValue};
     let typed = refused.get(ContextKind::InvalidSubcommand).cloned();
@@ -159,14 +159,14 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
     }
 }
 
-/// Prints a document for programs.
+/// Prints machine-readable JSON.
 fn print_document(document: &serde_json::Value) -> Result<(), CliError> {
     let line = document.to_string();
     Ok(writeln!(io::stdout(), "{}", command_line::sanitize_json(&line))?)
 }
 
-/// What runs when the program is told to end gets this long; then it ends all the same. Whatever it
-/// was doing, the next start goes on from the ledger.
+/// The grace period for running tasks at shutdown; then the process exits anyway. The next start resumes from the
+/// ledger.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the host agent until a signal or an error ends it.
@@ -204,7 +204,7 @@ fn told_to_end() -> Result<(), CliError> {
     Ok(())
 }
 
-/// What observes and acts on this host.
+/// Builds the backends that probe and act on this host.
 fn hands(
     settings: &Arc<AgentConfig>,
     probers: BTreeMap<ClusterId, Prober>,
@@ -234,7 +234,7 @@ fn hands(
     }
 }
 
-/// Prints what holds, warns of what is not there yet, and fails for what cannot work.
+/// Prints the effective configuration, warns about what is missing, and fails on what cannot work.
 fn check_config(file: &Path) -> Result<(), CliError> {
     let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     let settings = load(file)?;
@@ -249,7 +249,7 @@ fn check_config(file: &Path) -> Result<(), CliError> {
         show(&mut out, one)?;
     }
     out.flush()?;
-    // Told, but no error: a host may be checked before DolphinDB is there.
+    // Only warnings: a host may be checked before DolphinDB is installed.
     for one in &settings.installations {
         for path in [one.executable_path(), one.work_dir.clone()] {
             if !path.exists() {
@@ -301,11 +301,11 @@ fn show(out: &mut impl Write, one: &Installation) -> io::Result<()> {
 }
 
 fn warn(words: &str) {
-    // Nobody can be told that stderr is gone.
+    // A failed write to stderr cannot be reported.
     writeln!(io::stderr(), "{}", for_stderr(&format!("warning: {words}"))).ok();
 }
 
-/// Calls each coordinator. One that is away is no mistake in the file; one that refuses this host is.
+/// Connects to each coordinator. An unreachable one is no configuration error; one that refuses this host is.
 fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
     if let Some(bad) = settings.coordinators.iter().find_map(|it| client::read_address(it).err()) {
         let words = format!("`coordinators` of `{}`: {bad}", settings.file.display());
@@ -327,7 +327,7 @@ fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
         }
     }
     if !accepted {
-        // While one CA takes the place of another, coordinators take certificates of both.
+        // During a CA rotation, coordinators accept certificates of both CAs.
         settings.tls.check_issuer().map_err(|e| cert_mismatch(&settings.file, &e))?;
     }
     if refused.is_empty() {
@@ -353,7 +353,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// The configuration of `db1` in cluster `trade`, with everything below a folder.
+    /// The configuration of `db1` in cluster `trade`, with all paths under one directory.
     pub(crate) fn configuration(folder: &Path) -> String {
         format!(
             "host = \"db1\"\nstate_dir = \"{0}/state\"\ncoordinators = [\"c:1\"]\n[tls]\nca = \"\"\ncert = \"\"\nkey = \"\"\n[[installation]]\ncluster = \"trade\"\nserver_dir = \"{0}\"\npackage_dir = \"{0}\"\nbackup_dir = \"{0}\"\ncredentials_file = \"{0}/credentials.toml\"\n",
@@ -382,7 +382,7 @@ pub(crate) mod tests {
         assert_eq!(failure.text(), "error: no");
     }
 
-    /// Scripts of sites have them.
+    /// Sites' scripts depend on them.
     #[test]
     fn command_lines_of_the_first_builds_are_understood() {
         for line in include_str!("../../tests/earlier/commands.txt").lines() {
@@ -425,7 +425,7 @@ pub(crate) mod tests {
             cert: file("agent.pem"),
             key: file("agent.key"),
         };
-        // No name has so long a part, so that nobody else is asked for it.
+        // The label is too long for DNS, so no server is queried.
         let address = format!("{}:7430", "x".repeat(64));
         let caller = AgentClient { files: &files, revoked: RevocationFile::new(file("revoked")) };
         let asked = runtime().unwrap().block_on(caller.handshake(&address));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::Error;
 use crate::process::launch_spec::user_name;
 
-/// The vendor's stop script ends every process whose line in `ps` contains this word.
+/// The vendor's stop script kills every process whose line in `ps` contains this word.
 pub(super) const FORBIDDEN: &str = "dolphindb";
 
 /// This process as `ps` shows it. The vendor's stop script kills by that line.
@@ -15,12 +15,11 @@ pub struct PsIdentity {
     pub user: String,
     /// The executable's path.
     pub executable: PathBuf,
-    /// All arguments, the program's own name included.
+    /// All arguments, including the executable's name.
     pub arguments: Vec<String>,
 }
 
 impl PsIdentity {
-    /// Reads how this process looks now.
     pub fn own() -> Self {
         let uid = rustix::process::geteuid().as_raw();
         // Without a name `ps` prints the number, which is harmless.
@@ -46,7 +45,7 @@ impl PsIdentity {
 }
 
 pub(super) fn forbid(what: &str, text: &str, remedy: &'static str) -> Result<(), Error> {
-    // Whatever the case: a script that greps with -i is only a site's edit away.
+    // Case-insensitive: a site may edit its script to grep with -i.
     if text.to_ascii_lowercase().contains(FORBIDDEN) {
         return Err(Error::ForbiddenWord { what: what.to_owned(), remedy });
     }

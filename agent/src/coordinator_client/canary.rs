@@ -1,4 +1,4 @@
-//! The canary's orders: what the ledger says is to be written, stopped and read back here.
+//! Executes the canary orders in the ledger: starting and stopping writers, and reading rows back.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,16 +12,16 @@ use crate::{
     ledger,
 };
 
-/// Reports to orders are kept, and made again after a restart, for this many orders of a cluster:
-/// the coordinator has a stop and a check outstanding at most, each perhaps repeated once.
+/// Reports are kept, and recomputed after a restart, for this many orders per cluster. The coordinator has at most a
+/// stop and a check outstanding, each perhaps repeated once.
 const OWED_MAX: usize = 4;
 
-/// Carries out the canary's orders of all installations.
+/// Executes the canary orders of all installations.
 #[derive(Debug)]
 pub struct CanaryLoop<C> {
     canary: Arc<C>,
     link: Arc<Link>,
-    /// The writers' orders that were started in this life.
+    /// The orders of the writers that this process started.
     started: BTreeMap<ClusterId, (OrderNumber, CanaryOrder)>,
     /// The last order of each cluster when this process started.
     inherited: BTreeMap<ClusterId, OrderNumber>,
@@ -37,7 +37,6 @@ enum CanaryJob {
 }
 
 impl<C: Canary> CanaryLoop<C> {
-    /// Makes the loop.
     pub fn new(canary: Arc<C>, link: Arc<Link>) -> Self {
         let inherited = link.ledger.state(|state| {
             state.clusters.keys().map(|it| (it.clone(), state.last_order(it))).collect()
@@ -45,7 +44,7 @@ impl<C: Canary> CanaryLoop<C> {
         Self { canary, link, started: BTreeMap::new(), inherited }
     }
 
-    /// Runs until the ledger takes no more.
+    /// Runs until the ledger fails.
     pub async fn run(mut self) -> Result<(), ledger::Error> {
         let mut changed = self.link.ledger.watch();
         let mut trust = self.link.trust();
@@ -55,7 +54,7 @@ impl<C: Canary> CanaryLoop<C> {
         loop {
             changed.borrow_and_update();
             if *trust.borrow_and_update() == LedgerTrust::StaleLedger {
-                // What an old ledger says is not to be done, and not to be gone on with either.
+                // Orders from a stale ledger must be neither started nor continued.
                 while let Some(cluster) = self.started.keys().next().cloned() {
                     self.end(&cluster).await;
                 }
@@ -73,7 +72,7 @@ impl<C: Canary> CanaryLoop<C> {
             };
             match next {
                 CanaryJob::Start(cluster, number, mut order) => {
-                    // An order from before a restart may be of a rollout that is long over. It removes nothing.
+                    // An order from before a restart may belong to a rollout that is long over, so it deletes nothing.
                     if self.inherited.get(&cluster).is_some_and(|last| number <= *last) {
                         order.reset = false;
                     } else {
@@ -105,11 +104,11 @@ impl<C: Canary> CanaryLoop<C> {
         }
     }
 
-    /// Ends a writer that nobody asks about.
+    /// Stops a writer that no order accounts for.
     async fn end(&mut self, cluster: &ClusterId) {
         if let Some((_, order)) = self.started.remove(cluster) {
             tracing::warn!(%cluster, rollout = %order.rollout, epoch = order.epoch, "ending a canary that the ledger does not know");
-            // Its journal stays: rows are read back from there if anybody asks.
+            // Its journal stays, so that its rows can still be read back.
             drop(self.canary.stop(cluster, &order).await);
         }
     }
@@ -142,7 +141,7 @@ impl<C: Canary> CanaryLoop<C> {
 }
 
 impl Link {
-    /// Reports of canary orders, to be sent at the beginning of a session.
+    /// The reports for canary orders, to be resent at the start of a session.
     pub(super) fn answered(&self) -> Vec<v1::CanaryReport> {
         let answers = self.answers.lock();
         answers.values().cloned().collect()
@@ -176,8 +175,8 @@ impl Link {
             let mut answers = self.answers.lock();
             answers.insert((cluster.clone(), number.0), report.clone());
         }
-        // A full queue, or none to read it, is no loss: the next session begins with the answers.
-        // With a session there is always room soon.
+        // Without a session nothing is lost: the next one starts by resending the reports. With a session the queue
+        // drains soon.
         if self.connected.borrow().is_some() {
             drop(self.canary.send(report).await);
         }

@@ -1,4 +1,4 @@
-//! This host agent's own certificate: renewed in time, and told of when it is not.
+//! Renews this host agent's certificate in time, and reports when it is about to expire.
 
 use std::{
     sync::Arc,
@@ -17,13 +17,13 @@ use tonic::{Request, transport::Channel};
 use super::Link;
 use crate::{files::PathExt, threads::may_block};
 
-/// Between two looks at it. Months are left when it is renewed.
+/// The interval between expiry checks. Months are left when renewal is due.
 const LOOK_EVERY: Duration = Duration::from_hours(1);
 
-/// For the coordinator's answer.
+/// The timeout for the coordinator's response.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// Has the certificate renewed when less than a third of its life is left, for ever.
+/// Renews the certificate whenever less than a third of its lifetime is left. Runs forever.
 pub(super) async fn renew_certificate(link: Arc<Link>) {
     let tls = &link.settings.tls;
     let mut connected = link.connected();
@@ -71,7 +71,7 @@ impl CertExpiryCache {
     }
 }
 
-/// Says that the certificate ends soon. Blocks.
+/// Returns a warning if the certificate expires soon. Blocks.
 pub(super) fn note_certificate_end(
     tls: &certificate_files::TlsFiles,
     known: &CertExpiryCache,

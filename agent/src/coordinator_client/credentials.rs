@@ -1,5 +1,5 @@
-//! What the link shows and whom it trusts. The files are read anew for each session, for a certificate is renewed, and
-//! people mend them. While their volume hangs, what was read last has to do.
+//! The link's TLS identity and trust roots. The files are reloaded for each session, because certificates are renewed
+//! and operators fix them. While their volume hangs, the last loaded ones are used.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::{task::JoinHandle, time::timeout};
 
 use crate::coordinator_client::Link;
 
-/// For four small files.
+/// The timeout for reading four small files.
 const READ_MAX: Duration = Duration::from_secs(1);
 
 /// Loads the TLS files off the runtime. It survives reconnects, because a blocked read cannot be cancelled.
@@ -23,7 +23,7 @@ impl CredentialLoader {
         let own = Arc::clone(link);
         let at_work = self.at_work.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
-                // They are in memory from now on.
+                // Loads the revocation list into memory.
                 own.revoked.names().map_err(|e| e.to_string())?;
                 own.settings.tls.caller().map_err(|e| error_chain(&e))
             })

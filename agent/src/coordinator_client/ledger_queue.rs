@@ -13,13 +13,13 @@ use crate::{
     ledger::{self, Reports},
 };
 
-/// So many wait; coordinators ask again for what is dropped.
+/// The queue's capacity. Coordinators resend requests that are dropped.
 const WAITING_MAX: usize = 64;
 
 /// Work of a session that needs the ledger's disk.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum LedgerJob {
-    /// A new leader: nobody is followed before that is durable.
+    /// A new leader, which is not obeyed before this is durable.
     Welcome(Box<Welcome>),
     Promise(v1::PromiseRequest),
     Order(v1::Order),
@@ -30,7 +30,7 @@ pub(super) enum LedgerJob {
     },
 }
 
-/// What the fence judges a leading coordinator by.
+/// A leader's claims, which the fence checks.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Welcome {
     pub(super) by: Authority,
@@ -39,7 +39,7 @@ pub(super) struct Welcome {
 }
 
 impl Welcome {
-    /// Returns what has to be written before it is followed.
+    /// Returns the entry to record before this leader is obeyed.
     pub(super) fn news(&self, state: &State) -> Result<Option<EntryBody>, fence::Refusal> {
         fence::welcome(state, &self.by, self.membership, self.recovery_act.as_ref())
     }
@@ -51,7 +51,7 @@ pub(super) enum LedgerJobResult {
     Welcomed,
     Answer(Box<Message>),
     Reports(Reports),
-    /// It was one of an earlier session: the hello of this one did not know what it wrote.
+    /// The job belonged to an earlier session, so this session's hello does not reflect what it wrote.
     Late,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct LedgerQueue {
 }
 
 impl LedgerQueue {
-    /// Forgets what the last session has asked for. Call it before the hello is made.
+    /// Drops the previous session's pending jobs. Call it before building the hello.
     pub(super) fn on_session_start(&mut self) {
         self.waiting.clear();
         self.at_work.take_if(|work| work.is_finished());
@@ -82,7 +82,7 @@ impl LedgerQueue {
         self.poll_next(link, stale_ledger);
     }
 
-    /// Begins the next job, unless one is at work.
+    /// Starts the next job, unless one is running.
     pub(super) fn poll_next(&mut self, link: &Arc<Link>, stale_ledger: bool) {
         if self.is_idle()
             && let Some(job) = self.waiting.pop_front()
@@ -93,7 +93,7 @@ impl LedgerQueue {
         }
     }
 
-    /// Waits for the end of the job at work; for ever if there is none.
+    /// Waits for the running job to finish; pends forever if there is none.
     pub(super) async fn done(&mut self) -> Result<LedgerJobResult, ledger::Error> {
         let Some(work) = &mut self.at_work else { return std::future::pending().await };
         let ended = work.await;
@@ -102,7 +102,7 @@ impl LedgerQueue {
             Ok(done) if self.is_late => done.map(|_| LedgerJobResult::Late),
             Ok(done) => done,
             Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
-            // This process ends.
+            // The task was cancelled: the process is exiting.
             Err(_) => std::future::pending().await,
         }
     }

@@ -55,36 +55,36 @@ use crate::{
 use self::cert_renewal::{CertExpiryCache, note_certificate_end, renew_certificate};
 pub use canary::CanaryLoop;
 
-/// Between two attempts; doubled up to [`BACKOFF_MAX`]. A coordinator that restarts is back in a
-/// second or two, and a host that is held waits for it.
+/// The initial reconnect backoff, doubled up to [`BACKOFF_MAX`]. A restarting coordinator is back in a second or two,
+/// and a locked host waits for it.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 /// Small enough that a coordinator that comes back is found within the 6 s that a starting host
 /// agent waits for one; 10,000 host agents make 5,000 connects a second of it at worst.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The same where every coordinator refuses this host agent, or is refused by it: somebody has to mend that
-/// first, and then it is called within half a minute.
+/// The maximum backoff if every coordinator refuses this host agent, or is refused by it. Somebody has to fix that
+/// first; then it reconnects within half a minute.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
-/// A coordinator that serves as many host agents as it can is asked again after this, and up to as much more.
+/// The backoff after a coordinator at its connection limit, plus up to as much jitter.
 const FULL_PAUSE: Duration = Duration::from_secs(30);
 
 /// For so long after a promise another host may be waiting for its permit, which needs the facts of this one.
 const PROMISE_RECENT: Duration = Duration::from_mins(10);
 
-/// Coordinators send each other's addresses; more than this many are no group of theirs.
+/// The maximum number of coordinator addresses. Coordinators send each other's, and no group is larger.
 const ADDRESSES_MAX: usize = 16;
 
-/// In the state folder: certificates that the coordinators accept no more.
+/// The file of revoked certificates in the state directory.
 const REVOKED: &str = "revoked-certificates";
 
-/// Different reasons for a missing session that are told.
+/// The maximum number of distinct connection errors that are logged.
 const TOLD_MAX: usize = 32;
 
-/// Passing reports that wait for the session; more are dropped.
+/// The queue capacity for transient reports; more are dropped.
 const PASSING_MAX: usize = 256;
 
-/// The same for what was seen.
+/// The queue capacity for probe results.
 const LOOKS_MAX: usize = 64;
 
 /// The certificates that coordinators have revoked, as far as this host knows.
@@ -92,7 +92,7 @@ pub(crate) fn revoked(state_dir: &Path) -> RevocationFile {
     RevocationFile::new(state_dir.join(REVOKED))
 }
 
-/// The session with the leading coordinator.
+/// The session with the leader.
 #[derive(Debug, Clone)]
 struct Connected {
     id: u64,
@@ -100,7 +100,7 @@ struct Connected {
     channel: Channel,
 }
 
-/// What the rest of the host agent sees of the link.
+/// The handle through which the rest of the host agent uses the coordinator connection.
 #[derive(Debug)]
 pub struct Link {
     settings: Arc<AgentConfig>,
@@ -111,22 +111,23 @@ pub struct Link {
     connected: watch::Sender<Option<Connected>>,
     trust: watch::Sender<LedgerTrust>,
     wish: watch::Sender<Option<ReadmissionRequest>>,
-    /// Go requests that wait for their answer.
+    /// Permit requests that await their response.
     gos: Mutex<BTreeMap<u64, oneshot::Sender<v1::GoAnswer>>>,
-    /// Numbers of go requests and sessions; they begin anywhere, so that a restart does not repeat them.
+    /// The counter for permit request and session ids. It starts at a random value, so that a restart does not repeat
+    /// ids.
     numbers: AtomicU64,
     passing: mpsc::Sender<Report>,
     canary: mpsc::Sender<v1::CanaryReport>,
     looks: mpsc::Sender<ProbeResult>,
-    /// The temporary settings of this host's controllers: what is wanted, and what is said of them.
+    /// The temporary settings of this host's controllers: the targets, and the reported status.
     wanted: watch::Sender<temporary_settings::SettingsTargets>,
     said: watch::Sender<temporary_settings::SettingsStatus>,
     travels: packages::Downloads,
-    /// Canary reports that answer an order: sent again in each session until they are replaced.
+    /// Canary reports that respond to an order: resent in each session until they are replaced.
     answers: Mutex<BTreeMap<(ClusterId, u64), v1::CanaryReport>>,
 }
 
-/// What waits to be sent.
+/// The outgoing queues and other state that outlive a session.
 #[derive(Debug)]
 struct Queues {
     passing: mpsc::Receiver<Report>,
@@ -134,13 +135,13 @@ struct Queues {
     looks: mpsc::Receiver<ProbeResult>,
     desk: ledger_queue::LedgerQueue,
     credentials: credentials::CredentialLoader,
-    /// How seldom the last leader wanted its pings.
+    /// The ping interval that the last leader requested.
     ping_after: Duration,
-    /// When a leader last asked for a promise.
+    /// When a leader last requested a promise.
     promised_at: Option<tokio::time::Instant>,
 }
 
-/// Keeps the link up; made together with [`Link`].
+/// Keeps the link connected; created together with [`Link`].
 #[derive(Debug)]
 pub struct LinkLoop {
     link: Arc<Link>,
@@ -148,7 +149,7 @@ pub struct LinkLoop {
 }
 
 impl Link {
-    /// Makes a link. Nothing happens before [`LinkLoop::run`].
+    /// Nothing happens before [`LinkLoop::run`].
     pub fn new(
         settings: Arc<AgentConfig>,
         ledger: Arc<Ledger>,
@@ -191,22 +192,22 @@ impl Link {
         (Arc::clone(&link), LinkLoop { link, queues })
     }
 
-    /// Takes passing reports; those that do not fit are lost.
+    /// The sender for transient reports, which are dropped if the queue is full.
     pub fn passing(&self) -> mpsc::Sender<Report> {
         self.passing.clone()
     }
 
-    /// Takes passing canary reports (`order` 0); those that do not fit are lost.
+    /// The sender for transient canary reports (`order` 0), which are dropped if the queue is full.
     pub fn canary(&self) -> mpsc::Sender<v1::CanaryReport> {
         self.canary.clone()
     }
 
-    /// Says what the coordinators think of this ledger.
+    /// Subscribes to the coordinators' verdict on this ledger.
     pub fn trust(&self) -> watch::Receiver<LedgerTrust> {
         self.trust.subscribe()
     }
 
-    /// Hands on the readmission that a coordinator sent (S8).
+    /// Subscribes to readmission requests from a coordinator (S8).
     pub fn wish(&self) -> watch::Receiver<Option<ReadmissionRequest>> {
         self.wish.subscribe()
     }
@@ -237,19 +238,19 @@ impl Link {
     fn answer_go(&self, answer: v1::GoAnswer) {
         let waiting = self.gos.lock().remove(&answer.request);
         if let Some(waiting) = waiting {
-            // It gave up meanwhile: then nobody needs the answer.
+            // The requester may have given up meanwhile.
             drop(waiting.send(answer));
         }
     }
 }
 
 impl LinkLoop {
-    /// Keeps a session with the leading coordinator, for ever. Ends only when the ledger takes no more, or when
-    /// something panics that runs beside the session: nobody else would do its work before the next start.
+    /// Maintains a session with the leader forever. Returns only when the ledger fails or a background task panics:
+    /// nothing else would do that task's work before the next start.
     pub async fn run<L: FactSource>(self, look: Arc<L>) -> Result<(), FatalError> {
         let Self { link, mut queues } = self;
         let looks = Arc::new(ProbeScheduler::new(Arc::clone(&link), look));
-        // It ends with this set.
+        // The background tasks are aborted when this set is dropped.
         let mut beside = JoinSet::new();
         beside.spawn(renew_certificate(Arc::clone(&link)));
         for installation in &link.settings.installations {
@@ -265,7 +266,7 @@ impl LinkLoop {
     }
 }
 
-/// Has one session after the other, until the ledger takes no more.
+/// Reconnects in a loop, until the ledger fails.
 async fn sessions<L: FactSource>(
     link: &Arc<Link>,
     looks: &Arc<ProbeScheduler<L>>,
@@ -295,27 +296,27 @@ async fn sessions<L: FactSource>(
     }
 }
 
-/// Decides whom to call next.
+/// Chooses the next coordinator to dial, and the backoff.
 #[derive(Debug)]
 struct Dialler {
     addresses: Vec<String>,
     configured: usize,
     at: usize,
-    /// Whom a coordinator named as the leader.
+    /// The leader, as named by a coordinator.
     hint: Option<String>,
-    /// Redirects since the last session that worked; bounded, lest two send us round for ever.
+    /// Redirects since the last working session; bounded, to break redirect loops.
     hops: u32,
     backoff: Backoff,
-    /// Refusals since anything else happened.
+    /// Consecutive refusals.
     refused: usize,
-    /// Pauses are longer by any part of this: others have lost their sessions at the same moment.
+    /// Extra jitter range: other host agents lost their sessions at the same moment.
     spread: Duration,
-    /// A coordinator has just said whom to call.
+    /// A coordinator has just named the address to dial.
     redirected: bool,
-    /// It has promised lately, so a host of its cluster is in turn.
+    /// This host agent gave a promise recently, so a host of its cluster has its turn.
     has_promised: bool,
-    /// Why it is not connected, as far as it was told: each reason once, for a refusal after a
-    /// coordinator that was away is news.
+    /// The connection errors already logged. Each distinct one is logged once, so that a refusal after an unreachable
+    /// coordinator still appears.
     told: BTreeSet<String>,
 }
 
@@ -415,7 +416,7 @@ impl Dialler {
         self.backoff.advance(if by_all { REFUSED_MAX } else { BACKOFF_MAX });
     }
 
-    /// The backoff with jitter, so that a fleet does not reconnect at once. A locked host needs a coordinator
+    /// The backoff with jitter, so that a fleet does not reconnect simultaneously. A locked host needs a coordinator
     /// soon: its backoff stays short, and is not spread over the fleet.
     fn pause(&self, held: bool) -> Duration {
         let pause = self.backoff.delay().min(if held { BACKOFF_MAX } else { Duration::MAX });
@@ -424,32 +425,31 @@ impl Dialler {
     }
 }
 
-// A second host agent with the certificate and the ledger of this one: its server is a copy of this one, or this one
-// is a copy of that.
+// Detects a second host agent with this one's certificate and ledger, as when one server is a clone of the other.
 //
-// The coordinators take one for the other, and end the session of whoever came first. This host agent has one session
-// at a time, so that it knows then that there is another one.
+// The coordinators cannot distinguish the two, and close the older session. This host agent has one session at a time,
+// so being displaced shows that there is another.
 
-/// Both rest for so long, and up to as much more, before they take each other's place again.
+/// Both back off for this long, plus up to as much jitter, before they displace each other again.
 const REST: Duration = Duration::from_secs(5);
 
-/// It is told for so long after it was noticed. By then it has come back, unless it is gone.
+/// The duplicate is reported for this long after it was detected. By then it has reconnected, unless it is gone.
 const TOLD_FOR: Duration = Duration::from_secs(60);
 
-/// What a person reads.
+/// The message for the operator.
 const WHY: &str = "another server runs a host agent with the same certificate and ledger: one of the two is a copy of the other. Type `sudo grayfin-agent leave --alone` on the copy; without `--alone` the original would leave as well";
 
-/// When it was noticed last.
+/// When a duplicate host agent was last detected.
 #[derive(Debug, Default)]
 struct DuplicateAgent(Mutex<Option<Instant>>);
 
 impl DuplicateAgent {
-    /// The other one has just taken this one's place.
+    /// Records that the duplicate has just displaced this host agent.
     fn notice(&self) {
         *self.0.lock() = Some(Instant::now());
     }
 
-    /// Says that there is one. `cert` is the certificate that both have.
+    /// Reports a recently detected duplicate. `cert` is the shared certificate.
     fn problem(&self, cert: &Path) -> Option<Problem> {
         let noticed = *self.0.lock();
         noticed.filter(|at| at.elapsed() < TOLD_FOR).map(|_| Problem {
@@ -460,11 +460,11 @@ impl DuplicateAgent {
     }
 }
 
-/// Writes and checks the canary. Everything may be called again with the same order.
+/// Writes and checks the canary. Every method is idempotent for the same order.
 pub trait Canary: Send + Sync + 'static {
     /// Removes this host's journals of all other rollouts of a cluster.
     fn prune(&self, cluster: &ClusterId, keep: &RolloutId);
-    /// Starts the writer, changes its rate, or goes on with it after a restart of the host agent.
+    /// Starts the writer, changes its rate, or resumes it after a restart of the host agent.
     fn start(&self, cluster: &ClusterId, order: &CanaryOrder) -> impl Future<Output = ()> + Send;
     /// Stops the writer; its journal stays. Returns once nothing more is sent.
     fn stop(
@@ -472,7 +472,7 @@ pub trait Canary: Send + Sync + 'static {
         cluster: &ClusterId,
         order: &CanaryOrder,
     ) -> impl Future<Output = CanaryStatus> + Send;
-    /// Reads back all rows of the rollout that this host's journals call acknowledged.
+    /// Reads back all rows of the rollout that this host's journals record as acknowledged.
     fn check(
         &self,
         cluster: &ClusterId,

@@ -1,4 +1,4 @@
-//! Promises and orders from the wire: read, checked by the core, durable before they are answered.
+//! Handles promises and orders from the wire: parsed, checked by the core, and durable before the response.
 
 use std::{path::Path, time::Duration};
 
@@ -26,9 +26,8 @@ use crate::{
     step_context::{Boxed, Coordination, PermitDenied, StepError, StepInput},
 };
 
-/// Reads who commands.
 pub(super) fn authority(wire: Option<&v1::Authority>) -> Authority {
-    // None becomes an empty group, which the fence refuses.
+    // A missing authority becomes an empty group, which the fence refuses.
     let wire = wire.cloned().unwrap_or_default();
     Authority {
         group: wire.group,
@@ -37,7 +36,7 @@ pub(super) fn authority(wire: Option<&v1::Authority>) -> Authority {
     }
 }
 
-/// Answers a promise request. Durable before it returns a yes.
+/// Handles a promise request. A granted promise is durable before this returns.
 pub(super) fn promise(
     ledger: &Ledger,
     stale_ledger: bool,
@@ -80,7 +79,7 @@ pub(super) fn promise(
     })
 }
 
-/// Answers an order. Durable before it returns; what it starts, the loops find in the ledger.
+/// Handles an order, which is durable before this returns. The loops pick up the resulting work from the ledger.
 pub(super) fn order(
     ledger: &Ledger,
     stale_ledger: bool,
@@ -120,8 +119,8 @@ fn decide(
         Ok(order) => order,
         Err(why) => return Ok(Err(bad_request(why))),
     };
-    // Room for the whole sequence before it begins (S5). An order that comes again has it already, and gets the same
-    // answer on a disk that is full by now.
+    // Reserve disk space for the entire sequence before it begins (S5). A duplicate order already has it, and gets the
+    // same response even if the disk is full by now.
     let is_new = ledger.state(|state| order.number > state.last_order(&order.cluster));
     if is_new
         && matches!(order.task, Task::Run { .. })
@@ -136,7 +135,7 @@ fn decide(
     }))
 }
 
-/// A full disk refuses; a ledger that takes no more ends the host agent.
+/// Maps a full disk or an illegal entry to a refusal. Any other ledger error is fatal to the host agent.
 fn refusable<T>(
     decided: Result<(u64, Result<T, Refusal>), ledger::Error>,
 ) -> Result<Result<T, Refusal>, ledger::Error> {
@@ -153,7 +152,7 @@ fn refusable<T>(
     }
 }
 
-/// Reads an order. Says in words what is wrong with it.
+/// Parses an order. The error is a message that describes what is wrong.
 fn read(wire: &v1::Order) -> Result<Order, String> {
     let text = |e: &dyn std::fmt::Display| e.to_string();
     let document = wire.document.as_ref();
@@ -196,18 +195,18 @@ fn read(wire: &v1::Order) -> Result<Order, String> {
     })
 }
 
-/// A package is looked for, and written, in folders of this host agent: its name must not lead out of them.
+/// Prevents path traversal: a package is read and written by this name in the host agent's directories.
 fn plain_name(file: &str) -> Result<(), String> {
     let plain = !file.contains(['/', '\0']) && !matches!(file, "." | "..");
     if plain { Ok(()) } else { Err(format!("`{file}` is not the plain name of a package")) }
 }
 
-/// Says why a document of an order cannot be read.
+/// Describes why an order's document cannot be parsed.
 fn unread(error: &documents::Error) -> String {
     let mut words = grayfin_proto::client::error_chain(error);
     if matches!(error, documents::Error::Malformed { .. }) {
-        // A newer coordinator may send a field or a word that this build does not know. It must not be
-        // ignored: it may be a limit.
+        // A newer coordinator may send a field or a value that this build does not know. It must not be ignored: it may
+        // be a limit.
         words.push_str("; if the coordinator is newer, upgrade this host agent");
     }
     words
@@ -226,18 +225,17 @@ fn code_and_why(refusal: Option<&Refusal>) -> (String, String) {
     refusal.map_or_else(Default::default, |r| (r.code.to_string(), r.why.clone()))
 }
 
-/// How long one request waits for its answer before it is sent again, perhaps to another
-/// coordinator. The coordinator confirms that it leads (one round among coordinators) and may wait
-/// for a fresh look of the observer.
+/// The timeout for one permit request before it is resent, perhaps to another coordinator. The coordinator confirms its
+/// leadership (one round among coordinators) and may wait for a fresh probe by the observer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// Before the next request, where an answer did not count or the session has just ended.
+/// The delay before the next request, after an invalid response or a closed session.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// For the coordinators to elect a leader, and for that one to have the package.
+/// The time allowed for the coordinators to elect a leader, and for the leader to have the package.
 const FETCH_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Between two tries.
+/// The backoff between fetch attempts.
 const FETCH_AGAIN: Duration = Duration::from_secs(1);
 
 impl Coordination for Link {
@@ -297,7 +295,7 @@ impl Link {
             let message = v1::from_host::Message::Go(asked);
             let until = deadline.min(Instant::now() + ANSWER_MAX);
             let answered = tokio::select! {
-                // The session died: ask the next one.
+                // The session died: retry on the next one.
                 gone = sessions.wait_for(|now| now.as_ref().map(|s| s.id) != Some(session.id)) => {
                     drop(gone);
                     None
@@ -315,7 +313,7 @@ impl Link {
         }
     }
 
-    /// None if the answer does not count.
+    /// `None` if the response must be ignored.
     fn evaluate(
         &self,
         work: &StepInput,

@@ -1,5 +1,5 @@
-//! Packages come by themselves: the leading coordinator says which there are, and those that this host may need
-//! are fetched into its package folders, long before a rollout.
+//! Automatic package distribution: the leader announces the available packages, and those that this host may need are
+//! downloaded into its package directories, long before a rollout.
 
 use std::{
     fs::Metadata,
@@ -29,28 +29,28 @@ use crate::{
     packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, own_platform},
 };
 
-/// For one piece; its sender may let it wait in line.
+/// The timeout for one piece of a package; the sender may queue the request.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 
-/// At least, before a piece is asked for again that did not come.
+/// The minimum backoff before a piece that did not arrive is requested again.
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
-/// Between two looks at the folders: a file may have been taken away, or room made.
+/// The interval between scans of the directories: a file may have been removed, or disk space freed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How far a package is, is said at most this often.
+/// The minimum interval between progress reports.
 const SAY_EVERY: Duration = Duration::from_millis(500);
 
-/// Before an older coordinator is asked again whether it knows of packages.
+/// The backoff after an older coordinator that does not implement the packages service.
 const OLDER_REST: Duration = Duration::from_secs(60);
 
 /// The packages on offer, and the state of their downloads.
 #[derive(Debug, Default)]
 pub(super) struct Downloads {
-    /// What the leading coordinator said last; none before it said anything.
+    /// The leader's latest offer; `None` before the first.
     offered: watch::Sender<Option<Vec<PackageWanted>>>,
     arrivals: watch::Sender<Vec<PackageTransfer>>,
-    /// One is fetched at a time.
+    /// Serializes downloads.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -71,7 +71,7 @@ impl Downloads {
     }
 }
 
-/// Follows the leading coordinator, for ever.
+/// Exchanges package offers and transfer states with the leader. Runs forever.
 pub(super) async fn follow(link: Arc<Link>) {
     let mut connected = link.connected();
     loop {
@@ -123,7 +123,7 @@ async fn talk(travels: &Downloads, session: Connected) -> Status {
     }
 }
 
-/// Fetches what is offered and needed, for ever.
+/// Downloads the packages that are offered and needed. Runs forever.
 pub(super) async fn fetch(link: Arc<Link>) {
     let mut offered = link.travels.offered.subscribe();
     let fetched = FetchedPackages::new(&link.settings.state_dir);
@@ -140,7 +140,7 @@ pub(super) async fn fetch(link: Arc<Link>) {
     }
 }
 
-/// Removes what nobody is to have any more. Not while a lock is open: its sequence may need it.
+/// Removes packages that are no longer offered. Not while a lock is open: its sequence may need them.
 async fn tidy(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted>) {
     link.travels.arrivals.send_if_modified(|all| {
         let before = all.len();
@@ -175,7 +175,7 @@ fn is_held(link: &Link) -> bool {
     link.ledger.state(|state| state.open_lock().is_some())
 }
 
-/// Looks at one package, and fetches it if it is needed here.
+/// Checks one package, and downloads it if it is needed here.
 async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     let Ok(cluster) = wanted.cluster.parse::<ClusterId>() else { return };
     let (Some(installation), Some(package)) =
@@ -183,14 +183,14 @@ async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     else {
         return;
     };
-    // A name that is one leads nowhere.
+    // A valid package name cannot escape the directory.
     let Some((platform, _)) = parse_name(&package.file) else { return };
     let say = |arrival| link.travels.say(&cluster, &package.file, arrival);
     if platform != own_platform() {
         return say(TransferState::OtherPlatform);
     }
     let target = installation.package_dir.join(&package.file);
-    // The folder may be on another machine that does not answer.
+    // The directory may be on a network volume that hangs.
     match found_at(&target).await {
         Some(found) if found.is_file() && found.len() == package.bytes => {
             return say(TransferState::There);
@@ -223,8 +223,8 @@ async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     }
 }
 
-/// Fetches a package; what is there of it is not fetched again. `goes_on` is told how much is there, and may
-/// end it.
+/// Downloads a package, resuming a partial download. `goes_on` receives the byte count so far, and cancels by returning
+/// false.
 pub(super) async fn get(
     link: &Link,
     fetched: &FetchedPackages,
@@ -253,7 +253,7 @@ pub(super) async fn get(
     Ok(())
 }
 
-/// Asks for the next piece. Returns nothing after a while if others are served first.
+/// Requests the next piece. Returns no bytes, after a delay, if others are served first.
 async fn piece(link: &Link, wanted: &PackageToFetch, offset: u64) -> Result<Vec<u8>, FetchError> {
     let session = link.connected().borrow().clone();
     let session = session.ok_or_else(|| {

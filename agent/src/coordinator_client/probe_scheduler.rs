@@ -30,28 +30,28 @@ use crate::{
     probe::{FactSource, agent_status},
 };
 
-/// A quick look that takes longer says nothing any more: facts older than 15 s count for nothing by default.
+/// The timeout of a quick probe. A slower result is useless: by default, facts older than 15 s are ignored.
 const LOOK_MAX: Duration = Duration::from_secs(30);
 
 /// The subject of a probe. One probe of each kind runs per cluster at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProbeKind {
     Host,
-    /// The whole cluster, with a chunk scan or without. The coordinator has the scan with this number, and may want
-    /// a list to be compared with.
+    /// The entire cluster, with or without a chunk scan. The coordinator already has the scan `known_scan`, and may
+    /// request a comparison with a baseline list.
     Cluster {
         chunks: bool,
         known_scan: u64,
         list: Option<BaselineRequest>,
     },
-    /// This host, with the package of this version and the backup's weight.
+    /// This host, with the package of this version and the backup's size.
     Package {
         version: String,
     },
 }
 
 impl ProbeKind {
-    /// Reads what a coordinator wants to know of the whole cluster.
+    /// Parses a coordinator's request for a cluster probe.
     pub(super) fn cluster(wanted: &v1::Observe) -> Self {
         let digest = Some(wanted.list_digest.clone()).filter(|digest| !digest.is_empty());
         let rollout = wanted.list_rollout.parse().ok();
@@ -70,7 +70,7 @@ impl ProbeKind {
         }
     }
 
-    /// Joins a newer wish with one that waits.
+    /// Coalesces a newer request with a queued one.
     fn and(self, waiting: Option<Self>) -> Self {
         match (self, waiting) {
             (
@@ -85,9 +85,9 @@ impl ProbeKind {
 /// The facts that a probe of the host or of the cluster has collected.
 #[derive(Debug)]
 pub(super) enum ProbeResult {
-    /// The session knows how much of it has to be told.
+    /// The session decides how much of it must be sent.
     Host(Box<HostFacts>),
-    /// It may have megabytes, and is written here.
+    /// Already serialized, because it may have megabytes.
     Cluster(v1::Document),
 }
 
@@ -99,18 +99,18 @@ pub(super) struct ProbeScheduler<L> {
     link: Arc<Link>,
     pub(super) look: Arc<L>,
     count: AtomicU64,
-    /// The number of the quick look at this host that began last.
+    /// The number of the most recently started quick probe of this host.
     last_quick: AtomicU64,
     places: Mutex<RunningProbes>,
-    /// When the newest request for a look of this session was sent, by the coordinator's clock.
+    /// When this session's newest probe request was sent, by the coordinator's clock.
     asked_ms: AtomicU64,
-    /// The same for the last full look of this session. Quick looks repeat the sizes that it found.
+    /// The same for this session's last full probe. Quick probes repeat the sizes that it found.
     full_ms: Mutex<BTreeMap<ClusterId, u64>>,
-    /// The session, counted.
+    /// The session counter.
     session: AtomicU64,
-    /// How long this host agent's certificate is good: told with each look.
+    /// The validity of this host agent's certificate, reported with each probe.
     certificate: coordinator_client::CertExpiryCache,
-    /// Another host agent that has it, too.
+    /// Detects another host agent with the same certificate.
     pub(super) double: DuplicateAgent,
 }
 
@@ -134,12 +134,12 @@ impl<L: FactSource> ProbeScheduler<L> {
         self.full_ms.lock()
     }
 
-    /// Looks that begin from now on come after this request.
+    /// Records a request's time. Probes that start from now on count as later than it.
     pub(super) fn asked(&self, at_ms: u64) {
         self.asked_ms.store(at_ms, Ordering::SeqCst);
     }
 
-    /// Looks now, or after the look that runs.
+    /// Starts a probe now, or queues it behind the running one of its kind.
     pub(super) fn ask(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
         let place = (cluster.clone(), ask.kind());
         {
@@ -173,7 +173,7 @@ impl<L: FactSource> ProbeScheduler<L> {
         self.session.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Tells whether the session still lasts in which something came.
+    /// Whether the session `came_in` is still the current one.
     fn lasts(&self, came_in: u64) -> bool {
         self.session.load(Ordering::SeqCst) == came_in
     }
@@ -183,7 +183,7 @@ impl<L: FactSource> ProbeScheduler<L> {
         let standing = || agent_status(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
         let asked_ms = self.asked_ms.load(Ordering::SeqCst);
-        // What another coordinator asked says nothing to this one.
+        // Another coordinator's request time means nothing to this one.
         let after = |asked_ms| Some(if self.lasts(session) { asked_ms } else { 0 });
         let found = match ask {
             ProbeKind::Host => {
@@ -194,14 +194,15 @@ impl<L: FactSource> ProbeScheduler<L> {
                 facts.map(|facts| self.of_host(look, after(full_ms), facts))
             }
             ProbeKind::Package { version } => {
-                // It reads whole packages and weighs backups. Nothing cuts that off, and another look beside it
-                // would only make a slow disk slower.
+                // No timeout: this reads entire packages and measures backups. Nothing can cancel that, and a
+                // concurrent probe would only make a slow disk slower.
                 let facts = self.look.host_facts(cluster, standing(), Some(&version));
                 let facts = self.with_certificate(facts).await;
                 if self.lasts(session) {
                     self.full_ms().insert(cluster.clone(), asked_ms);
                 }
-                // Coordinators keep the look that began last. Whoever asked would wait for the next quick one.
+                // Coordinators keep the most recently started probe, so the requester would have to wait for the next
+                // quick one.
                 if self.last_quick.load(Ordering::SeqCst) > look {
                     self.ask(cluster, ProbeKind::Host);
                 }
@@ -220,7 +221,7 @@ impl<L: FactSource> ProbeScheduler<L> {
             }
         };
         match found {
-            // Without a session there is nobody to tell, and the next look is fresher anyway.
+            // Without a session the result is dropped; the next probe is fresher anyway.
             Ok(found) => drop(self.link.looks.try_send(found)),
             Err(_) => {
                 tracing::warn!(%cluster, "a check took too long and was ended; the next one follows");
@@ -228,7 +229,7 @@ impl<L: FactSource> ProbeScheduler<L> {
         }
     }
 
-    /// Adds a note if this host agent's certificate ends soon.
+    /// Adds a note if this host agent's certificate expires soon.
     async fn with_certificate(
         self: &Arc<Self>,
         look: impl Future<Output = HostFacts>,
@@ -243,7 +244,7 @@ impl<L: FactSource> ProbeScheduler<L> {
         facts
     }
 
-    /// Adds what the link knows.
+    /// Completes the facts with the link's state.
     fn of_host(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> ProbeResult {
         (facts.look, facts.asked_ms) = (look, asked_ms);
         facts.boot_id.clone_from(&self.link.boot_id);
@@ -253,7 +254,7 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 }
 
-/// Leaves a scan out that the coordinator has: it can have megabytes, and looks come several times a second.
+/// Omits a scan that the coordinator already has: it can have megabytes, and probes run several times a second.
 fn unless_known(chunks: Observed<ChunkFacts>, known_scan: u64) -> Observed<ChunkFacts> {
     match chunks {
         Observed::Known(chunks) if known_scan != 0 && chunks.scan == known_scan => {

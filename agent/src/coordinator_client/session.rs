@@ -35,68 +35,68 @@ use crate::{
     probe::FactSource,
 };
 
-/// For the connection (2 s at most), the handshake, and the coordinator's durable enrolment.
+/// The timeout for connecting (2 s at most), the handshake, and the coordinator's durable enrolment.
 const WELCOME_MAX: Duration = Duration::from_secs(8);
 
-/// A message that cannot be handed on for so long means that the coordinator does not read.
+/// The send timeout. Backpressure for this long means that the coordinator is not reading.
 const SEND_MAX: Duration = Duration::from_secs(10);
 
-/// For a coordinator to read that it is not followed.
+/// The time allowed for a coordinator to read that it was refused.
 const HEARD_MAX: Duration = Duration::from_secs(1);
 
-/// Whatever a coordinator asks for: a permit is waited for for 30 s, in which another leader has to be found.
+/// Caps the ping interval that a coordinator requests: a step waits 30 s for a permit, and another leader has to be
+/// found in that time.
 const PING_AFTER_MAX: Duration = Duration::from_secs(15);
 
-/// Messages on their way; a report is about 300 bytes, facts some 20 KiB.
+/// The outgoing queue's capacity. A report is about 300 bytes, facts some 20 KiB.
 const OUTGOING_MAX: usize = 64;
 
-/// Reports read from the ledger at once.
+/// Reports read from the ledger per batch.
 const REPORTS_MAX: usize = 64;
 
 /// Why a session with a coordinator ended. It decides on the backoff and on the next address.
 #[derive(Debug)]
 pub(super) enum SessionEnd {
-    /// Somebody else leads, perhaps at this address.
+    /// Another coordinator is the leader.
     NotLeader {
-        /// Where; may be empty.
+        /// The leader's address; may be empty.
         leader: String,
     },
-    /// It broke, or never came about.
+    /// The session broke, or was never established.
     Broken {
         /// There was a welcome from a leader.
         worked: bool,
-        /// How it broke, in words.
         why: String,
     },
-    /// One side refuses the other one: waiting mends nothing.
+    /// One side refuses the other; waiting does not help.
     Refused {
-        /// What one of them says against the other.
+        /// The reason for the refusal.
         why: String,
     },
-    /// The coordinator serves as many others as it can.
+    /// The coordinator is at its connection limit.
     Full {
-        /// In its words.
+        /// The coordinator's message.
         why: String,
     },
-    /// The leader wants its pings more seldom than this connection makes them.
+    /// The leader wants a longer ping interval than this connection has.
     TooEager,
     /// Another host agent has taken this one's place.
     Displaced,
-    /// The ledger takes no more.
+    /// The ledger has failed.
     Ledger(ledger::Error),
 }
 
 impl From<ledger::Error> for SessionEnd {
     fn from(error: ledger::Error) -> Self {
         if error.code() == Code::DiskTooSmall {
-            // Nothing was written, and somebody may make room.
+            // Nothing was written, and somebody may free disk space.
             return Self::Broken { worked: false, why: grayfin_proto::client::error_chain(&error) };
         }
         Self::Ledger(error)
     }
 }
 
-/// A leader who is not in the ledger yet. It hears what is seen, and what it asks for waits.
+/// A leader that is not yet recorded in the ledger. It receives facts, but its requests wait.
 struct NewLeader {
     address: String,
     welcome: v1::Welcome,
@@ -109,7 +109,7 @@ pub(super) struct Session<'a, L> {
     link: &'a Arc<Link>,
     looks: &'a Arc<ProbeScheduler<L>>,
     queues: &'a mut Queues,
-    /// Addresses that the coordinator told.
+    /// The coordinator addresses from the welcome.
     pub(super) coordinators: Vec<String>,
     worked: bool,
     new_leader: Option<NewLeader>,
@@ -118,13 +118,13 @@ pub(super) struct Session<'a, L> {
     readmission: Option<String>,
     /// Reports up to this ledger position were sent, or are committed.
     reported: u64,
-    /// What the coordinator has of this host's facts.
+    /// The facts of this host that the coordinator already has.
     told: SentFacts,
-    /// The connection's own pings are seldom, as a large fleet needs it.
+    /// The connection has a long keepalive interval, as a large fleet needs.
     pings_seldom: bool,
     /// The last ping that was sent from here.
     ping: Option<u64>,
-    /// Within which time to come back when the session is lost, as the coordinator said.
+    /// The coordinator's window for reconnecting after the session is lost.
     pub(super) come_back_within: Duration,
 }
 
@@ -162,13 +162,13 @@ impl<'a, L: FactSource> Session<'a, L> {
         SessionEnd::Broken { worked: self.worked, why: why.to_string() }
     }
 
-    /// Reads why a session ended that had begun.
+    /// Classifies the status that ended an established session.
     fn ended(&self, status: &Status) -> SessionEnd {
         let displaced = status.code() == tonic::Code::Aborted;
         if displaced { SessionEnd::Displaced } else { self.broken(status.message()) }
     }
 
-    /// Reads why a session did not begin.
+    /// Classifies the status that prevented a session.
     fn failed(&self, status: &Status) -> SessionEnd {
         let refusals = [tonic::Code::PermissionDenied, tonic::Code::Unauthenticated];
         let why = status.message().to_owned();
@@ -186,7 +186,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     async fn whole(&mut self, address: &str) -> Result<std::convert::Infallible, SessionEnd> {
         let read = self.queues.credentials.read(self.link).await;
         let caller = read.map_err(|why| self.broken(why))?;
-        // A host that is held has to know at once that it needs another leader.
+        // A locked host must find out quickly that it needs another leader.
         let is_held = self.link.is_locked();
         self.pings_seldom = !is_held && self.queues.ping_after > KEEPALIVE_INTERVAL;
         let caller = if is_held { caller } else { caller.with_keepalive(self.queues.ping_after) };
@@ -274,10 +274,11 @@ impl<'a, L: FactSource> Session<'a, L> {
         })
     }
 
-    /// Refuses a coordinator, or tells whether it is a new one: that is being written down then.
+    /// Refuses a coordinator, or returns whether it is a new leader, in which case its ledger entry is queued.
     async fn judge(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
         let by = orders::authority(welcome.authority.as_ref());
-        // It comes with each welcome, and counts once. Some day the certificate of whoever signed it ends.
+        // The act comes with each welcome, but is verified only when needed: its signer's certificate expires
+        // eventually.
         let raises = self.link.ledger.state(|state| {
             state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
         });
@@ -285,7 +286,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         let asked = ledger_queue::Welcome { by, membership: welcome.membership, recovery_act };
         let (news, position) = self.link.ledger.state(|state| (asked.news(state), state.position));
         let news = news.map_err(|no| v1::Refusal { code: no.code.to_string(), why: no.why })?;
-        // Before its entry makes the ledger longer: that must not hide that it is an old copy.
+        // Check before the welcome's entry extends the ledger, which could hide that it is an old copy.
         self.stale_ledger = welcome.committed_position > position
             || !welcome.stale_ledger.is_empty()
             || self.link.ledger.lost().is_some();
@@ -306,7 +307,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         Ok(news.is_some())
     }
 
-    /// Lets the rest of the host agent know the leader, who is in the ledger now.
+    /// Publishes the leader to the rest of the host agent, once it is recorded in the ledger.
     async fn obey(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
         let Some(NewLeader { address, welcome, channel, temporary }) = self.new_leader.take()
         else {
@@ -338,8 +339,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         self.readmitted()
     }
 
-    /// Hands a readmission that comes with a welcome to the runner, which takes it in between two
-    /// steps; then the next hello says so.
+    /// Forwards a welcome's readmission to the runner, which applies it between two steps. The next hello reports it.
     fn wish(&mut self, welcome: &v1::Welcome, by: &Authority) {
         let Some(document) = &welcome.readmit else { return };
         match documents::read::<Readmit>("readmission", Some(document)) {
@@ -365,7 +365,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         Ok(())
     }
 
-    /// Returns the operator's act that comes with a welcome, if its signature is good.
+    /// Returns a welcome's recovery act, if its signature is valid.
     async fn recovery_act(&self, welcome: &v1::Welcome) -> Option<RecoveryAct> {
         let signed: SignedRecoveryAct =
             documents::read("recovery_act", Some(welcome.recovery_act.as_ref()?)).ok()?;
@@ -396,7 +396,8 @@ impl<'a, L: FactSource> Session<'a, L> {
         // Facts that waited for a session would look fresh: their age is measured from receipt.
         while self.queues.looks.try_recv().is_ok() {}
         self.report(&to).await?;
-        // A connection keeps its ping interval, and locks come later. Under one, the session pings by itself.
+        // A connection's ping interval is fixed, and a lock may open later. Under a lock, the session sends its own
+        // pings.
         let (mut due, mut awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
         loop {
             tokio::select! {
@@ -422,7 +423,7 @@ impl<'a, L: FactSource> Session<'a, L> {
                     self.report(&to).await?;
                 }
                 Some(report) = self.queues.passing.recv() => {
-                    // Nobody should read of a step's progress before its beginning.
+                    // A step's progress must not be reported before its start.
                     self.report(&to).await?;
                     self.send(&to, from_host::Message::Report(documents::wrap(&report))).await?;
                 }
@@ -453,7 +454,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         send(to, message).await.map_err(|why| self.broken(why))
     }
 
-    /// Sends what the ledger has to report beyond what was sent. The answer to an order goes before what follows from it.
+    /// Sends the ledger's unsent reports. An order's response precedes the reports that follow from it.
     async fn report(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
         let ledger = &self.link.ledger;
         while !self.stale_ledger && self.reported < ledger.position() && self.queues.desk.is_idle()
@@ -534,7 +535,7 @@ impl<'a, L: FactSource> Session<'a, L> {
                 tracing::debug!(position = committed.position, "reports committed");
             }
             to_host::Message::Go(answer) => self.link.answer_go(answer),
-            // The echo of our own.
+            // The echo of this session's own ping.
             to_host::Message::Ping(ping) if self.ping == Some(ping.nonce) => {}
             to_host::Message::Ping(ping) => self.send(to, from_host::Message::Ping(ping)).await?,
         }
@@ -564,7 +565,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 }
 
-/// Tells a coordinator that it is not followed, so that people read it there as well.
+/// Sends the refusal to the coordinator, so that operators see it there too.
 async fn say_why(
     to: &mpsc::Sender<v1::FromHost>,
     from: &mut Streaming<v1::ToHost>,
@@ -572,7 +573,7 @@ async fn say_why(
 ) -> SessionEnd {
     let why = format!("{}: refused: {}", refusal.code, refusal.why);
     if send(to, from_host::Message::Refusal(refusal)).await.is_ok() {
-        // It ends the session when it has read that; an older one waits for more.
+        // The coordinator closes the session after reading the refusal; an older one keeps waiting.
         let ended = async { while let Ok(Some(_)) = from.message().await {} };
         timeout(HEARD_MAX, ended).await.ok();
     }

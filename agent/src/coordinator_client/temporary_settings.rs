@@ -1,8 +1,8 @@
-//! Keeps the DolphinDB controller of this host as the coordinators want it while a host of its cluster is down
-//! (S10).
+//! Reconciles this host's DolphinDB controller with the settings that the coordinators want while a host of its cluster
+//! is down (S10).
 //!
-//! One loop for each cluster does all of it, one thing after the other. It needs no session: a controller that was
-//! restarted has forgotten its settings and gets them again.
+//! One loop per cluster does everything sequentially. It needs no session: a restarted controller has lost its
+//! settings, and they are reapplied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,9 +32,9 @@ use crate::{
 /// The desired temporary settings, as input of the reconcilers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SettingsTargets {
-    /// The newest settings that coordinators asked for in this life of the host agent.
+    /// The newest settings that coordinators requested since this process started.
     asked: BTreeMap<ClusterId, TemporarySettings>,
-    /// How often a step asked for a look at once: it has just started a controller.
+    /// How often a step requested an immediate reconciliation, after starting a controller.
     steps: u64,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct SettingsTargets {
 pub(super) type SettingsStatus = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
 
 impl Link {
-    /// Takes what a coordinator asks for; what is older than the newest that is known changes nothing.
+    /// Accepts a coordinator's settings request. Versions older than the newest known one are ignored.
     pub(super) fn request_settings(&self, wire: &v1::TemporarySettings) {
         let by = orders::authority(wire.authority.as_ref());
         let counts = self.ledger.state(|state| fence::authority(state, &by).is_ok());
@@ -65,7 +65,7 @@ impl Link {
         });
     }
 
-    /// Tells whether coordinators asked for the settings of a lock.
+    /// Whether coordinators requested the settings for this lock.
     pub(super) fn is_told(&self, cluster: &ClusterId, token: Token) -> bool {
         let known = self.ledger.state(|state| state.temporary(cluster).asked.lock);
         let asked = self.wanted.borrow().asked.get(cluster).and_then(|asked| asked.lock);
@@ -93,11 +93,11 @@ pub(super) struct SettingsReconciler<L> {
     link: Arc<Link>,
     looks: Arc<ProbeScheduler<L>>,
     cluster: ClusterId,
-    /// When this process began: by then, those before it had ended.
+    /// When this process started; earlier ones had exited by then.
     began: Instant,
-    /// Which version the controller took last, and as which process.
+    /// The settings version that the controller last accepted, and its process at the time.
     taken: (u64, Option<String>),
-    /// What the controller's process has and lacks; none before it was first told.
+    /// The settings that the controller's process has and lacks; `None` before the first call.
     told: Option<ControllerSettings>,
 }
 
@@ -105,11 +105,11 @@ pub(super) struct SettingsReconciler<L> {
 #[derive(Debug, Default)]
 struct ControllerSettings {
     process: Option<String>,
-    /// It has them, or may. Only these must be restored.
+    /// Applied, or possibly applied. Only these must be restored.
     made: Vec<TemporarySetting>,
-    /// It cannot take them.
+    /// The controller does not support these.
     unsupported: Vec<TemporarySetting>,
-    /// It takes them only as the leader, so it is asked again and again.
+    /// The controller accepts these only as the leader, so they are retried.
     deferred: Vec<TemporarySetting>,
 }
 
@@ -119,7 +119,7 @@ impl ControllerSettings {
         (is_in(&self.unsupported) || is_in(&self.deferred)) && !is_in(&self.made)
     }
 
-    /// Makes a setting or restores it, and notes what came of it. Returns whether the controller took it.
+    /// Applies or restores a setting, and records the outcome. Returns whether the controller accepted it.
     async fn change(
         &mut self,
         effect: TemporarySetting,
@@ -170,7 +170,7 @@ impl<L: FactSource> SettingsReconciler<L> {
         let pause = self.link.settings.look_interval;
         loop {
             let now = wanted.borrow_and_update().clone();
-            // Before coordinators have confirmed that the ledger is the newest one, only a step may ask.
+            // Until coordinators have confirmed that the ledger is current, only a step's request is acted on.
             let trusted = match *trust.borrow_and_update() {
                 LedgerTrust::Confirmed => true,
                 LedgerTrust::Unknown => now.steps > 0,
@@ -186,7 +186,7 @@ impl<L: FactSource> SettingsReconciler<L> {
                 Err(why) => Err(why.clone()),
             };
             if done == Ok(true) {
-                // It says something else now.
+                // The controller's state has changed: probe it again.
                 continue;
             }
             self.say(now.steps, &asked, found.ok().flatten(), done.err());
@@ -196,7 +196,8 @@ impl<L: FactSource> SettingsReconciler<L> {
         }
     }
 
-    /// Returns whether the controller was told something. Says why it is not as it should be.
+    /// Returns whether any settings were applied or restored. The error describes why the controller is not in the
+    /// desired state.
     async fn settle(
         &mut self,
         asked: &TemporarySettings,
@@ -219,7 +220,7 @@ impl<L: FactSource> SettingsReconciler<L> {
         let (ledger, interval_s) = (&self.link.ledger, controller.interval_s.known().copied());
         let over = self.began + CALL_LIVES;
         if Instant::now() < over && ledger.state(|state| calls_left(state, &self.cluster, asked)) {
-            // Coordinators are told. No step takes this for its answer: 0 stands for none.
+            // Report the wait to the coordinators. No step takes this for its response: 0 stands for no request.
             let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
             self.say(0, asked, Some(controller.clone()), Some(why.to_owned()));
             sleep_until(over).await;
@@ -228,10 +229,10 @@ impl<L: FactSource> SettingsReconciler<L> {
         let process = controller.process.clone();
         let mut told = match self.told.take() {
             Some(told) if told.process == process => told,
-            // What a controller had set is gone with its process.
+            // A controller's settings are lost with its process.
             Some(_) => ControllerSettings { process, ..ControllerSettings::default() },
             None => {
-                // An earlier process of the host agent may have made what the ledger has.
+                // An earlier host agent process may have applied the settings in the ledger.
                 let earlier = || ledger.state(|state| state.temporary(&self.cluster).changed);
                 let made = if undo { changed.clone() } else { earlier() };
                 ControllerSettings { process, made, ..ControllerSettings::default() }
@@ -267,7 +268,7 @@ impl<L: FactSource> SettingsReconciler<L> {
         written.map(drop).map_err(|error| format!("cannot write the ledger: {error}"))
     }
 
-    /// Tells the coordinators at once what is new.
+    /// Publishes the status, and reports a change to the coordinators immediately.
     fn say(
         &self,
         steps: u64,

@@ -1,9 +1,9 @@
-//! The two database accounts, and the rule that a refused login is not tried again.
+//! The two database accounts, and the rule that a refused login is not retried.
 //!
-//! Where a site has it on, five wrong passwords within ten minutes lock an account for ten minutes, for
-//! everybody who uses it from this address; both numbers can be set. So the first login of an account is made
-//! by one connection alone, a refused one is the last until the file changes, and at most two are under way at
-//! any time. An account that is locked is tried again every ten minutes: a colleague may have locked it.
+//! If a site enables it, five wrong passwords within ten minutes lock an account for ten minutes, for everybody who
+//! uses it from this address; both numbers are configurable. So an account's first login is made by one connection
+//! alone, a refused login is the last until the file changes, and at most two are in flight at any time. A locked
+//! account is retried every ten minutes: a colleague may have locked it.
 
 use std::{
     collections::BTreeMap,
@@ -22,14 +22,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::ddb::{self, catalogue::Account};
 
-/// Permissions beyond the owner's.
+/// The group and other permission bits.
 const FOREIGN_BITS: u32 = 0o077;
-/// Logins under way at once: well below the five that lock an account.
+/// Concurrent logins: well below the five that lock an account.
 const LOGINS_AT_ONCE: u32 = 2;
-/// After this many rejections in words that Grayfin does not know, the account is left alone for a while.
-/// Servers lock an account after five.
+/// After this many rejections with an unrecognized message, logins to the account are suspended for a while. Servers
+/// lock an account after five.
 const STRANGE_MAX: u32 = 3;
-/// How long it rests then: the server counts wrong passwords for ten minutes.
+/// How long logins are suspended: the server counts wrong passwords for ten minutes.
 const REST: Duration = Duration::from_secs(600);
 
 /// Why no database login is available.
@@ -37,27 +37,25 @@ const REST: Duration = Duration::from_secs(600);
 pub enum CredentialsError {
     #[error("{0}")]
     File(String),
-    /// The server refused it; it is not tried again until the file changes.
+    /// The server refused the login; it is not retried until the file changes.
     #[error("the login `{user}` was refused: {text}; correct `{file}`, it is tried again when the file changes", file = file.display())]
     Refused {
-        /// The user name.
         user: String,
-        /// The server's words.
+        /// The server's message.
         text: String,
-        /// Where the password is.
+        /// The credentials file.
         file: PathBuf,
     },
-    /// It is locked, perhaps by what somebody else has typed.
+    /// The account is locked, perhaps by somebody else's attempts.
     #[error(
         "DolphinDB has locked the account `{user}`: {text}; it is tried again every ten minutes"
     )]
     Locked {
-        /// The user name.
         user: String,
-        /// The server's words.
+        /// The server's message.
         text: String,
     },
-    /// Servers answered logins with words that we do not know; a pause keeps the account unlocked.
+    /// Servers rejected logins with an unrecognized message; a backoff keeps the account unlocked.
     #[error(
         "logins of `{0}` were rejected three times in a row; none is made for ten minutes, so that DolphinDB does not lock the account"
     )]
@@ -89,9 +87,9 @@ struct CredentialsState {
     stamp: Option<AccountsFileStamp>,
     logins: Result<BTreeMap<Account, ddb::Login>, String>,
     accounts: BTreeMap<Account, AccountState>,
-    /// Functions that an account may not call, with the server's words.
+    /// Functions that an account may not call, with the server's message.
     missing: BTreeMap<(String, Account), String>,
-    /// Grows when the file changes: connections with an older login are not used again.
+    /// Incremented when the file changes: connections with an older login are not reused.
     generation: u64,
 }
 
@@ -107,7 +105,7 @@ impl Default for CredentialsState {
     }
 }
 
-/// Whether DolphinDB has accepted or refused a login, and when it may be tried again.
+/// Whether DolphinDB has accepted or refused a login, and when it may be retried.
 #[derive(Default, Clone)]
 struct AccountState {
     proven: bool,
@@ -138,7 +136,7 @@ pub(super) struct LoginAttempt<'a> {
 }
 
 impl Credentials {
-    /// Remembers where the accounts are; reads nothing yet.
+    /// Does not read the file yet.
     pub fn new(file: PathBuf) -> Self {
         let gate = Arc::new(Semaphore::new(LOGINS_AT_ONCE as usize));
         Self { file, state: Mutex::default(), gate }
@@ -148,7 +146,7 @@ impl Credentials {
         self.state.lock()
     }
 
-    /// Reads the file again if it has changed; forgets refusals then.
+    /// Reloads the file if it has changed, and then clears all refusals.
     pub fn refresh(&self) {
         let found = std::fs::metadata(&self.file).ok();
         let is_settled =
@@ -177,22 +175,22 @@ impl Credentials {
         logins.map(|login| login.user.clone()).collect()
     }
 
-    /// Says why the file cannot be used, if it cannot.
+    /// Why the file cannot be used, if it cannot.
     pub fn complaint(&self) -> Option<String> {
         self.state().logins.as_ref().err().cloned()
     }
 
-    /// Returns the number of the file's state that is in use.
+    /// The generation of the loaded credentials.
     pub(crate) fn generation(&self) -> u64 {
         self.state().generation
     }
 
-    /// Waits for the turn to log in.
+    /// Waits for a permit to log in.
     pub(super) async fn attempt(
         &self,
         account: Account,
     ) -> Result<LoginAttempt<'_>, CredentialsError> {
-        // Looked at before and after the wait: what another login has shown meanwhile counts.
+        // Checked before and after the wait: another login may have been refused meanwhile.
         self.usable(account)?;
         let alone = !self.state().accounts.get(&account).is_some_and(|s| s.proven);
         let permits = if alone { LOGINS_AT_ONCE } else { 1 };
@@ -223,7 +221,7 @@ impl Credentials {
         }
     }
 
-    /// Notes how a login went.
+    /// Records the outcome of a login.
     pub(super) fn note(&self, account: Account, generation: u64, outcome: Result<(), &ddb::Error>) {
         let mut state = self.state();
         if state.generation != generation {
@@ -257,9 +255,9 @@ impl Credentials {
         }
     }
 
-    /// Notes whether an account may call a function.
+    /// Records whether an account may call a function.
     pub(crate) fn note_right(&self, function: &str, account: Account, error: Option<&ddb::Error>) {
-        // A guest cannot be granted anything. What is wrong there is that nobody is logged in.
+        // A guest cannot be granted anything; the real problem is the missing login.
         if account == Account::Guest {
             return;
         }
@@ -276,7 +274,7 @@ impl Credentials {
         }
     }
 
-    /// Returns what a person has to mend.
+    /// Returns the problems that an operator has to fix.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let state = self.state();
         let mut problems = Vec::new();
@@ -325,13 +323,13 @@ impl Credentials {
     }
 }
 
-/// Tells whether a login was refused because the account is locked, whatever the password.
+/// Whether a login was refused because the account is locked, whatever the password.
 fn is_locked(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     ["is locked", "been locked"].iter().any(|part| lower.contains(part))
 }
 
-/// Words with which a node turns away everybody for a while, whatever the password.
+/// Whether the message means that the node temporarily rejects everybody, whatever the password.
 fn is_passing(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     ddb::means_shutdown(text)

@@ -9,18 +9,17 @@ use crate::ddb::{
     values::{Data, DataType, Dictionary, NULL, NULL_REAL, Table, Value, Vector, widened},
 };
 
-/// Bytes that one read asks for at most: memory grows with what has arrived, not with what was
-/// announced.
+/// The maximum bytes per read, so that memory grows with the data that has arrived, not with the announced size.
 const STRIDE: usize = 64 * 1024;
-/// What a `String` costs besides its text.
+/// The memory that a `String` takes besides its text.
 const TEXT_COST: usize = size_of::<String>();
-/// What an element of a VOID vector is charged. It is high, for no data has to arrive for it.
+/// The budget charged per element of a VOID vector. It is high, because no data has to arrive for it.
 const VOID_COST: usize = 256;
-/// Characters of a written UUID.
+/// The length of a formatted UUID.
 const UUID_LENGTH: usize = 36;
 /// Set in a type byte: an array vector of the type.
 const ARRAY_BIT: u8 = 64;
-/// Set in the type byte of a SYMBOL vector: the base comes along.
+/// Set in the type byte of a SYMBOL vector that includes its symbol base.
 const SYMBOL_BASE_BIT: u8 = 128;
 
 /// Why a DolphinDB reply could not be decoded.
@@ -28,7 +27,7 @@ const SYMBOL_BASE_BIT: u8 = 128;
 pub(super) enum DecodeError {
     /// The stream broke.
     Io(io::Error),
-    /// The bytes are not of the protocol, or beyond a limit.
+    /// The bytes violate the protocol, or exceed a limit.
     Bad(String),
 }
 
@@ -38,8 +37,7 @@ impl From<io::Error> for DecodeError {
     }
 }
 
-/// Decodes one object of a reply from bytes that are all there, as hostile ones are in tests. Says
-/// in words what is wrong with them.
+/// Decodes one object of a reply from a buffer, as tests do with hostile input. The error describes what is wrong.
 pub async fn decode(mut bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
     Decoder::new(&mut bytes, little, limits).object(0).await.map_err(|fault| match fault {
         DecodeError::Io(error) => error.to_string(),
@@ -47,7 +45,6 @@ pub async fn decode(mut bytes: &[u8], little: bool, limits: &ReplyLimits) -> Res
     })
 }
 
-/// Shorthand for a fault.
 fn bad<T>(what: impl Into<String>) -> Result<T, DecodeError> {
     Err(DecodeError::Bad(what.into()))
 }
@@ -66,7 +63,6 @@ pub(super) struct Decoder<'a, R> {
 pub(super) type Boxed<'f, T> = Pin<Box<dyn Future<Output = Result<T, DecodeError>> + Send + 'f>>;
 
 impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
-    /// Begins to read.
     pub(super) fn new(reader: &'a mut R, little: bool, limits: &'a ReplyLimits) -> Self {
         Self { reader, little, limits, budget: limits.reply_bytes, bases: HashMap::new() }
     }
@@ -82,7 +78,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         }
     }
 
-    /// Reads one object with its word.
+    /// Reads one object, including its type header.
     pub(super) fn object(&mut self, depth: usize) -> Boxed<'_, Value> {
         Box::pin(async move {
             if depth >= self.limits.depth {
@@ -103,7 +99,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         })
     }
 
-    /// Reads `N` bytes and puts the lowest first, as little-endian nodes send them.
+    /// Reads `N` bytes and returns them in little-endian order.
     async fn ordered<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let mut bytes = [0; N];
         self.reader.read_exact(&mut bytes).await?;
@@ -113,13 +109,12 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(bytes)
     }
 
-    /// Reads the word in front of an object: type and form.
+    /// Reads an object's type header: data type and form.
     async fn word(&mut self) -> Result<(u8, u8), DecodeError> {
         let [code, form]: [u8; 2] = self.ordered().await?;
         Ok((code, form))
     }
 
-    /// Reads a 32-bit number.
     async fn i32(&mut self) -> Result<i32, DecodeError> {
         Ok(i32::from_le_bytes(self.ordered().await?))
     }
@@ -130,12 +125,11 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         usize::try_from(count).or_else(|_| bad(format!("{count} {what}")))
     }
 
-    /// Finds a type by its byte.
     fn kind(code: u8) -> Result<DataType, DecodeError> {
         DataType::from_code(code).map_or_else(|| bad(format!("unknown type {code}")), Ok)
     }
 
-    /// Reads a scalar after its word.
+    /// Reads a scalar after its type header.
     async fn scalar(&mut self, code: u8) -> Result<Vector, DecodeError> {
         let kind = Self::kind(code)?;
         self.pass_scale(kind).await?;
@@ -162,7 +156,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(())
     }
 
-    /// Reads a vector with its word, as columns, labels and keys are.
+    /// Reads a nested vector with its type header, such as a column, labels or keys.
     async fn inner_vector(&mut self, depth: usize) -> Result<Vector, DecodeError> {
         let (code, form) = self.word().await?;
         if form != 1 {
@@ -206,7 +200,6 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(Vector { kind, data })
     }
 
-    /// Reads the elements of a type.
     async fn elements(
         &mut self,
         kind: DataType,
@@ -215,7 +208,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     ) -> Result<Data, DecodeError> {
         Ok(match kind {
             DataType::Void => {
-                // No bytes follow, so only the budget bounds what a reader makes of them.
+                // No bytes follow, so only the budget bounds the allocation.
                 self.charge(count.saturating_mul(VOID_COST))?;
                 Data::Whole(vec![NULL; count])
             }
@@ -280,13 +273,13 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         })
     }
 
-    /// Reads past elements of so many bytes each.
+    /// Skips `count` elements of `width` bytes each.
     async fn unread(&mut self, count: usize, width: usize) -> Result<Data, DecodeError> {
         self.bytes(count.saturating_mul(width)).await?;
         Ok(Data::Unread(count))
     }
 
-    /// Reads elements of `N` bytes. `convert` gets the lowest byte first.
+    /// Reads elements of `N` bytes. `convert` gets them in little-endian order.
     async fn fixed<const N: usize, T>(
         &mut self,
         count: usize,
@@ -311,12 +304,11 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(values)
     }
 
-    /// Reads bytes as they are.
     async fn bytes(&mut self, count: usize) -> Result<Vec<u8>, DecodeError> {
         self.fixed(count, |[byte]| byte).await
     }
 
-    /// Reads a text up to its NUL.
+    /// Reads a NUL-terminated string.
     async fn text(&mut self) -> Result<String, DecodeError> {
         let mut bytes = Vec::new();
         self.charge(TEXT_COST)?;
@@ -335,7 +327,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             bytes.extend_from_slice(part);
             self.reader.consume(taken + usize::from(end.is_some()));
             if end.is_some() {
-                // Names and paths may be in any encoding; a wrong byte must not cost the reply.
+                // Names and paths may be in any encoding; invalid UTF-8 must not fail the reply.
                 return Ok(String::from_utf8(bytes).unwrap_or_else(|error| {
                     String::from_utf8_lossy(error.as_bytes()).into_owned()
                 }));
@@ -343,7 +335,6 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         }
     }
 
-    /// Reads texts.
     async fn texts(&mut self, count: usize) -> Result<Vec<String>, DecodeError> {
         let mut texts = Vec::new();
         for _ in 0..count {
@@ -361,7 +352,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             Some(base) => base,
             None => {
                 let base = Arc::new(self.texts(size).await?);
-                // A base counts at most a few per table; the map can't grow without texts or words.
+                // A table has at most a few bases; the map cannot grow without strings or type headers arriving.
                 self.charge(64)?;
                 self.bases.insert(id, Arc::clone(&base));
                 base
@@ -378,7 +369,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(Vector { kind: DataType::Symbol, data: Data::Text(texts) })
     }
 
-    /// Reads past an array vector: blocks of row counts and values.
+    /// Skips an array vector: blocks of row counts and values.
     async fn pass_arrays(
         &mut self,
         kind: DataType,
@@ -401,7 +392,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             if block == 0 || block > rows {
                 return bad(format!("an array block of {block} rows"));
             }
-            // How many bytes each count has, and one byte without a meaning.
+            // The width of each count in bytes, and one unused byte.
             let mut head = [0; 2];
             self.reader.read_exact(&mut head).await?;
             let counts: Vec<u32> = match head[0] {
@@ -420,7 +411,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(())
     }
 
-    /// Reads a matrix after its word, and forgets what is in it.
+    /// Skips a matrix after its type header.
     async fn matrix(&mut self, depth: usize) -> Result<Value, DecodeError> {
         let labels = self.bytes(1).await?.first().copied().unwrap_or(0);
         for bit in [1, 2] {
@@ -440,7 +431,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(Value::Matrix)
     }
 
-    /// Reads a dictionary after its word.
+    /// Reads a dictionary after its type header.
     async fn dictionary(&mut self, depth: usize) -> Result<Dictionary, DecodeError> {
         let keys = self.inner_vector(depth).await?;
         let values = self.inner_vector(depth).await?;
@@ -451,7 +442,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         }
     }
 
-    /// Reads a table after its word.
+    /// Reads a table after its type header.
     async fn table(&mut self, depth: usize) -> Result<Table, DecodeError> {
         let rows = self.count("rows").await?;
         let width = self.count("columns").await?;
@@ -480,7 +471,7 @@ fn real(bytes: [u8; 4]) -> f64 {
     if number == -f32::MAX { NULL_REAL } else { number.into() }
 }
 
-/// The written form of a UUID; 0 is its NULL.
+/// Formats a UUID; 0 is its NULL.
 fn uuid_text(id: u128) -> String {
     if id == 0 { String::new() } else { uuid::Uuid::from_u128(id).to_string() }
 }
@@ -490,10 +481,10 @@ const SCALAR: u8 = 0;
 const VECTOR: u8 = 1;
 const TABLE: u8 = 6;
 
-/// Nobody sends such an argument.
+/// The error for an argument type that Grayfin never sends.
 const UNSUPPORTED: &str = "this type of argument is not supported";
 
-/// Appends one argument. Fails for what no caller of ours sends.
+/// Appends one argument. Fails for types and forms that Grayfin never sends.
 pub(super) fn encode_value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'static str> {
     match value {
         Value::Nothing => {
@@ -510,7 +501,7 @@ pub(super) fn encode_value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'sta
     }
 }
 
-/// Appends a vector with its word.
+/// Appends a vector with its type header.
 fn column(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     out.extend([vector.kind.code(), VECTOR]);
     out.extend(count(vector.len())?);
@@ -518,7 +509,6 @@ fn column(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     elements(out, vector)
 }
 
-/// Appends a table.
 fn whole_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
     out.extend([0, TABLE]);
     out.extend(count(table.rows)?);
@@ -537,7 +527,7 @@ fn whole_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Appends the elements alone.
+/// Appends the elements without a header.
 fn elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     match &vector.data {
         Data::Whole(numbers) => numbers.iter().try_for_each(|one| whole(out, vector.kind, *one)),
@@ -548,7 +538,7 @@ fn elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     }
 }
 
-/// Appends a whole number as its type has it.
+/// Appends an integer in the width of its type.
 fn whole(out: &mut Vec<u8>, kind: DataType, number: i64) -> Result<(), &'static str> {
     if matches!(kind, DataType::Long | DataType::Timestamp) {
         out.extend(number.to_le_bytes());
@@ -563,7 +553,7 @@ fn whole(out: &mut Vec<u8>, kind: DataType, number: i64) -> Result<(), &'static 
     Ok(())
 }
 
-/// Appends a text and its NUL.
+/// Appends a NUL-terminated string.
 fn text(out: &mut Vec<u8>, text: &str) -> Result<(), &'static str> {
     if text.contains('\0') {
         return Err("a text with a NUL in it");
@@ -573,7 +563,6 @@ fn text(out: &mut Vec<u8>, text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// A count of elements.
 fn count(count: usize) -> Result<[u8; 4], &'static str> {
     i32::try_from(count).map(i32::to_le_bytes).map_err(|_| "more than 2^31 elements")
 }

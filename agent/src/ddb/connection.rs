@@ -17,28 +17,26 @@ use crate::ddb::{
 
 /// The longest session id that is accepted; servers send decimal numbers.
 const SESSION_BYTES: usize = 64;
-/// Messages in front of one reply; a script of ours prints nothing.
+/// The maximum printed messages before one reply; Grayfin's scripts print nothing.
 const MESSAGES: usize = 10_000;
 /// Flags of a request: an API client.
 const FLAG_CLIENT: u32 = 32;
-/// Urgent: goes past busy workers.
+/// Request flag: urgent, bypasses busy workers.
 const FLAG_URGENT: u32 = 1;
 
 /// A user name with its password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
-    /// The user name.
     pub user: String,
     password: String,
 }
 
 impl Login {
-    /// Keeps a user name with its password.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self { user: user.into(), password: password.into() }
     }
 
-    /// Takes the password out of a node's words, in case it repeats it.
+    /// Redacts the password from a node's message, in case the node echoes it.
     fn masked(&self, text: &str) -> String {
         if self.password.is_empty() {
             return text.to_owned();
@@ -56,11 +54,11 @@ impl fmt::Debug for Login {
 /// Timeout, priority and size limits of one call.
 #[derive(Debug, Clone)]
 pub struct CallOptions {
-    /// The answer must be there in this time.
+    /// The timeout for the response.
     pub deadline: Duration,
-    /// Goes past busy workers: for probes.
+    /// Bypasses busy workers; for probes.
     pub urgent: bool,
-    /// What the reply may cost.
+    /// The reply's size limits.
     pub limits: ReplyLimits,
 }
 
@@ -75,7 +73,7 @@ impl CallOptions {
         Self { urgent: true, ..Self::plain(deadline) }
     }
 
-    /// The three words after the slash: flags, cancellable, priority, parallelism.
+    /// The request header's fields after the slash: flags, cancellable, priority, parallelism.
     fn properties(&self) -> String {
         let (flags, priority) =
             if self.urgent { (FLAG_CLIENT | FLAG_URGENT, 8) } else { (FLAG_CLIENT, 4) };
@@ -87,15 +85,14 @@ impl CallOptions {
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// One connection. It is used by one call at a time, and not at all after an error that is not the
-/// server's, nor after a call whose future was dropped: the next answer on the stream would be the
-/// wrong one.
+/// One connection, used by one call at a time. It is unusable after any error other than a server error, and after a
+/// call whose future was dropped: the next response on the stream would be the wrong one.
 pub struct Connection {
     endpoint: Endpoint,
     reader: BufReader<ReadHalf<Box<dyn Stream>>>,
     writer: WriteHalf<Box<dyn Stream>>,
     session: String,
-    /// False while a call is under way and after anything but an answer.
+    /// False while a call is in flight, and after any outcome other than a response.
     usable: bool,
 }
 
@@ -109,7 +106,7 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Connects, and logs in if a login is given. Everything together has `deadline`.
+    /// Connects, and logs in if a login is given. `deadline` covers both.
     pub async fn open(
         endpoint: &Endpoint,
         login: Option<&Login>,
@@ -126,7 +123,7 @@ impl Connection {
             .map_err(|_| timeout("answer the login"))?
     }
 
-    /// Makes the byte stream.
+    /// Opens the TCP or TLS stream.
     async fn dial(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Box<dyn Stream>, Error> {
         let io = |what, source| Error::Io { endpoint: endpoint.clone(), what, source };
         let tcp = dial::connect((endpoint.host.as_str(), endpoint.port))
@@ -187,13 +184,13 @@ impl Connection {
         }
     }
 
-    /// Words a refused login.
+    /// Builds the error for a refused login.
     fn refused(&self, login: &Login, text: &str) -> Error {
         let (user, text) = (login.user.clone(), login.masked(text));
         Error::Refused { endpoint: self.endpoint.clone(), user, text }
     }
 
-    /// Tells whether another call can be made.
+    /// Whether another call can be made.
     pub const fn is_usable(&self) -> bool {
         self.usable
     }
@@ -203,7 +200,7 @@ impl Connection {
         self.run_text(script.source(), call).await
     }
 
-    /// Calls a function. An answer that lacks something that is read from it is an error.
+    /// Calls a function. A response that does not match its declared return type is an error.
     pub async fn function(
         &mut self,
         function: &Function,
@@ -273,8 +270,8 @@ impl Connection {
         let head = format!("API {} {} / {}\n{body}", self.session, body.len(), call.properties());
         let mut request = head.into_bytes();
         request.extend_from_slice(tail);
-        // From here on until an answer is read the connection counts as broken: if this future is
-        // dropped, the answer is still on its way.
+        // The connection counts as broken until a response is read: if this future is dropped, the response is still in
+        // flight.
         self.usable = false;
         let exchange = async {
             self.send(&request).await?;
@@ -304,7 +301,6 @@ impl Connection {
         written.await.map_err(|error| self.io("write to", error))
     }
 
-    /// Reads one reply.
     async fn reply(&mut self, limits: &ReplyLimits, connecting: bool) -> Result<Value, Error> {
         let header = self.header(limits).await?;
         let mut words = header.split(' ');
@@ -347,7 +343,7 @@ impl Connection {
         }
     }
 
-    /// Reads the header line, past any messages.
+    /// Reads the header line, skipping any printed messages.
     async fn header(&mut self, limits: &ReplyLimits) -> Result<String, Error> {
         let mut left = limits.reply_bytes;
         for _ in 0..MESSAGES {
@@ -379,7 +375,7 @@ impl Connection {
         }
     }
 
-    /// Reads a line of at most `limit` bytes, without its end.
+    /// Reads a line of at most `limit` bytes, without its newline.
     async fn line(&mut self, limit: usize, what: &str) -> Result<String, Error> {
         let mut bytes = Vec::new();
         loop {
@@ -402,18 +398,16 @@ impl Connection {
         }
     }
 
-    /// Words a broken stream.
     fn io(&self, what: &'static str, source: io::Error) -> Error {
         Error::Io { endpoint: self.endpoint.clone(), what, source }
     }
 
-    /// Words a broken reply.
     fn protocol(&self, what: String) -> Error {
         Error::Protocol { endpoint: self.endpoint.clone(), what }
     }
 }
 
-/// The beginning of a text from outside, for an error message.
+/// Truncates and escapes untrusted text for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_default).collect()
 }

@@ -1,18 +1,16 @@
-//! Our own client of DolphinDB's API protocol: small, asynchronous, and distrustful.
+//! A small async client for DolphinDB's API protocol that treats replies as untrusted.
 //!
-//! - [`catalogue`]: every call that Grayfin makes, and what it answers.
+//! - [`catalogue`]: every call that Grayfin makes, and its response.
 //! - [`Connection`]: one TCP (or TLS) connection, one request in flight, a deadline on every call.
-//! - [`Value`]: what a node answers. What no call reads is read past: then only its type is known.
-//! - [`Error`]: typed, so that a server's refusal, a wrong password, a deadline and a broken stream
-//!   are never mixed up.
+//! - [`Value`]: a node's response. Types that no call needs are skipped, and only their type is known.
+//! - [`Error`]: distinguishes a server error, a wrong password, a timeout and a broken stream.
 //!
-//! The official crate is unfit for this: it panics or aborts on ordinary and on hostile replies,
-//! has neither TLS nor deadlines, and answers the call after a cancelled one with the cancelled
-//! one's reply. Here memory is taken as data arrives and counted against a limit, and a connection
-//! is never used again after anything but an answer of the server. This client follows no failover
-//! tag, and sends nothing twice by itself.
+//! The official crate is unsuitable: it panics or aborts on ordinary and on hostile replies, has neither TLS nor
+//! deadlines, and after a cancelled call returns that call's reply to the next one. Here memory is allocated as data
+//! arrives and counted against a limit, and a connection is only reused after a response from the server. This client
+//! follows no failover tag and never retries automatically.
 //!
-//! The stand-in has a codec of its own on purpose: two ends with one codec hide symmetric faults.
+//! The simulated server has its own codec on purpose: a codec shared by both ends hides symmetric bugs.
 
 pub mod accounts;
 pub mod catalogue;
@@ -49,7 +47,7 @@ pub struct ReplyLimits {
 }
 
 impl Default for ReplyLimits {
-    /// A look at 10,000 nodes, or a page of 50,000 chunk groups, is below 16 MiB.
+    /// A probe of 10,000 nodes, or a page of 50,000 chunk groups, is below 16 MiB.
     fn default() -> Self {
         Self {
             header_bytes: 4096,
@@ -71,7 +69,6 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Names a place.
     pub fn new(host: impl Into<String>, port: u16) -> Self {
         Self { host: host.into(), port }
     }
@@ -86,11 +83,11 @@ impl fmt::Display for Endpoint {
 /// The tag in angle brackets by which a node redirects clients. This client reports it, and never follows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectTag {
-    /// `<NotLeader>`: another controller leads.
+    /// `<NotLeader>`: another controller is the leader.
     NotLeader,
-    /// A data node or a controller is not there, or has not started up.
+    /// A data node or a controller is unavailable, or has not finished starting.
     NotReady,
-    /// Another word in brackets.
+    /// Any other tag.
     Other,
 }
 
@@ -112,10 +109,10 @@ impl RedirectTag {
     }
 }
 
-/// Why a call has no answer. After anything but [`Error::Server`] the connection is closed.
+/// Why a call failed. After anything but [`Error::Server`] the connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The connection could not be made, or it broke.
+    /// Connecting failed, or the connection broke.
     #[error("{what} `{endpoint}`")]
     Io {
         /// The node.
@@ -142,20 +139,20 @@ pub enum Error {
         endpoint: Endpoint,
         /// The user name.
         user: String,
-        /// The node's words.
+        /// The node's error message.
         text: String,
     },
-    /// The node answered with an error. The connection stays good.
+    /// The node returned an error. The connection stays usable.
     #[error("`{endpoint}` answered: {text}")]
     Server {
         /// The node.
         endpoint: Endpoint,
-        /// Its words.
+        /// The error message.
         text: String,
-        /// The tag they start with.
+        /// The tag that the message starts with.
         tag: Option<RedirectTag>,
     },
-    /// The reply is not of the protocol, or beyond the limits.
+    /// The reply violates the protocol or exceeds the limits.
     #[error("reply of `{endpoint}`: {what}")]
     Protocol {
         /// The node.
@@ -163,7 +160,7 @@ pub enum Error {
         /// What is wrong with it.
         what: String,
     },
-    /// The answer of a function lacks something that is read from it. The connection stays good.
+    /// The response lacks a required part. The connection stays usable.
     #[error(
         "`{endpoint}` answers `{function}` in a form that Grayfin does not know ({lacks}): see `grayfin-agent doctor`"
     )]
@@ -171,11 +168,11 @@ pub enum Error {
         /// The node.
         endpoint: Endpoint,
         function: &'static str,
-        /// What was looked for and is not there.
+        /// The missing part.
         lacks: String,
-        /// What came instead.
+        /// The schema of the actual response.
         form: Box<ResponseSchema>,
-        /// Its first values. Not part of the message: some functions answer with secrets.
+        /// The first values of the response. Not part of the message: some functions return secrets.
         excerpt: String,
     },
     /// The connection was closed by an earlier error or a cancelled call.
@@ -184,23 +181,23 @@ pub enum Error {
         /// The node.
         endpoint: Endpoint,
     },
-    /// The call itself can't be written down: the fault is ours.
+    /// The request cannot be encoded: a bug in the caller.
     #[error("the request to `{endpoint}` cannot be sent: {what}")]
     Request {
         /// The node.
         endpoint: Endpoint,
-        /// What cannot be written down.
+        /// What cannot be encoded.
         what: &'static str,
     },
 }
 
 impl Error {
-    /// Tells whether the node itself answered with an error, so that the connection is still good.
+    /// Whether the node itself returned the error, so the connection is still usable.
     pub const fn is_server(&self) -> bool {
         matches!(self, Self::Server { .. })
     }
 
-    /// Tells whether the request may have been carried out although no answer came.
+    /// Whether the request may have been executed although no response arrived.
     pub const fn outcome_unknown(&self) -> bool {
         match self {
             Self::Io { what, .. } | Self::Timeout { what, .. } => !matches!(
@@ -215,7 +212,7 @@ impl Error {
         }
     }
 
-    /// Returns the server's words.
+    /// Returns the server's error message.
     pub fn server_text(&self) -> Option<&str> {
         match self {
             Self::Server { text, .. } | Self::Refused { text, .. } => Some(text),
@@ -233,7 +230,7 @@ impl Error {
         if let Self::Server { tag, .. } = self { *tag } else { None }
     }
 
-    /// Tells whether the server does not have the function: older and newer versions differ.
+    /// Whether the server lacks the function. The set of functions differs between versions.
     pub fn is_unknown_function(&self) -> bool {
         /// In function requests, in scripts, and for functions that come from another node.
         const UNKNOWN_FUNCTION: [&str; 4] = [
@@ -250,14 +247,14 @@ impl Error {
             })
     }
 
-    /// Tells whether the node answered, and asking again will not help: the form is unknown, or it is an error that
-    /// speaks of no passing state. A fallback may know the fact.
+    /// Whether the node responded and a retry will not help: the schema is unknown, or the error is not transient. A
+    /// fallback may still provide the fact.
     pub fn is_unreadable(&self) -> bool {
         let is_lasting = self.is_server() && self.tag().is_none() && !self.is_not_ready();
         matches!(self, Self::Form { .. }) || is_lasting
     }
 
-    /// Tells whether the node says that it is starting or stopping.
+    /// Whether the node reports that it is starting or stopping.
     pub fn is_not_ready(&self) -> bool {
         let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
         let text = text.to_ascii_lowercase();
@@ -265,7 +262,7 @@ impl Error {
         self.tag() == Some(RedirectTag::NotReady) || worded || self.is_shutting_down()
     }
 
-    /// Tells whether no connection came about.
+    /// Whether no connection was established.
     pub const fn is_unreachable(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Timeout { .. }) && !self.outcome_unknown()
     }
@@ -276,33 +273,33 @@ impl Error {
         text.rsplit_once("<NotLeader>")?.1.split_whitespace().next()
     }
 
-    /// Returns the first values of an answer whose form is unknown.
+    /// Returns the first values of a response with an unknown schema.
     pub fn excerpt(&self) -> Option<&str> {
         if let Self::Form { excerpt, .. } = self { Some(excerpt) } else { None }
     }
 
-    /// Tells whether the node is shutting down: it takes no new task until it is gone.
+    /// Whether the node is shutting down: it accepts no new task until it exits.
     pub fn is_shutting_down(&self) -> bool {
         self.is_server() && self.server_text().is_some_and(means_shutdown)
     }
 
-    /// Tells whether the node neither publishes stream tables nor says anything about streaming.
+    /// Whether streaming is disabled on the node: it neither publishes stream tables nor reports streaming status.
     pub fn is_streaming_off(&self) -> bool {
         self.is_server() && self.server_text().is_some_and(|text| text.contains("S00001"))
     }
 
-    /// Tells whether a Raft group of data nodes has no leader now.
+    /// Whether a Raft group of data nodes currently has no leader.
     pub fn is_without_leader(&self) -> bool {
         self.is_server() && self.server_text().is_some_and(|text| text.contains("S03020"))
     }
 
-    /// Tells whether the session may have expired: then the node takes who asks for a guest, or says so.
+    /// Whether the session may have expired: the node then treats the caller as a guest, or reports the expiry.
     pub fn may_be_logged_out(&self) -> bool {
         let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
         self.is_missing_right() || text.to_ascii_lowercase().contains("session")
     }
 
-    /// Tells whether the account lacks a right, or a login is required.
+    /// Whether the account lacks a privilege, or a login is required.
     pub fn is_missing_right(&self) -> bool {
         /// Wordings vary between versions; these are parts of the documented ones.
         const PARTS: [&str; 9] = [
@@ -324,14 +321,14 @@ impl Error {
     }
 }
 
-/// Words of a node that is shutting down; newer ones name the error S00005.
+/// Whether an error message comes from a node that is shutting down. Newer versions use the code S00005.
 fn means_shutdown(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     lower.contains("s00005") || lower.contains("shutdown") || lower.contains("shutting down")
 }
 
-/// Tells whether the words with which a node answered a login mean that the credentials are wrong.
-/// Anything else (not ready, too many connections) may be over in a moment.
+/// Whether a login error means that the credentials are wrong. Anything else (not ready, too many connections) may be
+/// transient.
 fn means_wrong_credentials(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     RedirectTag::parse(text).is_none()

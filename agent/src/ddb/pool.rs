@@ -1,7 +1,7 @@
-//! Connections to nodes, kept between looks.
+//! A pool of connections to nodes, reused between probes.
 //!
-//! A look costs a login only when the connection is new. A connection that idled may have died with
-//! its node; a probe on such a one is tried again on a fresh one, a command never is.
+//! A probe costs a login only on a new connection. An idle connection may have died with its node; a probe that fails
+//! on one is retried on a fresh connection, a command never is.
 
 use std::{
     collections::HashMap,
@@ -20,27 +20,25 @@ use crate::ddb::{
     catalogue::{Account, Function, PartialApplication, Script},
 };
 
-/// Idle connections kept per node and account: a look, and a guard at the same time. Nodes have 512
-/// in all.
+/// Idle connections per node and account: one for a probe and one for a concurrent guard. A node allows 512 in total.
 const IDLE_MAX: usize = 2;
 
-/// A connection that idled for longer is not used again. Firewalls forget one after some minutes and tell neither end:
-/// a healthy node would seem not to answer.
+/// A connection that was idle for longer is not reused. Firewalls silently drop it after some minutes, and a healthy
+/// node would seem unresponsive.
 const IDLE_AGE_MAX: Duration = Duration::from_mins(2);
 
 /// A failed query: the call itself, or the login before it.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
-    /// The call went wrong.
+    /// The call failed.
     #[error(transparent)]
     Call(#[from] Error),
-    /// There is no login to use.
+    /// No usable credentials.
     #[error(transparent)]
     Login(#[from] CredentialsError),
 }
 
 impl QueryError {
-    /// Returns the error of the call.
     pub const fn call(&self) -> Option<&Error> {
         match self {
             Self::Call(error) => Some(error),
@@ -48,7 +46,7 @@ impl QueryError {
         }
     }
 
-    /// Tells whether the node answered with something that cannot be used: see [`Error::is_unreadable`].
+    /// Whether the node's response is unusable: see [`Error::is_unreadable`].
     pub fn is_unreadable(&self) -> bool {
         self.call().is_some_and(Error::is_unreadable)
     }
@@ -65,12 +63,12 @@ type PoolKey = (Endpoint, Account);
 #[derive(Default)]
 struct IdleConnections {
     generation: u64,
-    /// Each with the time since which it idles.
+    /// Each with the instant at which it became idle.
     idle: HashMap<PoolKey, Vec<(Instant, Connection)>>,
 }
 
 impl IdleConnections {
-    /// Takes the connection that was used last, unless that is long ago.
+    /// Takes the most recently used connection, unless it has been idle for too long.
     fn take(&mut self, key: &PoolKey) -> Option<Connection> {
         let idle = self.idle.get_mut(key)?;
         idle.retain(|(since, _)| since.elapsed() < IDLE_AGE_MAX);
@@ -105,9 +103,9 @@ pub struct PooledConnection<'a> {
     key: PoolKey,
     generation: u64,
     connection: Option<Connection>,
-    /// It had been idle: its node may be gone.
+    /// The connection was idle in the pool, so its node may be gone.
     used: bool,
-    /// The node may have forgotten who is logged in.
+    /// The session may have expired.
     logged_out: bool,
 }
 
@@ -117,7 +115,6 @@ impl PooledConnection<'_> {
         self.connection.as_mut().ok_or_else(closed)
     }
 
-    /// Calls a function.
     pub async fn function(
         &mut self,
         function: &Function,
@@ -129,7 +126,7 @@ impl PooledConnection<'_> {
         self.note_rights(&[function.name], answer)
     }
 
-    /// Calls a function whose first arguments are in its text.
+    /// Calls a partial application, whose first arguments are part of its text.
     pub async fn partial(
         &mut self,
         partial: &PartialApplication,
@@ -141,7 +138,6 @@ impl PooledConnection<'_> {
         self.note_rights(partial.calls(), answer)
     }
 
-    /// Runs a script.
     pub async fn script(&mut self, script: &Script, call: &CallOptions) -> Result<Value, Error> {
         let answer = self.connection()?.script(script, call).await;
         self.note_session(&answer);
@@ -161,15 +157,15 @@ impl PooledConnection<'_> {
         }
     }
 
-    /// With `strictSecurityPolicy` sessions expire. A connection that was good and is told now that it lacks a right, or
-    /// about its session, is not kept: the next one logs in anew.
+    /// With `strictSecurityPolicy` sessions expire. A reused connection that gets a permission or session error is not
+    /// returned to the pool, so the next one logs in again.
     fn note_session(&mut self, answer: &Result<Value, Error>) {
         let is_lacking = answer.as_ref().is_err_and(Error::may_be_logged_out);
         self.logged_out |= is_lacking && self.used && self.key.1 != Account::Guest;
     }
 
-    /// Notes what an answer says about the account's rights. A refusal is about the function that it
-    /// names, else about the one that the call was for.
+    /// Records what a response implies about the account's privileges. A denial applies to the function that it names,
+    /// else to the one that was called.
     fn note_rights(&self, names: &[&str], answer: Result<Value, Error>) -> Result<Value, Error> {
         let credentials = &self.pool.credentials;
         match &answer {
@@ -186,12 +182,12 @@ impl PooledConnection<'_> {
         answer
     }
 
-    /// Closes the connection: what the session holds on the server is freed.
+    /// Closes the connection, which frees the session's resources on the server.
     pub fn close(mut self) {
         self.connection = None;
     }
 
-    /// Tells whether a failure may only mean that the connection had died while it idled.
+    /// Whether a failure may only mean that the connection died while idle.
     const fn is_stale(&self, error: &Error) -> bool {
         self.used && matches!(error, Error::Io { .. } | Error::Closed { .. })
     }
@@ -213,7 +209,6 @@ impl Drop for PooledConnection<'_> {
 }
 
 impl Pool {
-    /// Makes an empty shelf.
     pub fn new(credentials: Arc<Credentials>, tls: Option<Tls>) -> Self {
         Self { credentials, tls, shelf: Mutex::default() }
     }
@@ -222,12 +217,11 @@ impl Pool {
         self.shelf.lock()
     }
 
-    /// Returns the accounts.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// Takes an idle connection, or makes one.
+    /// Checks out an idle connection, or opens one.
     pub async fn take(
         &self,
         spec: &NodeSpec,
@@ -250,7 +244,7 @@ impl Pool {
         }
     }
 
-    /// Makes a connection.
+    /// Opens a new connection.
     pub async fn open(
         &self,
         spec: &NodeSpec,
@@ -284,7 +278,7 @@ impl Pool {
         PooledConnection { pool: self, key, generation, connection, used, logged_out: false }
     }
 
-    /// Calls a function that only reads, with the account that it is listed with.
+    /// Calls a read-only function with the account that the catalogue lists for it.
     pub async fn ask(
         &self,
         spec: &NodeSpec,
@@ -295,8 +289,8 @@ impl Pool {
         self.ask_as(spec, function.account_on(spec.role), function, arguments, call).await
     }
 
-    /// The same for a function that guests may call too: after any failed login it is asked without one. A following
-    /// controller may take no logins at all.
+    /// Like `query`, for a function that guests may call too: after any failed login it is called as a guest. A
+    /// follower controller may accept no logins at all.
     pub async fn ask_or_as_guest(
         &self,
         spec: &NodeSpec,
@@ -314,7 +308,7 @@ impl Pool {
         }
     }
 
-    /// The same with another account.
+    /// Calls a read-only function with the given account.
     pub async fn ask_as(
         &self,
         spec: &NodeSpec,
@@ -326,7 +320,7 @@ impl Pool {
         self.put(spec, account, ReadOnlyQuery::Function(function, arguments), call).await
     }
 
-    /// Runs a script that only reads, with the account that it is listed with.
+    /// Runs a read-only script with the account that the catalogue lists for it.
     pub async fn run(
         &self,
         spec: &NodeSpec,
@@ -346,8 +340,8 @@ impl Pool {
         Ok(self.put_after_login(spec, account, question, call).await??)
     }
 
-    /// Puts a question. A connection that had died in the meantime is replaced once. The outer error is that of the
-    /// connection or the login, the inner one that of the question.
+    /// Executes a query, and retries once on a new connection if the pooled one is stale. The outer error is from
+    /// connecting or logging in, the inner one from the query.
     async fn put_after_login(
         &self,
         spec: &NodeSpec,

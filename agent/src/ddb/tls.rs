@@ -1,17 +1,17 @@
-//! TLS towards nodes that have it on (`enableHTTPS`), always with verification.
+//! TLS to nodes that enable it (`enableHTTPS`), always with verification.
 
 use std::{fmt, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use tokio_rustls::TlsConnector;
 
-/// How to trust nodes.
+/// The TLS client configuration for connections to nodes.
 #[derive(Clone)]
 pub struct Tls {
     pub(super) connector: TlsConnector,
     /// The name in the nodes' certificates, where it is not the address.
     pub(super) name: Option<ServerName<'static>>,
-    /// Only controllers have it on.
+    /// Only controllers have TLS enabled.
     pub controllers_only: bool,
 }
 
@@ -22,8 +22,8 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Trusts exactly the authorities in a PEM text; `name` is what the nodes' certificates say
-    /// where they do not name the address. Fails with a text for people.
+    /// Trusts exactly the CAs in a PEM text. `name` is the name in the nodes' certificates, if that is not their
+    /// address. The error is a human-readable message.
     pub fn new(ca_pem: &[u8], name: Option<&str>) -> Result<Self, String> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem) {
@@ -48,7 +48,7 @@ impl Tls {
         Ok(Self { connector, name, controllers_only: false })
     }
 
-    /// Returns the name that the node at `host` must prove.
+    /// Returns the name that the certificate of the node at `host` must have.
     pub(super) fn name_of(&self, host: &str) -> Option<ServerName<'static>> {
         self.name.clone().or_else(|| ServerName::try_from(host.to_owned()).ok())
     }

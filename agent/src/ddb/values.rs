@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-/// DolphinDB's NULL among whole numbers.
+/// DolphinDB's integer NULL.
 pub(super) const NULL: i64 = i64::MIN;
-/// DolphinDB's NULL among reals.
+/// DolphinDB's floating-point NULL.
 pub(super) const NULL_REAL: f64 = -f64::MAX;
 
 /// Elements, keys or columns in an excerpt.
@@ -17,15 +17,15 @@ const EXCERPT_LETTERS: usize = 200;
 /// The elements of a vector.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Data {
-    /// BOOL, whole numbers, and times in their type's own unit. The smallest number is NULL.
+    /// BOOL, integers, and times in their type's own unit. The minimum value is NULL.
     Whole(Vec<i64>),
     /// FLOAT and DOUBLE.
     Real(Vec<f64>),
-    /// STRING, SYMBOL, what functions are called, and UUIDs in their written form. NULL is empty.
+    /// STRING, SYMBOL, function names, and UUIDs as text. NULL is empty.
     Text(Vec<String>),
     /// ANY: each element has a type of its own.
     Any(Vec<Value>),
-    /// So many elements of a type that no call reads, like decimals and array vectors.
+    /// The element count of a type that is skipped, like decimals and array vectors.
     Unread(usize),
 }
 
@@ -41,60 +41,58 @@ pub struct Vector {
 /// A DolphinDB dictionary.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Dictionary {
-    /// Its keys, in the order in which they came.
+    /// The keys, in wire order.
     pub keys: Vector,
-    /// Values, as many.
+    /// One value per key.
     pub values: Vector,
 }
 
 /// A table; every column has `rows` elements.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Table {
-    /// How many rows it has.
     pub rows: usize,
     /// Names and columns.
     pub columns: Vec<(String, Vector)>,
 }
 
-/// What a node answers.
+/// A node's response.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// The node sent no object.
     Nothing,
-    /// A scalar, kept as a vector of one element.
+    /// A scalar, stored as a vector of one element.
     Scalar(Vector),
     /// A vector, a pair or a set.
     Vector(Vector),
-    /// A matrix. Nobody reads what is in one.
+    /// A matrix. Its contents are skipped.
     Matrix,
     Dictionary(Box<Dictionary>),
     Table(Table),
 }
 
 impl Vector {
-    /// Makes a vector of strings.
+    /// Creates a STRING vector.
     pub fn text<S: Into<String>>(texts: impl IntoIterator<Item = S>) -> Self {
         let texts = texts.into_iter().map(Into::into).collect();
         Self { kind: DataType::Text, data: Data::Text(texts) }
     }
 
-    /// Makes a vector of INT.
+    /// Creates an INT vector.
     pub fn int(values: Vec<i32>) -> Self {
         let values = values.into_iter().map(|value| widened(value, i32::MIN)).collect();
         Self { kind: DataType::Int, data: Data::Whole(values) }
     }
 
-    /// Makes a vector of LONG.
+    /// Creates a LONG vector.
     pub const fn long(values: Vec<i64>) -> Self {
         Self { kind: DataType::Long, data: Data::Whole(values) }
     }
 
-    /// Makes a vector of TIMESTAMP: milliseconds since 1970.
+    /// Creates a TIMESTAMP vector: milliseconds since the Unix epoch.
     pub const fn timestamp(values: Vec<i64>) -> Self {
         Self { kind: DataType::Timestamp, data: Data::Whole(values) }
     }
 
-    /// Returns the number of elements.
     pub const fn len(&self) -> usize {
         match &self.data {
             Data::Whole(numbers) => numbers.len(),
@@ -105,12 +103,11 @@ impl Vector {
         }
     }
 
-    /// Tells whether there is no element.
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Tells whether an element is NULL or an empty text, or is not there.
+    /// Whether an element is NULL, an empty string, or out of range.
     pub fn is_null(&self, at: usize) -> bool {
         match &self.data {
             Data::Whole(numbers) => numbers.get(at).is_none_or(|number| *number == NULL),
@@ -122,7 +119,7 @@ impl Vector {
         }
     }
 
-    /// Returns a text without copying it; none for other types.
+    /// Borrows a string element; `None` for other types.
     pub fn str(&self, at: usize) -> Option<&str> {
         match &self.data {
             Data::Text(texts) => texts.get(at).map(String::as_str),
@@ -131,7 +128,7 @@ impl Vector {
         }
     }
 
-    /// Returns a whole number; none for other types.
+    /// Returns an integer element; `None` for other types.
     fn whole(&self, at: usize) -> Option<i64> {
         match &self.data {
             Data::Whole(numbers) => numbers.get(at).copied().filter(|number| *number != NULL),
@@ -140,7 +137,7 @@ impl Vector {
         }
     }
 
-    /// Returns a real number; none for other types.
+    /// Returns a floating-point element; `None` for other types.
     fn real(&self, at: usize) -> Option<f64> {
         match &self.data {
             Data::Real(numbers) => numbers.get(at).copied().filter(|number| *number != NULL_REAL),
@@ -149,13 +146,13 @@ impl Vector {
         }
     }
 
-    /// Returns an element as text: texts, UUIDs, whole numbers. None for null and the rest.
+    /// Returns a string, UUID or integer element as text. `None` for NULL and other types.
     pub fn word(&self, at: usize) -> Option<Cow<'_, str>> {
         let text = self.str(at).map(Cow::Borrowed);
         text.or_else(|| Some(Cow::Owned(self.whole(at)?.to_string())))
     }
 
-    /// Returns an element as a whole number; BOOL counts as 0 and 1, a text if it is a number.
+    /// Returns an element as an integer. BOOL counts as 0 and 1; a string is parsed.
     pub fn integer(&self, at: usize) -> Option<i64> {
         self.whole(at).or_else(|| self.str(at)?.trim().parse().ok())
     }
@@ -167,7 +164,7 @@ impl Vector {
         self.real(at).or_else(whole).or_else(|| self.str(at)?.trim().parse().ok())
     }
 
-    /// Returns an element as yes or no; numbers count as "not 0".
+    /// Returns an element as a boolean; a non-zero number is true.
     pub fn boolean(&self, at: usize) -> Option<bool> {
         match self.str(at) {
             Some("1" | "true") => Some(true),
@@ -199,7 +196,7 @@ impl Vector {
 }
 
 impl Table {
-    /// Finds a column by name, exactly or else whatever the case: versions differ in it.
+    /// Finds a column by exact name, else case-insensitively: the case differs between versions.
     pub fn column(&self, name: &str) -> Option<&Vector> {
         self.columns
             .iter()
@@ -210,7 +207,7 @@ impl Table {
 }
 
 impl Dictionary {
-    /// Finds the place of a key and its value.
+    /// Returns the index of a key and its value.
     pub fn place(&self, key: &str) -> Option<usize> {
         (0..self.keys.len()).find(|&at| self.keys.str(at) == Some(key))
     }
@@ -220,24 +217,24 @@ impl Dictionary {
         self.place(key).and_then(|at| self.values.word(at)).map(Cow::into_owned)
     }
 
-    /// Returns the value of a key as it is, where the values are of any form.
+    /// Returns the value of a key as it is, if the values are of type ANY.
     pub fn value(&self, key: &str) -> Option<&Value> {
         self.place(key).and_then(|at| self.values.value(at))
     }
 }
 
 impl Value {
-    /// Makes a STRING.
+    /// Creates a STRING scalar.
     pub fn text(text: impl Into<String>) -> Self {
         Self::Scalar(Vector::text([text.into()]))
     }
 
-    /// Makes a BOOL.
+    /// Creates a BOOL scalar.
     pub fn bool(yes: bool) -> Self {
         Self::Scalar(Vector { kind: DataType::Bool, data: Data::Whole(vec![i64::from(yes)]) })
     }
 
-    /// Makes an INT.
+    /// Creates an INT scalar.
     pub fn int(number: i32) -> Self {
         Self::Scalar(Vector::int(vec![number]))
     }
@@ -254,17 +251,17 @@ impl Value {
         if let Self::Scalar(vector) = self { Some(vector) } else { None }
     }
 
-    /// Returns a scalar's text.
+    /// Returns a scalar as text.
     pub fn word(&self) -> Option<String> {
         self.scalar().and_then(|vector| vector.word(0)).map(Cow::into_owned)
     }
 
-    /// Returns a scalar's whole number.
+    /// Returns a scalar as an integer.
     pub fn integer(&self) -> Option<i64> {
         self.scalar().and_then(|vector| vector.integer(0))
     }
 
-    /// Returns a scalar's yes or no.
+    /// Returns a scalar as a boolean.
     pub fn boolean(&self) -> Option<bool> {
         self.scalar().and_then(|vector| vector.boolean(0))
     }
@@ -277,7 +274,7 @@ impl Value {
         if let Self::Dictionary(dictionary) = self { Some(dictionary) } else { None }
     }
 
-    /// Shows the first values on one line, for a person who has to judge an unreadable answer.
+    /// Formats the first values on one line, to help diagnose an unreadable response.
     pub fn excerpt(&self) -> String {
         let text = match self {
             Self::Nothing => "NULL".to_owned(),
@@ -300,20 +297,20 @@ impl Value {
         if letters.next().is_some() { head + "…" } else { head }
     }
 
-    /// Tells whether there is nothing in it: no object, a null scalar, or an empty text.
+    /// Whether this is no object, a NULL scalar, or an empty string.
     pub fn is_null(&self) -> bool {
         matches!(self, Self::Nothing) || self.scalar().is_some_and(|vector| vector.is_null(0))
     }
 }
 
-/// Joins the first items, and shows that there are more.
+/// Joins the first items, with an ellipsis if there are more.
 fn first_of(mut items: impl Iterator<Item = String>) -> String {
     let mut first: Vec<String> = items.by_ref().take(EXCERPT_ITEMS).collect();
     first.extend(items.next().map(|_| "…".to_owned()));
     first.join(", ")
 }
 
-/// Widens a whole number. The smallest one of each type is its NULL.
+/// Widens an integer. The minimum of each type is its NULL.
 pub(super) fn widened<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
     if number == null { NULL } else { number.into() }
 }

@@ -1,4 +1,4 @@
-//! What a server folder says of its cluster: nodes, settings, plugins, and what is wrong with the files.
+//! Offline inspection of a server directory: nodes, settings, plugins, and errors in the files.
 
 use std::{
     collections::BTreeMap,
@@ -22,24 +22,24 @@ use crate::{
     packages::{self, Plugin},
 };
 
-/// Where the configuration lies below the folder that a person names: the vendor's own place, and those
-/// that sites choose.
+/// Where the configuration may be, relative to the given directory: the vendor's default, and locations that sites
+/// choose.
 const CONFIG: [&str; 5] =
     ["clusterDemo/config", "server/clusterDemo/config", "config", "server/config", ""];
 const CLUSTER_FILES: [&str; 4] = ["cluster.nodes", "controller.cfg", "agent.cfg", "cluster.cfg"];
-/// Where plugins lie, each in a folder of its own or all in one.
+/// Where plugins may be, each in its own directory or all in one.
 const PLUGINS: [&str; 3] = ["plugins", "server/plugins", ""];
 
-/// Why a folder says nothing.
+/// Why a directory cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the folder `{}` does not exist", .0.display())]
     Missing(PathBuf),
     #[error("`{}` cannot be read: {why}", folder.display())]
     Unreadable {
-        /// The folder that was to be listed.
+        /// The directory that was to be listed.
         folder: PathBuf,
-        /// What the operating system says.
+        /// The OS error.
         why: io::Error,
     },
     #[error("`{}` is a file: name the folder that it lies in", .0.display())]
@@ -58,7 +58,7 @@ pub struct ConfiguredNode {
     role: NodeRole,
     address: String,
     port: u16,
-    /// It is of the host that the files come from.
+    /// The node belongs to the host that the files come from.
     own: bool,
 }
 
@@ -70,7 +70,7 @@ pub struct ConfigProblem {
     text: String,
 }
 
-/// The result of inspecting a server folder offline.
+/// The result of inspecting a server directory offline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FolderInspection {
     nodes: Vec<ConfiguredNode>,
@@ -80,11 +80,11 @@ pub struct FolderInspection {
     problems: Vec<ConfigProblem>,
     /// Files that are still the package's examples and say nothing about this cluster.
     unused: Vec<String>,
-    /// What a person should know although nothing is wrong with the files.
+    /// Hints for the operator that are not errors.
     remarks: Vec<String>,
 }
 
-/// Reads a server folder.
+/// Inspects a server directory.
 pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
     let unreadable = |why: io::Error| {
         if why.kind() == io::ErrorKind::NotFound {
@@ -99,7 +99,7 @@ pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
     let config = config_folder(folder);
     let places = ConfigPaths::within(&config);
     let mut configured = DdbConfig::load(&places);
-    // On the host itself a copied file can be told from its own.
+    // On the host itself, a file copied from another host can be detected.
     configured.believe(&places, &SeenSites::new(), &is_here);
     let nodes = configured.named();
     let mut problems: Vec<ConfigProblem> =
@@ -131,7 +131,7 @@ pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
     Ok(FolderInspection { nodes, settings, plugins, problems, unused, remarks })
 }
 
-/// The folder of the cluster's files; else the first one with any `.cfg`, else the one named.
+/// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
 fn config_folder(folder: &Path) -> PathBuf {
     let places = || CONFIG.iter().map(|place| folder.join(place));
     let has_cluster = |place: &PathBuf| CLUSTER_FILES.iter().any(|file| place.join(file).is_file());
@@ -205,7 +205,7 @@ impl ConfigProblem {
 }
 
 impl FolderInspection {
-    /// Prints tables for people.
+    /// Prints human-readable tables.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let mut rows: Vec<[String; 5]> =
             vec![["NODE", "ROLE", "ADDRESS", "PORT", "OWN"].map(str::to_owned)];
@@ -257,7 +257,7 @@ impl FolderInspection {
     }
 }
 
-/// Lists it. `nodes` are all that the files name, `files` all settings by file.
+/// Collects hints for the operator. `nodes` are all configured nodes, `files` all settings by file.
 fn remarks(
     configured: &DdbConfig,
     nodes: &[NodeSpec],
@@ -266,12 +266,12 @@ fn remarks(
     let copied = configured.copied.as_ref().map(|copied| format!("{copied}. It is not used here"));
     let all = [&configured.controller_cfg, &configured.agent_cfg, &configured.cluster_cfg];
     let joined = all.into_iter().flat_map(joined_volumes);
-    // Without it the files do not name all nodes.
+    // Without the node list, the files do not name all nodes.
     let is_listed = matches!(configured.nodes, Observed::Known(Some(_)));
     copied.into_iter().chain(joined).chain(shape(nodes, files, is_listed)).collect()
 }
 
-/// `volumes` that look as if a colon stood between folders, as in `PATH`.
+/// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`.
 fn joined_volumes(cfg: &Properties) -> Vec<String> {
     let is_joined = |folder: &&str| folder.starts_with('/') && folder.contains(":/");
     let folders = cfg.all("volumes").flat_map(|value| value.split(',').map(str::trim));
@@ -283,7 +283,7 @@ fn joined_volumes(cfg: &Properties) -> Vec<String> {
     folders.filter(is_joined).map(remark).collect()
 }
 
-/// A cluster that cannot be upgraded host by host, whatever its files say otherwise.
+/// A remark if the topology prevents a rolling upgrade, whatever the other settings are.
 fn shape(
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,

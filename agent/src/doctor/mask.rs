@@ -1,8 +1,8 @@
-//! Takes names, addresses and secrets out of a record, so that it can be sent to somebody else.
+//! Redacts names, addresses and secrets in a report, so that it can be shared.
 //!
-//! What is known to be a name (aliases, hosts, users, tables) is replaced first. Of the rest only words stay
-//! that are Grayfin's, DolphinDB's or plain English, as `words.txt` lists them: a name that nobody thought
-//! of is an unknown word, and is replaced as well. The same name has the same mask everywhere.
+//! Known names (aliases, hosts, users, tables) are replaced first. Of the rest, only Grayfin's, DolphinDB's and plain
+//! English words on the allowlist `mask_words.txt` stay: an unforeseen name is an unknown word, and is replaced as
+//! well. The same name gets the same mask everywhere.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::{ddb::catalogue, doctor::DoctorReport};
 
-/// Fields whose texts are one of a few that we or DolphinDB's makers chose.
+/// Fields whose values come from a small set defined by Grayfin or DolphinDB.
 const KEPT: [&str; 21] = [
     "answered",
     "arguments",
@@ -38,11 +38,11 @@ const KEPT: [&str; 21] = [
     "version_cap",
     "why",
 ];
-/// Columns and keys of answers: new ones must stay readable, for they are what a report is for.
+/// Column and key names of responses. Unknown ones must stay readable: they are the purpose of a report.
 const COLUMN: &str = "column";
-/// What is unknown has its reason beside it, in free text.
+/// An unknown fact carries its reason as free text.
 const UNKNOWN: &str = "unknown";
-/// A fact's value stands below its field.
+/// A known fact's value is nested under its field.
 const KNOWN: &str = "known";
 
 /// How much of a text survives redaction.
@@ -52,12 +52,11 @@ enum MaskRule {
     Keep,
     /// All but known names and addresses.
     Names,
-    /// Known words alone.
+    /// Only allowlisted words.
     Words,
 }
 
-/// Returns the same record without names. `users` are those of the accounts, `machine` is the name that the
-/// operating system has.
+/// Returns a redacted copy of the report. `users` are the account names, `machine` is the OS hostname.
 pub fn masked(
     record: &DoctorReport,
     users: &[String],
@@ -66,7 +65,7 @@ pub fn masked(
     let mut masks = Masks::new(record.versions().into_values());
     name_all(&mut masks, record, users, machine);
     let mut bare = record.clone();
-    // Says nothing to anybody else.
+    // Meaningless to the recipient.
     bare.host.boot_id.clear();
     bare.masked = true;
     let mut document = serde_json::to_value(&bare)?;
@@ -74,7 +73,7 @@ pub fn masked(
     serde_json::from_value(document)
 }
 
-/// Gives everything a mask that is known to be a name.
+/// Assigns a mask to every known name.
 fn name_all(masks: &mut Masks, record: &DoctorReport, users: &[String], machine: &str) {
     let (host, cluster) = (&record.host, &record.cluster);
     let live = cluster.nodes.known().into_iter().flatten().map(|node| &node.spec);
@@ -96,7 +95,7 @@ fn name_all(masks: &mut Masks, record: &DoctorReport, users: &[String], machine:
     users.iter().for_each(|user| masks.name(NameKind::User, user));
     cluster.zones.iter().for_each(|zone| masks.name(NameKind::Name, &zone.name));
     for object in host.memory.known().into_iter().flatten() {
-        // `host:port:alias/table/action`: each word of it is a name, also one that is in the dictionary.
+        // `host:port:alias/table/action`: each word is a name, even if it is on the allowlist.
         let words = object.name.split(|c: char| !c.is_alphanumeric() && c != '_');
         words.for_each(|word| masks.name(NameKind::Name, word));
     }
@@ -126,11 +125,11 @@ fn replace(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
     }
 }
 
-/// Words that may stay.
+/// The allowlist of words that are not redacted.
 const WORDS: &str = include_str!("mask_words.txt");
-/// A name is not longer.
+/// The maximum length of a name.
 const NAME_MAX: usize = 256;
-/// What names are made of, beside letters and digits.
+/// Characters allowed in names, besides letters and digits.
 const INSIDE: [char; 4] = ['_', '.', '-', ':'];
 
 /// The category of a redacted name.
@@ -162,14 +161,14 @@ impl NameKind {
 struct Masks {
     known: HashMap<String, String>,
     counts: BTreeMap<NameKind, usize>,
-    /// In small letters.
+    /// Lowercase.
     words: HashSet<String>,
     /// Versions look like addresses.
     versions: HashSet<String>,
 }
 
 impl Masks {
-    /// Knows no name yet. `versions` may stay.
+    /// Starts with no known names. `versions` are not redacted.
     fn new<'a>(versions: impl Iterator<Item = &'a DdbVersion>) -> Self {
         let mut words: HashSet<String> = WORDS.split_whitespace().map(str::to_owned).collect();
         let ours = catalogue::functions().flat_map(|it| [it.name, it.arguments, it.without]);
@@ -181,7 +180,7 @@ impl Masks {
         Self { known: HashMap::new(), counts: BTreeMap::new(), words, versions }
     }
 
-    /// Gives a name its mask, if it has none yet. Numbers alone are no names.
+    /// Assigns a mask to a name, if it has none yet. Plain numbers are not names.
     fn name(&mut self, what: NameKind, name: &str) {
         if name.chars().any(char::is_alphabetic) || name.parse::<IpAddr>().is_ok() {
             self.mask(what, name);
@@ -199,7 +198,7 @@ impl Masks {
         mask
     }
 
-    /// Replaces names and addresses, and with `strict` every word that is not in the list.
+    /// Replaces names and addresses, and with `strict` every word that is not on the allowlist.
     fn text(&mut self, text: &str, strict: bool) -> String {
         let mut shown = String::new();
         let mut rest = text;
@@ -213,7 +212,7 @@ impl Masks {
         shown + rest
     }
 
-    /// Reads the next name or word at the beginning of a text: how long it is, and what to show for it.
+    /// Reads the name or word at the start of a text. Returns its length and its replacement.
     fn next(&mut self, from: &str, strict: bool) -> (usize, String) {
         let inside = |c: char| c.is_alphanumeric() || INSIDE.contains(&c);
         let end = from.char_indices().take(NAME_MAX).find(|(_, c)| !inside(*c));
@@ -221,7 +220,7 @@ impl Masks {
             || from.char_indices().nth(NAME_MAX).map_or(from.len(), |(at, _)| at),
             |(at, _)| at,
         );
-        // The longest name that it begins with: `db1.example` before `db1`.
+        // Match the longest prefix: `db1.example` before `db1`.
         let mut name = from.split_at(end).0;
         loop {
             name = name.trim_end_matches(INSIDE);
@@ -241,7 +240,7 @@ impl Masks {
         (name.len(), if stays { name.to_owned() } else { self.mask(NameKind::Name, name) })
     }
 
-    /// Tells whether a word is in the list, or a number, perhaps with its unit, or an error code.
+    /// Whether a word is on the allowlist, a number with an optional unit, or an error code.
     fn may_stay(&self, word: &str) -> bool {
         let bare = word.trim_start_matches(|c: char| c.is_ascii_digit());
         let is_code = ["GF", "S"].iter().any(|front| {

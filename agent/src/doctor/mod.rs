@@ -1,10 +1,10 @@
-//! `grayfin-agent doctor`: says what can be found out about DolphinDB on this host, and changes nothing.
+//! `grayfin-agent doctor`: read-only diagnosis of DolphinDB on this host.
 //!
-//! - [`files`] reads a server folder. It needs neither a configuration of ours nor a node that runs, so that
-//!   a site can look before it installs anything.
-//! - A [`DoctorReport`] is a look at a cluster that runs, with the readers of a rollout. [`evaluate`] says what a rollout can
-//!   rely on.
-//! - A report is a record without names, to be sent to somebody else: `mask` takes them out.
+//! - [`files`] inspects a server directory. It needs neither a Grayfin configuration nor a running node, so a site can
+//!   check before it installs anything.
+//! - A [`DoctorReport`] is a probe of a running cluster, with the same readers as a rollout. [`evaluate`] decides what
+//!   a rollout can rely on.
+//! - A report file is meant to be shared: `mask` redacts the names in it.
 
 pub mod files;
 mod mask;
@@ -30,32 +30,32 @@ use crate::probe::{ApiCheckResult, Prober};
 pub use mask::masked;
 pub use rows::{Row, RowCategory, evaluate};
 
-/// The form of this document; one with a higher number is refused.
+/// The report's format version; a higher one is rejected.
 const FORM: u32 = 1;
 
 /// The result of `grayfin-agent doctor`, as `--report` writes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DoctorReport {
-    /// The form of this document.
+    /// The report's format version.
     pub form: u32,
-    /// The version of the program that looked.
+    /// The version of the binary that probed.
     pub grayfin: String,
-    /// When it looked.
+    /// When the probe ran.
     pub made: String,
-    /// Names and addresses are replaced.
+    /// Names and addresses are redacted.
     pub masked: bool,
-    /// Every question by itself.
+    /// The result of each individual API call.
     pub tried: Vec<ApiCheckResult>,
-    /// What a coordinator would be told of this host.
+    /// The host facts that a coordinator would receive.
     pub host: HostFacts,
-    /// What it would be told of the cluster.
+    /// The cluster facts that a coordinator would receive.
     pub cluster: ClusterFacts,
 }
 
 impl DoctorReport {
-    /// Looks at a cluster from this host.
+    /// Probes a cluster from this host.
     pub async fn diagnose(prober: &Prober) -> Self {
-        // Nobody is connected to a coordinator here, and no ledger is opened.
+        // There is no coordinator connection here, and no ledger is opened.
         let standing = AgentStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             generation: Generation(0),
@@ -83,7 +83,7 @@ impl DoctorReport {
         }
     }
 
-    /// The version of every node that told one.
+    /// The version of every node that reported one.
     pub fn versions(&self) -> BTreeMap<&NodeAlias, &DdbVersion> {
         let own = self.host.nodes.iter().map(|node| (&node.spec.alias, &node.version));
         let live = self.cluster.nodes.known().into_iter().flatten();
@@ -108,13 +108,13 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// Names could not be taken out, so nothing was written.
+    /// Redaction failed, so nothing was written.
     #[error("no report was written, for the names in it could not be masked")]
     Unmasked(#[source] serde_json::Error),
     #[error("`{}` is not a report of `grayfin-agent doctor --report FILE`", file.display())]
     Other {
         file: PathBuf,
-        /// Where it stops being one.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
@@ -126,7 +126,7 @@ pub enum Error {
     },
 }
 
-/// Refuses a file that exists or has no folder: to be asked before a long look.
+/// Fails if the file exists or its directory does not. Call it before a long probe.
 pub fn ensure_new(file: &Path) -> Result<(), Error> {
     if file.symlink_metadata().is_ok() {
         return Err(Error::Exists(file.to_owned()));
@@ -136,7 +136,7 @@ pub fn ensure_new(file: &Path) -> Result<(), Error> {
     found.map_err(|source| Error::Io { what: "write", file: file.to_owned(), source })
 }
 
-/// Writes a record without names into a new file that only its owner reads.
+/// Writes a redacted report to a new file that only its owner can read.
 pub fn write_report(file: &Path, record: &DoctorReport, users: &[String]) -> Result<(), Error> {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let masked = masked(record, users, &machine).map_err(Error::Unmasked)?;
@@ -151,7 +151,7 @@ pub fn write_report(file: &Path, record: &DoctorReport, users: &[String]) -> Res
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
     let mut opened = opened.map_err(failed)?;
     opened.write_all(&text).and_then(|()| opened.sync_all()).map_err(|source| {
-        // Half a report is of no use to anybody.
+        // A partial report is useless.
         drop(std::fs::remove_file(file));
         failed(source)
     })
@@ -186,25 +186,25 @@ pub fn parse_report(file: &Path, bytes: &[u8]) -> Result<DoctorReport, Error> {
 const WIDTHS: [usize; 4] = [2, 26, 22, 24];
 /// Where the details of a row begin.
 const INDENT: &str = "        ";
-/// How wide they are.
+/// The width of the details.
 const DETAIL: usize = 72;
 
-/// What was found, judged.
+/// The evaluation of a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Findings {
     /// A rollout can rely on everything.
     pub well: bool,
     pub cluster: String,
-    /// The host that looked.
+    /// The host that ran the probe.
     pub host: String,
-    /// When the host was looked at, in UTC.
+    /// When the host was probed, in UTC.
     pub made: String,
-    /// One for each thing that was looked at.
+    /// One for each item that was checked.
     pub rows: Vec<Row>,
 }
 
 impl Findings {
-    /// Judges a record.
+    /// Evaluates a report.
     pub fn of(record: &DoctorReport) -> Self {
         let rows = evaluate(record);
         Self {
@@ -221,7 +221,7 @@ impl Findings {
         self.rows.iter().filter(|row| !row.rely)
     }
 
-    /// Prints a table, and what to do about each bad row.
+    /// Prints a table, and the remedy for each failed row.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let Self { cluster, host, made, .. } = self;
         writeln!(out, "Cluster {cluster} as seen from {host}, {made}")?;
@@ -264,10 +264,10 @@ impl Findings {
     }
 }
 
-/// Names that a list has; more are counted.
+/// How many names a list shows; the rest are counted.
 const LISTED_MAX: usize = 4;
 
-/// Writes names with commas; the rest of a long list is counted.
+/// Joins names with commas; the rest of a long list is counted.
 fn names_in_a_line<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let shown = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
@@ -277,13 +277,12 @@ fn names_in_a_line<'a>(names: impl Iterator<Item = &'a str>) -> String {
     }
 }
 
-/// Prints rows with columns below each other, however wide they are.
+/// Prints rows in aligned columns of unlimited width.
 fn whole_table<const N: usize>(out: &mut impl Write, rows: &[[String; N]]) -> io::Result<()> {
     table(out, rows, [usize::MAX; N])
 }
 
-/// Prints rows with columns below each other. No column is wider than its limit: what is longer goes on in
-/// the next line.
+/// Prints rows in aligned columns. A cell wider than its column's limit is wrapped.
 fn table<const N: usize>(
     out: &mut impl Write,
     rows: &[[String; N]],
@@ -314,7 +313,7 @@ fn table<const N: usize>(
     Ok(())
 }
 
-/// Breaks a text between words; a word that is too long keeps a line for itself. A line that fits stays as it is.
+/// Wraps a text between words; an overlong word gets its own line. A line that fits is unchanged.
 fn fold(text: &str, limit: usize) -> Vec<String> {
     if text.chars().count() <= limit && !text.contains(char::is_control) {
         return vec![text.to_owned()];

@@ -1,4 +1,4 @@
-//! Whether a rollout can rely on what was found: the same words for a look just made and for a report.
+//! Evaluates whether a rollout can rely on the findings. A live probe and a saved report give the same text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::{
     probe::{ApiCheckFailure, ApiCheckOutcome, ApiCheckResult},
 };
 
-/// What to do where DolphinDB answers as nobody here expects.
+/// The remedy for an unexpected response from DolphinDB.
 const SEND: &str =
     "write a report with `grayfin-agent doctor --report FILE` and send it to the makers of Grayfin";
 
@@ -29,7 +29,7 @@ const SEND: &str =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RowCategory {
-    /// A question to DolphinDB.
+    /// A DolphinDB API call.
     Call,
     Host,
     /// The whole cluster.
@@ -40,16 +40,16 @@ pub enum RowCategory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Row {
     pub part: RowCategory,
-    /// The thing: a function, a file, a node, a fact.
+    /// The subject: a function, a file, a node or a fact.
     pub about: String,
     pub expected: String,
     pub came: String,
     /// A rollout can rely on it.
     pub rely: bool,
-    /// What follows where it cannot.
+    /// The consequence if a rollout cannot rely on it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
-    /// What to do then.
+    /// What to do in that case.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
@@ -68,12 +68,12 @@ impl Row {
         }
     }
 
-    /// Turns it into one that a rollout cannot rely on.
+    /// Marks the row as one that a rollout cannot rely on.
     fn bad(self, effect: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { rely: false, effect: Some(effect.into()), remedy: Some(remedy.into()), ..self }
     }
 
-    /// A fact that must be known.
+    /// A row for a fact that must be known.
     fn fact<T>(
         part: RowCategory,
         about: &str,
@@ -89,7 +89,7 @@ impl Row {
     }
 }
 
-/// The next step for a fact that could not be found out.
+/// The remedy for an unknown fact.
 fn remedy_for(why: &str) -> &'static str {
     if why.contains("form that Grayfin does not know") {
         SEND
@@ -98,7 +98,7 @@ fn remedy_for(why: &str) -> &'static str {
     }
 }
 
-/// Judges everything that was found.
+/// Evaluates all findings of a report.
 pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
     let mut rows = call_rows(record);
     rows.extend(host_rows(record));
@@ -106,7 +106,6 @@ pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
     rows
 }
 
-/// One row for each thing.
 fn host_rows(record: &DoctorReport) -> Vec<Row> {
     let host = &record.host;
     let mut rows = vec![configured(host)];
@@ -143,7 +142,7 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     };
     let refused: BTreeSet<&str> =
         record.tried.iter().filter(|it| refused(it)).map(|it| it.function.as_str()).collect();
-    // The row about a function that was refused says so already.
+    // The row for the denied function already reports this.
     let told = |it: &Problem| it.code == Code::RightMissing && refused.contains(&*it.subject);
     rows.extend(host.problems.iter().filter(|it| !told(it)).map(|problem| {
         let row = Row::good(RowCategory::Host, &problem.subject, "nothing to fix", &problem.detail);
@@ -156,7 +155,7 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     rows
 }
 
-/// The nodes in the files of this host.
+/// The nodes in this host's configuration files.
 fn configured(host: &HostFacts) -> Row {
     let (all, own) = (host.configured.len(), host.nodes.len());
     let came = |_: &String| format!("{all} nodes, {own} of them here");
@@ -169,7 +168,7 @@ fn configured(host: &HostFacts) -> Row {
     )
 }
 
-/// A process for each node.
+/// Checks that each node has a process.
 fn processes(host: &HostFacts) -> Vec<Row> {
     let expected = "a process for each node";
     let mut rows = Vec::new();
@@ -196,7 +195,7 @@ fn processes(host: &HostFacts) -> Vec<Row> {
     rows
 }
 
-/// A node that runs and is not ready.
+/// A row for a node that is running but not ready.
 fn not_ready(node: &NodeFacts) -> Option<Row> {
     if !matches!(node.process, ProcessState::Running(_)) || node.ready == Observed::Known(true) {
         return None;
@@ -209,7 +208,7 @@ fn not_ready(node: &NodeFacts) -> Option<Row> {
     Some(row.bad("no host goes down while a node is not ready", "wait for it, and look again"))
 }
 
-/// The line that a DolphinDB controller writes when it has started up.
+/// Checks for the log line that a DolphinDB controller writes when it has started.
 fn start_marker(node: &NodeFacts) -> Option<Row> {
     let about = format!("log of {}", node.spec.alias);
     let row =
@@ -227,7 +226,7 @@ fn start_marker(node: &NodeFacts) -> Option<Row> {
     })
 }
 
-/// How controllers and DolphinDB's agents would be started again.
+/// How controllers and DolphinDB's agents would be restarted.
 fn started_by(host: &HostFacts) -> Vec<Row> {
     let by_themselves =
         |node: &&NodeFacts| matches!(node.spec.role, NodeRole::Controller | NodeRole::DdbAgent);
@@ -239,7 +238,7 @@ fn started_by(host: &HostFacts) -> Vec<Row> {
         };
         Row::good(RowCategory::Host, &about, "a unit or a command", came)
     };
-    // What stands against that has a row of its own.
+    // A problem that prevents the restart has its own row.
     let could_not = |node: &&NodeFacts| {
         let alias = node.spec.alias.as_str();
         host.problems.iter().any(|it| it.code == Code::MayNotRestart && it.subject == alias)
@@ -267,7 +266,7 @@ fn licence(host: &HostFacts) -> Row {
     row
 }
 
-/// Room for what Grayfin writes, and on the database's own volumes.
+/// Free disk space for what Grayfin writes, and on the database's own volumes.
 fn folders(host: &HostFacts) -> Row {
     let free = |volume: &VolumeFacts| format!("{} {}", volume.purpose, bytes(volume.free_bytes));
     let free: Vec<String> = host.volumes.iter().map(free).collect();
@@ -278,7 +277,7 @@ fn folders(host: &HostFacts) -> Row {
     row
 }
 
-/// What a backup would have. Parts that are only named for completeness are never copied.
+/// What a backup would contain. Optional parts are only listed, never copied.
 fn backup(host: &HostFacts) -> Row {
     let copied = host.backup.iter().filter(|part| part.class != BackupClass::Optional);
     let parts: Vec<&BackupPart> = copied.collect();
@@ -293,7 +292,7 @@ fn backup(host: &HostFacts) -> Row {
     }
 }
 
-/// Objects in memory, those first that nobody makes again.
+/// Counts in-memory objects, and those that nothing recreates after a restart.
 fn held(objects: &[grayfin_types::host::MemoryObject]) -> String {
     let lost = objects.iter().filter(|object| !object.provided_for).count();
     match (objects.len(), lost) {
@@ -303,7 +302,7 @@ fn held(objects: &[grayfin_types::host::MemoryObject]) -> String {
     }
 }
 
-/// Packages are needed for a rollout, not for a look.
+/// Packages are needed for a rollout, not for a probe.
 fn packages(host: &HostFacts) -> Row {
     let came = match host.packages.as_slice() {
         [] => "none yet".to_owned(),
@@ -312,7 +311,6 @@ fn packages(host: &HostFacts) -> Row {
     Row::good(RowCategory::Host, "packages", "the vendor's zips, if any", came)
 }
 
-/// One row for each thing.
 fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     let fact =
         |about: &str, expected: &str, value: &Observed<u64>, words: &dyn Fn(u64) -> String| {
@@ -403,19 +401,19 @@ fn chunks(found: &ChunkFacts) -> String {
     format!("{} chunks, {more}{} not settled, in {took}", found.total, found.unsettled.len())
 }
 
-/// Nodes that are named one by one; more are counted.
+/// How many nodes are listed by name; more are counted.
 const NAMED_MAX: usize = 4;
-/// Whether the fallback works is told by the row of its fact.
+/// The row of the fact shows whether the fallback works.
 const FALLBACK: &str = "not readable, a fallback is used";
-/// What to do about a login.
+/// The remedy for a failed login.
 const CREDENTIALS: &str = "correct the file that `credentials_file` names, and look again";
 
 /// Whether a rollout can rely on what a row checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum RowVerdict {
-    /// As it should be; the words say so if it is not the plain answer.
+    /// As expected. The text explains it if the response was not the usual one.
     Good(&'static str),
-    /// Nobody can rely on it.
+    /// A rollout cannot rely on it.
     Bad {
         came: String,
         /// What to do.
@@ -431,7 +429,7 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
     for function in catalogue::functions() {
         let mut groups: Vec<(RowVerdict, Vec<&NodeAlias>)> = Vec::new();
         for tried in record.tried.iter().filter(|tried| is_of(tried, function)) {
-            // One row says so for all functions.
+            // One row reports the failed login for all functions.
             if let ApiCheckOutcome::Failed { why: ApiCheckFailure::Login, text } = &tried.outcome {
                 logins.insert(function.account, text);
                 continue;
@@ -443,7 +441,7 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
                 None => groups.push((verdict, vec![&tried.node])),
             }
         }
-        // Orca's filters are not tried: whatever they answer, a rollout goes on.
+        // Orca's filters are not tried: a rollout continues whatever they return.
         let is_optional = function.may_miss && function.has_fallback;
         if groups.is_empty() && !function.needs.is_empty() && !is_optional {
             let came = format!("not asked: that needs {}", function.needs);
@@ -497,7 +495,7 @@ fn row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> Row {
     }
 }
 
-/// Names a function; where the catalogue has two of one name, with what it is asked about.
+/// The function's name, with its argument if the catalogue has two of that name.
 fn about(function: &Function) -> String {
     match function.arguments {
         more @ ("key" | "fileName") => format!("{function}({more})"),

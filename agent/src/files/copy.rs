@@ -1,4 +1,4 @@
-//! Copying files with everything that belongs to them.
+//! Copies files with all their attributes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,21 +17,20 @@ use crate::files::{
     manifest::{Digests, quick_open},
 };
 
-/// Up to this many names are flushed one by one, many at a time, so that the file system's journal
-/// takes them together. Beyond it one flush of the whole file system is quicker, though it also
-/// writes what is not ours.
+/// Up to this many entries are fsynced individually and concurrently, so that the file system's journal batches them.
+/// Beyond it one sync of the whole file system is faster, though it also flushes other processes' data.
 pub(super) const ONE_BY_ONE_MAX: usize = 512;
 
-/// Names flushed at the same time.
+/// The number of concurrent fsyncs.
 const FLUSHED_AT_ONCE: usize = 16;
 
-/// Smaller files are copied as quickly as they are made to share blocks.
+/// For smaller files a copy is as fast as a reflink.
 const SHARED_MIN: u64 = 64 << 10;
 
 /// `stat` counts blocks of this size, whatever the file system's own are.
 const STAT_BLOCK: u64 = 512;
 
-/// Makes files and the names in folders durable, whoever wrote them.
+/// Fsyncs files and directories, whoever wrote them.
 pub fn make_names_durable(
     disk: &dyn Disk,
     files: &[PathBuf],
@@ -50,8 +49,8 @@ pub fn make_names_durable(
     make_each_durable(disk, files, folders)
 }
 
-/// The same one by one, however many they are: slower, and it flushes nothing that is not ours. For work
-/// beside nodes that serve.
+/// Fsyncs each path individually, however many there are: slower, but it flushes no other process's data. For use while
+/// nodes are serving.
 pub(super) fn make_each_durable(
     disk: &dyn Disk,
     files: &[PathBuf],
@@ -67,21 +66,20 @@ pub(super) fn make_each_durable(
     })
 }
 
-/// What a copy has in it, and what belongs to it.
+/// The size, digests and attributes of a copied file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
     /// Its size in bytes.
     pub size: u64,
     /// SHA-256 in hex, for the manifest.
     pub sha256: String,
-    /// BLAKE3 in hex: tells quickly whether a file still has the same.
+    /// BLAKE3 in hex, to check quickly whether a file is unchanged.
     pub quick: String,
-    /// What belongs to it.
     pub attributes: Attributes,
 }
 
 impl Content {
-    /// What a manifest says of it.
+    /// The file's type, size and hash for a manifest.
     pub fn kind(&self) -> FileKind {
         FileKind::File { size: self.size, sha256: self.sha256.clone() }
     }
@@ -90,9 +88,9 @@ impl Content {
 /// Copies files.
 #[derive(Debug)]
 pub struct Copier<'a> {
-    /// Where to.
+    /// The disk to copy on.
     pub disk: &'a dyn Disk,
-    /// Stop flag, progress and pace.
+    /// Stop flag, progress and rate limit.
     pub control: &'a IoControl,
     /// How many threads copy.
     pub workers: usize,
@@ -101,7 +99,7 @@ pub struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    /// One for backups: owners where allowed.
+    /// A copier for backups: it sets owners where allowed.
     pub fn new(disk: &'a dyn Disk, control: &'a IoControl) -> Self {
         Self { disk, control, workers: WORKERS, owners: OwnerPolicy::WhereAllowed }
     }
@@ -123,8 +121,8 @@ impl<'a> Copier<'a> {
         Ok(done.finish().0)
     }
 
-    /// Reads a file that was found, and tells whether it has what its copy has. Fails if it is another one by now.
-    /// What its size or time say is believed only if they differ.
+    /// Reads a walked file and returns whether it matches its copy. Fails if the file was replaced since the walk. Size
+    /// and mtime are trusted only if they differ.
     pub(super) fn still_has(
         &self,
         hand: &mut WorkerBuffer,
@@ -160,8 +158,8 @@ impl<'a> Copier<'a> {
         Ok((file, metadata, attributes))
     }
 
-    /// Copies a file that was found to a name that must not exist, and is not durable afterwards. Fails if
-    /// it is another one by now, or is written meanwhile.
+    /// Copies a walked file to a name that must not exist, without fsync. Fails if the file was replaced since the
+    /// walk, or is written during the copy.
     pub(super) fn copy_found(
         &self,
         hand: &mut WorkerBuffer,
@@ -189,8 +187,7 @@ impl<'a> Copier<'a> {
             .map_err(Error::at("set owner, mode and time of", path))
     }
 
-    /// Copies what a file had when it was looked at, keeping holes as holes; the digests cover holes as
-    /// zeros.
+    /// Copies a file up to the size in `found`, preserving holes. The digests cover holes as zeros.
     fn transfer(
         &self,
         hand: &mut WorkerBuffer,
@@ -262,7 +259,7 @@ pub(super) fn changed(path: &Path, what: &str) -> Error {
     Error::SourceChanged { path: path.to_path_buf(), what: what.to_owned() }
 }
 
-/// Names what was done with a source that was found. One that is not there was removed meanwhile.
+/// Maps an I/O error on a walked source file. `NotFound` means that it was removed meanwhile.
 fn at_source(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |error| {
         if error.kind() == io::ErrorKind::NotFound {
@@ -277,7 +274,7 @@ fn seek(file: &File, to: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Where the next stretch of data begins and ends; everything is data where holes can't be asked for.
+/// The start and end of the next data extent. Without `SEEK_DATA` support everything is data.
 fn next_data(file: &File, position: u64, size: u64) -> (u64, u64) {
     match rustix::fs::seek(file, SeekFrom::Data(position)) {
         Ok(data) => {

@@ -1,4 +1,4 @@
-//! Every operation that changes a disk, and the small durable changes that are made of them.
+//! Every operation that changes a disk, and the small durable operations built on them.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use crate::files::{
     volumes::{ResolvedRequirement, Shortage, SpaceRequirement, volume_root},
 };
 
-/// Adds up needs per volume and returns the volumes that are too small.
+/// Sums the requirements per volume and returns the volumes that are too small.
 pub fn shortages(
     disk: &dyn Disk,
     needs: &[SpaceRequirement],
@@ -39,8 +39,8 @@ pub fn shortages(
     Ok(too_small(&places, floor_bytes))
 }
 
-/// A folder with a quota looks like a smaller volume on the same device. What goes there takes room of the larger one,
-/// too.
+/// A directory with a quota appears as a smaller volume on the same device. What is written there also uses space on
+/// the larger volume.
 pub(super) fn too_small(places: &[ResolvedRequirement<'_>], floor_bytes: u64) -> Vec<Shortage> {
     let mut volumes = BTreeMap::new();
     for (root, space, _) in places {
@@ -57,49 +57,49 @@ pub(super) fn too_small(places: &[ResolvedRequirement<'_>], floor_bytes: u64) ->
     volumes.into_values().filter(|volume| volume.missing_bytes() > 0).collect()
 }
 
-/// A disk. No operation follows a link at the last name of its path; on the way there, only links that
-/// can lead nobody where he may not go himself.
+/// A disk. No operation follows a symlink in the last component of its path. Earlier components are followed only if
+/// the link gives its owner no access that they lack.
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Opens a file for reading.
     fn open_read(&self, path: &Path) -> io::Result<File> {
         self.open_read_in(&Folder::above(path)?, path)
     }
-    /// The same for one of several files in an open folder; `path` is the whole path.
+    /// Opens a file for reading in an open directory; `path` is the full path.
     fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File>;
     /// Reads into the buffer; 0 at the end.
     fn read(&self, file: &File, path: &Path, buffer: &mut [u8]) -> io::Result<usize>;
-    /// Makes a file that must not exist yet.
+    /// Creates a file that must not exist yet.
     fn create_file(&self, path: &Path, mode: u32) -> io::Result<File> {
         self.create_file_in(&Folder::above(path)?, path, mode)
     }
-    /// The same for one of several files in an open folder; `path` is the whole path.
+    /// Creates a new file in an open directory; `path` is the full path.
     fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File>;
-    /// Gives a new file the blocks of another one, which both then share until one is written; false
-    /// where the file system has no such thing.
+    /// Makes a new file share the blocks of another, copy-on-write. Returns false if the file system does not support
+    /// it.
     fn share_blocks(&self, from: &File, to: &File, path: &Path) -> io::Result<bool>;
     /// Writes all bytes at the file's position.
     fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()>;
     /// Sets the length; what is added is a hole.
     fn set_len(&self, file: &File, path: &Path, length: u64) -> io::Result<()>;
-    /// Makes the file's bytes durable.
+    /// Fsyncs the file.
     fn sync_file(&self, file: &File, path: &Path) -> io::Result<()>;
-    /// Makes a folder that must not exist yet.
+    /// Creates a directory that must not exist yet.
     fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()>;
-    /// Makes the names in a folder durable.
+    /// Fsyncs a directory.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes everything below a folder durable at once, with the rest of its file system.
+    /// Syncs the whole file system that holds a directory.
     fn sync_volume(&self, path: &Path) -> io::Result<()>;
     /// Renames; fails if the new name exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Renames a file over whatever file has the new name.
+    /// Renames a file, replacing any file at the new name.
     fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file or link.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes an empty folder.
+    /// Removes an empty directory.
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes a symbolic link.
+    /// Creates a symbolic link.
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()>;
-    /// Makes a folder or a link that must not exist yet, and that nobody ever sees without what belongs to it.
+    /// Atomically creates a directory or symlink with its attributes. It must not exist yet.
     fn make(
         &self,
         new: NewEntry<'_>,
@@ -109,7 +109,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     ) -> io::Result<()>;
     /// Sets owner, mode, times and extended attributes.
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()>;
-    /// The same of an open file.
+    /// Sets the attributes of an open file.
     fn set_attributes_of(
         &self,
         file: &File,
@@ -117,7 +117,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()>;
-    /// Asks for the room on the file system of an existing path.
+    /// Returns the disk space of the file system that holds an existing path.
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
 }
 
@@ -126,8 +126,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
 pub struct RealDisk;
 
 impl RealDisk {
-    /// Opens a file that this user made, to go on with it. None if there is none, or if anybody else could
-    /// change it: then it may be anything by now.
+    /// Reopens a file that this user created, to resume work on it. `None` if it is missing, or if another user could
+    /// modify it: its content cannot be trusted then.
     pub fn reopen(&self, path: &Path) -> io::Result<Option<File>> {
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let (folder, name) = folder::above(path)?;
@@ -145,7 +145,7 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
-        // Without NONBLOCK a pipe that took a file's name would hang us.
+        // Without NONBLOCK, a FIFO put in the file's place would block the open.
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         Ok(rustix::fs::openat(&folder.0, folder::name(path)?, flags, Mode::empty())?.into())
     }
@@ -169,7 +169,7 @@ impl Disk for RealDisk {
         match rustix::fs::ioctl_ficlone(to, from) {
             Ok(()) => Ok(true),
             Err(e @ (Errno::IO | Errno::NOSPC | Errno::DQUOT)) => Err(e.into()),
-            // Another file system, or one that does not know it: each says so in its own way.
+            // A different file system, or one without reflinks: the errno varies.
             Err(_) => Ok(false),
         }
     }
@@ -191,7 +191,7 @@ impl Disk for RealDisk {
         let mode = Mode::from_raw_mode(mode);
         rustix::fs::mkdirat(&folder, name, mode)?;
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        // Whatever the mask is.
+        // Set the mode regardless of the umask.
         Ok(rustix::fs::fchmod(rustix::fs::openat(folder, name, flags, Mode::empty())?, mode)?)
     }
 
@@ -258,18 +258,18 @@ impl Disk for RealDisk {
     }
 }
 
-/// Opens a folder itself, which its names and its file system are made durable with.
+/// Opens a directory with a descriptor that fsync and syncfs accept.
 fn listed(path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(folder::open(path)?, ".", flags, Mode::empty())?.into())
 }
 
-/// Writes a file so that after a crash it has either its old or its new content, durably.
+/// Writes a file atomically and durably: after a crash it has either its old or its new content.
 pub fn write_durably(disk: &dyn Disk, path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     replace_durably(disk, path, bytes, mode).map(drop)
 }
 
-/// The same for a file that is written on: returns it open.
+/// Writes a file atomically and durably, and returns it open for further writes.
 pub fn replace_durably(
     disk: &dyn Disk,
     path: &Path,
@@ -279,14 +279,14 @@ pub fn replace_durably(
     let (parent, fresh) = (parent(path), temporary_name(path));
     remove_if_there(disk, &fresh)?;
     let file = disk.create_file(&fresh, mode).map_err(Error::at("create the file", &fresh))?;
-    // Whoever calls may have a umask that closes new files to others, as hardened servers give root.
+    // The caller may have a umask that hides new files from others, as root has on hardened servers.
     let written = file
         .set_permissions(Permissions::from_mode(mode))
         .and_then(|()| disk.write_all(&file, &fresh, bytes))
         .and_then(|()| disk.sync_file(&file, &fresh))
         .and_then(|()| disk.rename_over(&fresh, path));
     if let Err(source) = written {
-        // The half-written file is of no use; that it cannot be removed adds nothing to say.
+        // The partial file is useless, and a failure to remove it is not worth reporting.
         drop(disk.remove_file(&fresh));
         return Err(Error::at("write", path)(source));
     }
@@ -294,7 +294,7 @@ pub fn replace_durably(
     Ok(file)
 }
 
-/// The name that a file has while [`write_durably`] writes it. A life that ends there leaves it behind.
+/// The path of a file while [`write_durably`] writes it. A crash at that point leaves it behind.
 pub fn temporary_name(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -308,7 +308,7 @@ pub fn rename_durably(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Err
     sync_rename(disk, from, to)
 }
 
-/// Makes a rename durable that has happened: whoever did it may have ended before that.
+/// Fsyncs a completed rename: the process that renamed may have exited before its own fsync.
 pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     let (old, new) = (parent(from), parent(to));
     disk.sync_dir(new).map_err(Error::at("make durable", new))?;
@@ -318,8 +318,7 @@ pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error>
     Ok(())
 }
 
-/// Makes a folder durably. One that is there is made durable, too: whoever made it may have ended
-/// before that.
+/// Creates a directory durably. An existing one is made durable too: its creator may have exited before the fsync.
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), Error> {
     match disk.create_dir(path, mode) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
@@ -329,10 +328,10 @@ pub fn create_dir_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(),
     disk.sync_dir(parent).map_err(Error::at("make durable", parent))
 }
 
-/// The same with the folders above it that are missing.
+/// Creates a directory and its missing parents durably.
 pub fn create_dirs_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), Error> {
     let missing = path.ancestors().take_while(|folder| !folder.is_dir()).count();
-    // With the lowest one that is there.
+    // Include the deepest existing ancestor.
     let mut folders: Vec<&Path> = path.ancestors().take(missing + 1).collect();
     folders.reverse();
     for folder in folders.into_iter().filter(|folder| folder.parent().is_some()) {
@@ -342,8 +341,7 @@ pub fn create_dirs_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<()
     Ok(())
 }
 
-/// Removes a tree without following links; nothing there is fine, and so is what somebody else removes
-/// meanwhile.
+/// Removes a tree without following links. A missing tree, or entries removed concurrently, are no error.
 pub fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     let all = match walk_alive(path, &|_| false) {
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -371,19 +369,19 @@ fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
     }
 }
 
-// Folders and links that belong to somebody else from the beginning.
+// Directories and symlinks that belong to another user from the start.
 //
-// Made by name and given away in a second step, they are root's for a moment, in a folder that others can change. They
-// could keep root's link and give it another place, or have something else of root's given away. So each is made in a
-// folder that only we can enter, and is renamed from there.
+// If created in place and chowned afterwards, they would briefly belong to root, in a directory that others can modify.
+// Those users could keep root's link and move it, or get something else of root's chowned. So each is created in a
+// private directory and renamed from there.
 
-/// The folder that only we can enter.
+/// The staging directory, which only this user can enter.
 const PRIVATE: &str = ".grayfin-new";
 
 /// The kind of directory entry to create.
 #[derive(Debug, Clone, Copy)]
 pub enum NewEntry<'a> {
-    /// An empty folder.
+    /// An empty directory.
     Folder,
     /// A symbolic link to this target.
     Link(&'a Path),
@@ -397,7 +395,7 @@ fn make_given(
 ) -> io::Result<()> {
     let (folder, name) = folder::above(path)?;
     match rustix::fs::mkdirat(&folder, PRIVATE, Mode::RWXU) {
-        // An earlier life has ended there.
+        // Left behind by an earlier process.
         Err(Errno::EXIST) => {
             remove_tree(&RealDisk, &path.with_file_name(PRIVATE))?;
             rustix::fs::mkdirat(&folder, PRIVATE, Mode::RWXU)?;
@@ -422,7 +420,7 @@ fn enter(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = rustix::fs::openat(folder, PRIVATE, flags, Mode::empty())?;
     let found = rustix::fs::fstat(&private)?;
-    // On a volume of another machine our files may belong to `nobody`.
+    // On a network volume our files may belong to `nobody`.
     let is_ours =
         found.st_uid == rustix::process::geteuid().as_raw() || owners == OwnerPolicy::WhereAllowed;
     if is_ours && found.st_mode & 0o077 == 0 {
@@ -449,8 +447,7 @@ fn make_in(
 /// Renames; fails if the new name exists.
 fn rename(old: &OwnedFd, from: &OsStr, new: &OwnedFd, to: &OsStr) -> io::Result<()> {
     match rustix::fs::renameat_with(old, from, new, to, RenameFlags::NOREPLACE) {
-        // Kernels and file systems without the call: only we write these names, so looking
-        // first is nearly as good.
+        // The kernel or file system lacks the call. Only we write these names, so checking first is nearly as good.
         Err(Errno::NOSYS | Errno::INVAL) => {
             if rustix::fs::statat(new, to, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
                 return Err(io::ErrorKind::AlreadyExists.into());

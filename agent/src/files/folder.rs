@@ -1,10 +1,10 @@
-//! Opening a folder, or a file to read it, without being led elsewhere.
+//! Opens directories and files safely against symlink attacks.
 //!
-//! The host agent is root and works in folders that the database's account owns. Between a look at a
-//! path and its use, that account can put a link in place of any folder on the way. So every change
-//! begins with an open folder, and a link on the way there is followed only where that gives its maker
-//! nothing: it belongs to root or to us, or it leads to a folder of its own owner. What is read may be
-//! shown to people who are not root, so a link to a file must lead to one that its maker may read.
+//! The host agent runs as root and works in directories that the database's account owns. Between the check of a path
+//! and its use, that account can replace any directory in the path with a symlink. So every change starts from an open
+//! directory, and a symlink in the path is followed only if its owner gains nothing: it belongs to root or to us, or it
+//! points to a directory of its own owner. What is read may be shown to non-root users, so a symlink to a file must
+//! point to one that its owner may read.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,37 +36,37 @@ use crate::{files::Error, threads::blocks};
 /// As many links as the kernel itself follows.
 const LINKS_MAX: usize = 40;
 
-/// A name is opened, whatever it is, and nothing more.
+/// Opens an entry of any type as a bare handle.
 const NAME: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// A folder that was opened in this way, for work with many of its files: the way there is looked at once.
+/// A safely opened directory, for work on many of its files: its path is resolved only once.
 #[derive(Debug)]
 pub struct Folder(pub(super) OwnedFd);
 
 impl Folder {
-    /// Opens the folder that holds a path's last name.
+    /// Opens the parent directory of a path.
     pub fn above(path: &Path) -> io::Result<Self> {
         open(parent(path)).map(Self)
     }
 }
 
-/// The folder that holds a path's last name; the current one for a bare name.
+/// The parent directory of a path; the current directory for a bare name.
 pub(super) fn parent(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
-/// A path's last name.
+/// The last component of a path.
 pub(super) fn name(path: &Path) -> io::Result<&OsStr> {
     path.file_name().ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
-/// Opens the folder that holds a path's last name; returns it with that name.
+/// Opens the parent directory of a path; returns it with the last component.
 pub(super) fn above(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
     let name = name(path)?;
     Ok((open(parent(path))?, name))
 }
 
-/// Opens a folder, to work in it by names.
+/// Opens a directory for use with `*at` calls.
 pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     blocks();
     let flags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -74,7 +74,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     match rustix::fs::openat2(CWD, path, flags, Mode::empty(), plain) {
         Ok(folder) => Ok(folder),
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
-        // There is a link on the way, or the kernel does not know this call: it came with 5.6.
+        // The path contains a symlink, or the kernel lacks `openat2` (added in 5.6).
         Err(_) => {
             let here = name_by_name(path, OpenPurpose::Change)?;
             Ok(rustix::fs::openat(&here, ".", flags, Mode::empty())?)
@@ -85,14 +85,14 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
 /// Opens a file to read it.
 pub(crate) fn open_file(path: &Path) -> io::Result<File> {
     blocks();
-    // Without NONBLOCK a pipe that took a file's name would hang us.
+    // Without NONBLOCK, a FIFO put in the file's place would block the open.
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     match rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
         Ok(file) => Ok(file.into()),
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         Err(_) => {
             let named = name_by_name(path, OpenPurpose::Reading)?;
-            // Opening some devices does something.
+            // Opening some devices has side effects.
             if FileType::from_raw_mode(rustix::fs::fstat(&named)?.st_mode) != FileType::RegularFile
             {
                 return Err(io::Error::other("it is not a file"));
@@ -112,10 +112,10 @@ enum OpenPurpose {
 
 /// Another user's symlink whose target is still being resolved.
 struct FollowedLink {
-    /// So many names come behind it.
+    /// The number of path components after the link.
     behind: usize,
     maker: u32,
-    /// Its maker could have gone the whole way from there.
+    /// The link's owner could traverse every directory from there on.
     may_pass: bool,
 }
 
@@ -190,9 +190,9 @@ fn names(path: &Path) -> impl Iterator<Item = OsString> {
     })
 }
 
-/// Writes a path as text: what is not UTF-8, control characters and `%` become `%XX`.
+/// Encodes a path as text: invalid UTF-8, control characters and `%` become `%XX`.
 pub fn encode_path(path: &Path) -> String {
-    // Nearly all: letter by letter would take longer than the look at the file.
+    // Fast path for nearly all names: encoding each character would take longer than the `stat`.
     if let Some(text) = path.to_str().filter(|text| text.bytes().all(is_plain)) {
         return text.to_owned();
     }
@@ -211,7 +211,7 @@ pub fn encode_path(path: &Path) -> String {
     out
 }
 
-/// Reads what [`encode_path`] wrote; none if the text has a bad escape or a NUL.
+/// Decodes the output of [`encode_path`]; `None` if the text has a bad escape or a NUL.
 pub fn decode_path(text: &str) -> Option<PathBuf> {
     if !text.as_bytes().contains(&b'%') && !text.as_bytes().contains(&0) {
         return Some(PathBuf::from(text));
@@ -230,7 +230,7 @@ pub fn decode_path(text: &str) -> Option<PathBuf> {
     (!bytes.contains(&0)).then(|| PathBuf::from(OsString::from_vec(bytes)))
 }
 
-/// Tells whether a byte of a path stands for itself: printable ASCII but for `%`.
+/// Whether a path byte needs no escape: printable ASCII except `%`.
 const fn is_plain(byte: u8) -> bool {
     matches!(byte, b' '..=b'~') && byte != b'%'
 }
@@ -242,20 +242,19 @@ fn escape(out: &mut String, byte: u8) {
     }
 }
 
-/// More entries than this in one tree are not ours to handle: 10 million names would need gigabytes
-/// of memory, and metadata trees have thousands.
+/// The maximum number of entries in one tree: 10 million would need gigabytes of memory, and metadata trees have
+/// thousands.
 const ENTRIES_MAX: usize = 5_000_000;
-/// Deeper than any folder of DolphinDB's; a loop made of bind mounts ends here.
+/// Deeper than any directory of DolphinDB's; stops a loop of bind mounts.
 const LEVELS_MAX: usize = 64;
 
-/// A file, folder or link in a tree, with its attributes.
+/// A file, directory or symlink in a tree, with its attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreeEntry {
-    /// Path below the tree's root, written by [`encode_path`]; empty for the root itself.
+    /// Path relative to the tree's root, encoded by [`encode_path`]; empty for the root itself.
     pub path: String,
     #[serde(flatten)]
     pub kind: FileKind,
-    /// What belongs to it.
     #[serde(flatten)]
     pub attributes: Attributes,
 }
@@ -277,7 +276,7 @@ pub enum FileKind {
         /// Where it points, written by [`encode_path`].
         target: String,
     },
-    /// A socket, pipe or device: noted, never copied.
+    /// A socket, pipe or device: recorded, never copied.
     Special,
 }
 
@@ -292,7 +291,7 @@ impl FileKind {
 }
 
 impl TreeEntry {
-    /// Returns the path below the root; none if the text is damaged or leaves the root.
+    /// Returns the path relative to the root; `None` if the text is corrupt or escapes the root.
     pub fn relative(&self) -> Option<PathBuf> {
         let path = decode_path(&self.path)?;
         let inside = path.components().all(|c| matches!(c, Component::Normal(_)));
@@ -329,7 +328,6 @@ impl From<FileStamp> for PackedStamp {
 }
 
 impl FileStamp {
-    /// Takes it from what `stat` said.
     pub fn of(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
@@ -344,9 +342,9 @@ impl FileStamp {
 /// An entry found by [`walk`].
 #[derive(Debug, Clone)]
 pub struct WalkEntry {
-    /// Path below the root; empty for the root itself.
+    /// Path relative to the root; empty for the root itself.
     pub relative: PathBuf,
-    /// What `lstat` said.
+    /// The result of `lstat`.
     pub metadata: Metadata,
 }
 
@@ -356,24 +354,24 @@ impl WalkEntry {
         encode_path(&self.relative)
     }
 
-    /// Returns its place below a root.
+    /// Returns the entry's path under `root`.
     pub fn below(&self, root: &Path) -> PathBuf {
         crate::files::below(root, &self.relative)
     }
 
-    /// Returns what tells whether it is still the same.
+    /// Returns the stamp that detects changes to the entry.
     pub fn stamp(&self) -> FileStamp {
         FileStamp::of(&self.metadata)
     }
 }
 
-/// Lists everything below `root` (and the root itself, first), parents before children, names in
-/// order, leaving out every path for which `skip` says yes together with what is below it.
+/// Lists `root` and everything under it, parents before children, sorted by name. A path for which `skip` returns true
+/// is omitted with its subtree.
 pub fn walk(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<WalkEntry>, Error> {
     list(root, skip, &|_| false)
 }
 
-/// The same of a tree that is worked in: names that go meanwhile are not there.
+/// Walks a tree that is being modified: entries that disappear meanwhile are omitted.
 pub(super) fn walk_alive(
     root: &Path,
     skip: &dyn Fn(&Path) -> bool,
@@ -412,7 +410,7 @@ fn list(
             if skip(&relative) {
                 continue;
             }
-            // In the open folder: the way there is not looked at again for each name.
+            // Relative to the open directory, so the path is not resolved again for each entry.
             let metadata = match entry.metadata() {
                 Err(e) if passes(&e) => continue,
                 metadata => metadata.map_err(Error::at("look at", root.join(&relative)))?,
@@ -437,15 +435,15 @@ const XATTR_BYTES_MAX: usize = 1 << 16;
 /// Most files have none or one, a security module's label. A buffer of the full size costs more than the call.
 const XATTR_BYTES: usize = 256;
 
-/// What a program may do although its user may not.
+/// File capabilities: privileges that an executable has beyond those of its user.
 const CAPABILITIES: &str = "security.capability";
 
 /// Whether a failed `chown` is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OwnerPolicy {
-    /// That is an error: the file would be useless to its owner.
+    /// It is an error: the file would be useless to its owner.
     Exact,
-    /// Go on: the manifest keeps the owner, and the copy is not used in place.
+    /// Continue: the manifest records the owner, and the copy is not used in place.
     WhereAllowed,
 }
 
@@ -466,14 +464,14 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// Reads them, without following a link.
+    /// Reads the attributes of a path, without following a symlink.
     pub fn read(path: &Path, metadata: &Metadata) -> io::Result<Self> {
         let list = |names: &mut [u8]| rustix::fs::llistxattr(path, names);
         let value = |name: &OsStr, value: &mut [u8]| rustix::fs::lgetxattr(path, name, value);
         Ok(Self::new(metadata, read_xattrs(&list, &value)?))
     }
 
-    /// Reads those of an open file.
+    /// Reads the attributes of an open file.
     pub fn read_of(file: &File, metadata: &Metadata) -> io::Result<Self> {
         let list = |names: &mut [u8]| rustix::fs::flistxattr(file, names);
         let value = |name: &OsStr, value: &mut [u8]| rustix::fs::fgetxattr(file, name, value);
@@ -490,8 +488,8 @@ impl Attributes {
         }
     }
 
-    /// Sets them on a name in an open folder, without following a link. Attributes that the file
-    /// system does not support stay in the manifest alone.
+    /// Sets the attributes on an entry of an open directory, without following a symlink. Attributes that the file
+    /// system does not support stay only in the manifest.
     pub(super) fn apply(
         &self,
         folder: &OwnedFd,
@@ -510,13 +508,13 @@ impl Attributes {
         Ok(rustix::fs::utimensat(folder, name, &self.times(), flags)?)
     }
 
-    /// The same on something open that is no link.
+    /// Sets the attributes on an open descriptor that is not a symlink.
     pub(super) fn apply_to(&self, file: BorrowedFd<'_>, owners: OwnerPolicy) -> io::Result<()> {
         let (owner, group) = self.owner();
-        // Another owner takes rights away, and labels with them.
+        // Chown first: it clears privileges, and labels with them.
         let is_given = is_given(owners, rustix::fs::fchown(file, owner, group))?;
         self.apply_xattrs(file, is_given)?;
-        // It is still ours: others would run it with our rights.
+        // If the file is still ours, others would run it with our privileges.
         let mode = if is_given { self.mode } else { self.mode & !0o6000 };
         rustix::fs::fchmod(file, Mode::from_raw_mode(mode))?;
         Ok(rustix::fs::futimens(file, &self.times())?)
@@ -546,7 +544,7 @@ impl Attributes {
         Ok(())
     }
 
-    /// Says what differs, but for the time; none if nothing does.
+    /// Describes a difference, ignoring mtime; `None` if there is none.
     pub fn difference(&self, other: &Self) -> Option<String> {
         if self.mode != other.mode {
             return Some(format!("mode {:o}, expected {:o}", other.mode, self.mode));
@@ -564,8 +562,8 @@ pub fn modified_ns(metadata: &Metadata) -> i64 {
     metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec())
 }
 
-/// Tells whether a file has its owner, or may do without. A server of NFSv4 that does not know the account says that
-/// the argument is invalid, not that it is forbidden.
+/// Returns whether `chown` succeeded, or an error if the policy requires it. An NFSv4 server that does not know the
+/// account returns `EINVAL`, not `EPERM`.
 fn is_given(owners: OwnerPolicy, chowned: Result<(), Errno>) -> Result<bool, Errno> {
     match chowned {
         Err(Errno::PERM | Errno::INVAL) if owners == OwnerPolicy::WhereAllowed => Ok(false),
@@ -587,7 +585,7 @@ fn read_xattrs(list: Lists<'_>, read: Reads<'_>) -> io::Result<BTreeMap<String, 
         let Ok(text) = std::str::from_utf8(name) else { continue };
         match whole(&|value| read(OsStr::from_bytes(name), value)) {
             Ok(value) => drop(all.insert(text.to_owned(), HEXLOWER.encode(&value))),
-            // Removed in between, or for the security module's eyes only.
+            // Removed meanwhile, or readable only by the security module.
             Err(Errno::NODATA | Errno::PERM | Errno::ACCESS) => {}
             Err(e) => return Err(e.into()),
         }
@@ -595,7 +593,7 @@ fn read_xattrs(list: Lists<'_>, read: Reads<'_>) -> io::Result<BTreeMap<String, 
     Ok(all)
 }
 
-/// Reads into a buffer that is big enough.
+/// Reads into a small buffer, and retries with the largest one on `ERANGE`.
 fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
     let mut small = [0; XATTR_BYTES];
     match read(&mut small) {
@@ -609,28 +607,27 @@ fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
     }
 }
 
-// Looks at names.
+// Path queries.
 //
-// A look says what was there a moment ago. Where others can change a folder it may be another thing by now, so nothing
-// is opened or changed because of a look alone: `Disk` looks again at what it has opened.
+// A query returns what was there a moment ago. In a directory that others can modify it may have changed since, so
+// nothing is opened or changed on a query alone: `Disk` checks again what it has opened.
 
 /// Queries on a path. Each blocks for as long as its volume hangs.
 pub trait PathExt {
-    /// Tells whether anything has this name, be it a link that leads nowhere.
+    /// Whether the entry exists, even as a dangling symlink.
     fn is_there(&self) -> bool;
-    /// Tells whether it is a folder, or a link to one.
+    /// Whether it is a directory, or a symlink to one.
     fn is_folder(&self) -> bool;
-    /// Tells whether it is a regular file, or a link to one.
+    /// Whether it is a regular file, or a symlink to one.
     fn is_plain_file(&self) -> bool;
-    /// Says what has this name.
+    /// Returns the metadata without following a symlink.
     fn look(&self) -> io::Result<Metadata>;
-    /// Says what is there behind all links.
+    /// Returns the metadata, following symlinks.
     fn look_behind(&self) -> io::Result<Metadata>;
-    /// Returns the path without links.
+    /// Returns the canonical path.
     fn real(&self) -> io::Result<PathBuf>;
-    /// Says where a link leads.
+    /// Returns the target of a symlink.
     fn points_to(&self) -> io::Result<PathBuf>;
-    /// Lists a folder.
     fn names(&self) -> io::Result<ReadDir>;
 }
 

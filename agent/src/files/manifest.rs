@@ -1,8 +1,8 @@
-//! Manifests: what a tree is made of, in a file that tells whether it is whole.
+//! Manifests: the contents of a tree, in a file with its own integrity check.
 //!
-//! One JSON document a line: a header, the entries, and at the end their number with the SHA-256 of
-//! everything before. A manifest is written last, so a tree with a good one is complete; a manifest
-//! whose last line is missing or does not fit is damaged and never used.
+//! One JSON document per line: a header, the entries, and finally their count with the SHA-256 of everything before. A
+//! manifest is written last, so a tree with a valid one is complete. A manifest whose last line is missing or does not
+//! match is damaged and never used.
 
 mod digest;
 
@@ -26,10 +26,10 @@ use crate::files::{
     encode_path, in_parallel_with, walk, write_durably,
 };
 
-/// The form of the lines; a reader refuses another one.
+/// The format version; a reader rejects any other.
 const FORM: u32 = 1;
 
-/// The longest line: a header that names all files which a site keeps beside the software.
+/// The longest line: a header that names all files which a site stores next to the software.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// Why a manifest cannot be used.
@@ -69,7 +69,7 @@ struct LastLine {
     end: Checksum,
 }
 
-/// Writes a manifest durably; returns its own SHA-256, which names the whole tree.
+/// Writes a manifest durably; returns its own SHA-256, which identifies the whole tree.
 pub fn write_manifest<H: Serialize, E: Serialize>(
     disk: &dyn Disk,
     path: &Path,
@@ -95,7 +95,7 @@ pub fn write_manifest<H: Serialize, E: Serialize>(
     Ok(hasher.finish())
 }
 
-/// Reads a manifest and checks that it is whole; also returns its own SHA-256.
+/// Reads a manifest and verifies its integrity; also returns its own SHA-256.
 pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
     disk: &dyn Disk,
     path: &Path,
@@ -173,28 +173,28 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// More differences than this say nothing that these do not.
+/// More differences than this add no information.
 const DIFFERENCES_MAX: usize = 1000;
 
 /// How a directory tree is compared with a manifest.
 pub struct CompareOptions<'a> {
-    /// Where the tree is.
+    /// The disk that holds the tree.
     pub disk: &'a dyn Disk,
     /// Stop flag and progress.
     pub control: &'a IoControl,
     /// Compare owner, mode and extended attributes too.
     pub attributes: bool,
-    /// Drop what the kernel has cached first, so that the device is read.
+    /// Drop the page cache first, so that the device is read.
     pub from_disk: bool,
-    /// Also find names that the manifest does not have, except where this says yes.
+    /// Also report entries that the manifest lacks, except those for which this returns true.
     pub extra: Option<&'a (dyn Fn(&Path) -> bool + Sync)>,
-    /// Contents that are named here are compared by the quicker digest.
+    /// Files whose SHA-256 is listed here are compared by the faster BLAKE3.
     pub quick: Option<&'a Blake3BySha256>,
     /// How many threads read.
     pub workers: usize,
 }
 
-/// One thing that is not as the manifest says.
+/// One mismatch between a tree and its manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
     /// The full path.
@@ -226,7 +226,7 @@ impl std::fmt::Debug for CompareOptions<'_> {
 }
 
 impl<'a> CompareOptions<'a> {
-    /// Content and attributes of what the manifest names.
+    /// Compares the content and attributes of the manifest's entries.
     pub fn new(disk: &'a dyn Disk, control: &'a IoControl) -> Self {
         Self {
             disk,
@@ -239,10 +239,10 @@ impl<'a> CompareOptions<'a> {
         }
     }
 
-    /// Compares. What cannot be read is a difference; only a request to stop is an error.
+    /// Compares a tree with its entries. An unreadable entry is a difference; only a stop request is an error.
     pub fn run(&self, root: &Path, entries: &[TreeEntry]) -> Result<ComparisonResult, Error> {
         let result = Mutex::new(ComparisonResult::default());
-        // Memory has no device behind it, and would look for one at length.
+        // A tmpfs has no backing device, and dropping its cache is slow.
         let from_disk = self.from_disk && !is_in_memory(root);
         let mut ordered: Vec<&TreeEntry> = entries.iter().collect();
         ordered.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
@@ -342,7 +342,7 @@ impl<'a> CompareOptions<'a> {
     }
 }
 
-/// Reads a file of a tree for the quicker digest; with `from_disk`, what the kernel has cached of it is dropped first.
+/// Computes the BLAKE3 of a file in a tree; with `from_disk`, its page cache is dropped first.
 pub(super) fn quick_again(
     disk: &dyn Disk,
     hand: &mut WorkerBuffer,
@@ -363,19 +363,19 @@ fn open_again(
     let folder = hand.source(path).map_err(Error::at("open the folder of", path))?;
     let file = disk.open_read_in(folder, path).map_err(Error::at("open", path))?;
     if from_disk {
-        // Advice only: what it cannot do makes the proof weaker, not wrong.
+        // Only advisory: a failure makes the verification weaker, not wrong.
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
     }
     Ok(file)
 }
 
-/// Tells whether files there are kept in memory alone.
+/// Whether the path is on a tmpfs.
 pub(super) fn is_in_memory(path: &Path) -> bool {
     const TMPFS: i64 = 0x0102_1994;
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS)
 }
 
-/// Names in the tree that the manifest does not have.
+/// Entries in the tree that the manifest lacks.
 fn surplus(
     root: &Path,
     entries: &[TreeEntry],

@@ -1,5 +1,5 @@
-//! Trees copied as they are, durably and proven by content. A copy that is in its place already stays there
-//! if its source, read again, still has what the copy has.
+//! Mirrors trees durably and verifies them by content. An existing copy is reused if its source, read again, still
+//! matches it.
 
 use std::{
     cmp::Reverse,
@@ -24,17 +24,17 @@ use crate::files::{
     walk,
 };
 
-/// How many times trees are gone through at most while somebody writes there. A watchdog of the site writes to its log
-/// now and then, also when no node runs; what is written each time is in use.
+/// The maximum number of passes while sources are being written. A site's watchdog writes to its log occasionally, even
+/// when no node runs; a file that is written in every pass is in use.
 const ROUNDS_MAX: u32 = 5;
 
 /// A tree to be copied.
 pub struct Tree<'a> {
-    /// The source: a folder or a file.
+    /// The source: a directory or a file.
     pub from: PathBuf,
-    /// Where to; the folder above it must be there.
+    /// The destination; its parent directory must exist.
     pub to: PathBuf,
-    /// What is left out, with everything below it.
+    /// Selects paths to omit, with their subtrees.
     pub skip: &'a (dyn Fn(&Path) -> bool + Sync),
 }
 
@@ -54,7 +54,7 @@ pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<Cont
 /// The manifest entries and the size of a copied tree.
 #[derive(Debug, Clone, Default)]
 pub struct Copied {
-    /// Every name with its attributes and hash, parents before children; the root is the first.
+    /// Every entry with its attributes and hash, parents before children; the root is the first.
     pub entries: Vec<TreeEntry>,
     /// Bytes of all files.
     pub bytes: u64,
@@ -72,11 +72,11 @@ enum DestinationState {
 #[derive(Debug)]
 struct FileJob {
     tree: usize,
-    /// Among the tree's entries.
+    /// The index in the tree's entries.
     at: usize,
     from: PathBuf,
     to: PathBuf,
-    /// What its copy has, which may be older; none before there is one.
+    /// The content of the existing copy, which may be stale; `None` before there is one.
     copy: Option<Content>,
     /// Its copy was made in this round.
     is_new: bool,
@@ -85,7 +85,7 @@ struct FileJob {
 /// Per tree, from earlier passes: each source's stamp, and the content of its copy.
 type SourceCache = Vec<HashMap<PathBuf, (FileStamp, Content)>>;
 
-/// Trees on their way.
+/// One pass of mirroring trees.
 #[derive(Debug)]
 struct Mirror<'a> {
     copier: &'a Copier<'a>,
@@ -93,15 +93,15 @@ struct Mirror<'a> {
     sources: Lists,
     entries: Vec<Vec<TreeEntry>>,
     files: Vec<FileJob>,
-    /// Folders whose names or attributes are not durable.
+    /// Directories whose entries or attributes are not yet durable.
     touched: BTreeSet<PathBuf>,
 }
 
-/// Makes each tree what its source is, and proves it: every source file is read here, whatever its size and
-/// times say. A copy whose hash is the same stays; the others are made anew and read back. Links are copied
-/// as links, sockets, pipes and devices are only noted. What is written meanwhile is copied once more, so that in the end
-/// all copies are of one moment; fails if that does not help. What was copied by then stays for the caller to remove.
-/// `expect` is told how many bytes will be read, if no copy is made anew.
+/// Makes each destination match its source, and verifies it: every source file is read, whatever its size and times
+/// are. A copy with the same hash stays; the others are recreated and read back. Symlinks are copied as symlinks;
+/// sockets, pipes and devices are only recorded. Files written meanwhile are copied again, so that all copies are of
+/// one point in time; fails if that does not converge. The caller removes what was copied by then. `expect` receives
+/// the number of bytes that will be read if no copy has to be recreated.
 pub fn mirror(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
@@ -132,7 +132,7 @@ pub fn mirror(
 }
 
 impl<'a> Mirror<'a> {
-    /// Makes room, folders and links.
+    /// Removes stale copies, and creates directories and symlinks.
     fn begin(
         copier: &'a Copier<'a>,
         trees: &'a [Tree<'a>],
@@ -141,7 +141,7 @@ impl<'a> Mirror<'a> {
         let (sources, copies) = list(trees, copier.workers)?;
         let mut touched = BTreeSet::new();
         let mut places = Vec::new();
-        // All before anything is written: there may be room for one copy only.
+        // Clear all trees before writing anything: there may be disk space for only one copy.
         for (number, ((tree, found), there)) in trees.iter().zip(&sources).zip(&copies).enumerate()
         {
             let known = |one: &WalkEntry, copy: &Metadata| {
@@ -162,7 +162,7 @@ impl<'a> Mirror<'a> {
         Ok(all)
     }
 
-    /// Copies, and proves the copies. If somebody writes a source meanwhile, that fails when the others are done.
+    /// Copies and verifies. If a source is written meanwhile, fails after the other files are done.
     fn run(&mut self, read: &SourceCache) -> Result<(), Error> {
         let changed = self.copy(read)?;
         self.settle()?;
@@ -177,7 +177,7 @@ impl<'a> Mirror<'a> {
         self.entries.into_iter().map(copied).collect()
     }
 
-    /// Returns what was read, and is in copies that are proven.
+    /// Returns the sources that were read and have verified copies.
     fn read(self) -> SourceCache {
         let mut read: SourceCache = self.trees.iter().map(|_| HashMap::new()).collect();
         for one in self.files {
@@ -198,7 +198,7 @@ impl<'a> Mirror<'a> {
         self.source(one).map_or(0, |found| found.metadata.len())
     }
 
-    /// Makes folders and links, and notes the files.
+    /// Creates directories and symlinks, and queues the files.
     fn make_names(&mut self, places: Vec<Vec<DestinationState>>) -> Result<(), Error> {
         let sides = self.trees.iter().zip(&self.sources).zip(places);
         for (number, ((tree, found), places)) in sides.enumerate() {
@@ -222,8 +222,8 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Reads every source file, and copies those that have no copy of what is in them now. Returns the first error about
-    /// one that somebody writes meanwhile: the others are copied all the same.
+    /// Reads every source file, and copies those without an up-to-date copy. Returns the first error about a file that
+    /// was written meanwhile; the others are still copied.
     fn copy(&mut self, read: &SourceCache) -> Result<Option<Error>, Error> {
         let (copier, done) = (self.copier, Mutex::new(HashMap::new()));
         in_parallel_with(
@@ -266,8 +266,8 @@ impl<'a> Mirror<'a> {
         Ok(changed)
     }
 
-    /// Reads a source file that has not been read yet, and copies it unless its copy has the same. Returns what a new
-    /// copy has.
+    /// Reads a source file that has not been read yet, and copies it unless its copy matches. Returns the content of a
+    /// new copy.
     fn copy_one(
         &self,
         hand: &mut WorkerBuffer,
@@ -286,12 +286,12 @@ impl<'a> Mirror<'a> {
         self.copier.copy_found(hand, &one.from, &one.to, &found.metadata).map(Some)
     }
 
-    /// Files whose copies were made in this round: these have to become durable, and be proven.
+    /// Files copied in this pass, which need fsync and verification.
     fn new_files(&self) -> impl Iterator<Item = &FileJob> {
         self.files.iter().filter(|one| one.is_new)
     }
 
-    /// Gives folders what belongs to them, and makes durable what was made.
+    /// Sets directory attributes, and fsyncs what was created.
     fn settle(&self) -> Result<(), Error> {
         let disk = self.copier.disk;
         for (tree, entries) in self.trees.iter().zip(&self.entries) {
@@ -308,7 +308,7 @@ impl<'a> Mirror<'a> {
         make_names_durable(disk, &files, &self.touched)
     }
 
-    /// Reads back what was copied, and looks beside it whether somebody came to the sources meanwhile.
+    /// Reads back the copies, and concurrently checks that the sources are unchanged.
     fn prove(&self) -> Result<(), Error> {
         std::thread::scope(|scope| {
             let sources = scope.spawn(|| self.prove_sources());
@@ -342,7 +342,7 @@ impl<'a> Mirror<'a> {
 
 type Lists = Vec<Vec<WalkEntry>>;
 
-/// Lists sources and what is in the places of their copies.
+/// Walks the sources and their destinations.
 fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
     let sides: Vec<(&Tree<'_>, bool)> =
         trees.iter().flat_map(|tree| [(tree, true), (tree, false)]).collect();
@@ -368,7 +368,7 @@ fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
     Ok((sources, copies))
 }
 
-/// Removes what is in the place of a copy and is none; returns what is left, for each name of the source.
+/// Removes entries at the destination that are not reusable copies. Returns what is left, for each source entry.
 fn clear(
     disk: &dyn Disk,
     tree: &Tree<'_>,
@@ -382,7 +382,7 @@ fn clear(
     }
     let sources: HashMap<&OsStr, usize> =
         found.iter().enumerate().map(|(at, one)| (one.relative.as_os_str(), at)).collect();
-    // Children before their folders.
+    // Children before their parents.
     for copy in there.iter().rev() {
         let at = sources.get(copy.relative.as_os_str()).copied();
         let stays = at.and_then(|at| found.get(at)).and_then(|one| {
@@ -408,7 +408,8 @@ fn clear(
     Ok(places)
 }
 
-/// Makes what is no file, and says what belongs to a name. Files that are missing get theirs with their copy.
+/// Creates a directory or symlink, and returns the manifest entry. A missing file gets its hash and attributes when it
+/// is copied.
 fn make_name(
     copier: &Copier<'_>,
     tree: &Tree<'_>,
@@ -452,7 +453,7 @@ fn make_name(
     Ok(entry(FileKind::Link { target: encode_path(&target) }, attributes))
 }
 
-/// Looks at the whole source again: same names, same stamps.
+/// Walks the source again, and checks that its entries and stamps are the same.
 fn confirm_unchanged(tree: &Tree<'_>, before: &[WalkEntry]) -> Result<(), Error> {
     let after = walk(&tree.from, tree.skip)?;
     for (old, new) in before.iter().zip(&after) {
@@ -469,20 +470,20 @@ fn confirm_unchanged(tree: &Tree<'_>, before: &[WalkEntry]) -> Result<(), Error>
     Ok(())
 }
 
-// Copying a tree that is still worked in. What a file had in it while it was copied means nothing for later:
-// whoever uses the copy compares its source by content.
+// Precopy of a tree that is still being written. The copied content may go stale: the user of the copy compares it with
+// its source by content.
 
-/// So many bytes are copied before they are made durable and read back.
+/// The bytes per batch: each batch is fsynced and read back.
 const BYTES_AT_ONCE: u64 = 256 << 20;
 
 /// A file that was copied before the stop, and verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Precopy {
-    /// Number of the tree.
+    /// The index of the tree.
     pub tree: usize,
-    /// Path below its root, encoded.
+    /// The encoded path relative to the tree's root.
     pub path: String,
-    /// The copy's: tells whether somebody touched it since.
+    /// The stamp of the copy, to detect later changes to it.
     pub copy: FileStamp,
     pub content: Content,
 }
@@ -496,10 +497,10 @@ struct PrecopyJob {
     to: PathBuf,
 }
 
-/// Copies files durably, and reads the copies back. What is written meanwhile, or is gone, is left out. What may not be
-/// read, or is damaged, is an error: the backup would fail for it as well, with the nodes down. `expect` is told how
-/// many bytes will be moved. `go_on` is asked before each lot, with its bytes; what was copied until it says no is
-/// returned. What a failure leaves is for the caller to remove.
+/// Copies files durably, and reads the copies back. Files that are written or removed meanwhile are skipped. An
+/// unreadable or damaged file is an error: the backup would fail on it too, with the nodes down. `expect` receives the
+/// number of bytes that will be transferred. `go_on` is called before each batch with its bytes; when it returns false,
+/// the files copied so far are returned. After a failure the caller cleans up.
 pub fn copy_early(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
@@ -541,7 +542,7 @@ pub fn copy_early(
     for (from, to) in folders.into_iter().rev() {
         let found = fs::symlink_metadata(&from).and_then(|it| Attributes::read(&from, &it));
         if let Ok(mut attributes) = found {
-            // Something may still have to be written there.
+            // The directory may still have to be written to.
             attributes.mode |= 0o700;
             disk.set_attributes(&to, &attributes, copier.owners)
                 .map_err(Error::at("set owner and mode of", &to))?;
@@ -552,7 +553,7 @@ pub fn copy_early(
     Ok(done)
 }
 
-/// How many of them are copied next; at least one.
+/// The number of jobs in the next batch; at least one.
 fn at_once(rest: &[PrecopyJob]) -> usize {
     let mut bytes = 0_u64;
     let fits = |one: &&PrecopyJob| {
@@ -588,8 +589,8 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
     in_parallel_with(&copied, copier.workers, WorkerBuffer::default, |hand, _, (one, content)| {
         let (quick, size) = quick_again(disk, hand, &one.to, copier.control, from_disk)?;
         if (size, &quick) != (content.size, &content.quick) {
-            // It shares its source's blocks, and they were written before it was read. Nothing names it, so
-            // it is made anew.
+            // The copy is a reflink, and its source was written before it was read. It is not recorded, so it is
+            // recreated later.
             return Ok(());
         }
         let found = fs::symlink_metadata(&one.to).map_err(Error::at("look at", &one.to))?;
@@ -604,8 +605,7 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
     Ok(proven.into_inner())
 }
 
-/// Tells whether whoever copies later meets the same error: rights that are missing, a bad disk, or a tree beyond all
-/// measure.
+/// Whether a later copy would hit the same error: missing permissions, a bad disk, or an oversized tree.
 fn is_lasting(error: &Error) -> bool {
     match error {
         Error::Io { source, .. } => {
@@ -617,7 +617,7 @@ fn is_lasting(error: &Error) -> bool {
     }
 }
 
-/// Tells whether an error is one of the source that may pass: it is written, and removed, at any time.
+/// Whether an error is a transient one of the source, which may be written or removed at any time.
 fn is_about(error: &Error, source: &Path) -> bool {
     match error {
         Error::SourceChanged { .. } => true,

@@ -1,15 +1,14 @@
-//! Files as the host sequence needs them: whole trees copied with everything that belongs to them,
-//! compared by hash, renamed so that a crash leaves either the old or the new state, and never
-//! more of a volume used than was agreed.
+//! File operations for the host sequence: copying trees with all their attributes, comparing by hash, renaming
+//! atomically, and staying within the agreed disk space.
 //!
-//! Everything that changes a disk goes through [`Disk`], so that tests can make it fail at any
-//! single operation ([`crate::testing::FaultyDisk`]). Nothing here knows what DolphinDB is.
+//! Everything that changes a disk goes through [`Disk`], so that tests can make it fail at any single operation
+//! ([`crate::testing::FaultyDisk`]). Nothing here knows what DolphinDB is.
 //!
-//! **This is the one door for root's work in folders that others can change**: nobody is led elsewhere by a link, and
-//! what is not ours is not taken for ours. Steps, backups, the ledger's marks and `join` use no `std::fs` beside it;
-//! `tidy` refuses that, and has the few exceptions.
+//! **This is the only gateway for root's work in directories that others can modify**: no symlink redirects an
+//! operation, and another user's file is not taken for ours. Steps, backups, the ledger's markers and `join` do not use
+//! `std::fs` directly; `tidy` enforces that, and lists the few exceptions.
 //!
-//! **Everything here blocks**, a look like a write, and for hours if a volume is silent. So it is called only from
+//! **Everything here blocks**, a query as much as a write, and for hours if a volume hangs. So it is called only from
 //! threads that may block: steps, `spawn_blocking`, the command line. Debug builds check that (`crate::threads`).
 
 mod copy;
@@ -58,28 +57,28 @@ pub(crate) use volumes::HangGuard;
 pub use volumes::{DiskSpace, Shortage, SpaceRequirement, is_responsive, volume_root};
 pub(crate) use write_watcher::WriteWatcher;
 
-/// Shows a path in a message.
+/// Formats a path for a message.
 pub(crate) fn display_path(path: &Path) -> String {
     format!("`{}`", path.display())
 }
 
-/// Why something with files did not work.
+/// A failed file operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{action} `{}`", path.display())]
     Io {
-        /// What was being done, in a person's words: `read`, `create the file`.
+        /// The operation, for the message: `read`, `create the file`.
         action: &'static str,
-        /// With what.
+        /// The path that it was applied to.
         path: PathBuf,
-        /// The operating system's words.
+        /// The OS error.
         #[source]
         source: io::Error,
     },
-    /// The source is not what it was when the copy began.
+    /// The source changed after the copy began.
     #[error("`{}` changed while it was copied: {what}", path.display())]
     SourceChanged {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// What differs.
         what: String,
@@ -91,7 +90,7 @@ pub enum Error {
     },
     #[error("stopped on request")]
     Stopped,
-    /// A tree has more entries or is deeper than anything sensible.
+    /// A tree exceeds the limit on entries or depth.
     #[error("`{}` has more than {limit} {what}", path.display())]
     TooMuch {
         /// The tree.
@@ -103,13 +102,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Names what was done and with what, for `map_err`.
+    /// Adds the operation and path to an I/O error, for `map_err`.
     pub fn at(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
 
-    /// Tells whether the disk (or the quota) is full.
+    /// Whether the disk (or the quota) is full.
     pub fn is_no_space(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Io { source, .. }
@@ -134,15 +133,15 @@ pub(crate) fn below(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_path_buf() } else { root.join(relative) }
 }
 
-/// Files of this size and more are begun first, so that no thread has one alone at the end.
+/// Files of at least this size are started first, so that no thread is left alone with one at the end.
 const BIG: u64 = 8 << 20;
 
-/// How many threads copy and hash at once. Two keep a disk and a core busy; more would only press
-/// harder on the machine's other work.
+/// How many threads copy and hash concurrently. Two keep a disk and a core busy; more would only add load on the
+/// machine's other work.
 pub const WORKERS: usize = 2;
 
-/// How many do so while the nodes are down: nobody waits for the processors then, and everybody for this work. More than
-/// eight only wait for the disk.
+/// The number of workers while the nodes are down: the processors are idle, and this work is downtime. More than eight
+/// only wait for the disk.
 pub(crate) fn workers_while_down() -> usize {
     std::thread::available_parallelism().map_or(WORKERS, usize::from).clamp(WORKERS, 8)
 }
@@ -156,7 +155,7 @@ pub(crate) fn in_parallel<T: Sync, E: Send>(
     in_parallel_with(items, workers, || (), |(), at, item| work(at, item))
 }
 
-/// The same with something that each thread makes for itself and keeps.
+/// Runs `work` for each item on a few threads, each with its own state; the first error ends it.
 fn in_parallel_with<T: Sync, S, E: Send>(
     items: &[T],
     workers: usize,
@@ -190,7 +189,7 @@ fn in_parallel_with<T: Sync, S, E: Send>(
     error.into_inner().map_or(Ok(()), Err)
 }
 
-/// How long a paced wait lasts before it is looked whether to stop.
+/// How long a throttled wait sleeps between checks for cancellation.
 const PIECE: Duration = Duration::from_millis(50);
 
 /// Cancels blocking work, and wakes it where it waits.
@@ -198,18 +197,17 @@ const PIECE: Duration = Duration::from_millis(50);
 pub struct CancelFlag(Arc<(Mutex<bool>, Condvar)>);
 
 impl CancelFlag {
-    /// Asks to stop. It cannot be taken back.
+    /// Requests cancellation. It cannot be undone.
     pub fn request(&self) {
         *self.0.0.lock() = true;
         self.0.1.notify_all();
     }
 
-    /// Tells whether somebody asked.
     pub fn is_requested(&self) -> bool {
         *self.0.0.lock()
     }
 
-    /// Waits for this long or until somebody asks; returns whether somebody did.
+    /// Waits for this long or until cancelled; returns whether it was cancelled.
     pub fn wait(&self, time: Duration) -> bool {
         let mut flag = self.0.0.lock();
         self.0.1.wait_while_for(&mut flag, |asked| !*asked, time);
@@ -230,9 +228,9 @@ pub struct IoControl {
 /// Limits the bytes per second.
 struct Throttle {
     bytes_per_second: u64,
-    /// So many bytes cost nothing.
+    /// The burst: this many bytes are not throttled.
     free_bytes: u64,
-    /// When the bytes that were moved so far are paid for.
+    /// When the bytes transferred so far are within the rate limit.
     paid_until: Mutex<Option<Instant>>,
 }
 
@@ -243,12 +241,12 @@ impl fmt::Debug for IoControl {
 }
 
 impl IoControl {
-    /// Makes one with a stop flag that somebody else holds too.
+    /// Creates a control with a shared cancel flag.
     pub fn new(stop: CancelFlag) -> Self {
         Self { stop, ..Self::default() }
     }
 
-    /// Also asks `must_stop`, before and after each block.
+    /// Also polls `must_stop`, before and after each block.
     #[must_use]
     pub fn with_cancel(mut self, must_stop: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         self.must_stop = Some(Box::new(must_stop));
@@ -262,7 +260,7 @@ impl IoControl {
         self
     }
 
-    /// Limits the bytes per second, for work beside nodes that still serve.
+    /// Limits the bytes per second, for work while nodes are serving.
     #[must_use]
     pub fn with_rate_limit(mut self, bytes_per_second: u64) -> Self {
         let pace = || Throttle { bytes_per_second, free_bytes: 0, paid_until: Mutex::new(None) };
@@ -270,20 +268,20 @@ impl IoControl {
         self
     }
 
-    /// Does not slow down the first so many bytes: little work is over before anybody feels it.
+    /// Exempts the first `free_bytes` from the rate limit: a small job is over before it has an impact.
     #[must_use]
     pub fn with_burst(mut self, free_bytes: u64) -> Self {
         self.pace = self.pace.map(|pace| Throttle { free_bytes, ..pace });
         self
     }
 
-    /// Fails if somebody asked to stop.
+    /// Fails if cancellation was requested.
     pub fn check(&self) -> Result<(), Error> {
         let told = self.must_stop.as_ref().is_some_and(|must_stop| must_stop());
         if told || self.stop.is_requested() { Err(Error::Stopped) } else { Ok(()) }
     }
 
-    /// Counts bytes that were moved, waits as the pace demands, and fails if asked to stop.
+    /// Counts transferred bytes, waits as the rate limit demands, and fails if cancelled.
     pub fn advance(&self, bytes: u64) -> Result<(), Error> {
         let done = self.done.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if let Some(watcher) = &self.watcher {
@@ -317,12 +315,12 @@ impl Throttle {
     }
 }
 
-/// A worker's buffer and its last open folders. With many small files, setting these up would cost more than the
+/// A worker's buffer and its last open directories. With many small files, setting these up would cost more than the
 /// reading.
 #[derive(Debug)]
 struct WorkerBuffer {
     buffer: Vec<u8>,
-    /// Files can share their blocks here, as far as is known.
+    /// Reflinks work here, as far as is known.
     shares: bool,
     source: Opened,
     target: Opened,
@@ -336,12 +334,12 @@ impl Default for WorkerBuffer {
 }
 
 impl WorkerBuffer {
-    /// The open folder of a file that is read.
+    /// The open parent directory of a file that is read.
     fn source(&mut self, path: &Path) -> io::Result<&Folder> {
         self.source.above(path)
     }
 
-    /// The open folder of a file that is written.
+    /// The open parent directory of a file that is written.
     fn target(&mut self, path: &Path) -> io::Result<&Folder> {
         self.target.above(path)
     }
@@ -362,7 +360,7 @@ impl Opened {
     }
 }
 
-/// Reads a file of at most so many bytes; none if it is not there.
+/// Reads a text file of at most `bytes_max` bytes; `None` if it does not exist.
 pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>> {
     let file = match open_file(path) {
         Ok(file) => file,
@@ -370,7 +368,7 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>>
         Err(error) => return Err(error),
     };
     let metadata = file.metadata()?;
-    // Reading a pipe could wait for ever.
+    // Reading a pipe could block forever.
     if !metadata.is_file() {
         return Err(io::Error::other("it is not a file"));
     }
@@ -382,7 +380,7 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>>
     Ok(Some(decode(&bytes)))
 }
 
-/// Decodes what a program said, each line by itself: a script's own words may be GBK, and those of its tools UTF-8.
+/// Decodes a program's output line by line: a script's own text may be GBK, and that of its tools UTF-8.
 pub fn decode_lines(bytes: &[u8]) -> String {
     let lines = bytes.split(|byte| *byte == b'\n');
     let lines: Vec<String> =

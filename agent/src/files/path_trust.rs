@@ -1,4 +1,4 @@
-//! Which users can redirect a path, and which files are ours in a folder that others can write to.
+//! Which users can redirect a path, and which files are ours in a directory that others can write to.
 
 use std::{
     collections::BTreeSet,
@@ -10,20 +10,20 @@ use std::{
 
 use crate::files::{Disk, PathExt, RealDisk, folder::parent};
 
-/// Others than their owner may write.
+/// The mode bits for group and world write access.
 const SHARED: u32 = 0o022;
 
-/// Finds a file or folder on the way to a path that accounts other than root, and than our own, can change. Each link
-/// leads over a way of its own.
+/// Finds a component of a path that an account other than root or ours can modify. The target of each symlink is
+/// checked too.
 pub fn changeable(path: &Path) -> io::Result<Option<PathBuf>> {
     changeable_but_by(path, rustix::process::geteuid().as_raw())
 }
 
-/// The same for a folder that we make files in, whether it is there yet or not.
+/// Finds an untrusted component for a directory that we create files in, whether it exists yet or not.
 pub fn changeable_folder(folder: &Path) -> io::Result<Option<PathBuf>> {
     let there = folder.ancestors().find(|part| part.look().is_ok()).unwrap_or(folder);
     let found = there.look_behind()?;
-    // A sticky folder only protects what is in it already.
+    // A sticky directory only protects its existing entries.
     if found.mode() & SHARED != 0 {
         return Ok(Some(there.to_path_buf()));
     }
@@ -31,13 +31,13 @@ pub fn changeable_folder(folder: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
-    // Links that go round and round end here.
+    // Fails on symlink loops.
     path.real()?;
     let (mut ways, mut seen) = (vec![path.to_path_buf()], BTreeSet::new());
     while let Some(way) = ways.pop() {
         for part in way.ancestors() {
             let found = part.look()?;
-            // In a sticky folder nobody replaces what is not his own.
+            // In a sticky directory users cannot replace each other's entries.
             let shared =
                 found.mode() & SHARED != 0 && !(found.is_dir() && found.mode() & 0o1000 != 0);
             let is_ours = [0, own].contains(&found.uid());
@@ -54,8 +54,7 @@ fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Tells whether a folder, or the one above if it is not there, belongs to an account, and lies inside another one if that
-/// is asked for.
+/// Whether a directory (or its parent, if it does not exist) belongs to `uid`, and is within `inside` if that is given.
 pub fn belongs_to(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
     let there = if folder.look().is_ok() { folder } else { parent(folder) };
     let real = there.real();
@@ -66,7 +65,7 @@ pub fn belongs_to(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
     is_inside && found.is_ok_and(|found| found.is_dir() && found.uid() == uid)
 }
 
-/// Reads a small file that only we write. None if there is none, and if somebody else has put something in its place.
+/// Reads a small file that only we write. `None` if it is missing, or if another user has put something in its place.
 pub fn read_own(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     let found = match path.look() {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -93,8 +92,8 @@ pub fn read_own(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Returns whom the files belong to that we make in a folder. On a volume of another machine that may be `nobody`, for
-/// root as well: there owners tell nothing of root. Only asked where `found` is not ours at first sight.
+/// Returns the owner that our new files get in a directory. On a network volume that may be `nobody`, even for root. A
+/// test file is created only if `found` is not obviously ours.
 fn owner_of_ours(folder: &Path, found: &Metadata) -> u32 {
     let own = rustix::process::geteuid().as_raw();
     if [0, own].contains(&found.uid()) {
@@ -102,7 +101,7 @@ fn owner_of_ours(folder: &Path, found: &Metadata) -> u32 {
     }
     let trial = folder.join(format!(".grayfin-owner-{}", std::process::id()));
     let made = RealDisk.create_file(&trial, 0o600).and_then(|file| file.metadata());
-    // What could not be made, or was made meanwhile by another thread, tells nothing.
+    // Inconclusive if the file could not be created, or another thread created it meanwhile.
     let Ok(made) = made else { return own };
     drop(RealDisk.remove_file(&trial));
     made.uid()

@@ -1,4 +1,4 @@
-//! Volumes: their room, what is mounted where, and those that hang.
+//! Volumes: disk space, mounts, and hang detection.
 
 mod hangs;
 
@@ -15,10 +15,10 @@ pub(crate) use self::hangs::HangGuard;
 pub use self::hangs::is_responsive;
 use crate::files::PathExt;
 
-/// File systems that something else mounts: their own tools, or whoever made the container.
+/// File systems that are mounted by their own tools or by the container's creator.
 pub(crate) const OWN_WAYS: [&str; 4] = ["zfs", "overlay", "autofs", "fuse.mergerfs"];
 
-/// Something that is mounted.
+/// An entry of the mount table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
     id: u64,
@@ -28,20 +28,20 @@ pub(crate) struct Mount {
     pub(crate) options: Vec<String>,
 }
 
-/// Returns the mounts at the point below which a place lies, the first one at the bottom.
+/// Returns the mounts at the mount point that contains a path, bottom first.
 pub(crate) fn above<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
     let place = place.canonicalize().unwrap_or_else(|_| place.to_path_buf());
     let longest = mounts.iter().map(|it| &it.place).filter(|it| place.starts_with(it)).max();
     mounts.iter().filter(|it| Some(&it.place) == longest).collect()
 }
 
-/// Returns the number of the mount that a place lies on, for kernels that do not say it of a file (before 5.8).
+/// Returns the id of the mount that contains a path, for kernels that do not report it per file (before 5.8).
 pub fn mount_id(place: &Path) -> Option<u64> {
     above(place, &own_mounts()).last().map(|it| it.id)
 }
 
-/// Lists where something is mounted below a folder, as paths in it. That may be another folder of the same file system:
-/// nothing but this list tells.
+/// Lists the mount points under a directory, relative to it. A bind mount from the same file system can only be
+/// detected this way.
 pub fn mounts_below(folder: &Path) -> Vec<PathBuf> {
     let real = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
     let mounts = own_mounts();
@@ -49,7 +49,7 @@ pub fn mounts_below(folder: &Path) -> Vec<PathBuf> {
     below.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
 }
 
-/// Tells whether something is mounted at a place itself: nobody can rename that.
+/// Whether a path is itself a mount point, which cannot be renamed.
 pub fn is_mounted(place: &Path) -> bool {
     let Some((above, name)) = place.parent().zip(place.file_name()) else { return true };
     mounts_below(above).iter().any(|mount| mount.as_os_str() == name)
@@ -76,14 +76,14 @@ pub(crate) fn mounted(text: &str) -> Vec<Mount> {
     text.lines().filter_map(one).collect()
 }
 
-/// Reads where `/etc/fstab` mounts something.
+/// Parses the mount points in `/etc/fstab`.
 pub(crate) fn mounted_at_boot(text: &str) -> Vec<PathBuf> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let places = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
     places.filter(|place| place.starts_with('/')).map(unescaped).collect()
 }
 
-/// Both files write spaces and the like as `\040`.
+/// `mountinfo` and `fstab` escape spaces and the like as `\040`.
 fn unescaped(text: &str) -> PathBuf {
     let mut all = text.to_owned();
     for (code, letter) in [("\\040", " "), ("\\011", "\t"), ("\\134", "\\")] {
@@ -93,10 +93,10 @@ fn unescaped(text: &str) -> PathBuf {
     PathBuf::from(if short.is_empty() { "/" } else { short })
 }
 
-/// File systems of other machines: one that does not answer would stop the search.
+/// Network file systems: an unresponsive one would block the search.
 const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "fuse", "autofs", "ceph", "glusterfs"];
 
-/// Folders where other machines' file systems are mounted.
+/// The mount points of network file systems.
 pub(crate) fn remote() -> Vec<PathBuf> {
     let is_remote =
         |it: &Mount| it.kind.split('.').next().is_some_and(|kind| REMOTE.contains(&kind));
@@ -115,14 +115,14 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Asks the kernel.
+    /// Queries the file system that holds a path.
     pub fn of(path: &Path) -> io::Result<Self> {
         let device = path.look_behind()?.dev();
         let all = rustix::fs::statvfs(path)?;
         let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
         Ok(Self {
             device,
-            // `f_bavail`: what root alone may use is not ours to plan with.
+            // `f_bavail`: blocks reserved for root are not counted.
             free_bytes: all.f_bavail.saturating_mul(unit),
             total_bytes: all.f_blocks.saturating_mul(unit),
         })
@@ -134,9 +134,8 @@ impl DiskSpace {
 pub struct SpaceRequirement {
     /// Where; it need not exist yet.
     pub path: PathBuf,
-    /// For what, in a person's words: `backup`, `unpacked package`.
+    /// The purpose, for messages: `backup`, `unpacked package`.
     pub purpose: String,
-    /// How many bytes.
     pub bytes: u64,
 }
 
@@ -178,12 +177,12 @@ impl std::fmt::Display for Shortage {
     }
 }
 
-/// Returns the nearest existing folder at or above a path.
+/// Returns the nearest existing directory at or above a path.
 pub fn volume_root(path: &Path) -> PathBuf {
     path.ancestors().find(|p| p.is_folder()).map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
 }
 
-/// A requirement, with the existing folder that it falls on and the space there.
+/// A requirement, with its nearest existing directory and the disk space there.
 pub(super) type ResolvedRequirement<'a> = (PathBuf, DiskSpace, &'a SpaceRequirement);
 
 #[cfg(test)]

@@ -8,13 +8,13 @@ use tokio::{
     runtime::Handle,
 };
 
-/// An inotify watch on the folders of some files: a log may not exist yet, or be rotated. It is only a hint. Without a
-/// free watch or the folder no event comes, so callers also poll.
+/// An inotify watch on the directories of some files: a log may not exist yet, or be rotated. It is only a hint.
+/// Without a free watch or the directory no event comes, so callers also poll.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWatcher(Option<AsyncFd<OwnedFd>>);
 
 impl WriteWatcher {
-    /// Begins to listen.
+    /// Starts watching the directories of these files.
     pub(crate) fn to<'a>(files: impl IntoIterator<Item = &'a Path>) -> Self {
         crate::threads::blocks();
         let folders: BTreeSet<&Path> = files.into_iter().filter_map(Path::parent).collect();
@@ -33,7 +33,7 @@ impl WriteWatcher {
 
     /// Waits until something was written since the last call.
     pub(crate) async fn next(&self) {
-        // One look serves for all that have come.
+        // One wakeup covers all pending events.
         let read = |all: &OwnedFd| Ok(rustix::io::read(all, &mut [0; 16 << 10])?);
         match &self.0 {
             Some(all) if all.async_io(Interest::READABLE, read).await.is_ok() => {}
@@ -43,7 +43,7 @@ impl WriteWatcher {
 }
 
 impl Drop for WriteWatcher {
-    /// The kernel takes some milliseconds to end a watch, for which no node has to wait.
+    /// The kernel takes some milliseconds to remove a watch, and no node should wait for that.
     fn drop(&mut self) {
         if let Some((all, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
             runtime.spawn_blocking(move || drop(all));

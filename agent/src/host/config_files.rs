@@ -1,11 +1,10 @@
-//! DolphinDB's own configuration files, read without believing more than they say.
+//! Parses DolphinDB's own configuration files, without assuming more than they say.
 //!
-//! `cluster.nodes`, `controller.cfg`, `agent.cfg`, `cluster.cfg`. In a cluster with Raft the files
-//! count only at the first start; the live configuration is asked from the controllers
-//! ([`crate::probe`] asks it). What the files are good for is to know where to ask, and which nodes are this
-//! host's own.
+//! `cluster.nodes`, `controller.cfg`, `agent.cfg`, `cluster.cfg`. In a cluster with Raft the files count only at the
+//! first start; the live configuration comes from the controllers ([`crate::probe`] queries it). The files say which
+//! nodes to query, and which nodes belong to this host.
 //!
-//! A line that cannot be understood is told with file and line; what the others say counts.
+//! A line that cannot be parsed is reported with file and line number; the other lines still count.
 
 use std::{
     cell::Cell,
@@ -30,23 +29,23 @@ use crate::{
     host::NodeProcess,
 };
 
-/// A file larger than this is not one of ours: `cluster.nodes` of 10,000 nodes has half a MiB.
+/// A larger file is no configuration file: `cluster.nodes` of 10,000 nodes has half a MiB.
 pub(crate) const FILE_MAX: u64 = 8 << 20;
 
 /// File metadata that shows whether any of the four files has changed.
 pub(crate) type ConfigStamp = [Option<(u64, u64, i64, i64)>; 4];
 
-/// The times of files are some milliseconds coarse.
+/// File timestamps have a granularity of some milliseconds.
 const COARSE_S: i64 = 2;
 
-/// Tells whether a file that changed then, in seconds since 1970, shows every later change by another time. What is
-/// written just after it was read may have the same time as before.
+/// Whether a change time (Unix seconds) is old enough that any later change gets a different one. A file written just
+/// after it was read may keep the same timestamp.
 pub(crate) fn is_settled(changed_s: i64) -> bool {
     let now_s = i64::try_from(grayfin_proto::clock::system_ms() / 1_000).unwrap_or(i64::MAX);
     changed_s.saturating_add(COARSE_S) < now_s
 }
 
-/// Where the files are: beside the scripts, unless a running process was told otherwise.
+/// The paths of the configuration files: next to the scripts, unless a running process was given others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigPaths {
     /// `cluster.nodes`.
@@ -60,12 +59,12 @@ pub struct ConfigPaths {
 }
 
 impl ConfigPaths {
-    /// The package's own places.
+    /// The package's default paths.
     pub fn below(work_dir: &Path) -> Self {
         Self::within(&work_dir.join("config"))
     }
 
-    /// All four files in one folder.
+    /// All four files in one directory.
     pub fn within(config: &Path) -> Self {
         Self {
             nodes: config.join("cluster.nodes"),
@@ -75,7 +74,7 @@ impl ConfigPaths {
         }
     }
 
-    /// Reads what state the files are in. `chmod` and `chown` count too: with them a file may be readable.
+    /// Reads the files' change stamp. `chmod` and `chown` count too: they may make a file readable.
     pub(crate) fn stamp(&self) -> ConfigStamp {
         [&self.nodes, &self.controller, &self.ddb_agent, &self.cluster].map(|path| {
             let found = std::fs::metadata(path).ok();
@@ -83,7 +82,7 @@ impl ConfigPaths {
         })
     }
 
-    /// Takes the places that a process was told; the others stay.
+    /// Adopts the paths that a process was started with; the others stay.
     pub(crate) fn follow(&mut self, process: &NodeProcess) {
         let set = |place: &mut PathBuf, told: &Option<PathBuf>| {
             if let Some(told) = told {
@@ -121,13 +120,13 @@ pub struct DdbConfig {
     pub cluster_cfg: Properties,
     /// Bad lines and unreadable files.
     pub problems: Vec<BadLine>,
-    /// The one of them that leaves open which nodes are this host's.
+    /// The problem, if any, that leaves it unclear which nodes belong to this host.
     pub unclear: Option<BadLine>,
     /// Files that are still the package's examples and say nothing about this cluster.
     pub unused: Vec<PathBuf>,
     /// A file that was copied from another host and describes a node of that one.
     pub copied: Option<ForeignConfig>,
-    /// Whether a file was copied could be told, or did not have to be.
+    /// The check for copied files was conclusive, or not needed.
     pub(crate) is_certain: bool,
 }
 
@@ -154,7 +153,7 @@ impl DdbConfig {
         let ddb_agent = own(&places.ddb_agent, &agent_cfg, &mut in_agent);
         let (first, known_controllers) = sites(&places.ddb_agent, &agent_cfg, &mut in_agent);
         let ddb_agent = ddb_agent.or(first);
-        // A bad line beside the site of the file's own node says nothing about which nodes are own.
+        // If the file's own site was parsed, other bad lines do not affect which nodes are local.
         let unclear = in_nodes
             .first()
             .or_else(|| in_controller.first().filter(|_| controller.is_none()))
@@ -206,8 +205,8 @@ impl DdbConfig {
         }
     }
 
-    /// Tells whether a configured node is this host's: it has the address of this host's controller
-    /// or DolphinDB agent, as the file writes it.
+    /// Whether a configured node belongs to this host: it has the address of this host's controller or DolphinDB agent,
+    /// as the file writes it.
     pub fn is_own(&self, all: &[NodeSpec], spec: &NodeSpec) -> bool {
         [&self.controller, &self.ddb_agent].into_iter().flatten().any(|site| {
             let listed = all.iter().find(|node| node.alias == site.alias);
@@ -216,7 +215,7 @@ impl DdbConfig {
     }
 }
 
-/// Says that a cluster has no high availability, by the nodes that a host's files name. With it, `cluster.nodes` and
+/// A message if the configured nodes show a cluster without high availability. In an HA cluster, `cluster.nodes` and
 /// `sites` of `agent.cfg` name every controller.
 pub fn one_controller(nodes: &[NodeSpec]) -> Option<&'static str> {
     let controllers = nodes.iter().filter(|node| node.role == NodeRole::Controller).count();
@@ -225,8 +224,8 @@ pub fn one_controller(nodes: &[NodeSpec]) -> Option<&'static str> {
     )
 }
 
-/// Says that several controllers of one cluster are this host's. Each has a server folder of its own
-/// then, and one host agent looks after one folder of a cluster.
+/// A problem if this host has several controllers of one cluster. Each would have its own server directory, and a host
+/// agent manages one directory per cluster.
 pub fn shared_host(own: &[NodeSpec]) -> Option<Problem> {
     let controllers: Vec<&NodeSpec> =
         own.iter().filter(|node| node.role == NodeRole::Controller).collect();
@@ -270,7 +269,7 @@ fn properties(path: &Path) -> (Properties, Vec<BadLine>) {
     }
 }
 
-/// Takes a site, or notes what is wrong with its line.
+/// Returns a parsed site, or records its line as bad.
 fn taken(
     path: &Path,
     found: Option<(usize, Result<NodeAddress, String>)>,
@@ -309,7 +308,7 @@ fn is_controller(item: &str) -> bool {
     item.split(':').nth(3).and_then(role) == Some(NodeRole::Controller)
 }
 
-/// Reads a text file; none if it is not there.
+/// Reads a text file; `None` if it does not exist.
 fn read(path: &Path) -> Result<Option<DecodedText>, BadLine> {
     files::read_text(path, FILE_MAX)
         .map_err(|error| BadLine::unread(path, format!("it cannot be read: {error}")))
@@ -318,15 +317,15 @@ fn read(path: &Path) -> Result<Option<DecodedText>, BadLine> {
 /// The nodes that `cluster.nodes` lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfiguredNodes {
-    /// Every node that was understood, in the order of the lines.
+    /// Every node that was parsed, in line order.
     pub nodes: Vec<NodeSpec>,
-    /// SHA-256 over the sorted, trimmed lines without header, blanks and comments. Unknown where a
-    /// line was not understood: the list may lack a node.
+    /// SHA-256 over the sorted, trimmed lines without header, blanks and comments. Unknown if a line was invalid: the
+    /// list may lack a node.
     pub digest: Observed<String>,
 }
 
 impl ConfiguredNodes {
-    /// Reads what can be understood of the file, and says which lines cannot.
+    /// Parses the valid lines of the file, and returns the bad ones too.
     pub fn read(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
         let blank_first = text.text.lines().next().is_none_or(|line| line.trim().is_empty());
         let lines = text.text.lines();
@@ -340,13 +339,13 @@ impl ConfiguredNodes {
         (read, bad)
     }
 
-    /// Parses a file of which every line must be understood.
+    /// Parses a file in which every line must be valid.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
         let (read, bad) = Self::read(file, &DecodedText { text: text.to_owned(), guessed: false });
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
-    /// Parses lines of which every one must be understood; a header is not required.
+    /// Parses lines that must all be valid; a header is not required.
     pub fn from_lines<'a>(
         file: &str,
         lines: impl Iterator<Item = &'a str>,
@@ -417,18 +416,18 @@ fn node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
 // controller, `agent.cfg` beside a controller that is alone, `cluster.nodes` where only a DolphinDB
 // agent runs. What they name is no node of the cluster.
 
-/// The address in the package's example files. Nothing on another machine can have it.
+/// Whether this is the address of the package's example files. No node on another machine can have it.
 fn is_example(address: &str) -> bool {
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
-/// Sets aside what the examples say where other files name a cluster of several machines.
+/// Ignores the example files if other files describe a cluster of several machines.
 fn set_aside(configured: &mut DdbConfig, places: &ConfigPaths) {
     let real = |site: &NodeAddress| !is_example(&site.address);
     let listed = match &configured.nodes {
         Observed::Known(Some(nodes)) => {
             let real = nodes.nodes.iter().any(|node| !is_example(&node.address));
-            // The examples have no bad line: who knows what stands in one.
+            // The examples have no bad line, and a bad line might name a real node.
             (real || nodes.digest.known().is_some()).then_some(real)
         }
         Observed::Known(None) | Observed::Unknown(_) => None,
@@ -500,7 +499,7 @@ impl NodeAddress {
         Ok(Self { address: address.to_owned(), port, alias })
     }
 
-    /// The node that it names.
+    /// The node at this address, with the given role.
     pub fn spec(&self, role: NodeRole) -> NodeSpec {
         NodeSpec {
             alias: self.alias.clone(),
@@ -512,7 +511,7 @@ impl NodeAddress {
     }
 }
 
-/// Reads a role as DolphinDB writes it.
+/// Parses a role as DolphinDB writes it.
 pub fn role(word: &str) -> Option<NodeRole> {
     match word.trim().to_ascii_lowercase().as_str() {
         "controller" => Some(NodeRole::Controller),
@@ -523,14 +522,14 @@ pub fn role(word: &str) -> Option<NodeRole> {
     }
 }
 
-/// Of a line that is quoted in an error at most so many letters.
+/// The most characters of a line that an error quotes.
 const QUOTED_MAX: usize = 80;
 
 /// A bad line of a configuration, or a file of which nothing can be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{file}`{}: {why}", line.map(|line| format!(" line {line}")).unwrap_or_default())]
 pub struct BadLine {
-    /// The file, or what answered.
+    /// The file, or the source of the response.
     pub file: String,
     /// Line, from 1; none for the whole file.
     pub line: Option<usize>,
@@ -560,7 +559,7 @@ impl BadLine {
         Self::new(file, line, why)
     }
 
-    /// The same for a person to mend.
+    /// Converts it into a problem for an operator to fix.
     pub fn problem(&self) -> Problem {
         Problem {
             code: Code::ConfigUnreadable,
@@ -573,8 +572,7 @@ impl BadLine {
     }
 }
 
-/// Tells whether the value of a key must not be shown: `s3SecretAccessKey`,
-/// `clusterReplicationExecutionPassword`.
+/// Whether the value of a key must be redacted: `s3SecretAccessKey`, `clusterReplicationExecutionPassword`.
 pub fn is_secret(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     key.contains("secret") || key.contains("accesskey") || key.ends_with("password")
@@ -591,10 +589,10 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// Cuts off a comment and the blanks around the rest.
+/// Strips a comment and trims the rest.
 ///
-/// `//` or `#` begins one at the start of a line and behind a blank. Behind a number or a site it also
-/// does without a blank; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
+/// `//` or `#` starts a comment at the start of a line or after whitespace. After a number or a site it also does
+/// without whitespace; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
 fn without_comment(line: &str) -> &str {
     let line = line.trim();
     let begins = |at: usize| {
@@ -619,7 +617,7 @@ pub struct Properties {
 }
 
 impl Properties {
-    /// Reads what can be understood, and says which lines cannot.
+    /// Parses the valid lines, and returns the bad ones too.
     pub fn read(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
         let (mut lines, mut bad) = (Vec::new(), Vec::new());
         if text.text.starts_with("site,mode") {
@@ -645,13 +643,13 @@ impl Properties {
         (Self { lines }, bad)
     }
 
-    /// Parses a text of which every line must be understood.
+    /// Parses a text in which every line must be valid.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
         let (read, bad) = Self::read(file, &DecodedText { text: text.to_owned(), guessed: false });
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
-    /// Returns the last value of a key, however its letters are capitalised, with its line.
+    /// Returns the last value of a key (case-insensitive), with its line number.
     pub fn line(&self, key: &str) -> Option<(usize, &str)> {
         let found = self.lines.iter().rev().find(|(_, name, _)| name.eq_ignore_ascii_case(key));
         found.map(|(line, _, value)| (*line, value.as_str()))
@@ -662,8 +660,7 @@ impl Properties {
         self.line(key).map(|(_, value)| value)
     }
 
-    /// Returns every value of a key, however its letters are capitalised and whatever stands in front of it
-    /// (`alias.key`, `%.key`).
+    /// Returns every value of a key, case-insensitively and with any prefix (`alias.key`, `%.key`).
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.lines
             .iter()
@@ -674,7 +671,6 @@ impl Properties {
             .map(|(_, _, value)| value.as_str())
     }
 
-    /// Tells whether no key is set.
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
@@ -695,13 +691,13 @@ fn pair(line: &str) -> Result<(&str, &str), String> {
     Ok((key, value.trim()))
 }
 
-// What `cluster.cfg` says for one node, for nodes that cannot be asked.
+// The settings of one node from `cluster.cfg`, for nodes that cannot be queried.
 //
-// A running node's own answers come first everywhere; in HA mode the file may be out of date. For a
-// node that is down (a repair) it is the best there is.
+// A running node's own responses always take precedence; in HA mode the file may be out of date. For a node that is
+// down (a repair) it is the best source.
 
-/// Works out what holds for a node: `alias.key` before a wildcard (`%`, `?`) before the plain key, a
-/// later line before an earlier one, `<ALIAS>` replaced in values.
+/// Resolves a node's settings: `alias.key` overrides a wildcard (`%`, `?`), which overrides the plain key. A later line
+/// overrides an earlier one, and `<ALIAS>` is expanded in values.
 pub fn effective(lines: &[(String, String)], alias: &str) -> BTreeMap<String, String> {
     let mut best: BTreeMap<String, (u8, String)> = BTreeMap::new();
     for (left, value) in lines {
@@ -728,7 +724,7 @@ pub fn expand(value: &str, alias: &str) -> String {
 fn matches(pattern: &str, text: &str) -> bool {
     let (pattern, text): (Vec<char>, Vec<char>) =
         (pattern.chars().collect(), text.chars().collect());
-    // The classic two-finger walk: on a mismatch the last `%` takes one character more.
+    // Two-pointer matching: on a mismatch the last `%` takes one more character.
     let (mut p, mut t) = (0, 0);
     let mut retry: Option<(usize, usize)> = None;
     while t < text.len() {
@@ -754,12 +750,12 @@ fn matches(pattern: &str, text: &str) -> bool {
     pattern.get(p..).unwrap_or_default().iter().all(|c| *c == '%')
 }
 
-// Files that came from another host.
+// Files copied from another host.
 //
-// A new host is often made of a copy of an old one: its whole folder is copied, and only the file of the node that will
-// run there is written anew. The others still name the old host, whose nodes are not here.
+// A new host is often cloned from an old one: its whole directory is copied, and only the file of the node that will
+// run there is rewritten. The others still name the old host, whose nodes are not here.
 
-/// The controlling nodes of which a process was seen here, with where each listens if it says so.
+/// The controller and DolphinDB agent whose processes were seen here, each with its site if known.
 pub(crate) type SeenSites = BTreeMap<NodeRole, Option<NodeAddress>>;
 
 /// A configuration file that describes a node of another host.
@@ -777,7 +773,7 @@ impl fmt::Display for ForeignConfig {
     }
 }
 
-/// Tells whether an address is one of this machine's; none if that cannot be said now.
+/// Whether an address belongs to this machine; `None` if that cannot be determined now.
 pub(crate) fn is_here(address: &str) -> Option<bool> {
     // Only an address of this machine can be bound. Nothing is sent.
     let bound = |place| match UdpSocket::bind(place) {
@@ -793,9 +789,9 @@ pub(crate) fn is_here(address: &str) -> Option<bool> {
 }
 
 impl DdbConfig {
-    /// Believes the processes that were seen, and sets aside a file whose node was not, if its address is another
-    /// machine's and the other file is of this one. Where that is not certain it counts: nodes of this host that are
-    /// down just now are still this host's.
+    /// Trusts the processes that were seen. Ignores a file whose node was not seen, if its address is another machine's
+    /// and the other file belongs to this one. In doubt the file counts: nodes of this host that are currently down
+    /// still belong to it.
     pub(crate) fn believe(
         &mut self,
         places: &ConfigPaths,
@@ -832,7 +828,7 @@ impl DdbConfig {
             self.copied =
                 Some(ForeignConfig { file: places.controller.clone(), address: controller });
         } else if is_anothers(NodeRole::DdbAgent, &agent, NodeRole::Controller, &controller) {
-            // The controllers that it names are those of the cluster all the same.
+            // The controllers that the file names still belong to the cluster.
             self.ddb_agent = None;
             self.agent_cfg = Properties::default();
             self.copied = Some(ForeignConfig { file: places.ddb_agent.clone(), address: agent });

@@ -1,7 +1,7 @@
-//! Which folder a node's default paths start from.
+//! Finds the home directory that a node's default paths are relative to.
 //!
-//! The vendor's pages disagree on whether `getHomeDir()` ends with the node's alias. What a backup must hold depends on
-//! it, so the disk decides: the home is the candidate below which the node's metadata lie.
+//! The vendor's documentation is inconsistent on whether `getHomeDir()` ends with the node's alias. The contents of a
+//! backup depend on it, so the disk decides: the home is the candidate that holds the node's metadata.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use crate::{
     host::state_folders::{NodeSource, required_folders},
 };
 
-/// Returns the node with the home in which its metadata are. If none has them, it stays as it told, and the checks name
-/// what is missing. `started_in` is the `-home` of its process. Blocks.
+/// Returns the node with the home that holds its metadata. If no candidate does, the reported home stays, and the
+/// checks name what is missing. `started_in` is the `-home` of its process. Blocks.
 pub(crate) fn locate(told: NodeSource, started_in: Option<PathBuf>) -> NodeSource {
     let has_metadata =
         |node: &NodeSource| required_folders(node).iter().all(|folder| folder.is_folder());
@@ -25,7 +25,7 @@ pub(crate) fn locate(told: NodeSource, started_in: Option<PathBuf>) -> NodeSourc
     found.unwrap_or(told)
 }
 
-/// Gives a node another home. Configured folders that exist below the old one stay there.
+/// Gives a node another home. Configured directories that exist under the old one stay there.
 fn moved(told: &NodeSource, home: PathBuf) -> NodeSource {
     let mut config = told.config.clone();
     for (_, value) in config.iter_mut().filter(|(key, _)| key.ends_with("Dir")) {

@@ -1,4 +1,4 @@
-//! The logs of nodes: what a node said last, and the line by which a controller has started.
+//! Node logs: the last error or line of a node, and the marker that shows that a controller has started.
 
 use std::{
     collections::HashMap,
@@ -17,30 +17,30 @@ use parking_lot::Mutex;
 
 use crate::{files::open_file, host::started_ms, process};
 
-// A node's own words: what its log says last, masked of secrets.
+// The last lines of a node's log, with secrets redacted.
 //
-// Nobody who reads that a node did not start should have to look for the reason on another machine. Logs
-// quote scripts and settings, though, and messages go to operators, events and other logs.
+// An operator who reads that a node did not start should not have to search for the reason on another machine. But logs
+// quote scripts and settings, and messages go to operators, events and other logs.
 
-/// What is read of a log: an error that ends a node is followed by a few lines, or a stack of calls.
+/// How much of a log's end is read: a fatal error is followed by a few lines, or a stack trace.
 const TAIL_BYTES: u64 = 64 << 10;
-/// What is quoted of a line.
+/// The most characters quoted from a line.
 const SHOWN_MAX: usize = 300;
-/// If nobody knows when the node was started, this much before its last line counts as its end.
+/// If the node's start time is unknown, errors count from this long before its last line.
 const NEAR_END_MS: i64 = 60_000;
-/// Between the clocks of a file system and of a log.
+/// Tolerance between the file system's clock and the log's timestamps.
 const FILE_SLACK_MS: i64 = 1_000;
 /// How DolphinDB marks errors.
 const ERRORS: [&str; 2] = ["<ERROR>", "<FATAL>"];
-/// The last line of a node that was stopped properly. It marks some lines above as errors all the same.
+/// The last line of a clean shutdown. The node still marks some lines above it as errors.
 pub const IN_ORDER: &str = "MainServer shutdown";
-/// Behind these words stands a secret, or may.
+/// A secret may follow these words.
 const SECRETS: [&str; 8] =
     ["password", "passwd", "pwd", "secret", "accesskey", "passphrase", "credential", "privatekey"];
-/// What comes behind such a word where it is only spoken of: why an account cannot start a node.
+/// Phrases after such a word that show that no secret follows: they explain why an account cannot start a node.
 const SPOKEN_OF: [&str; 6] =
     ["has expired", "expired", "is expired", "immediately", "must be changed", "is locked"];
-/// The same for what these functions are given.
+/// The arguments of these functions may be secrets.
 const CALLS: [&str; 4] = ["login(", "createuser(", "connect(", "xdb("];
 
 /// A line of a node's log.
@@ -48,7 +48,7 @@ const CALLS: [&str; 4] = ["login(", "createuser(", "connect(", "xdb("];
 pub struct LogLine {
     /// The log file that has the line.
     pub file: PathBuf,
-    /// The line, masked.
+    /// The line, redacted.
     pub line: String,
 }
 
@@ -58,9 +58,8 @@ impl fmt::Display for LogLine {
     }
 }
 
-/// Returns the last error that a node wrote since a moment in milliseconds since 1970. If there is none,
-/// the last lines before it fell silent count. For a node that was stopped properly it is the line that
-/// says so.
+/// Returns the last error that a node logged since `since_ms` (Unix milliseconds). Without a start time, the last lines
+/// before it fell silent count. After a clean shutdown, returns the shutdown line.
 pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = tail(log)?;
     let lines = lines(&text);
@@ -74,7 +73,7 @@ pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     is_since(at, since_ms).then(|| said(log, line))
 }
 
-/// Tells whether a node wrote an error after a moment, and surely not before.
+/// Whether a node logged an error that is certainly later than `moment_ms`.
 pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
     // The file system's clock may be a few milliseconds behind.
     let surely = as_written(log, moment_ms).saturating_add(FILE_SLACK_MS + 10);
@@ -83,7 +82,7 @@ pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
     found.is_some_and(|(at, _)| at.is_some() && is_since(at, Some(surely)))
 }
 
-/// Returns the last line that a node wrote since a moment: what it is doing.
+/// Returns the last line that a node logged since `since_ms`: what it is doing.
 pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     let text = tail(log)?;
     let lines = lines(&text);
@@ -92,13 +91,13 @@ pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     is_since(time_of(&lines), since_ms).then(|| said(log, line))
 }
 
-/// When a file was written to last, in milliseconds since 1970.
+/// A file's mtime in Unix milliseconds.
 pub fn written_ms(file: &Path) -> Option<i64> {
     let written = std::fs::metadata(file).ok()?.modified().ok()?;
     i64::try_from(written.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-/// Returns a moment as the node would write it into its log: it may have a time zone of its own.
+/// Converts a time to the log's clock: the node may have its own time zone.
 pub fn as_written(log: &Path, moment_ms: i64) -> i64 {
     let last = tail(log).and_then(|text| time_of(&lines(&text)));
     let behind = written_ms(log).zip(last).map(|(at, last)| behind_ms(at, last));
@@ -111,7 +110,7 @@ fn error_in<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
     Some((time_of(lines.get(..=at)?), lines.get(at).copied()?))
 }
 
-/// The time of the last one of these lines: a stack of calls has that of the line above it.
+/// The last timestamp in these lines: a stack trace has that of the line above it.
 fn time_of(lines: &[&str]) -> Option<i64> {
     lines.iter().rev().find_map(|line| time_ms(line))
 }
@@ -122,7 +121,7 @@ fn is_since(at: Option<i64>, since_ms: Option<i64>) -> bool {
     at.saturating_add(FILE_SLACK_MS) >= since
 }
 
-/// Reads the end of a log, from the beginning of a line on.
+/// Reads the end of a log, starting at a line boundary.
 fn tail(log: &Path) -> Option<String> {
     let mut file = open_file(log).ok()?;
     let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
@@ -137,7 +136,6 @@ fn tail(log: &Path) -> Option<String> {
     text.split_once('\n').map(|(_, rest)| rest.to_owned())
 }
 
-/// The lines that say something.
 fn lines(text: &str) -> Vec<&str> {
     text.lines().filter(|line| !line.trim().is_empty()).collect()
 }
@@ -152,8 +150,7 @@ fn said(log: &Path, line: &str) -> LogLine {
     LogLine { file: log.to_path_buf(), line }
 }
 
-/// Cuts a line off where a secret may begin. What follows may be useful, but nobody can tell where a secret
-/// ends.
+/// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret cannot be detected.
 pub fn masked(line: &str) -> String {
     // The same length in bytes as the line.
     let lower = line.to_ascii_lowercase();
@@ -175,27 +172,25 @@ pub fn masked(line: &str) -> String {
     }
 }
 
-// The start marker in a controller's log: followed by inode and offset, so that each byte is read
-// once.
+// The start marker in a controller's log. The log is followed by inode and offset, so that each byte is read once.
 //
-// A marker counts only if it was written by the process that runs now. The time stamp of its line
-// tells, compared with the process's start; where there is none, that the line was appended while
-// the process was already being followed. A host agent that begins later looks for the start in what
-// was written before (`past`).
+// A marker counts only if the current process wrote it. Its timestamp is compared with the process's start; a line
+// without one counts if it was appended while the process was being followed. A host agent that starts later searches
+// the earlier output for the start (`past`).
 //
-// The process's start is told by the clock of now, its lines by the clock of then. If the clock was put forward
-// in between, as after a boot, they seem older than the process. So what was appended since a look at the same
-// process is its own, whatever its time.
+// The process's start time is derived from the current clock, its lines carry the clock at the time of writing. If the
+// clock was set forward in between, as after a boot, the lines seem older than the process. So anything appended since
+// a scan of the same process belongs to it, whatever its timestamp.
 
-/// At most so much of a log is read in one look, for looks must stay cheap; the next one goes on.
+/// The most bytes read in one scan, to keep probes cheap; the next scan continues.
 const LOOK_BYTES: u64 = 64 << 20;
 /// Slack between the kernel's tick count and the log's wall clock.
 const TICK_SLACK_MS: i64 = 1000;
-/// Whoever has run for so long is not starting any more, also if the log of its start was removed or has the times
-/// of a wrong clock. Nothing is read for it: its logs may have many gigabytes.
+/// A process that has run this long has finished starting, even if the log of its start was removed or has wrong
+/// timestamps. Nothing is read for it: its logs may have many gigabytes.
 const LONG_UP_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// Whoever has run for so long and has written nothing to a log does not write there.
+/// A process that has run this long without writing to a log does not use that log.
 const SILENT_MS: i64 = 5_000;
 
 /// What a node writes before it runs `startup.dos` and `postStart.dos`.
@@ -214,7 +209,7 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Reads where the end of a log is now; none if it does not exist.
+    /// The current end of a log; `None` if it does not exist.
     pub fn of(log: &Path) -> std::io::Result<Option<Self>> {
         match std::fs::metadata(log) {
             Ok(m) => Ok(Some(Self { file: (m.dev(), m.ino()), bytes: m.size() })),
@@ -233,7 +228,7 @@ struct LogCursor {
     found: bool,
     /// The log was followed from before this process started, or its lines reach back that far.
     complete: bool,
-    /// Something behind the position was not read yet.
+    /// There is unread data after the position.
     behind: bool,
     /// The last, unfinished line.
     rest: Vec<u8>,
@@ -252,8 +247,8 @@ pub struct LogFollower {
 }
 
 impl LogFollower {
-    /// Looks for the marker of a process. Blocks for the time of reading what was appended since the last look;
-    /// once it is found, nothing is read any more.
+    /// Searches for the start marker of a process. Blocks while it reads what was appended since the last scan; once
+    /// the marker is found, nothing more is read.
     pub fn scan(&self, alias: &NodeAlias, process: &ProcessIdentity, log: &Path) -> Observed<bool> {
         if self.is_found(alias, process) {
             return Observed::Known(true);
@@ -307,8 +302,8 @@ impl LogFollower {
     }
 }
 
-/// Tells whether a marker was written to a log after a position: for the step that starts a node.
-/// A file that was rotated or shortened since is read from its beginning.
+/// Whether a marker was written to a log after a position, for the step that starts a node. A file that was rotated or
+/// truncated since is read from its beginning.
 pub fn marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let mut found = false;
     let rest = read_since(log, since, &mut |line| {
@@ -318,27 +313,27 @@ pub fn marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<b
     Ok(found || is_marker(&rest))
 }
 
-/// Tells whether a node that answers writes elsewhere than to its log: to its standard output, or to `/dev/null`. Each
-/// node writes when it starts.
+/// Whether a responsive node logs somewhere other than this file: to standard output, or to `/dev/null`. Every node
+/// logs when it starts.
 pub fn is_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
     if std::fs::metadata(log).is_ok_and(|found| !found.is_file()) {
         return true;
     }
     let Some(started) = started_ms(process) else { return false };
     let now = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap_or(i64::MAX);
-    // It may have begun a moment ago, or the log be renamed just now.
+    // The process may have just started, or the log may be rotating.
     if now.saturating_sub(started) <= SILENT_MS {
         return false;
     }
     match written_ms(log) {
         None => !log.exists(),
         Some(at) if at + TICK_SLACK_MS < started => true,
-        // The process before it may have written until the very end.
+        // The previous process may have written until the very end.
         Some(at) => at <= started + TICK_SLACK_MS && !has_open(process.pid, log),
     }
 }
 
-/// Tells whether a process has a file open; also if nobody may know.
+/// Whether a process has a file open; also true if that cannot be determined.
 fn has_open(pid: u32, file: &Path) -> bool {
     let Ok(wanted) = LogPosition::of(file) else { return true };
     let Ok(open) = std::fs::read_dir(process::path_of(pid, "fd")) else { return true };
@@ -347,7 +342,7 @@ fn has_open(pid: u32, file: &Path) -> bool {
     wanted.is_some() && open.flatten().any(|one| is_it(&one.path()) == wanted)
 }
 
-/// Tells whether anything was written to a log after a position. One that was rotated and is empty says nothing.
+/// Whether anything was written to a log after a position. An empty rotated log does not count.
 pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let Some(now) = LogPosition::of(log)? else { return Ok(false) };
     Ok(match since {
@@ -356,8 +351,8 @@ pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool
     })
 }
 
-/// Tells whether a node still runs a startup script, by what it wrote after a position. Of one that failed there is an
-/// error; if that does not speak of a script, the next stage of the start says that it is over.
+/// Whether a node is still running a startup script, judged by its log after a position. A failed script logs an error;
+/// if that does not mention a script, the next stage of the start shows that it is over.
 pub fn runs_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let mut runs = false;
     let has_failed = |line: &str| line.contains("<ERROR>") && line.contains(" script");
@@ -372,7 +367,7 @@ pub fn runs_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bo
     Ok(runs)
 }
 
-/// Reads each whole line after a position, until told that it was enough; returns the unfinished one.
+/// Passes each complete line after a position to `each`, until it returns true. Returns the unfinished last line.
 fn read_since(
     log: &Path,
     since: Option<LogPosition>,
@@ -385,7 +380,7 @@ fn read_since(
     Ok(String::from_utf8_lossy(&rest).into_owned())
 }
 
-/// Reads what is new.
+/// Reads the new part of the log.
 fn advance(
     before: Option<LogCursor>,
     process: &ProcessIdentity,
@@ -409,7 +404,7 @@ fn advance(
             found: follow.found || search(log, started_ms, LOOK_BYTES)?.found,
             ..follow
         },
-        // Another process, and the log was followed before it started: all that is new may be its.
+        // A new process, and the log was followed before it started: all new lines may be its own.
         Some(follow) if same_file(&follow) => {
             start(process, LogPosition { file: now.file, bytes: follow.position.bytes }, true)
         }
@@ -438,7 +433,7 @@ fn advance(
     Ok(follow)
 }
 
-/// Tells whether a line is the marker of a process that started then. One without a time is, if it was
+/// Whether a line is the marker of a process that started at `started_ms`. A line without a timestamp counts if it was
 /// appended while the process was followed.
 fn counts(line: &str, started_ms: i64, followed: bool) -> bool {
     is_marker(line) && time_ms(line).map_or(followed, |at| at + TICK_SLACK_MS >= started_ms)
@@ -459,17 +454,17 @@ fn start(process: &ProcessIdentity, position: LogPosition, complete: bool) -> Lo
 /// Both wordings of "start complete": since 2.00.11, and before.
 pub const MARKERS: [&str; 2] =
     ["Job scheduler initialization completed", "Job schedule initialized successfully"];
-/// Read at once.
+/// Bytes per read.
 const BLOCK: usize = 64 * 1024;
-/// A longer line is cut: its beginning holds time stamp and marker.
+/// A longer line is truncated: its beginning holds timestamp and marker.
 const LINE_MAX: usize = 4096;
 /// `2023-10-13`.
 const DATE: usize = 10;
-/// Time zones differ by so much, or a multiple of it.
+/// Time zones differ by a multiple of this.
 const QUARTER_MS: i64 = 15 * 60 * 1000;
-/// No two are further apart.
+/// The largest difference between two time zones.
 const ZONES_MS: i64 = 26 * 60 * 60 * 1000;
-/// From the time in a line until the line is in its file.
+/// The longest delay between a line's timestamp and its write to the file.
 const WRITTEN_MS: i64 = 10_000;
 
 fn is_marker(line: &str) -> bool {
@@ -487,8 +482,8 @@ fn time_ms(line: &str) -> Option<i64> {
     Some(moment.to_zoned(TimeZone::system()).ok()?.timestamp().as_millisecond())
 }
 
-/// By how much the times in a log are behind ours, if its node has a time zone of its own. `written_ms` is when the
-/// file was written last, `last_ms` what its last line says. Any other difference says nothing about zones.
+/// How far a log's timestamps are behind ours, if its node has its own time zone. `written_ms` is the file's mtime,
+/// `last_ms` the timestamp of its last line. A difference that is no time zone offset counts as 0.
 fn behind_ms(written_ms: i64, last_ms: i64) -> i64 {
     // The file system's clock may be a few milliseconds behind.
     let apart = written_ms.saturating_sub(last_ms).saturating_add(TICK_SLACK_MS);
@@ -496,8 +491,8 @@ fn behind_ms(written_ms: i64, last_ms: i64) -> i64 {
     if apart - zones <= WRITTEN_MS && (-ZONES_MS..=ZONES_MS).contains(&zones) { zones } else { 0 }
 }
 
-/// Reads bytes `from` to `to` and hands on each whole line; `rest` carries the unfinished one. Ends
-/// early when told that it was enough.
+/// Reads bytes `from` to `to` and passes each complete line to `each`, until it returns true. `rest` carries the
+/// unfinished line.
 fn read_lines(
     file: &mut File,
     from: u64,
@@ -527,20 +522,20 @@ fn read_lines(
     }
 }
 
-// Where in its logs a process began, for a host agent that begins later.
+// Finds the start of a process in its logs, for a host agent that starts later.
 //
-// A controller may have been up for months, and its marker lies a gigabyte back or in an archive: a
-// full log is renamed to `<date><number><name>` (`20181109000controller.log`).
+// A controller may have been up for months, with its marker a gigabyte back or in an archive: a full log is renamed to
+// `<date><number><name>` (`20181109000controller.log`).
 
-/// Finds a place in a log before which no line is of a process that started then, and says whether the
-/// log reaches back to that start. Lines come in the order of their times: it looks at a few blocks.
+/// Finds an offset before which no line is from a process that started at `started_ms`, and whether the log reaches
+/// back to that start. Lines are in time order, so a binary search reads only a few blocks.
 fn begin(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, bool)> {
     let block = u64::try_from(BLOCK).unwrap_or(u64::MAX);
     let mut first_time = |from: u64| {
         let mut found = None;
         let (mut whole, mut rest) = (from == 0, Vec::new());
         read_lines(log, from, bytes.min(from.saturating_add(block)), &mut rest, &mut |line| {
-            // A line that is cut at its beginning has no time of its own.
+            // A partial first line has no timestamp of its own.
             if std::mem::replace(&mut whole, true) {
                 found = time_ms(line);
             }
@@ -561,16 +556,16 @@ fn begin(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, b
     Ok((low, reaches_back))
 }
 
-/// What the archives of a log say of a process.
+/// The result of searching a log's archives for the marker of a process.
 #[derive(Debug, Default)]
 struct Archived {
-    /// The marker is there.
+    /// The marker was found.
     found: bool,
-    /// They reach back to its start.
+    /// The archives reach back to the start of the process.
     reach_back: bool,
 }
 
-/// Looks through the archives that were written since a process started, the oldest first.
+/// Searches the archives that were written since a process started, oldest first.
 fn search(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archived> {
     let mut seen = Archived::default();
     for path in archives(log, started_ms)? {
@@ -605,7 +600,7 @@ fn archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
             .is_some_and(|front| !front.is_empty() && front.bytes().all(|b| b.is_ascii_digit()));
         let written = entry.metadata().and_then(|m| m.modified()).ok();
         let written = written.and_then(|at| jiff::Timestamp::try_from(at).ok());
-        // The start is told as the node would write it, perhaps in another time zone.
+        // The start is in the log's clock, perhaps in another time zone.
         let since = written.is_some_and(|at| at.as_millisecond() + ZONES_MS >= started_ms);
         if numbered && since {
             found.push(entry.path());

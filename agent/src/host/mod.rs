@@ -1,7 +1,7 @@
-//! The nodes of this host as the kernel and their files show them, without asking them.
+//! The nodes of this host according to the kernel and their files, without querying them.
 //!
-//! Which process is which node follows from its own command line and files, never from a name. Where these do not
-//! say it, its port or its log file does.
+//! A process is matched to a node by its own command line and files, never by its name. Where these are not enough, its
+//! port or its log file decides.
 
 pub mod config_files;
 pub(crate) mod homes;
@@ -57,7 +57,7 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Reads what a process is. Fails never: what can't be told is left out.
+    /// Identifies a process. Never fails: what cannot be determined is left out.
     pub(crate) fn of(member: InstallationProcess) -> Self {
         let folder = PathBuf::from(&member.identity.working_directory);
         let path = |option: &str| member.argument(option).map(|text| folder.join(text));
@@ -92,7 +92,7 @@ impl NodeProcess {
         }
     }
 
-    /// One line for people.
+    /// A one-line description for messages.
     pub fn describe(&self) -> String {
         let role = self.role.map_or_else(|| "unknown mode".to_owned(), |role| role.to_string());
         let alias = self.alias.as_ref().map_or("unknown alias", NodeAlias::as_str);
@@ -109,7 +109,8 @@ fn default_config(folder: &Path, role: Option<NodeRole>) -> Option<PathBuf> {
     }
 }
 
-/// Reads `localSite` of a file, or the first entry of `sites`. For a data or compute node that is a controller.
+/// Reads `localSite` of a file, or else the first entry of `sites`. For a data or compute node that entry is a
+/// controller, so it is not used.
 fn local_site(config: &Path, works_on_data: bool) -> Option<String> {
     let text = files::read_text(config, FILE_MAX).ok()??;
     let (properties, _) = Properties::read("", &text);
@@ -125,15 +126,15 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Looks at `/proc`. Blocks for about a millisecond per hundred processes of the machine.
+    /// Scans `/proc`. Blocks for about a millisecond per hundred processes of the machine.
     pub fn probe(installation: &Installation) -> Self {
         let all = members(&installation.server_dir, &installation.executable);
         let all = all.map_err(|error| error_chain(&error));
         Self { all: all.map(|list| list.into_iter().map(NodeProcess::of).collect()) }
     }
 
-    /// Finds out which of this host's nodes a process is that does not name its site: by the port on which it listens
-    /// or, before it listens, by the name of its log. Blocks.
+    /// Matches processes that do not name their site to this host's nodes: by the listening port or, before they
+    /// listen, by the name of the log. Blocks.
     pub(crate) fn recognise(&mut self, own: &[NodeSpec]) {
         let all = self.all.as_deref_mut().unwrap_or_default();
         for process in all.iter_mut().filter(|process| process.site.is_none()) {
@@ -163,7 +164,7 @@ impl Processes {
         self.found().iter().find(|p| p.is(spec))
     }
 
-    /// Tells whether the process of a node is there.
+    /// Returns whether the process of a node is running.
     pub fn state(&self, spec: &NodeSpec) -> ProcessState {
         let all = match &self.all {
             Ok(all) => all,
@@ -176,7 +177,7 @@ impl Processes {
                 "the processes {} and {} both say that they are `{}`",
                 first.identity.pid, second.identity.pid, spec.alias
             )),
-            // A process that does not say who it is may be this one.
+            // An unidentified process may be this node.
             (None, _) => match all.iter().find(|p| p.alias.is_none() && p.may_be(spec.role)) {
                 Some(other) => ProcessState::Unknown(format!(
                     "{} does not say which node it is",
@@ -189,7 +190,6 @@ impl Processes {
 }
 
 impl NodeProcess {
-    /// Tells whether it is the process of a node.
     fn is(&self, spec: &NodeSpec) -> bool {
         self.alias.as_ref() == Some(&spec.alias) && self.may_be(spec.role)
     }
@@ -204,7 +204,7 @@ pub(crate) fn started_ms(identity: &ProcessIdentity) -> Option<i64> {
     ms_since_1970(identity.start_ticks)
 }
 
-/// Converts clock ticks after the boot.
+/// Converts clock ticks since boot to Unix milliseconds.
 fn ms_since_1970(ticks: u64) -> Option<i64> {
     /// Clock ticks per second that the kernel shows to programs; it has been 100 on every
     /// architecture for decades.
@@ -217,7 +217,7 @@ fn ms_since_1970(ticks: u64) -> Option<i64> {
 /// A running DolphinDB node of this host: its configuration, process and systemd unit.
 #[derive(Debug, Clone)]
 pub struct RunningNode {
-    /// Which node, and where it keeps its state.
+    /// The node, and where it stores its state.
     pub source: NodeSource,
     pub process: ProcessIdentity,
     /// The systemd unit that would start it; none if a script does, or its DolphinDB agent.
@@ -225,7 +225,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// The process of a test, as a controller of this installation.
+    /// The test's own process, as a controller of this installation.
     #[cfg(test)]
     pub(crate) fn of_test(installation: &Installation) -> Self {
         let spec = NodeAddress::parse("h:1:c1").unwrap();
@@ -239,7 +239,7 @@ impl RunningNode {
         self.source.spec.alias.as_str()
     }
 
-    /// What a backup has of its state.
+    /// The backup parts that hold this node's state.
     pub(crate) fn parts<'a>(
         &self,
         parts: &'a [BackupSource],
@@ -252,7 +252,7 @@ impl RunningNode {
 /// The executable as the vendor ships it.
 pub(crate) const EXECUTABLE: &str = "dolphindb";
 
-/// What lies beside the executable of every server, whatever that is called.
+/// The script next to every server's executable, whatever that is called.
 pub(crate) const INIT_SCRIPT: &str = "dolphindb.dos";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Other tools that take this host down: a reboot that is planned, a package manager at work.
+//! Detects other tools that may take this host down: a scheduled reboot, a running package manager.
 
 use std::{
     fs::{self, File},
@@ -10,7 +10,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::{files::modified_ns, host::ms_since_1970, process};
 
-/// Where systemd notes what `shutdown` has planned.
+/// Where systemd records a scheduled `shutdown`.
 const SCHEDULED: &str = "run/systemd/shutdown/scheduled";
 
 /// What dpkg, apt and rpm lock while they change the system.
@@ -21,13 +21,13 @@ const LOCKS: [&str; 4] = [
     "usr/lib/sysimage/rpm/.rpm.lock",
 ];
 
-/// Where yum, dnf and zypper write their process.
+/// The PID files of yum, dnf and zypper.
 const PID_FILES: [&str; 3] = ["run/yum.pid", "var/lib/dnf/rpmdb_lock.pid", "run/zypp.pid"];
 
-/// The kernel tells the time of the boot in whole seconds, and the start of a process from there on.
+/// The kernel reports the boot time in whole seconds, and process start times relative to it.
 const START_SLACK_MS: i64 = 2_000;
 
-/// Looks for them below the root folder. `now_ms` is the wall clock.
+/// Detects such tools under the directory `root`. `now_ms` is the wall clock.
 pub(crate) fn running_tools(root: &Path, now_ms: u64) -> Vec<Problem> {
     let found = [("shutdown", planned(root, now_ms)), ("package manager", package_manager(root))];
     let problem = |(subject, detail): (&str, Option<String>)| {
@@ -39,7 +39,7 @@ pub(crate) fn running_tools(root: &Path, now_ms: u64) -> Vec<Problem> {
 fn planned(root: &Path, now_ms: u64) -> Option<String> {
     let text = fs::read_to_string(root.join(SCHEDULED)).ok()?;
     let value = |key| text.lines().find_map(|line: &str| line.strip_prefix(key));
-    // `shutdown -k` only warns. Not every version of systemd notes that.
+    // `shutdown -k` only warns. Not every version of systemd records that.
     let is_dry_run = value("DRY_RUN=") == Some("1");
     let mode = value("MODE=").filter(|mode| !is_dry_run && !mode.starts_with("dry-"))?;
     let at_ms = value("USEC=")?.parse::<u64>().ok()? / 1_000;
@@ -47,7 +47,7 @@ fn planned(root: &Path, now_ms: u64) -> Option<String> {
 }
 
 fn package_manager(root: &Path) -> Option<String> {
-    // Asks who has it, and takes nothing. One that has no process here belongs to another container.
+    // Queries the lock holder without taking the lock. A holder without a process here belongs to another container.
     let locks = LOCKS.iter().filter_map(|lock| {
         let held =
             fcntl_getlk(File::open(root.join(lock)).ok()?, &Flock::from(FlockType::WriteLock));

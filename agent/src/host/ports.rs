@@ -12,8 +12,8 @@ use procfs_core::{
 
 use crate::process;
 
-/// Parses `/proc/net/tcp` or `tcp6` lazily: a busy server has a hundred thousand lines, which the kernel makes as they
-/// are read.
+/// Parses `/proc/net/tcp` or `tcp6` lazily: a busy server has a hundred thousand lines, which the kernel generates as
+/// they are read.
 pub(crate) fn tcp_sockets(table: impl BufRead) -> impl Iterator<Item = TcpNetEntry> {
     // Only the byte order is used.
     let system = ExplicitSystemInfo {
@@ -29,7 +29,7 @@ pub(crate) fn tcp_sockets(table: impl BufRead) -> impl Iterator<Item = TcpNetEnt
     })
 }
 
-/// The sockets that a process has open; none if it does not show them to us.
+/// The inodes of a process's open sockets; `None` if they cannot be listed.
 pub(crate) fn sockets_of(pid: u32) -> Option<Vec<u64>> {
     let entries = fs::read_dir(process::path_of(pid, "fd")).ok()?;
     let links = entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());

@@ -1,10 +1,10 @@
-//! Where a node keeps its state: pure, by the manual's settings and defaults.
+//! Where a node stores its state: pure, based on the manual's settings and defaults.
 //!
-//! The usual tutorial copies `dfsMeta` of another host's controller and mixes the labels up. In HA mode
-//! a controller's truth is `<home>/<alias>/raft`; a data node's is `<chunkMetaDir>/CHUNK_METADATA`.
+//! The usual tutorial copies `dfsMeta` of another host's controller and mixes the labels up. In HA mode a controller's
+//! source of truth is `<home>/<alias>/raft`; a data node's is `<chunkMetaDir>/CHUNK_METADATA`.
 //!
-//! Where versions differ, the places of all of them are here: what does not exist is left out when the
-//! backup is taken. Folders that no setting and no default accounts for are found as well.
+//! Where versions differ, the paths of all of them are listed: those that do not exist are skipped when the backup is
+//! taken. Directories that no setting or default accounts for are found as well.
 
 use std::{
     collections::BTreeMap,
@@ -30,8 +30,8 @@ use crate::{
     process::installation::OWN_PREFIX,
 };
 
-/// Weighs parts, for the plan: what there is and how big it is now. What is never copied may be of any size,
-/// and is not looked through.
+/// Measures the current size of each part, for the plan. Parts that are never copied may be of any size, and are not
+/// walked.
 pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
     parts
         .iter()
@@ -59,7 +59,7 @@ pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
         .collect()
 }
 
-/// Adds up the files of a part. Nodes work in it meanwhile: a file that goes is not there.
+/// Sums the file sizes of a part. Nodes modify it meanwhile: a file that disappears is skipped.
 pub(crate) fn bytes_in(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
     let kept = |entry: &DirEntry| {
         let path = entry.path();
@@ -84,18 +84,18 @@ pub(crate) fn bytes_in(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<
     Ok(bytes)
 }
 
-/// Where a volume keeps the rows themselves.
+/// Where a volume stores the rows themselves.
 pub(crate) const CHUNKS: &str = "CHUNKS";
 
-/// Folders that hold software, or what a person put there, and no state of the node.
+/// Settings for directories that hold software or user files, and no node state.
 const NO_STATE: [&str; 7] =
     ["home", "workDir", "pluginDir", "moduleDir", "webRoot", "jiebaDictDir", "marketHolidayDir"];
 
-/// A state folder: part name, class, setting, default paths below the node's home, and description.
+/// A state directory: part name, class, setting, default paths under the node's home, and description.
 type StateFolderSpec =
     (&'static str, BackupClass, &'static str, &'static [&'static str], &'static str);
 
-/// What data and compute nodes keep besides chunks.
+/// The state of data and compute nodes besides chunks.
 const WORKING_NODES: [StateFolderSpec; 10] = [
     (
         "streamingHALog",
@@ -141,7 +141,7 @@ const WORKING_NODES: [StateFolderSpec; 10] = [
     ),
 ];
 
-/// Folders of data nodes alone.
+/// Directories that only data nodes have.
 const DATA_NODES: [StateFolderSpec; 4] = [
     ("pkeyMeta", Must, "PKEYMetaLogDir", &["log/PKEYMeta"], "metadata of primary-key tables"),
     ("redo", Should, "redoLogDir", &["log/redoLog"], "redo log"),
@@ -149,14 +149,13 @@ const DATA_NODES: [StateFolderSpec; 4] = [
     ("pkeyRedo", Should, "PKEYRedoLogDir", &["log/PKEYRedo"], "redo log of primary-key tables"),
 ];
 
-/// Folders of nodes that are rewritten at each start, or hold nothing but text for people.
+/// Node directories that are rewritten at each start, or hold only diagnostic text.
 const PASSING: [(&str, &str); 3] = [
     ("tempResultsSpillDir", "tempResults"),
     ("traceLogDir", "traces"),
     ("resourceSamplingLogDir", "resource"),
 ];
 
-/// Adds the parts of a node.
 fn add(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     match node.spec.role {
         NodeRole::Controller => controller(node, parts),
@@ -166,7 +165,7 @@ fn add(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     }
 }
 
-/// The folders that a node which has run cannot be without.
+/// The directories that must exist for a node that has run.
 pub(super) fn required_folders(node: &NodeSource) -> Vec<PathBuf> {
     let mut parts = Vec::new();
     add(node, &mut parts);
@@ -192,7 +191,7 @@ fn controller(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     }
     let mut part = BackupSource::new(alias, "dfsMeta", Must, !ha, "DFS metadata", &meta);
     if meta == node.home {
-        // Without HA they lie beside the homes of all nodes.
+        // Without HA the files are stored next to the homes of all nodes.
         part.scope = Scope::FilesOnly;
     }
     parts.push(part);
@@ -244,7 +243,7 @@ fn oltp(node: &NodeSource, parts: &mut Vec<BackupSource>) {
         ("oltpCheckpoint", "IMOLTPCheckpointFilePath", "checkpoint of OLTP tables"),
     ] {
         if let Some(value) = setting(node, key) {
-            // Unlike folders, these are relative to the engine's own folder.
+            // Unlike directory settings, these are relative to the engine's own directory.
             parts.push(BackupSource::new(alias, id, Must, false, what, &folder.join(value)));
         }
     }
@@ -258,7 +257,7 @@ fn working_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     };
     add("sysmgmt", Must, "scheduled jobs", "sysmgmt");
     add("keys", Must, "keys of scheduled jobs", "keys");
-    // They go before those beside the executable, and no upgrade touches them.
+    // These take precedence over those next to the executable, and no upgrade touches them.
     add("modules", Optional, "modules of this node", "modules");
     add("plugins", Optional, "plugins of this node", "plugins");
     kept(node, &WORKING_NODES, parts);
@@ -304,14 +303,14 @@ fn settings(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     for (key, default) in
         [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")]
     {
-        // Relative ones may also lie in the work folder or beside the executable, which are parts of the
+        // A relative script may also be in the work directory or next to the executable, which are parts of the
         // installation.
         let script = dir(node, key).unwrap_or_else(|| node.home.join(default));
         parts.push(BackupSource::new(alias, key, Should, false, "script run at start", &script));
     }
 }
 
-/// Folders that the configuration names for data and state, with their settings.
+/// Directories that the configuration names for data and state, with their settings.
 fn configured_folders(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)> {
     let keys = node.config.keys().map(String::as_str);
     let folders = keys.filter(|key| {
@@ -320,20 +319,20 @@ fn configured_folders(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)
     folders.flat_map(|key| dirs(node, key).into_iter().map(move |folder| (key, folder)))
 }
 
-/// Folders of a node that need not be kept.
+/// Directories of a node that need no backup.
 fn passing(node: &NodeSource) -> impl Iterator<Item = PathBuf> {
     let place =
         |(key, default): &(&str, &str)| dir(node, key).unwrap_or_else(|| node.home.join(default));
     PASSING.iter().map(place).chain(cold_volumes(node))
 }
 
-/// Where a data node's chunks lie; at least one.
+/// Where a data node's chunks are stored; at least one.
 pub(crate) fn volumes(node: &NodeSource) -> Vec<PathBuf> {
     let all = dirs(node, "volumes");
     if all.is_empty() { vec![node.home.join("storage")] } else { all }
 }
 
-/// Folders on this host where old user data go.
+/// Local directories for cold user data.
 fn cold_volumes(node: &NodeSource) -> Vec<PathBuf> {
     let value = setting(node, "coldVolumes").unwrap_or_default();
     let folders = value.split(',').filter_map(|volume| volume.trim().strip_prefix("file:"));
@@ -346,36 +345,35 @@ fn setting(node: &NodeSource, key: &str) -> Option<String> {
     Some(expand(value, node.spec.alias.as_str()))
 }
 
-/// The folder that a key names; relative ones are relative to the node's home.
+/// The directory that a key names; a relative one is relative to the node's home.
 fn dir(node: &NodeSource, key: &str) -> Option<PathBuf> {
     Some(node.home.join(setting(node, key)?))
 }
 
-/// The folders that a key names, with commas in between.
+/// The comma-separated directories that a key names.
 fn dirs(node: &NodeSource, key: &str) -> Vec<PathBuf> {
     let value = setting(node, key).unwrap_or_default();
     let all = value.split(',').map(str::trim).filter(|folder| !folder.is_empty());
     all.map(|folder| node.home.join(folder)).collect()
 }
 
-// What belongs into a backup: pure, from each node's own running configuration. `nodes` says
-// where a node keeps its state; here it is put together with the software.
+// What belongs in a backup: pure, from each node's own running configuration. `nodes` says where a node stores its
+// state; here that is combined with the software.
 
-/// How files are called that take a node's output, by the vendor's start scripts and by `nohup` itself.
+/// Suffixes of the files that capture a node's output, from the vendor's start scripts and from `nohup` itself.
 const OUTPUT: [&str; 2] = [".nohup", "nohup.out"];
 
-/// The ending of logs.
+/// The suffix of logs.
 const LOG: &str = ".log";
 
-/// The part that is elsewhere while nothing may be started.
+/// The part that is moved away while nothing may be started.
 const EXECUTABLE: &str = "executable";
 
-/// A node and where it keeps its state.
+/// A node and where it stores its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSource {
     pub spec: NodeSpec,
-    /// What `getHomeDir()` says: `…/data` for a controller or DolphinDB agent, `…/data/<alias>` for
-    /// the others.
+    /// The result of `getHomeDir()`: `…/data` for a controller or DolphinDB agent, `…/data/<alias>` for the others.
     pub home: PathBuf,
     /// Configuration as the running node gave it, or `cluster.cfg` for one that is down.
     pub config: BTreeMap<String, String>,
@@ -384,13 +382,13 @@ pub struct NodeSource {
 /// The installation itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstallationSource {
-    /// The folder with the executable.
+    /// The directory with the executable.
     pub server_dir: PathBuf,
     /// The executable's name.
     pub executable: String,
     /// `clusterDemo`.
     pub work_dir: PathBuf,
-    /// Folders inside the installation that are not software: packages, backups.
+    /// Directories inside the installation that are not software: packages, backups.
     pub apart: Vec<PathBuf>,
     pub unit_files: Vec<PathBuf>,
 }
@@ -401,8 +399,8 @@ pub struct InstallationSource {
 pub enum Scope {
     /// All of it.
     Whole,
-    /// The files directly in it, but for nodes' output: a start script writes there even while the
-    /// interlock keeps it from starting anything, as after a power loss. Dumps of nodes that died stay out, too.
+    /// Only the files directly in it, except nodes' output: a start script writes there even while the interlock keeps
+    /// it from starting anything, as after a power loss. Core dumps are excluded too.
     FilesOnly,
     /// All of it but these paths, relative and encoded.
     Without(Vec<String>),
@@ -422,11 +420,11 @@ pub struct BackupSource {
     pub class: BackupClass,
     /// It must exist: a node that has run cannot be without it.
     pub required: bool,
-    /// What it is, for people.
+    /// A human-readable description.
     pub what: String,
-    /// Where it belongs, encoded.
+    /// The source path, encoded.
     path: String,
-    /// What belongs to it.
+    /// How much of the path is included.
     pub scope: Scope,
 }
 
@@ -451,30 +449,30 @@ impl BackupSource {
         }
     }
 
-    /// Tells whether its id names a folder in the one that holds it, and nothing beyond: it comes from
-    /// a manifest, and parts are restored to it.
+    /// Whether the id is a single path component, which cannot escape its directory: it comes from a manifest, and
+    /// parts are restored to it.
     pub fn has_plain_id(&self) -> bool {
         let mut components = Path::new(&self.id).components();
         let first = components.next();
         matches!(first, Some(Component::Normal(name)) if name == self.id.as_str())
     }
 
-    /// Where it belongs.
+    /// The source path.
     pub fn path(&self) -> PathBuf {
         decode_path(&self.path).unwrap_or_default()
     }
 
-    /// Returns what tells whether a path below it is left out.
+    /// Returns the filter for excluded paths under this part.
     pub fn left_out(&self) -> Exclusions {
         let (path, is_software) = (self.path(), !self.is_metadata());
-        // In a folder of a node's state, what is named like a log may be one that the node needs.
+        // In a node's state directory, a file named like a log may be one that the node needs.
         let is_for_people = move |relative: &Path| {
             let is_output = OUTPUT.iter().any(|ending| is_named(relative, ending));
             is_output || (is_software && is_named(relative, LOG))
         };
         match &self.scope {
             Scope::Whole => Box::new(|_| false),
-            // Only the caller sees the disk; names below a folder are skipped with it.
+            // Only the caller sees the disk; entries under a skipped directory are skipped with it.
             Scope::FilesOnly => Box::new(move |relative| {
                 let file = path.join(relative);
                 is_for_people(relative) || is_dump(&file) || file.is_folder()
@@ -484,7 +482,7 @@ impl BackupSource {
                     left_out.iter().filter_map(|path| decode_path(path)).collect();
                 Box::new(move |relative| {
                     let name = relative.as_os_str().as_encoded_bytes();
-                    // Some sites start nodes beside the executable.
+                    // Some sites start nodes in the executable's directory.
                     let is_beside_it = is_software && relative.components().count() == 1;
                     name.starts_with(OWN_PREFIX.as_bytes())
                         || left_out.iter().any(|path| path == relative)
@@ -495,7 +493,7 @@ impl BackupSource {
         }
     }
 
-    /// Leaves user data out of a folder of state that they lie in: a site may give one folder for all.
+    /// Excludes user data from a state directory that contains it: a site may use one directory for everything.
     fn leave_out_data(&mut self, volumes: &[PathBuf]) {
         let path = self.path();
         let below = |volume: &PathBuf| {
@@ -509,7 +507,7 @@ impl BackupSource {
         }
     }
 
-    /// Leaves out folders that lie in it, whichever way they were named by.
+    /// Excludes the given directories that are inside this part, comparing canonical paths.
     fn leave_out(&mut self, folders: &[PathBuf]) {
         let Ok(own) = self.path().real() else { return };
         if let Scope::Without(left_out) = &mut self.scope {
@@ -520,7 +518,7 @@ impl BackupSource {
         }
     }
 
-    /// Tells whether a folder belongs to it.
+    /// Whether a directory is included in this part.
     fn covers(&self, folder: &Path) -> bool {
         let path = self.path();
         let Ok(relative) = folder.strip_prefix(&path) else { return false };
@@ -534,7 +532,7 @@ impl BackupSource {
         }
     }
 
-    /// Tells whether another part lies in it as a whole, and matters no more. Each comes with its path.
+    /// Whether this part fully contains another that is no more important. Each comes with its path.
     fn holds(&self, own: &Path, other: &Self, its: &Path) -> bool {
         self.scope == Scope::Whole
             && self.class <= other.class
@@ -543,8 +541,7 @@ impl BackupSource {
             && own != its
     }
 
-    /// The same part at its real place, if a link leads there: links are copied as links, and what counts
-    /// is what it leads to.
+    /// Resolves the part's path if it is a symlink: links are copied as links, but the target is what matters.
     fn resolved(mut self) -> Self {
         let path = self.path();
         if self.id != EXECUTABLE
@@ -556,24 +553,24 @@ impl BackupSource {
         self
     }
 
-    /// The node or the installation, in words.
+    /// The node or the installation, for messages.
     pub fn owner(&self) -> String {
         if self.node.is_empty() { "the installation".to_owned() } else { self.node.clone() }
     }
 
-    /// Tells whether Grayfin does not know what it is: it may be anybody's, and of any size.
+    /// Whether this is a directory unknown to Grayfin: it may be anybody's, and of any size.
     pub fn is_stray(&self) -> bool {
         let id = self.id.strip_prefix(&self.node).unwrap_or(&self.id);
         id.trim_start_matches('-').starts_with(STRAY)
     }
 
-    /// Tells whether it is a node's state, which the new version may change, and not software.
+    /// Whether this is a node's state, which the new version may change, and not software.
     pub fn is_metadata(&self) -> bool {
         !self.node.is_empty()
     }
 }
 
-/// Tells whether a file's name ends like this, or did before it was rotated: `n1.log`, `n1.log.1`, `n1.log-20250101.gz`.
+/// Whether a file's name has this suffix, or had it before rotation: `n1.log`, `n1.log.1`, `n1.log-20250101.gz`.
 fn is_named(file: &Path, ending: &str) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let is_number = |c: char| c.is_ascii_digit() || ['.', '-', '_'].contains(&c);
@@ -581,25 +578,25 @@ fn is_named(file: &Path, ending: &str) -> bool {
         .is_some_and(|(_, rest)| rest.trim_end_matches(".gz").chars().all(is_number))
 }
 
-/// Tells whether a file is the dump of a process that died: as large as its memory was, and in the folder in which it
-/// worked. Sites choose the name, but it has `core` in it.
+/// Whether a file is a core dump: as large as the process's memory, and in its working directory. Sites choose the
+/// name, but it contains `core`.
 fn is_dump(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().as_encoded_bytes();
     let mut head = [0_u8; 18];
     name.windows(4).any(|part| part == b"core")
         && open_file(file).is_ok_and(|mut file| file.read_exact(&mut head).is_ok())
-        // The last number says what kind of file it is, in the order of the machine.
+        // The last field is `e_type` (4 is `ET_CORE`), in either byte order.
         && matches!(head, [0x7f, b'E', b'L', b'F', .., 4, 0] | [0x7f, b'E', b'L', b'F', .., 0, 4])
 }
 
-/// Says what belongs into a backup of this host. Parts that do not exist are left out when it is
-/// taken, unless they are required.
+/// Selects the parts of this host's backup. Parts that do not exist are skipped when it is taken, unless they are
+/// required.
 pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts = Vec::new();
     for node in nodes {
         add(node, &mut parts);
         if node.spec.role == NodeRole::Controller {
-            // A controller may write large metadata where it works, whatever its home is.
+            // A controller may write large metadata to its working directory, whatever its home is.
             let (alias, folder) = (node.spec.alias.as_str(), dfs_meta(installation));
             let what = "checkpoint of DFS metadata";
             parts.push(BackupSource::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
@@ -610,7 +607,7 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Ba
         part.leave_out_data(&volumes);
     }
     software(installation, nodes, &mut parts);
-    // Nodes may share a folder (keys of controller and agent, several volumes on one path).
+    // Nodes may share a directory (keys of controller and agent, several volumes on one path).
     let mut unique: Vec<BackupSource> = Vec::new();
     for part in parts {
         match unique.iter_mut().find(|p| p.path == part.path && p.scope == part.scope) {
@@ -629,12 +626,12 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Ba
     all().filter(|(part, path)| !inner(part, path)).map(|(part, _)| part.clone()).collect()
 }
 
-/// The same as on this host's disks: links to folders are followed, and folders are added that may
-/// hold state and belong to no part. Those are never copied. Blocks for a few dozen look-ups of names.
+/// Selects the parts as they are on this host's disks: symlinks to directories are followed, and directories that may
+/// hold state but belong to no part are added. Those are never copied. Blocks for a few dozen path lookups.
 pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts: Vec<BackupSource> =
         select(installation, nodes).into_iter().map(BackupSource::resolved).collect();
-    // A node may name its folders by another way than the one to the software.
+    // A node may reach its directories by a different path than the one to the software.
     let own = nodes.iter().flat_map(|node| {
         let configured = configured_folders(node).map(|(_, folder)| folder);
         volumes(node).into_iter().chain([node.home.clone()]).chain(configured)
@@ -647,7 +644,7 @@ pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Ve
     parts
 }
 
-/// Where a controller may keep metadata in the folder in which it works.
+/// Where a controller may store metadata in its working directory.
 fn dfs_meta(installation: &InstallationSource) -> PathBuf {
     installation.work_dir.join("dfsMeta")
 }
@@ -704,36 +701,36 @@ fn software(
     parts.push(part);
 }
 
-// Folders where a node may keep state that no part accounts for.
+// Directories where a node may store state that no part accounts for.
 //
-// The manual does not name every folder, and the next version may have another one. What is found here is
-// not copied, for it may be anything, and of any size; the plan names it, so that a person can decide.
+// The manual does not name every directory, and the next version may add one. They are not copied, as they may be
+// anything, and of any size; the plan lists them, so that an operator can decide.
 
-/// What their ids begin with.
+/// The id prefix of stray parts.
 const STRAY: &str = "stray";
-/// More of one host are not told: somebody keeps other things there.
+/// The most strays reported per host: more mean that unrelated data is stored there.
 const TOLD_MAX: usize = 20;
-/// Below a node's home: `log/NAME` is the deepest default.
+/// The depth limit under a node's home: `log/NAME` is the deepest default.
 const LEVELS_MAX: usize = 4;
 
-/// The folders that are searched for state, and the paths already accounted for.
+/// The directories that are searched for state, and the paths already accounted for.
 struct SearchRoots<'a> {
     parts: &'a [BackupSource],
-    /// Where they are.
+    /// The paths of the parts.
     paths: Vec<PathBuf>,
-    /// Looked through by themselves.
+    /// Directories that are each searched separately.
     roots: Vec<PathBuf>,
     /// Data, caches and what is rewritten at each start.
     known: Vec<PathBuf>,
-    /// Other machines' file systems on which no node works. One may be silent for days, and nobody looks there.
+    /// Network file systems that no node uses. One may hang for days, so they are not searched.
     far: Vec<PathBuf>,
     found: Vec<BackupSource>,
     /// Found beyond [`TOLD_MAX`].
     more: usize,
 }
 
-/// Looks into the homes and volumes of nodes, into the folder in which they work, and at each folder that their configuration names. Blocks for
-/// a few dozen look-ups.
+/// Searches the nodes' homes, volumes and working directory, and each directory that their configuration names. Blocks
+/// for a few dozen path lookups.
 fn find_strays(
     installation: &InstallationSource,
     nodes: &[NodeSource],
@@ -789,19 +786,19 @@ impl SearchRoots<'_> {
         }
     }
 
-    /// Something below it is accounted for.
+    /// Whether something under this path is accounted for.
     fn leads_on(&self, path: &Path) -> bool {
         let below = |it: &Path| it.starts_with(path) && it != path;
         self.paths.iter().chain(&self.known).any(|known| below(known))
             || self.roots.iter().any(|root| root.starts_with(path))
     }
 
-    /// Notes a folder unless it is accounted for, or empty.
+    /// Records a directory as a stray unless it is accounted for, or empty.
     fn look_at(&mut self, alias: &str, path: &Path, what: &str) {
         let ours = path
             .file_name()
             .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
-        // A part is where a link leads.
+        // A part's path is the target of the symlink.
         let real = path.real().unwrap_or_else(|_| path.to_owned());
         let accounted = ours
             || self.parts.iter().any(|part| part.covers(path) || part.covers(&real))
@@ -822,7 +819,7 @@ impl SearchRoots<'_> {
     }
 }
 
-/// Lists the folders in one, but for those that are, or lead to, file systems that are `far`.
+/// Lists the subdirectories, except those that are on, or link to, the mounts in `far`.
 fn folders(folder: &Path, far: &[PathBuf]) -> Vec<PathBuf> {
     let is_far = |path: &Path| far.iter().any(|mount| path.starts_with(mount));
     let leads_away = |entry: &fs::DirEntry| {

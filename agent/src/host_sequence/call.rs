@@ -1,4 +1,4 @@
-//! One call of the executor: isolated, limited, and never judged while it may still change the host.
+//! One call of the executor: isolated, with a deadline, and without a result while it may still change the host.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::{
     threads::may_block_in,
 };
 
-/// How long a step that was told to stop may go on until it notices. It looks often; the longest time in
-/// between is a system call on a slow disk, or one probe's own limit, which are some seconds.
+/// How long a cancelled step may take to notice. It checks often; the longest gap is a system call on a slow disk, or
+/// one probe's own timeout, which are some seconds.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// An access to a disk that lasts so long is told, and again after as long.
+/// A disk access that lasts this long is reported, and again at this interval.
 const HANGS: Duration = Duration::from_secs(10);
 
 /// Cancels a step's file IO on drop, however the step ends.
@@ -33,7 +33,7 @@ impl Drop for IoCancelGuard {
     }
 }
 
-/// Runs a call to its end, its limit, or until `turned` says that it is not wanted any more.
+/// Runs a call until it finishes, its deadline passes, or `turned` says that it is aborted.
 pub(super) async fn run<T, F>(
     ledger: &Ledger,
     ctx: &Context,
@@ -52,7 +52,7 @@ where
         let done = within_limit(ledger, &ctx, stop, turned, call).await;
         let hangs = ctx.files().oldest_pending();
         if done.is_some() {
-            // Work that a dropped future has begun notices soon.
+            // Blocking work started by a dropped future notices soon.
             timeout(GRACE, ctx.wait_for_blocking()).await.ok();
         }
         drop(ending);
@@ -66,7 +66,7 @@ where
     }
 }
 
-/// None if it was given up.
+/// Returns `None` if the call was abandoned.
 async fn within_limit<T: Send + 'static>(
     ledger: &Ledger,
     ctx: &Context,
@@ -75,14 +75,14 @@ async fn within_limit<T: Send + 'static>(
     call: impl Future<Output = Result<T, StepError>> + Send + 'static,
 ) -> Option<Result<T, StepError>> {
     let mut changed = ledger.watch();
-    // In a task of its own: a panic in a step is a failed step, not the end of the host agent.
-    // In a set, so that it ends at its next wait when we return or are dropped.
+    // A separate task, so that a panic fails the step and not the host agent. A `JoinSet`, so that the task is aborted
+    // at its next await when we return or are dropped.
     let mut tasks = JoinSet::new();
     let span = tracing::error_span!("step", step = %ctx.step(), undo = ctx.undoes());
     tasks.spawn(may_block_in(call.instrument(span)));
     let mut give_up = ctx.deadline() + GRACE;
     let ended = loop {
-        // An undo is not turned round again.
+        // An undo is not aborted.
         if !ctx.undoes() && ledger.state(&turned) && stop.asked().is_none() {
             stop.ask(CancelReason::Aborted);
             give_up = give_up.min(Instant::now() + GRACE);
@@ -100,8 +100,8 @@ async fn within_limit<T: Send + 'static>(
             let why = format!("step `{}` broke off: {e}", ctx.step());
             Some(Err(StepError::new(Code::Internal, why)))
         }
-        // This process was told to end, and its runtime takes no more tasks. That says nothing about the step: the next
-        // start of the host agent finds out.
+        // The process is shutting down, and its runtime accepts no more tasks. That says nothing about the step: the
+        // next start of the host agent finds out.
         Err(_) => std::future::pending().await,
     }
 }

@@ -1,4 +1,4 @@
-//! After a ledger was lost or is older than coordinators know it (S8): readmission, and whether it is trusted.
+//! Readmission and ledger trust, after a ledger was lost or is older than the coordinators last saw it (S8).
 
 use std::time::Duration;
 
@@ -17,22 +17,22 @@ use crate::{
     threads::may_block_in,
 };
 
-/// Before one that did not succeed is tried again.
+/// The backoff before a failed readmission is retried.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// A readmission that came with a coordinator's welcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadmissionRequest {
-    /// What is to be taken in.
+    /// The readmission to record.
     pub readmit: Readmit,
-    /// Who says so.
+    /// The authority that sent it.
     pub by: Authority,
-    /// The coordinators call this ledger an old one.
+    /// The coordinators consider this ledger stale.
     pub stale_ledger: bool,
 }
 
 impl<E: Executor> Runner<E> {
-    /// Waits for a readmission that can be taken in now.
+    /// Waits for a readmission that can be recorded now.
     pub(super) async fn wished(&self) {
         let mut wish = self.parts.wish.clone();
         let can_be = |wish: &Option<ReadmissionRequest>| {
@@ -40,7 +40,7 @@ impl<E: Executor> Runner<E> {
                 .is_some_and(|wish| matches!(self.evaluate(wish), ReadmissionVerdict::Record(_)))
         };
         if wish.wait_for(can_be).await.is_err() {
-            // The link is gone for good: so is this process, in a moment.
+            // The link has shut down, and this process is about to exit.
             std::future::pending::<()>().await;
         }
     }
@@ -53,8 +53,8 @@ impl<E: Executor> Runner<E> {
         fence::readmission(state, &wish.by, &wish.readmit, wish.stale_ledger, &self.parts.boot_id)
     }
 
-    /// Takes a readmission in, if there is one: no step runs now and none begins, and what helpers of
-    /// earlier steps have left is ended first.
+    /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of earlier steps' helpers
+    /// are terminated first.
     pub(super) async fn readmit(&self) -> Result<(), FatalError> {
         let Some(wish) = self.parts.wish.borrow().clone() else { return Ok(()) };
         if !matches!(self.evaluate(&wish), ReadmissionVerdict::Record(_)) {
@@ -93,24 +93,23 @@ impl<E: Executor> Runner<E> {
     }
 }
 
-/// How long work that was open when the host agent started waits for a coordinator to say whether this
-/// ledger is the newest one. It is long enough to find a coordinator that runs (a connect of 2 s, a
-/// redirect, another connect), and short beside the minutes that a host needs to start. Without an answer
-/// the host is brought up.
+/// How long work that was open when the host agent started waits for a coordinator to confirm that this ledger is
+/// current. It is long enough to find a running coordinator (a connect of 2 s, a redirect, another connect), and short
+/// compared with the minutes that a host needs to start. Without a reply the host is brought up.
 const RESUME_WAIT: Duration = Duration::from_secs(6);
 
 /// Whether the coordinators have confirmed that this ledger is current (S8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LedgerTrust {
-    /// Nobody was reached yet in this life.
+    /// No coordinator was reached since this process started.
     Unknown,
-    /// No newer position of it was ever seen.
+    /// No newer position of the ledger was ever seen.
     Confirmed,
-    /// It was newer once: only looks, until an operator readmits the host.
+    /// A newer position was seen: only probes are allowed until an operator readmits the host.
     StaleLedger,
 }
 
-/// Gives the coordinators a moment to say that this ledger is an old copy.
+/// Gives the coordinators a moment to report that this ledger is stale.
 pub(crate) async fn settled(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
     let known = trust.wait_for(|trust| *trust != LedgerTrust::Unknown);
@@ -119,7 +118,7 @@ pub(crate) async fn settled(trust: &watch::Receiver<LedgerTrust>) {
     }
 }
 
-/// Waits as long as the ledger is known to be an old copy.
+/// Waits as long as the ledger is known to be stale.
 pub(crate) async fn trusted(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
     if *trust.borrow() != LedgerTrust::StaleLedger {
@@ -130,7 +129,7 @@ pub(crate) async fn trusted(trust: &watch::Receiver<LedgerTrust>) {
         "this host's ledger was lost or replaced by an older copy: the host agent changes nothing until you readmit the host with `grayfin host readmit CLUSTER/HOST`"
     );
     if trust.wait_for(|trust| *trust != LedgerTrust::StaleLedger).await.is_err() {
-        // The link is gone for good: so is this process, in a moment.
+        // The link has shut down, and this process is about to exit.
         std::future::pending::<()>().await;
     }
 }

@@ -1,8 +1,8 @@
-//! Carries out what the core decides: writes the intent, calls the step, writes how it ended.
+//! Executes what the core decides: writes the intent, calls the step, writes the outcome.
 //!
-//! One loop for the host sequence (there is at most one lock on a machine) and one per installation
-//! for staging. The loops keep nothing that counts: killed at any place, the next life reads the
-//! ledger and goes on. Stopping the host agent stops neither a DolphinDB node nor releases anything.
+//! One loop for the host sequence (there is at most one lock on a machine) and one per installation for staging. The
+//! loops hold no essential state: after a kill at any point, the next process reads the ledger and resumes. Stopping
+//! the host agent neither stops a DolphinDB node nor releases anything.
 
 mod call;
 pub(crate) mod lost_state;
@@ -55,21 +55,21 @@ pub enum FatalError {
     Ledger(#[from] ledger::Error),
     #[error("make the work folder `{folder}`")]
     Folder {
-        /// The folder that was to be made.
+        /// The directory that could not be created.
         folder: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// The configuration does not have the installation that a lock is open for.
+    /// A lock is open for an installation that the configuration lacks.
     #[error(
         "lock {token} is open for cluster `{cluster}`, which the configuration file does not have: put its `[[installation]]` back"
     )]
     Unconfigured {
-        /// The lock.
+        /// The lock's fencing token.
         token: Token,
         cluster: ClusterId,
     },
-    /// A part of it that nothing else does the work of has ended in a panic.
+    /// An essential task panicked.
     #[error("a part of the host agent crashed")]
     Panic(#[source] JoinError),
 }
@@ -77,29 +77,29 @@ pub enum FatalError {
 /// State shared by the runner's loops.
 #[derive(Debug)]
 pub struct RunnerContext<E> {
-    /// Carries out steps.
+    /// Executes steps.
     pub executor: Arc<E>,
-    /// Keep every other host agent away.
+    /// The locks that exclude other host agents.
     pub locks: Arc<Locks>,
     /// What this host agent has promised, begun and done.
     pub ledger: Arc<Ledger>,
     /// This host's configuration.
     pub settings: Arc<AgentConfig>,
-    /// Which life of the machine it is; see [`grayfin_proto::boot::boot_id`].
+    /// Identifies the machine's current boot; see [`grayfin_proto::boot::boot_id`].
     pub boot_id: String,
-    /// Takes passing reports.
+    /// The queue for transient reports.
     pub passing: mpsc::Sender<Report>,
-    /// What the coordinators say about the ledger.
+    /// The coordinators' verdict on the ledger.
     pub trust: watch::Receiver<LedgerTrust>,
-    /// A readmission that is to be taken in.
+    /// A pending readmission request.
     pub wish: watch::Receiver<Option<ReadmissionRequest>>,
 }
 
-/// The loops.
+/// Runs the host sequence loop and the staging loops.
 pub struct Runner<E> {
     parts: Arc<RunnerContext<E>>,
     coordination: Arc<dyn Coordination>,
-    /// Staging and the sequence of one installation take turns.
+    /// A mutex per installation: its staging and its sequence never run concurrently.
     turns: BTreeMap<ClusterId, Arc<Mutex<()>>>,
 }
 
@@ -116,8 +116,8 @@ enum LoopOutcome {
 }
 
 impl<E> RunnerContext<E> {
-    /// Makes what the steps of a lock are given, or those of a staging, which has token 0. None if the plan has no part
-    /// for this host.
+    /// Builds the step context of a lock, or of a staging, which has token 0. `None` if the plan has no part for this
+    /// host.
     fn context(
         &self,
         coordination: &Arc<dyn Coordination>,
@@ -155,7 +155,7 @@ impl<E> RunnerContext<E> {
 }
 
 impl<E: Executor> Runner<E> {
-    /// Makes the loops. Fails if an open lock cannot be worked on with this configuration.
+    /// Fails if an open lock cannot be handled with this configuration.
     pub fn new(
         parts: RunnerContext<E>,
         coordination: Arc<dyn Coordination>,
@@ -171,7 +171,7 @@ impl<E: Executor> Runner<E> {
         Ok(Self { parts: Arc::new(parts), coordination, turns })
     }
 
-    /// Runs all loops until one cannot go on.
+    /// Runs all loops until one cannot continue.
     pub async fn run(self) -> Result<(), FatalError> {
         let mut loops = JoinSet::new();
         for installation in &self.parts.settings.installations {
@@ -215,7 +215,7 @@ impl<E: Executor> Runner<E> {
             }
             let Some(now) = self.open(&mut running)? else {
                 if !std::mem::replace(&mut swept, true) {
-                    // An earlier life may have ended just after a close.
+                    // An earlier process may have exited just after closing a lock.
                     staging::sweep_folders(&self.parts.settings, &self.parts.ledger);
                 }
                 self.wait(&mut changed).await;
@@ -239,12 +239,12 @@ impl<E: Executor> Runner<E> {
             () = self.wished() => return,
         };
         if more.is_err() {
-            // Cannot be: the ledger, which is ours, keeps the sender.
+            // Unreachable: our ledger holds the sender.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Takes the running lock out if it is not the open one any more.
+    /// Takes the context out of `running` if its lock is no longer the open one.
     fn close_ended(&self, running: &mut Option<Context>) -> Option<Context> {
         let open = self.parts.ledger.state(State::open_lock);
         running.take_if(|now| Some(now.token()) != open)
@@ -312,8 +312,8 @@ impl<E: Executor> Runner<E> {
         Ok(LoopOutcome::Went(outcome))
     }
 
-    /// Writes an entry. False if the state changed under us and it does not fit any more: an order
-    /// came, and the core is asked again.
+    /// Appends a ledger entry. Returns false if it is no longer valid because an order changed the state meanwhile; the
+    /// core then decides again.
     fn write(&self, now: &Context, event: Event) -> Result<bool, FatalError> {
         log_change(now.token(), &event);
         match self.parts.ledger.append(EntryBody::Sequence { token: now.token(), event }) {
@@ -393,7 +393,7 @@ impl<E: Executor> Runner<E> {
         settled.await
     }
 
-    /// Runs one call of the executor, within its limit; an operator's wish ends it early.
+    /// Runs one call of the executor, within its deadline. An operator's rollback request ends it early.
     async fn act<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send + 'static>(
         &self,
         what: &str,
@@ -409,8 +409,8 @@ impl<E: Executor> Runner<E> {
         done
     }
 
-    /// While the lock is open, so that no other host is down: a service that watches the installation's
-    /// folder may restart nodes for it. Where nothing was upgraded, the next upgrade tidies up.
+    /// Runs while the lock is open, so that no other host is down: a service that watches the installation's directory
+    /// may restart nodes because of it. If nothing was upgraded, the next upgrade cleans up.
     async fn tidy(&self, now: &Context) {
         failpoint::pass_fail_point(&["act.tidy.before"]);
         staging::tidy(&self.parts, now).await;
@@ -418,14 +418,14 @@ impl<E: Executor> Runner<E> {
     }
 }
 
-/// Derives the context for one call about a step, and what tells it to stop.
+/// Derives the context and the canceller for one call of a step.
 fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
     let (limit, stop) = (Duration::from_millis(limit_ms(now, step, undo)), Canceller::default());
     (now.for_step(step, undo, limit, stop.clone()).with_attempt(attempt), stop)
 }
 
-/// What a step may take in all. After a failed undoing, `upgrade` first backs up what has changed since: with the time
-/// of an upgrade alone, much metadata would never be through, however often somebody retries.
+/// The total timeout of a step. After a failed undo, `upgrade` first backs up what has changed since: with the upgrade
+/// timeout alone, large metadata would never finish, however often it is retried.
 fn limit_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     let policy = &ctx.plan().policy;
     let own_ms = ctx.plan().step_limit_ms(step, undo, ctx.host_plan().nodes.len());
@@ -439,13 +439,13 @@ fn failure(step: Step, error: StepError) -> StepFailure {
 
 fn success(words: &[&str], begun: std::time::Instant) -> Success {
     let mut words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
-    // What was done may be what is seen afterwards.
+    // The execute and verify messages may be the same.
     words.dedup();
     let took_ms = millis(begun.elapsed());
     Success { seen: words.join("; "), took_ms }
 }
 
-/// Says which host and token a report is about.
+/// Builds a transient report for a host and token.
 fn passing_report(
     host: &HostId,
     token: Token,
@@ -467,7 +467,7 @@ fn passing_report(
     }
 }
 
-/// At most so often is progress reported: five times a second is smooth for a person's eye.
+/// The minimum interval between progress reports: five a second look smooth.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The records of a lock. Staging has none: no lock has its token, 0.
@@ -535,7 +535,7 @@ struct ProgressReporter {
 }
 
 impl ProgressReporter {
-    /// Makes one for a lock, or for the staging of a cluster.
+    /// Creates a reporter for a lock, or for the staging of a cluster.
     fn new(
         host: HostId,
         token: Token,
@@ -560,14 +560,14 @@ impl ProgressReporter {
 impl Reporting for ProgressReporter {
     fn passing(&self, step: Step, undo: bool, happened: ReportKind) {
         if !self.too_soon(step, &happened) {
-            // A full queue means a slow or missing link; passing reports may be lost.
+            // A full queue means a slow or missing link; transient reports may be lost.
             let report = passing_report(&self.host, self.token, step, undo, happened);
             drop(self.to.try_send(Report { cluster: self.cluster.clone(), ..report }));
         }
     }
 }
 
-/// Logs a change of the sequence.
+/// Logs an event of the sequence.
 fn log_change(token: Token, event: &Event) {
     match event {
         Event::Started { step, attempt } => {

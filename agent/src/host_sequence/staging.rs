@@ -71,7 +71,7 @@ impl<E: Executor> StagingLoop<E> {
     fn next(&self, done: Option<StagingResult>) -> Option<(state::Staging, StagingAction)> {
         let cluster = &self.installation.cluster;
         let now = self.parts.ledger.state(|s| s.cluster(cluster)?.staging.clone())?;
-        // The outcome of an order that was replaced meanwhile says nothing.
+        // Ignore the outcome of an order that was replaced meanwhile.
         let outcome = done.filter(|(number, _)| *number == now.number).map(|(_, outcome)| outcome);
         let action = staging::next(&now, outcome.as_ref());
         Some((now, action))
@@ -146,21 +146,21 @@ async fn stage_all<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, St
 
 async fn wait(changed: &mut watch::Receiver<u64>) {
     if changed.changed().await.is_err() {
-        // Cannot be: the ledger, which we share, keeps the sender.
+        // Unreachable: the shared ledger holds the sender.
         std::future::pending::<()>().await;
     }
 }
 
-/// Where the work folders are, below the state folder.
+/// The parent of the work directories, under the state directory.
 const WORK: &str = "work";
 
-/// How the names of the work folders of locks begin.
+/// The name prefix of the work directories of locks.
 const LOCK_FOLDER: &str = "hold-";
 
-/// Removing old backups and unpacked packages: some ten thousand files.
+/// The timeout for removing old backups and unpacked packages: tens of thousands of files.
 const TIDY_MAX: Duration = Duration::from_secs(120);
 
-/// Cleans up after an upgrade, or a staging that failed; what fails is only logged.
+/// Cleans up after an upgrade or a failed staging. Errors are only logged.
 pub(super) async fn tidy<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) {
     let (executor, stop) = (Arc::clone(&parts.executor), Canceller::default());
     let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, stop.clone());
@@ -170,19 +170,17 @@ pub(super) async fn tidy<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) {
     }
 }
 
-/// Removes a work folder.
 pub(super) fn remove_folder(folder: &Path) {
     if let Err(error) = may_block(|| std::fs::remove_dir_all(folder)) {
         tracing::warn!(%error, folder = %folder.display(), "cannot remove a work folder");
     }
 }
 
-/// Names the work folder of a lock.
 pub(super) fn folder_of_lock(token: Token) -> String {
     format!("{LOCK_FOLDER}{token}")
 }
 
-/// Makes a work folder, durably: it keeps what the nodes are started with again.
+/// Creates a work directory durably: it holds what is needed to restart the nodes.
 pub(super) fn make_folder(settings: &AgentConfig, name: &str) -> Result<PathBuf, FatalError> {
     let folder = settings.state_dir.join(WORK).join(name);
     match may_block(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
@@ -191,8 +189,8 @@ pub(super) fn make_folder(settings: &AgentConfig, name: &str) -> Result<PathBuf,
     }
 }
 
-/// Removes what holds have left that were closed just before an earlier life ended: their folders, and what
-/// they had copied for a backup.
+/// Removes the leftovers of locks that were closed just before an earlier process exited: their work directories and
+/// their backup precopies.
 pub(super) fn sweep_folders(settings: &AgentConfig, ledger: &Ledger) {
     let open = ledger.state(State::open_lock);
     for installation in &settings.installations {

@@ -1,8 +1,8 @@
-//! Discovers this machine's DolphinDB installations from its processes and folders.
+//! Discovers this machine's DolphinDB installations from its processes and directories.
 //!
-//! It reads what runs, looks for server folders where sites put them, and reads which unit or script starts what.
-//! Nothing is changed, and nothing is asked of a node. What a folder says of its cluster comes from its own
-//! files, as [`crate::host::config_files`] reads them.
+//! It reads the running processes, searches for server directories where sites put them, and reads which unit or script
+//! starts what. Nothing is changed, and no node is queried. A directory's cluster information comes from its own files,
+//! as [`crate::host::config_files`] reads them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -33,14 +33,14 @@ use crate::{
     shell::{self, ShellCommand, Word},
 };
 
-/// Where to look. Tests play a machine of their own.
+/// Where to search. Tests supply a fake machine.
 #[derive(Debug, Clone)]
 pub struct Machine {
-    /// The kernel's view.
+    /// The procfs root.
     pub proc: PathBuf,
-    /// Folders with systemd's units.
+    /// The directories with systemd units.
     pub units: Vec<PathBuf>,
-    /// Where server folders may lie.
+    /// The roots to search for server directories.
     pub disk: Vec<PathBuf>,
 }
 
@@ -60,30 +60,30 @@ impl Machine {
 pub struct DiscoveredNode {
     /// Its process.
     pub pid: u32,
-    /// What it is, from its command line.
+    /// Its role, from its command line.
     pub role: Option<NodeRole>,
     /// Its alias, where command line or files say it.
     pub alias: Option<NodeAlias>,
     /// The systemd service that it runs in, whatever that is for; empty for none.
     pub unit: String,
-    /// The account's number.
+    /// The user id.
     pub uid: u32,
 }
 
 /// A DolphinDB installation found on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiscoveredInstallation {
-    /// The folder with the executable.
+    /// The directory with the executable.
     pub server_dir: PathBuf,
     /// The executable's name.
     pub executable: String,
     /// Where scripts are run.
     pub work_dir: PathBuf,
-    /// Its nodes that run.
+    /// Its running nodes.
     pub running: Vec<DiscoveredNode>,
     /// The account that it belongs to.
     pub owner: String,
-    /// How its controller is started where no unit does it, if that is not the vendor's script.
+    /// The command that starts its controller if neither a unit nor the vendor's script does.
     pub start_controller: Option<Vec<String>>,
     /// The same for its DolphinDB agent.
     pub start_ddb_agent: Option<Vec<String>>,
@@ -91,24 +91,24 @@ pub struct DiscoveredInstallation {
     pub units: BTreeMap<String, String>,
     /// Every node that its files name.
     pub nodes: Vec<NodeSpec>,
-    /// Those of this machine.
+    /// The nodes of this machine.
     pub own: Vec<NodeSpec>,
     /// The name that the site gave the cluster, if DolphinDB's own files have one.
     pub cluster: Option<String>,
-    /// What a person should know.
+    /// Hints for the operator.
     pub notes: Vec<String>,
 }
 
 /// The result of searching this machine for installations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Discovery {
-    /// Installations, those that run first.
+    /// The installations, running ones first.
     pub installations: Vec<DiscoveredInstallation>,
-    /// What a person should know of the machine as a whole.
+    /// Hints for the operator about the machine as a whole.
     pub notes: Vec<String>,
 }
 
-/// Looks at a machine. `named` are server folders that somebody named.
+/// Searches a machine. `named` are server directories that the user specified.
 pub fn discover(machine: &Machine, named: &[PathBuf]) -> Discovery {
     let (processes, mut notes) = nodes(&machine.proc);
     let mut by_folder: BTreeMap<PathBuf, Vec<Process>> = BTreeMap::new();
@@ -122,7 +122,7 @@ pub fn discover(machine: &Machine, named: &[PathBuf]) -> Discovery {
     let units = read_units(&machine.units);
     let found = by_folder.into_iter().map(|(folder, running)| one(&folder, &running, &units));
     let mut installations: Vec<DiscoveredInstallation> = found.collect();
-    // Those that run are the site's; others may be copies that somebody keeps.
+    // Running ones are the site's; others may be old copies.
     installations.sort_by_key(|it| (it.running.is_empty(), it.server_dir.clone()));
     notes.sort();
     notes.dedup();
@@ -196,14 +196,14 @@ fn owner(running: &[DiscoveredNode], executable: &Path) -> String {
 }
 
 impl DiscoveredInstallation {
-    /// Other machines that its files name, by address.
+    /// The addresses of the other machines that its files name.
     pub fn others(&self) -> BTreeSet<&str> {
         let own: BTreeSet<&str> = self.own.iter().map(|node| node.address.as_str()).collect();
         let all = self.nodes.iter().map(|node| node.address.as_str());
         all.filter(|address| !own.contains(address)).collect()
     }
 
-    /// `host:port:alias` of each controller: what tells one cluster from others.
+    /// `host:port:alias` of each controller, which identifies the cluster.
     pub fn controllers(&self) -> BTreeSet<String> {
         let all = self.nodes.iter().filter(|node| node.role == NodeRole::Controller);
         all.map(|node| format!("{}:{}:{}", node.address, node.port, node.alias)).collect()
@@ -223,7 +223,7 @@ struct Process {
     executable: String,
     work_dir: PathBuf,
     node: NodeProcess,
-    /// What it was started with.
+    /// Its command line.
     arguments: Vec<String>,
     /// The service that it runs in, whatever that is for; empty for none.
     unit: String,
@@ -243,7 +243,7 @@ impl Process {
     }
 }
 
-/// Lists the nodes that run, and says what could not be seen.
+/// Lists the running nodes, with notes on what could not be inspected.
 fn nodes(proc: &Path) -> (Vec<Process>, Vec<String>) {
     let (mut found, mut notes) = (Vec::new(), Vec::new());
     let entries = match fs::read_dir(proc) {
@@ -277,14 +277,14 @@ struct CallerOwned {
     unit: String,
 }
 
-/// The service that a process runs in; a person's login is none.
+/// The service that a process runs in; a user's login session does not count.
 fn unit(place: &Path) -> String {
     let groups = fs::read_to_string(place.join("cgroup")).unwrap_or_default();
     let service = service_of(&groups).filter(|unit| !unit.starts_with("user@"));
     service.unwrap_or_default().to_owned()
 }
 
-/// Reads a process; none if it is no node. An error says why one that may be is left out.
+/// Reads a process; `None` if it is not a node. An error explains why a possible node is skipped.
 fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<Process>, String> {
     let arguments = arguments(place);
     let named = arguments.first().map(Path::new).and_then(Path::file_name);
@@ -296,12 +296,12 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
                 "process {pid} is a node of another account: run this as root to see it"
             ));
         }
-        // A thread of the kernel, another account's process, or one that has ended.
+        // A kernel thread, another account's process, or one that has exited.
         Err(_) => return Ok(None),
     };
     let theirs = fs::read_link(place.join("ns/mnt")).ok();
     let apart = looker.namespace.is_some() && theirs.is_some() && theirs != looker.namespace;
-    // A service with a `/tmp` of its own has mounts of its own, too. A container has another root folder.
+    // A service with a private `/tmp` has its own mount namespace too. A container also has a different root directory.
     let elsewhere = apart && (looker.root.is_none() || root(place) != looker.root);
     if elsewhere {
         let container =
@@ -311,7 +311,7 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
     let Some(folder) = executable.parent() else { return Ok(None) };
     let (name, own) = (executable.file_name().unwrap_or_default(), folder.file_name());
     let is_node = name == EXECUTABLE || folder.join(INIT_SCRIPT).is_file();
-    // What Grayfin keeps of an old version is no installation.
+    // Grayfin's copy of an old version is not an installation.
     let kept = own.is_some_and(|own| own.as_bytes().starts_with(OWN_PREFIX.as_bytes()));
     if !is_node || kept {
         return Ok(None);
@@ -327,7 +327,7 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
     let member = InstallationProcess { identity, arguments: arguments.clone() };
     let mode = member.argument("-mode").map(str::to_owned);
     let node = NodeProcess::of(member);
-    // The host agent of an earlier life may have started it: that is no unit of DolphinDB's.
+    // An earlier host agent process may have started it: that unit is not DolphinDB's.
     let mut unit = unit(place);
     if unit == OWN_UNIT || unit == looker.unit {
         unit.clear();
@@ -343,12 +343,12 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
         replaced.then(|| format!("process {pid} runs an executable that was replaced since"));
     let server_dir = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let executable = name.to_string_lossy().into_owned();
-    // It has ended meanwhile.
+    // It has exited meanwhile.
     let Some(uid) = uid(place) else { return Ok(None) };
     Ok(Some(Process { server_dir, executable, work_dir, node, arguments, unit, uid, note }))
 }
 
-/// Device and inode of the folder that a process has for its root.
+/// Device and inode of a process's root directory.
 fn root(place: &Path) -> Option<(u64, u64)> {
     fs::metadata(place.join("root")).ok().map(|found| (found.dev(), found.ino()))
 }
@@ -371,10 +371,10 @@ fn uid(place: &Path) -> Option<u32> {
     Some(crate::process::read_status(place).ok()?.ruid)
 }
 
-/// No unit and no start script is larger.
+/// The size limit for a unit or start script.
 const SCRIPT_MAX: u64 = 1 << 20;
 
-/// Scripts of a folder that are read.
+/// The most scripts read per directory.
 const SCRIPTS_MAX: usize = 200;
 
 /// A unit that starts something of DolphinDB's.
@@ -392,7 +392,7 @@ fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let Ok(Some(found)) = files::read_text(&file, SCRIPT_MAX) else { continue };
             let starts = found.text.lines().any(|line| line.trim_start().starts_with("ExecStart="));
-            // The first folder wins, as for systemd.
+            // The first directory wins, as for systemd.
             if starts && units.iter().all(|unit| unit.name != name) {
                 units.push(Unit { name, text: found.text });
             }
@@ -401,9 +401,9 @@ fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
     units
 }
 
-/// Finds the units that start an installation's controller and DolphinDB agent. The service that a node runs in is
-/// one of them only if it names the node or its folder: otherwise it is `crond.service`, `sshd.service` or another
-/// one that an upgrade must never stop.
+/// Finds the units that start an installation's controller and DolphinDB agent. The service that a node runs in counts
+/// only if it names the node or its directory: otherwise it is `crond.service`, `sshd.service` or another one that an
+/// upgrade must never stop.
 fn units_of(
     units: &[Unit],
     server_dir: &Path,
@@ -431,13 +431,13 @@ fn units_of(
     roles.into_iter().filter_map(of_role).collect()
 }
 
-/// Tells whether a file is that of a unit. `ddb@.service` is that of `ddb@trade.service`, too.
+/// Whether a file defines a unit. `ddb@.service` also defines `ddb@trade.service`.
 fn is_file_of(file: &str, unit: &str) -> bool {
     let template = unit.split_once('@').map(|(name, _)| format!("{name}@.service"));
     file == unit || template.is_some_and(|template| file == template)
 }
 
-/// Tells whether a unit names a place in a folder by a way with links.
+/// Whether a unit names a path that resolves into a directory through symlinks.
 fn leads_to(text: &str, folder: &Path) -> bool {
     let words = text.split(|c: char| c.is_whitespace() || ['=', ':', ';', '"', '\''].contains(&c));
     // `WorkingDirectory=-/srv` may be missing.
@@ -458,7 +458,7 @@ fn start_of(role: NodeRole, vendors: &str, work_dir: &Path) -> Option<Vec<String
     Some(vec!["bash".to_owned(), script.file_name()?.to_str()?.to_owned()])
 }
 
-/// Tells whether a command of a script starts a node of this role. Some only speak of it, or look for it.
+/// Whether a script's command starts a node of this role. Some only mention it, or search for it.
 fn is_start(command: &ShellCommand, role: NodeRole) -> bool {
     let only_speaks = ["echo", "printf", "grep", "egrep", "logger"];
     let words: Vec<String> = command.words.iter().map(Word::shown).collect();
@@ -466,7 +466,7 @@ fn is_start(command: &ShellCommand, role: NodeRole) -> bool {
         && starts(&words.join(" "), role)
 }
 
-/// Tells whether a line starts a node of this role, and is no comment.
+/// Whether a line starts a node of this role, and is not a comment.
 fn starts(line: &str, role: NodeRole) -> bool {
     let (mode, script) = match role {
         NodeRole::Controller => ("controller", "startController"),
@@ -487,7 +487,7 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Folders of the system, in which nobody installs a database.
+/// System directories, in which nobody installs a database.
 const SYSTEM: [&str; 16] = [
     "bin",
     "boot",
@@ -507,17 +507,17 @@ const SYSTEM: [&str; 16] = [
     "usr",
 ];
 
-/// Folders in which the database keeps its data: they can have millions of entries.
+/// Directories in which the database stores its data: they can have millions of entries.
 const DATA: [&str; 4] = ["CHUNKS", "storage", "volumes", "node_modules"];
 
 /// `/data/apps/trade/ddb/server` is as deep as sites go.
 const DEPTH_MAX: usize = 5;
 
-/// Folders that are looked into. On a disk that is busy it takes a few seconds at worst.
+/// The most directories searched. On a busy disk that takes a few seconds at worst.
 const FOLDERS_MAX: usize = 5_000;
 
-/// Where to begin: what lies below the root, and `/usr/local`. None of it is looked at yet: another machine's file
-/// system may not answer.
+/// The directories directly under the root, and `/usr/local`. None of them is accessed yet: a network file system may
+/// hang.
 fn places() -> Vec<PathBuf> {
     let entries = fs::read_dir("/").into_iter().flatten().flatten();
     let named = |name: &str| !SYSTEM.contains(&name) && !name.starts_with('.');
@@ -525,7 +525,7 @@ fn places() -> Vec<PathBuf> {
     found.chain([PathBuf::from("/usr/local")]).collect()
 }
 
-/// Finds folders with a server's executable.
+/// Finds directories with a server's executable.
 fn servers(places: &[PathBuf]) -> Vec<PathBuf> {
     let remote = remote();
     let mut queue: VecDeque<(PathBuf, usize)> = places.iter().cloned().map(|it| (it, 1)).collect();
@@ -551,7 +551,7 @@ fn servers(places: &[PathBuf]) -> Vec<PathBuf> {
 
 fn below(folder: &Path) -> Vec<PathBuf> {
     let wanted = |entry: &fs::DirEntry| {
-        // Links lead to what is found elsewhere, or in circles.
+        // Symlinks lead to what is found elsewhere, or into loops.
         let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
         let name = entry.file_name();
         let name = name.to_string_lossy();

@@ -1,4 +1,4 @@
-//! What joining writes: the configuration, certificates and accounts, for this program's user alone.
+//! The files that joining writes: the configuration, certificates and credentials, for this process's user alone.
 
 use std::{
     fs, io,
@@ -20,19 +20,19 @@ use crate::{
     terminal::{AgentFolders, CliError},
 };
 
-/// How a configuration begins that was made here, and that `leave` therefore removes.
+/// The header of a generated configuration, which `leave` therefore removes.
 pub(super) const MADE_BY: &str = "# Made by `grayfin-agent join`";
 
-/// The folder for backups beside an installation.
+/// The name of the backup directory next to an installation.
 pub(super) const BACKUPS: &str = "grayfin-backups";
 
-/// The coordinators that a host calls: the one that was reached by hand, and all others.
+/// The coordinators that a host connects to: the one that was given by hand, and all others.
 pub(super) fn first_and(first: Option<&str>, all: &[String]) -> Vec<String> {
     let first = first.map(str::to_owned).filter(|first| !all.contains(first));
     first.into_iter().chain(all.iter().cloned()).collect()
 }
 
-/// Where packages and backups go, if somebody says so.
+/// Where packages and backups go, if the user specified it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Storage {
     pub(super) packages: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub(super) struct Storage {
     pub(super) database_ca: Option<PathBuf>,
 }
 
-/// Returns a path that means the same in every folder: the host agent does not run where somebody typed it.
+/// Makes a path absolute: the host agent does not run in the directory where it was typed.
 pub(crate) fn anywhere(path: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
     let path = path.map(std::path::absolute).transpose();
     path.map_err(|e| CliError::usage(None, e.to_string()))
@@ -49,20 +49,20 @@ pub(crate) fn anywhere(path: Option<&Path>) -> Result<Option<PathBuf>, CliError>
 /// More than a certificate, its key and a configuration need.
 const ROOM_BYTES: usize = 128 << 10;
 
-/// Takes room on the disk for what the coordinators will give; it is free again when this is dropped. They give it once,
-/// so a full disk has to be noticed before.
+/// Reserves disk space for what the coordinators will issue, until the result is dropped. They issue it only once, so a
+/// full disk has to be detected first.
 pub(super) fn take_room(settings: &AgentConfig) -> Result<FileTransaction, CliError> {
     let mut room = FileTransaction::default();
     for file in [&settings.tls.cert, &settings.tls.key] {
         let file = file.with_extension("room");
-        // An earlier life may have ended with it.
+        // An earlier process may have left it behind.
         fs::remove_file(&file).ok();
         room.secret(&file, &"-".repeat(ROOM_BYTES))?;
     }
     Ok(room)
 }
 
-/// Files that were written. They are rolled back on drop, unless they are [kept](Self::keep).
+/// Files that were written. They are rolled back on drop, unless they are [committed](Self::keep).
 #[derive(Debug, Default)]
 pub(crate) struct FileTransaction {
     files: Vec<(PathBuf, Option<OriginalFile>)>,
@@ -77,7 +77,7 @@ impl FileTransaction {
         self.write(file, text, 0o600)
     }
 
-    /// Writes a file that others read as well, unless it says the same already.
+    /// Writes a world-readable file, unless it already has this content.
     pub(super) fn public(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
         if fs::read_to_string(file).is_ok_and(|known| known == text) {
             return Ok(());
@@ -101,7 +101,7 @@ impl FileTransaction {
             .map_err(|e| CliError::internal(format!("give `{}` to its owner: {e}", file.display())))
     }
 
-    /// They stay.
+    /// Keeps the written files.
     pub(crate) fn keep(mut self) {
         self.files.clear();
     }
@@ -110,7 +110,7 @@ impl FileTransaction {
 impl Drop for FileTransaction {
     fn drop(&mut self) {
         for (file, before) in &self.files {
-            // What cannot be put back now is replaced by the next try.
+            // What cannot be restored now is overwritten by the next attempt.
             match before {
                 Some((bytes, before)) => {
                     drop(write_durably(&RealDisk, file, bytes, before.mode() & 0o777));
@@ -122,8 +122,8 @@ impl Drop for FileTransaction {
     }
 }
 
-/// Gives a file that was replaced to whom it belonged: the host agent, or a coordinator that reads the same CA, may run
-/// as an account of its own.
+/// Restores the owner of a replaced file: the host agent, or a coordinator that reads the same CA, may run under its
+/// own account.
 fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -131,7 +131,7 @@ fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
     chown(file, Some(before.uid()), Some(before.gid()))
 }
 
-/// Writes `agent.toml`.
+/// Renders `agent.toml`.
 pub(super) fn configuration(
     places: &AgentFolders,
     host: &HostId,
@@ -161,7 +161,7 @@ pub(super) fn configuration(
         line("package_dir", path(&packages.unwrap_or_else(|| places.data.join("packages"))));
         line("backup_dir", path(&backups(places, chosen.len(), found, cluster, storage)));
         line("credentials_file", path(&places.credentials(cluster)));
-        // Nobody runs all of it as root without meaning it; unsaid, its scripts would be refused.
+        // Running every node as root is deliberate; without this setting its scripts would be refused.
         if !found.running.is_empty() && found.running.iter().all(|node| node.uid == 0) {
             line("user", Value::from("root"));
         }
@@ -186,7 +186,7 @@ pub(super) fn configuration(
     text
 }
 
-/// Where backups go: to the volume with more room, of ours and that of the installation.
+/// Where backups go: our volume or the installation's, whichever has more free space.
 fn backups(
     places: &AgentFolders,
     installations: usize,
@@ -200,8 +200,8 @@ fn backups(
     roomiest(&places.data, &found.server_dir).join(cluster.as_str())
 }
 
-/// Returns a folder for backups: among our own data, or on the volume of an installation if that has more room and we
-/// may write there.
+/// Returns a directory for backups: in our own data directory, or on the installation's volume if that has more free
+/// space and is writable.
 pub(crate) fn roomiest(data: &Path, server_dir: &Path) -> PathBuf {
     let ours = data.join("backups");
     let beside = beside(server_dir).filter(|beside| room(beside) > room(&ours));
@@ -214,8 +214,8 @@ fn room(path: &Path) -> u64 {
     space.map_or(0, |space| space.free_bytes)
 }
 
-/// The folder for backups beside an installation. It is further up, but on the same volume, if others can change what
-/// is there: mostly that belongs to DolphinDB's account, which could put its own files in the place of a backup.
+/// The backup directory next to an installation. It is further up, but on the same volume, if others can modify that
+/// location: it mostly belongs to DolphinDB's account, which could replace a backup with its own files.
 fn beside(server_dir: &Path) -> Option<PathBuf> {
     let device = |folder: &Path| fs::metadata(folder).ok().map(|found| found.dev());
     let volume = device(server_dir)?;
@@ -224,9 +224,9 @@ fn beside(server_dir: &Path) -> Option<PathBuf> {
     places.find(|place| matches!(changeable_folder(place), Ok(None)))
 }
 
-/// Says that there would be more room for backups where DolphinDB is, if nobody but root could change them there.
+/// A hint that DolphinDB's volume has more space for backups, but no location there that only root can modify.
 pub(super) fn more_room(places: &AgentFolders, one: &Installation) -> Option<String> {
-    // Otherwise somebody has chosen the folder.
+    // Otherwise the user has chosen the directory.
     let is_ours = one.backup_dir.starts_with(&places.data);
     let is_less = || room(&one.server_dir) > room(&one.backup_dir);
     (is_ours && beside(&one.server_dir).is_none() && is_less()).then(|| {
@@ -237,7 +237,7 @@ pub(super) fn more_room(places: &AgentFolders, one: &Installation) -> Option<Str
     })
 }
 
-/// Makes the folders for packages and backups.
+/// Creates the directories for packages and backups.
 pub(super) fn make_folders(settings: &AgentConfig) -> Result<(), CliError> {
     let failed = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
     for one in &settings.installations {

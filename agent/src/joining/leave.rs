@@ -36,7 +36,7 @@ pub(crate) struct LeaveArgs {
     yes: bool,
 }
 
-/// Takes the host out, and removes what `join` has made.
+/// Takes the host out, and removes what `join` created.
 pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     let file = &asked.config.file();
     if !file.exists() {
@@ -63,7 +63,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
         }
     }
     let failed = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
-    // Before the coordinators hear of it: otherwise it would call them again, and be refused.
+    // Stop before the coordinators are notified: otherwise the host agent would reconnect, and be refused.
     if let Some(service) = running {
         service.stop().map_err(|e| start_again(running, failed(e)))?;
     }
@@ -71,7 +71,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
         tell_coordinators(&settings).map_err(|refusal| start_again(running, refusal))?;
     }
     if is_standard(file) {
-        // One that somebody has stopped before would begin at the next boot, and find no configuration.
+        // A service that was stopped earlier would start at the next boot, and find no configuration.
         let rests = SERVICE.here().filter(|it| running.is_none() && it.file().is_some());
         rests.map_or(Ok(()), |service| service.stop()).map_err(failed)?;
         SERVICE.remove().map_err(failed)?;
@@ -84,7 +84,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     })
 }
 
-/// The service's own configuration.
+/// Whether this is the service's own configuration file.
 fn is_standard(file: &Path) -> bool {
     file == Path::new(crate::terminal::CONFIG)
 }
@@ -102,7 +102,7 @@ fn tell_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
     let leader = leader.map_err(|troubles| unreachable(troubles.join("; ")))?;
     let answer = runtime.block_on(caller.leave(&leader));
     let answer = answer.map_err(|unheard| unreachable(unheard.why))?;
-    // It never came, or was taken out by hand.
+    // The host never connected, or was removed by hand.
     let code = Code::from_text(&answer.code);
     if answer.accepted || code == Some(Code::NoSuchObject) {
         return Ok(());
@@ -110,7 +110,7 @@ fn tell_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
     Err(CliError { exit: 1, code, words: answer.why })
 }
 
-/// Removes what is of no use to anybody, and returns what a person may want to keep.
+/// Removes the files that are no longer useful, and returns those that the operator may want to keep.
 fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
     for one in &settings.installations {
@@ -120,7 +120,7 @@ fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     }
     let text = fs::read_to_string(&settings.file).unwrap_or_default();
     if !text.starts_with(MADE_BY) {
-        // Somebody wrote it, and may have more plans with it.
+        // A hand-written configuration may still be needed.
         let aside = request::set_aside(settings)?;
         return Ok([Some(settings.file.clone()), aside].into_iter().flatten().collect());
     }
@@ -132,7 +132,7 @@ fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     for file in secrets.iter().copied().chain([&settings.file]) {
         remove_tree(&RealDisk, file).map_err(failed)?;
     }
-    // Folders that are empty now; others are somebody's.
+    // Only directories that are empty now; the others hold somebody's files.
     let folders = secrets.iter().filter_map(|file| file.parent());
     let packages = settings.installations.iter().map(|one| one.package_dir.as_path());
     let backups = settings.installations.iter().map(|one| one.backup_dir.as_path());
@@ -143,7 +143,7 @@ fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     Ok(request::set_aside_before(settings))
 }
 
-/// Unpacked packages beside an installation, which were never used.
+/// Unpacked packages next to an installation, which were never used.
 fn stages(one: &Installation) -> Vec<PathBuf> {
     let around = [one.server_dir.parent(), Some(one.server_dir.as_path())];
     let entries = around.into_iter().flatten().filter_map(|folder| fs::read_dir(folder).ok());
@@ -155,7 +155,7 @@ fn stages(one: &Installation) -> Vec<PathBuf> {
     found.map(|entry| entry.path()).collect()
 }
 
-/// Names what is still there, and who may remove it. `alone` says that the coordinators were not told.
+/// Prints what is left, and who may remove it. `alone` means that the coordinators were not notified.
 fn farewell(
     out: &mut impl Write,
     settings: &AgentConfig,
@@ -163,7 +163,7 @@ fn farewell(
     alone: bool,
 ) -> io::Result<()> {
     if alone {
-        // A copy leaves alone, too: then this would take the original out.
+        // A cloned host also leaves alone, and then this command would remove the original.
         writeln!(
             out,
             "The coordinators do not know: `grayfin host remove {0}`. Do not type that if this server is a copy of `{0}`.",
@@ -184,7 +184,7 @@ fn farewell(
         out,
         "\nOnce the last host of a cluster has left, an administrator may remove in DolphinDB what Grayfin had there:"
     )?;
-    // Only those of the engines in use were ever made.
+    // Only the databases of the engines in use were ever created.
     for database in own_databases() {
         writeln!(out, "    if(existsDatabase(\"{database}\")){{ dropDatabase(\"{database}\") }}")?;
     }

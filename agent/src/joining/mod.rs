@@ -1,7 +1,7 @@
-//! `grayfin-agent join`: from a server that runs DolphinDB to one that Grayfin knows.
+//! `grayfin-agent join`: enrolls a server that runs DolphinDB with Grayfin.
 //!
-//! It looks, asks what it cannot know, proves the account, and joins last: until then nothing is used up, and
-//! nothing is kept but empty folders. DolphinDB is neither changed nor restarted.
+//! It discovers what it can, prompts for the rest, verifies the database account, and joins last: until then the token
+//! is not consumed, and nothing is left but empty directories. DolphinDB is neither changed nor restarted.
 
 pub mod discovery;
 mod files;
@@ -98,7 +98,7 @@ pub(crate) struct JoinArgs {
 }
 
 impl JoinArgs {
-    /// Names the options that were given and say something about a host that is not configured yet.
+    /// Lists the given options that only apply to a host that is not configured yet.
     fn about_a_new_host(&self) -> Vec<&'static str> {
         let given = [
             ("`--host`", self.host.is_some()),
@@ -122,10 +122,10 @@ struct JoinPlan {
     chosen: Vec<SelectedInstallation>,
 }
 
-/// Joins, or says that it has.
+/// Joins, or reports the status of a host that has already joined.
 pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
     let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
-    // What runs for long has other arguments.
+    // The long-running process has other arguments.
     PsIdentity { arguments: Vec::new(), ..PsIdentity::own() }.check().map_err(bad)?;
     let first = asked.coordinator.as_deref().map(address).transpose()?;
     let token_file = asked.token_file.as_deref();
@@ -154,7 +154,7 @@ pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
         }
         return request::renew(&places, &asker, &mut person);
     }
-    // Before anybody is asked anything.
+    // Before any prompt.
     let known = asker.try_token_and_wait(asked.host.as_ref(), &mut person)?;
     if asked.host.is_none() && !known.host.is_empty() {
         person.tell(&format!("This host will be called `{}`, as its token says.", known.host));
@@ -188,8 +188,8 @@ pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
     })
 }
 
-/// Writes down what the coordinators have given, with the key for it, and begins a new ledger. Nobody can ask for the
-/// certificate again, so it stays whatever comes next. The configuration comes last: it says that the host has joined.
+/// Stores the issued certificate with its key, and starts a new ledger. The certificate cannot be requested again, so
+/// it stays whatever comes next. The configuration is written last: it marks the host as joined.
 fn take_in(
     settings: &AgentConfig,
     mut written: FileTransaction,
@@ -217,13 +217,13 @@ fn take_in(
     Ok(())
 }
 
-/// Reads where a coordinator is.
+/// Parses a coordinator's address.
 fn address(typed: &str) -> Result<String, CliError> {
     ensure_no_token(typed)?;
     grayfin_proto::client::read_address(typed).map_err(|e| CliError::usage(None, e.to_string()))
 }
 
-/// Somebody may have typed the token itself into the command line. Then it is no secret any more.
+/// Fails if the token itself was typed on the command line, where it is no longer secret.
 fn ensure_no_token(typed: &str) -> Result<(), CliError> {
     let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
     let words = format!(
@@ -234,8 +234,7 @@ fn ensure_no_token(typed: &str) -> Result<(), CliError> {
     Err(CliError::usage(None, words))
 }
 
-/// Refuses a second host agent beside the one of root, which has this configuration: whoever types `join` once more has
-/// only forgotten `sudo`.
+/// Refuses a second host agent next to root's, whose configuration is `of_root`: the user has only forgotten `sudo`.
 fn ensure_first(of_root: &Path) -> Result<(), CliError> {
     if !of_root.exists() {
         return Ok(());
@@ -247,7 +246,7 @@ fn ensure_first(of_root: &Path) -> Result<(), CliError> {
     Err(CliError { exit: 1, code: None, words })
 }
 
-/// Says what is reduced where this is not root.
+/// Explains the limitations of running without root, and asks for confirmation.
 fn without_root(is_root: bool, person: &mut impl Prompter) -> Result<(), CliError> {
     if is_root {
         return Ok(());
@@ -260,12 +259,12 @@ fn without_root(is_root: bool, person: &mut impl Prompter) -> Result<(), CliErro
     Ok(())
 }
 
-/// What another account than root cannot do.
+/// The limitations of an account other than root.
 const REDUCED: &str = "This is not root: the host agent will run as your account. It then cannot stop and start nodes that systemd \
     or another account runs, cannot give files in backups their owners, and cannot raise the limits of nodes \
     that it starts. There is no service either: you start it yourself.";
 
-/// Makes the configuration, and reads it as the host agent will.
+/// Renders the configuration, and parses it as the host agent will.
 fn site(
     asked: &JoinArgs,
     places: &AgentFolders,
@@ -284,7 +283,7 @@ fn site(
     Ok(JoinPlan { settings, text, chosen })
 }
 
-/// Where this host's nodes are, as `cluster.nodes` has it.
+/// The addresses of this host's nodes, as in `cluster.nodes`.
 fn own_addresses(chosen: &[SelectedInstallation]) -> BTreeSet<String> {
     let own = chosen.iter().flat_map(|it| &it.found.own);
     own.map(|node| node.address.clone()).collect()
@@ -295,7 +294,7 @@ fn machine_name() -> String {
     if name == "(none)" { String::new() } else { name }
 }
 
-/// What tells this machine from its copies, and says nothing else about it; empty if nothing does.
+/// A hash that distinguishes this machine from its clones and reveals nothing else; empty if there is no machine id.
 fn machine_id(places: &[&str]) -> String {
     let read = |place: &&str| {
         let text = fs::read_to_string(Path::new(place)).ok()?;
@@ -328,13 +327,13 @@ fn refused(code: &str, why: String) -> CliError {
 /// A host agent that was just started is connected within a second or two.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
 
-/// For a look at what the nodes need to start again: it may have to wait for a silent volume.
+/// The timeout for probing what the nodes need to restart: it may have to wait for a hung volume.
 const LOOKED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Between two looks.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// What the coordinators think of this host's agent.
+/// The status of this host's agent according to the coordinators.
 #[derive(Debug, PartialEq, Eq)]
 enum Membership {
     Connected,
@@ -343,7 +342,7 @@ enum Membership {
     Away(String),
 }
 
-/// Starts the service, and waits until the coordinators know this host. Elsewhere somebody else starts it.
+/// Starts the service, and waits until this host is connected. Without a service the user starts the host agent.
 fn start_service(
     places: &AgentFolders,
     settings: &AgentConfig,
@@ -379,7 +378,7 @@ fn start_service(
     }
 }
 
-/// Makes the service, unless it is there. Tells whether it was made.
+/// Installs the service, unless it exists. Returns whether it was installed.
 fn install(service: Service) -> Result<bool, CliError> {
     let failed = |why: String| {
         let words = format!(
@@ -394,7 +393,7 @@ fn install(service: Service) -> Result<bool, CliError> {
     Ok(service.file() != before)
 }
 
-/// Starts the service again that was stopped for something that then failed. If it stays down, that is told, too.
+/// Restarts a service that was stopped for an operation that then failed. If it stays down, that is added to the error.
 pub(crate) fn start_again(stopped: Option<Service>, mut failure: CliError) -> CliError {
     if let Some(service) = stopped
         && let Err(error) = service.start()
@@ -408,7 +407,7 @@ pub(crate) fn start_again(stopped: Option<Service>, mut failure: CliError) -> Cl
     failure
 }
 
-/// Asks the coordinators about this host's agent.
+/// Queries the coordinators about this host's agent.
 fn standing(settings: &AgentConfig, runtime: &Runtime) -> Membership {
     let caller = AgentClient::new(settings);
     let leader = runtime.block_on(caller.leader(&settings.coordinators));
@@ -424,8 +423,8 @@ fn standing(settings: &AgentConfig, runtime: &Runtime) -> Membership {
     }
 }
 
-/// Says how things stand on a host that has joined. Changes nothing, except that it makes the service if an earlier
-/// `join` ended before it could.
+/// Reports the status of a host that has joined. Changes nothing, except that it installs the service if an earlier
+/// `join` exited before it could.
 fn report(places: &AgentFolders) -> Result<(), CliError> {
     let settings = load(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
@@ -455,7 +454,7 @@ fn report(places: &AgentFolders) -> Result<(), CliError> {
     Err(CliError { exit: 1, code: None, words: format!("{why}. {changed}") })
 }
 
-/// Says what has come of it, and what comes next.
+/// Prints the result of the join, and the next steps.
 fn welcome(
     out: &mut impl Write,
     places: &AgentFolders,
@@ -495,7 +494,7 @@ fn welcome(
         let all: Vec<&str> = missing.iter().map(String::as_str).collect();
         let configured = settings.coordinators.iter().map(String::as_str);
         let called: Vec<&str> = coordinator.into_iter().chain(configured).collect();
-        // Whoever joins on the coordinator's machine may have typed `localhost`.
+        // A user who joins on the coordinator's machine may have typed `localhost`.
         let elsewhere = called.iter().find(|address| !is_only_here(address));
         let address = elsewhere.or_else(|| called.first()).copied().unwrap_or_default();
         writeln!(
@@ -519,8 +518,7 @@ fn welcome(
     Ok(())
 }
 
-/// Looks for what would keep nodes from starting again. A host joins all the same: nothing is stopped before that is
-/// mended.
+/// Finds problems that would keep nodes from restarting. The host still joins: nothing is stopped until they are fixed.
 fn may_not_restart(settings: &AgentConfig, runtime: &Runtime) -> Result<Vec<Problem>, CliError> {
     let mut found = Vec::new();
     for installation in &settings.installations {
@@ -531,7 +529,7 @@ fn may_not_restart(settings: &AgentConfig, runtime: &Runtime) -> Result<Vec<Prob
     Ok(found)
 }
 
-/// Names what has to be mended before the first upgrade.
+/// Prints what has to be fixed before the first upgrade.
 fn before_an_upgrade(out: &mut impl Write, found: &[Problem]) -> io::Result<()> {
     if found.is_empty() {
         return Ok(());
@@ -543,7 +541,7 @@ fn before_an_upgrade(out: &mut impl Write, found: &[Problem]) -> io::Result<()> 
     Ok(())
 }
 
-/// Tells whether an address means another machine to each machine.
+/// Whether an address is `localhost` or a loopback address.
 fn is_only_here(address: &str) -> bool {
     let host = host_of(address);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())

@@ -26,12 +26,12 @@ use crate::{
     terminal::{CliError, Prompter, confirm, prober},
 };
 
-/// What the command line says of it.
+/// The clusters and server directories given on the command line.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NamedOnCommandLine<'a> {
     /// `NAME`, or `FOLDER=NAME`.
     pub(super) clusters: &'a [String],
-    /// Server folders to take; those that run if there are none.
+    /// The server directories to use; if empty, the running installations.
     pub(super) folders: &'a [PathBuf],
 }
 
@@ -93,7 +93,7 @@ pub(super) fn installations(
     Ok(chosen)
 }
 
-/// Nothing runs: DolphinDB may be down just now, or was never started.
+/// Prompts for an installation when none is running: DolphinDB may be down just now, or was never started.
 fn one_that_rests(
     others: Vec<DiscoveredInstallation>,
     person: &mut impl Prompter,
@@ -128,7 +128,7 @@ fn real(folder: &Path) -> PathBuf {
     folder.real().unwrap_or_else(|_| folder.to_owned())
 }
 
-/// Finds out what a cluster is called.
+/// Determines the name of an installation's cluster.
 fn cluster(
     found: &DiscoveredInstallation,
     single: bool,
@@ -150,7 +150,7 @@ fn cluster(
             Some(_) | None => continue,
         };
         let cluster = read(name)?;
-        // Two names would be two clusters, and a host of each could be down at once.
+        // Two names would be two clusters, and a host of each could be down at the same time.
         if let Some(same) = same.filter(|same| same.name != cluster.as_str()) {
             let words = format!(
                 "`--cluster {entry}` gives this cluster another name: other hosts with the same DolphinDB controllers have joined as `{}`. Leave the option out",
@@ -171,8 +171,8 @@ fn cluster(
     let offered = own.unwrap_or_else(|| "main".to_owned());
     let taken = |name: &str| known.iter().any(|it| it.name == name && !it.controllers.is_empty());
     if !person.is_there() {
-        // The first cluster of a site needs no name. A second one must not be taken for it, nor one that was named
-        // together with a folder that is not this one.
+        // The first cluster of a site needs no name. A second one must not be mistaken for it, nor one that was named
+        // together with a different directory.
         let seen = known.iter().all(|it| !it.controllers.is_empty());
         if single && said.is_empty() && seen && !taken(&offered) {
             person.tell(&format!(
@@ -201,15 +201,15 @@ fn cluster(
     }
 }
 
-/// Tells whether a controller, as `host:port:alias`, is that of the vendor's example files. Each machine may have one, so
-/// that it does not tell one cluster from others.
+/// Whether a controller, as `host:port:alias`, is that of the vendor's example files. Any machine may have one, so it
+/// does not identify a cluster.
 fn is_example(controller: &str) -> bool {
     let address = controller.split(':').next().unwrap_or_default();
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
-/// Tells whether two controllers, as `host:port:alias`, are one. `agent.cfg` may have a name where `cluster.nodes` has
-/// a number.
+/// Whether two controllers, as `host:port:alias`, are the same. `agent.cfg` may have a host name where `cluster.nodes`
+/// has an IP address.
 fn is_same(one: &str, other: &str) -> bool {
     let split = one.rsplit_once(':').zip(other.rsplit_once(':'));
     one == other
@@ -218,13 +218,14 @@ fn is_same(one: &str, other: &str) -> bool {
         })
 }
 
-/// Where others reach `host:port`. A machine may know its own name by an address that means another one elsewhere.
+/// Resolves `host:port`, without loopback addresses: a machine may resolve its own name to one, which means a different
+/// machine elsewhere.
 fn places(address: &str) -> BTreeSet<SocketAddr> {
     let found = address.to_socket_addrs().into_iter().flatten();
     found.filter(|place| !place.ip().is_loopback()).collect()
 }
 
-/// Finds out what this host is called. `of_token` is the name that the token gives it, or empty.
+/// Determines this host's name. `of_token` is the name that the token gives it, or empty.
 pub(super) fn host(
     given: Option<&HostId>,
     of_token: &str,
@@ -263,7 +264,7 @@ pub(super) fn host(
     }
 }
 
-/// An installation as a person should see it before anything is written.
+/// Describes an installation for the user to review before anything is written.
 fn shown(found: &DiscoveredInstallation) -> String {
     let mut text =
         format!("DolphinDB in {}, account `{}`:", found.server_dir.display(), found.owner);
@@ -287,13 +288,13 @@ fn shown(found: &DiscoveredInstallation) -> String {
     text
 }
 
-/// Each try may be two wrong passwords to DolphinDB, which can lock an account after five.
+/// Each attempt may count as two wrong passwords in DolphinDB, which can lock an account after five.
 const TRIES_MAX: u32 = 2;
 
-/// The account's name, unless somebody chooses another.
+/// The default account name.
 const USER: &str = "grayfin";
 
-/// Finds an account for each installation, and proves it. `given` has files with accounts, each for all clusters or, as
+/// Obtains and verifies credentials for each installation. `given` has credentials files, each for all clusters or, as
 /// `CLUSTER=FILE`, for one.
 pub(super) fn settle(
     settings: &AgentConfig,
@@ -349,7 +350,7 @@ fn file_of<'a>(cluster: &ClusterId, all: &[&ClusterId], given: &'a [PathBuf]) ->
     own.map(|(_, file)| file).or_else(of_all)
 }
 
-/// Reads accounts that somebody wrote down.
+/// Reads and validates a credentials file.
 fn read(file: &Path) -> Result<String, CliError> {
     let credentials = Credentials::new(file.to_owned());
     credentials.refresh();
@@ -363,7 +364,7 @@ fn read(file: &Path) -> Result<String, CliError> {
     fs::read(file).map(|bytes| documents::decode(&bytes).text).map_err(failed)
 }
 
-/// Asks for one account, which looks and acts.
+/// Prompts for one account, which serves for both `probe` and `operate`.
 fn ask(
     installation: &Installation,
     written: &mut FileTransaction,
@@ -389,8 +390,8 @@ fn ask(
     written.secret(&installation.credentials_file, &text)
 }
 
-/// What an administrator types into DolphinDB, in the form that its documentation has. `users` are those that the file
-/// of accounts names: the last one acts, and another one before it only looks.
+/// The statements that an administrator types into DolphinDB, as in its documentation. `users` are those of the
+/// credentials file: the last one operates, and another one before it only probes.
 fn statements(users: &[String]) -> String {
     let quoted = |user: &str| user.replace('\\', "\\\\").replace('"', "\\\"");
     let acts = users.last().map_or(USER, String::as_str);
@@ -403,13 +404,13 @@ fn statements(users: &[String]) -> String {
     )
 }
 
-/// Makes an administrator.
+/// The statements that create an administrator.
 fn administrator(name: &str) -> String {
     format!("    createUser(\"{name}\", \"PASSWORD\", , true)\n    grant(\"{name}\", DB_OWNER)\n")
 }
 
-/// What helps where the account that acts is there and is no administrator: only a new one can be made one. Others may
-/// use theirs, so it is never theirs that goes.
+/// The remedy if the operate account exists but is not an administrator: only a new account can be one. Only Grayfin's
+/// default account is deleted, as people may use any other.
 fn anew(user: &str) -> String {
     let gone = if user == USER { format!("    deleteUser(\"{USER}\")\n") } else { String::new() };
     format!(
@@ -418,7 +419,7 @@ fn anew(user: &str) -> String {
     )
 }
 
-/// Says how the accounts did; returns what has to be mended.
+/// Reports the result of the credentials check; returns what has to be fixed.
 fn evaluate(
     installation: &Arc<Installation>,
     tried: &Accounts,

@@ -1,4 +1,4 @@
-//! What is asked of the coordinators, before and when a host joins.
+//! Requests to the coordinators, before and while a host joins.
 
 use std::{
     collections::BTreeSet,
@@ -42,13 +42,13 @@ use crate::{
     terminal::{AgentFolders, CliError, Prompter, load, print},
 };
 
-/// Where a machine keeps what tells it from others.
+/// Where the machine id is stored.
 const MACHINE_IDS: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
 
-/// A host agent that was just started looks at its host at once.
+/// A host agent that was just started probes its host immediately.
 const SEEN_WITHIN: Duration = Duration::from_secs(8);
 
-/// Between two tries.
+/// The interval between retries.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Calls the coordinators with a join token, before this host has a certificate.
@@ -60,14 +60,14 @@ pub(crate) struct JoinClient<'a> {
 }
 
 impl JoinClient<'_> {
-    /// Finds out whether the token is good, and what the coordinators know. Nothing is used up.
+    /// Checks the token with a dry run, and returns what the coordinators know. The token is not consumed.
     fn try_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, CliError> {
         let name = host.map(ToString::to_string).unwrap_or_default();
         self.send(true, HostJoins { name, ..HostJoins::default() })
     }
 
-    /// The same. Hosts that have just joined tell within seconds which DolphinDB controllers their cluster has;
-    /// by those the next host knows that it is part of it.
+    /// Checks the token, and waits for hosts that have just joined to report their cluster's DolphinDB controllers,
+    /// which takes seconds. The next host recognizes its cluster by those.
     pub(super) fn try_token_and_wait(
         &self,
         host: Option<&HostId>,
@@ -89,7 +89,7 @@ impl JoinClient<'_> {
         }
     }
 
-    /// Finds out whether this machine can join under a name, before anybody types a password. Nothing is used up.
+    /// Checks that this machine can join under a name, before anybody types a password. The token is not consumed.
     pub(super) fn ensure_welcome(&self, host: &HostId, replace: bool) -> Result<(), CliError> {
         let (name, machine) = (host.to_string(), machine_id(&MACHINE_IDS));
         self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
@@ -135,8 +135,8 @@ impl JoinClient<'_> {
     }
 }
 
-/// Returns the port of a coordinator that a firewall may hide: one that rejects looks like a missing route, and one that
-/// drops like silence.
+/// Returns the port of a coordinator that a firewall may block: a rejected connection looks like a missing route, a
+/// dropped one like a timeout.
 fn hidden_port(troubles: &[String]) -> Option<&str> {
     troubles.iter().find_map(|trouble| {
         let (address, why) = trouble.split_once("` does not answer: ")?;
@@ -146,7 +146,7 @@ fn hidden_port(troubles: &[String]) -> Option<&str> {
     })
 }
 
-/// Says how to open a port of a coordinator's machine.
+/// Explains how to open a port on a coordinator's machine.
 fn firewall(port: &str) -> String {
     format!(
         "\nIf it runs, the firewall of its machine may be closed. Type there:\n\n    \
@@ -154,8 +154,7 @@ fn firewall(port: &str) -> String {
     )
 }
 
-// A host that is configured already, and whose certificate is of no use any more: it gets a new one, and keeps
-// its configuration.
+// A configured host whose certificate is no longer usable gets a new one, and keeps its configuration.
 
 /// Gets a certificate for the host that the configuration names.
 pub(super) fn renew(
@@ -183,7 +182,7 @@ pub(super) fn renew(
     let asking = certificates::ask().map_err(|e| CliError::internal(error_chain(&e)))?;
     let addresses = own_addresses(&settings);
     let room = take_room(&settings)?;
-    // First, for a token works once: a certificate that could not be used after all would be lost.
+    // Stop first, because a token works once: a certificate that could not be used after all would be lost.
     let stopped = running.map_or(Ok(()), |service| service.stop());
     let answer = stopped
         .map_err(|e| CliError::internal(error_chain(&e)))
@@ -209,7 +208,7 @@ pub(super) fn renew(
     })
 }
 
-/// Where this host's nodes are, as the files of its installations have it.
+/// The addresses of this host's nodes, from the files of its installations.
 fn own_addresses(settings: &AgentConfig) -> BTreeSet<String> {
     let folders: Vec<PathBuf> =
         settings.installations.iter().map(|one| one.server_dir.clone()).collect();
@@ -228,8 +227,8 @@ struct CoordinatorList {
     coordinators: Spanned<Vec<String>>,
 }
 
-/// Names other coordinators in a configuration, and leaves the rest as somebody wrote it; none if they are the
-/// same.
+/// Replaces the coordinators in a configuration, and preserves the rest of the text. `None` if it already names one of
+/// them.
 fn with_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
     let named: CoordinatorList = toml::from_str(text).ok()?;
     if named.coordinators.get_ref().iter().any(|known| coordinators.contains(known)) {
@@ -241,17 +240,17 @@ fn with_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
     Some(format!("{before}{all}{after}"))
 }
 
-/// For an answer that needs nobody else, and before it for a DNS server that does not answer at once.
+/// The timeout for a reply that needs no quorum, including a slow DNS lookup.
 const GREETING_MAX: Duration = Duration::from_secs(8);
 
-/// For one that a majority has to write down.
+/// The timeout for a change that a quorum has to commit.
 const CHANGE_MAX: Duration = Duration::from_secs(12);
 
 /// Why no coordinator answered the first call of a join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GreetingError {
     pub(crate) why: String,
-    /// They found each other, and one side refuses the other one.
+    /// The peer was reached, and one side rejects the other.
     pub(crate) refusal: bool,
 }
 
@@ -272,8 +271,8 @@ impl GreetingError {
     }
 }
 
-/// Names the command that gives this host another certificate. Only the account of its host agent can read the present
-/// one, so it is this one: as root, `join` would set up a second host agent beside that of another account.
+/// The command that gets this host a new certificate. Only the host agent's account can read the current one, so the
+/// command is for this account: as root, `join` would set up a second host agent next to that of another account.
 pub(crate) fn new_certificate() -> &'static str {
     if rustix::process::geteuid().is_root() {
         "`sudo grayfin-agent join --replace`"
@@ -282,7 +281,7 @@ pub(crate) fn new_certificate() -> &'static str {
     }
 }
 
-/// Tells whether another certificate mends it.
+/// Whether a new certificate fixes the error.
 const fn is_for_the_certificate(trouble: &ConnectError) -> bool {
     matches!(
         trouble,
@@ -299,7 +298,7 @@ const fn is_for_the_certificate(trouble: &ConnectError) -> bool {
 pub(crate) struct AgentClient<'a> {
     /// This host's certificate.
     pub(crate) files: &'a TlsFiles,
-    /// Certificates that were revoked: whoever has one is no coordinator any more.
+    /// Revoked certificates: their holders are no longer coordinators.
     pub(crate) revoked: RevocationFile,
 }
 
@@ -314,12 +313,12 @@ impl<'a> AgentClient<'a> {
         channel.map(AdmissionClient::new).map_err(|e| GreetingError::passing(e.to_string()))
     }
 
-    /// Asks one coordinator what it thinks of this host.
+    /// Queries one coordinator for this host's status.
     pub(crate) async fn handshake(&self, address: &str) -> Result<Greeting, GreetingError> {
         let mut client = self.client(address)?;
         match timeout(GREETING_MAX, client.greet(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            // It took the certificate, and is older than this call.
+            // The coordinator accepted the certificate, but predates this RPC.
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 Ok(Greeting::default())
             }
@@ -328,7 +327,7 @@ impl<'a> AgentClient<'a> {
         }
     }
 
-    /// Finds whoever leads, among these and whom they name; otherwise says what stands in the way.
+    /// Finds the leader among these coordinators and those that they redirect to; otherwise returns the errors.
     pub(super) async fn leader(&self, addresses: &[String]) -> Result<String, Vec<String>> {
         let (mut queue, mut asked, mut troubles) = (addresses.to_vec(), Vec::new(), Vec::new());
         while !queue.is_empty() {
@@ -351,7 +350,7 @@ impl<'a> AgentClient<'a> {
         Err(troubles)
     }
 
-    /// Has the coordinators take this host out.
+    /// Asks the coordinators to remove this host.
     pub(super) async fn leave(&self, leader: &str) -> Result<ControlAnswer, GreetingError> {
         let mut client = self.client(leader)?;
         match timeout(CHANGE_MAX, client.leave(Empty {})).await {
@@ -363,8 +362,7 @@ impl<'a> AgentClient<'a> {
     }
 }
 
-// What this host agent has begun. Nothing of it may be open when the host joins anew or leaves, or when Grayfin is
-// removed.
+// The host agent's unfinished work. None may be open when the host rejoins or leaves, or when Grayfin is removed.
 
 /// Refuses while another host agent works with these files.
 pub(super) fn ensure_not_running(settings: &AgentConfig) -> Result<(), CliError> {
@@ -378,11 +376,11 @@ pub(super) fn ensure_not_running(settings: &AgentConfig) -> Result<(), CliError>
     })
 }
 
-/// Refuses while a rollout works on this host, or a setting of its cluster is still to be restored: without the
-/// host agent nobody would bring that to its end.
+/// Refuses while a rollout works on this host, or a setting of its cluster is still to be restored: without the host
+/// agent nothing would finish that.
 pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError> {
     let host = &settings.host;
-    // One that is damaged says nothing; then what the disk shows and the coordinators know has to do.
+    // A damaged ledger is ignored; the disk and the coordinators' knowledge must suffice then.
     let known = ledger::peek(&settings.state_dir).unwrap_or_default();
     let mut held = settings.installations.iter().map(|one| one.server_dir.join(HELD));
     let held = held.find(|held| held.exists());
@@ -416,8 +414,8 @@ pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError
     Err(CliError { exit: 1, code: Some(code), words })
 }
 
-/// Adds the way out for a host that joins because all coordinators were lost: those that it asks now know nothing of
-/// what is open here, and would never bring it to its end.
+/// Adds recovery instructions for a host that joins because all coordinators were lost: the new ones know nothing of
+/// the open work here, and would never finish it.
 pub(super) fn with_way_out(settings: &AgentConfig, mut refusal: CliError) -> CliError {
     let known = ledger::peek(&settings.state_dir).unwrap_or_default();
     let changed = known.unrestored().map(|cluster| known.temporary(cluster).changed);
@@ -444,12 +442,12 @@ pub(crate) fn ensure_idle(config: &Path) -> Result<(), CliError> {
         bad.words.push_str(". Correct it, or move the file away if this host has left");
         bad
     })?;
-    // What it has open is not known if it cannot be read.
+    // If the ledger cannot be read, its open work is unknown.
     ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
     ensure_nothing_open(&settings)
 }
 
-/// Renames the ledger of an earlier life, if there is one: what it promised is over. Returns where it is.
+/// Renames the ledger of an earlier enrollment, if there is one: its promises are void. Returns its new path.
 pub(super) fn set_aside(settings: &AgentConfig) -> Result<Option<PathBuf>, CliError> {
     let failed = |e: std::io::Error| {
         CliError::internal(format!("rename `{}`: {e}", settings.state_dir.display()))
@@ -466,13 +464,12 @@ pub(super) fn set_aside(settings: &AgentConfig) -> Result<Option<PathBuf>, CliEr
     Ok(Some(free))
 }
 
-/// How ledgers are called that were set aside.
+/// The name prefix of archived ledgers.
 fn prefix(settings: &AgentConfig) -> String {
     let name = settings.state_dir.file_name().unwrap_or_default();
     format!("{}-before-", name.to_string_lossy())
 }
 
-/// Returns the ledgers that were set aside.
 pub(super) fn set_aside_before(settings: &AgentConfig) -> Vec<PathBuf> {
     let (prefix, folder) = (prefix(settings), settings.state_dir.parent());
     let entries =

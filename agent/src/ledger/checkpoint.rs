@@ -1,6 +1,7 @@
-//! Compaction: a checkpoint takes the place of all entries so far.
+//! Compaction: a checkpoint replaces all entries so far.
 //!
-//! It takes no position of its own, and changes no running hash. So neither coordinators nor marks notice it.
+//! It takes no position of its own, and changes no running hash. So neither coordinators nor high-water marks notice
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -21,23 +22,23 @@ pub(super) const REPORTS_KEPT: usize = 256;
 /// All that is still needed of the entries up to a position at which no lock was open.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
-    /// Their fold.
+    /// The state folded from those entries.
     pub(super) state: State,
-    /// The running hash at every one of them (S8). Coordinators that were restored from a backup, however old, ask for
-    /// the one that they knew last.
+    /// The running hash at every position (S8). Coordinators that were restored from a backup, however old, ask for the
+    /// last one that they knew.
     pub(super) chain: HashChain,
-    /// The digests that steps have noted, which tell this host's own backups from others.
+    /// The digests that steps have recorded, which distinguish this host's own backups from others.
     digests: BTreeSet<String>,
-    /// Their newest reports.
+    /// The newest reports of those entries.
     reports: Vec<Report>,
 }
 
 /// What a ledger's file holds.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// The default if it was never compacted.
+    /// The default if the ledger was never compacted.
     pub(super) checkpoint: Checkpoint,
-    /// Those after the checkpoint.
+    /// The entries after the checkpoint.
     pub(super) entries: Vec<LedgerEntry>,
 }
 
@@ -68,7 +69,7 @@ impl Contents {
             .chain(positions.zip(&self.entries).filter_map(report))
     }
 
-    /// Makes the checkpoint of it all. `state` and `chain` are those after the last entry.
+    /// Builds a checkpoint of all contents. `state` and `chain` are those after the last entry.
     pub(super) fn compacted(&self, host: &HostId, state: &State, chain: &HashChain) -> Checkpoint {
         let mut reports: Vec<Report> = self.reports(host, chain).collect();
         reports.drain(..reports.len().saturating_sub(REPORTS_KEPT));

@@ -1,9 +1,8 @@
-//! Fail points: the named places of the host agent. What can be done at them, and how, is in
-//! `grayfin_proto::failpoint`.
+//! The host agent's named fail points. The available actions are described in `grayfin_proto::failpoint`.
 //!
-//! There is one before and after each durable write and each action, and `.torn` places in the
-//! middle of a write. `all` makes the list from the core's own list of steps, so that a new step
-//! cannot be forgotten; `grayfin-agent fail-points` prints it.
+//! There is one before and after each durable write and each action, and a `.torn` one in the middle of a write. The
+//! list is built from the core's own list of steps, so that a new step cannot be forgotten; `grayfin-agent fail-points`
+//! prints it.
 
 use grayfin_agent_core::{
     EntryBody,

@@ -1,17 +1,17 @@
-//! High-water marks outside the state folder, which expose a ledger restored from an older copy (S8).
+//! High-water marks outside the state directory, which expose a ledger restored from an older copy (S8).
 //!
-//! The coordinators know how long each ledger is. So they notice one that was removed, or replaced by an older
-//! copy. But their state can be restored together with the ledger, for example if both are on one machine. Other
-//! host agents still know of a lock that both have forgotten, because they promised its token. Nobody else knows
-//! of later steps under a lock that both still have, and the host agent would do them again.
+//! The coordinators know how long each ledger is. So they notice one that was removed, or replaced by an older copy.
+//! But their state can be restored together with the ledger, for example if both are on one machine. Other host agents
+//! still know of a lock that both have forgotten, because they promised its fencing token. Nobody else knows of later
+//! steps under a lock that both still have, and the host agent would repeat them.
 //!
-//! So after each durable entry the host agent writes a small mark into the folder of backups of every
-//! installation. A restore of the state folder alone does not touch that folder, which is best on another disk. A
-//! ledger that does not have what a mark says is an old one.
+//! So after each durable entry the host agent writes a small mark into the backup directory of every installation. A
+//! restore of the state directory alone does not touch that directory, which is best on another disk. A ledger that
+//! lacks what a mark records is stale.
 //!
-//! A mark is written after its entry is durable, so it never says too much. It is synced only with entries that
-//! promise something or take something down, because a sync of its own doubles what an entry costs. So it may say
-//! too little after a power loss, or while its folder does not answer. Otherwise it is exact.
+//! A mark is written after its entry is durable, so it is never ahead of the ledger. It is fsynced only with entries
+//! that promise something or take something down, because the extra fsync doubles the cost of an entry. So it may lag
+//! after a power loss, or while its directory is unresponsive. Otherwise it is exact.
 
 use std::{
     fs::File,
@@ -29,42 +29,42 @@ use crate::files::{Disk, HangGuard, RealDisk, read_own, replace_durably};
 /// First word of the file.
 const MAGIC: &str = "GFMARK1";
 
-/// One sector, which a disk writes whole or not at all.
+/// One sector, which a disk writes atomically.
 const LENGTH: usize = 512;
 
-/// For one access to a folder of backups. One on another machine may not answer for hours, and a host that is down
-/// must not wait for it.
+/// The timeout for one access to a backup directory. A network volume may hang for hours, and a host that is down must
+/// not wait for it.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a folder that did not answer is left alone. Otherwise each entry of the ledger would wait for it.
+/// The backoff for a directory that timed out. Otherwise each ledger entry would wait for it.
 const REST: Duration = Duration::from_secs(600);
 
 /// The furthest position that a ledger has reached. It exposes a ledger that was restored from an older copy (S8).
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct HighWaterMark {
-    /// Its id.
+    /// The ledger's id.
     pub(super) ledger: String,
     /// Number of entries.
     pub(super) position: u64,
-    /// The running hash there.
+    /// The running hash at that position.
     pub(super) chain: String,
-    /// Of the certificate under which it was written: a newer one begins a new ledger.
+    /// The generation of the certificate under which it was written: a newer one begins a new ledger.
     generation: Generation,
 }
 
-/// Returns the mark of a host's ledger in a folder.
+/// Returns the path of a host's mark in a directory.
 fn of(host: &HostId, folder: &Path) -> PathBuf {
     folder.join(format!("ledger-{host}.mark"))
 }
 
-/// Returns a host's marks in a folder: the one in use, and the one that was set aside.
+/// Returns the paths of a host's marks in a directory: the current one, and the archived one.
 pub fn marks_of(host: &HostId, folder: &Path) -> [PathBuf; 2] {
     let mark = of(host, folder);
     let before = folder.join(format!("ledger-{host}.mark-before"));
     [mark, before]
 }
 
-/// Renames the marks of a ledger that is set aside for good, so that the next ledger begins without them.
+/// Renames the marks of a ledger that is archived for good, so that the next ledger begins without them.
 pub fn set_marks_aside<'a>(
     host: &HostId,
     folders: impl IntoIterator<Item = &'a Path>,
@@ -79,7 +79,7 @@ pub fn set_marks_aside<'a>(
     Ok(())
 }
 
-/// A ledger's high-water marks; empty if no folder can hold them.
+/// A ledger's high-water marks; empty if no directory can hold them.
 #[derive(Debug, Default)]
 pub(super) struct HighWaterMarks {
     places: Vec<MarkFile>,
@@ -93,10 +93,9 @@ pub(super) struct HighWaterMarks {
 struct MarkFile {
     path: PathBuf,
     file: Option<File>,
-    /// Its folder did not answer when the mark was to be read. What it says is evidence, so it is left alone as long as
-    /// this process lives.
+    /// Reading the mark timed out. Its content is evidence, so this process never overwrites it.
     is_unread: bool,
-    /// Its folder did not answer lately, and is left alone until then.
+    /// The directory timed out recently, and is not accessed until this instant.
     rests_until: Option<Instant>,
     /// One access at a time: an earlier one may still hang.
     patient: HangGuard,
@@ -110,8 +109,8 @@ impl MarkFile {
 }
 
 impl HighWaterMarks {
-    /// Reads the marks in these folders and compares them with the ledger; `chain_at` returns its
-    /// running hash at a position, empty where there is none.
+    /// Reads the marks in these directories and compares them with the ledger; `chain_at` returns its running hash at a
+    /// position, empty where there is none.
     pub(super) fn open(
         host: &HostId,
         folders: impl IntoIterator<Item = PathBuf>,
@@ -153,8 +152,8 @@ impl HighWaterMarks {
         Self { places, generation, lost }
     }
 
-    /// Marks that an entry is durable. The marks of a ledger that is known to be old stay as they are until an
-    /// operator readmits the host.
+    /// Records that an entry is durable. The marks of a stale ledger stay as they are until an operator readmits the
+    /// host.
     pub(super) fn reached(&mut self, ledger: &str, position: u64, chain: &str, body: &EntryBody) {
         if matches!(body, EntryBody::Readmitted { readmit, .. } if readmit.proven()) {
             self.lost = None;
@@ -165,10 +164,10 @@ impl HighWaterMarks {
         let (ledger, chain, generation) = (ledger.to_owned(), chain.to_owned(), self.generation);
         let text = written(&HighWaterMark { ledger, position, chain, generation });
         for place in &mut self.places {
-            // Without the change the mark only notices less, which is no reason to stop.
+            // A mark that was not updated only detects less, which is no reason to stop.
             match place.write(&text, matters(body)) {
                 Ok(()) => {}
-                // The folder is made with the first staging.
+                // The directory is created by the first staging.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
                     tracing::warn!(file = %place.path.display(), %error, "mark the ledger");
@@ -202,8 +201,8 @@ fn write(
     sync: bool,
 ) -> (Option<File>, io::Result<()>) {
     let Some(file) = file else {
-        // In place of whatever is there: others may be able to put a link there. Without the folder: one of ours in the
-        // place of a volume that is not mounted would only mislead.
+        // Replace whatever is there: others may be able to plant a symlink. Do not create the directory: it would only
+        // mislead if it stood in for an unmounted volume.
         return match replace_durably(&RealDisk, path, text, 0o600) {
             Ok(file) => (Some(file), Ok(())),
             Err(error) => (None, Err(error.into())),
@@ -214,7 +213,7 @@ fn write(
     (Some(file), written)
 }
 
-/// Tells whether an entry gives something away or takes something down.
+/// Whether an entry promises something or takes something down, so that its mark must be fsynced.
 const fn matters(body: &EntryBody) -> bool {
     match body {
         EntryBody::Promised { .. }
@@ -241,7 +240,7 @@ fn written(mark: &HighWaterMark) -> Vec<u8> {
     bytes
 }
 
-/// Reads a mark; none where there is none, or where a power loss took its first write.
+/// Reads a mark; `None` if there is none, or if its first write was lost in a power loss.
 fn read(path: &Path) -> Result<Option<HighWaterMark>, String> {
     let Some(bytes) = read_own(path, LENGTH as u64).map_err(|e| e.to_string())? else {
         return Ok(None);

@@ -40,7 +40,7 @@ const MAGIC: &[u8; 8] = b"GFLEDGER";
 /// Format of the file around the entries.
 const FORMAT: u32 = 1;
 
-/// The same with a checkpoint. Older builds read a ledger until it is first compacted.
+/// The format with a checkpoint. Older builds can read a ledger until it is first compacted.
 const FORMAT_COMPACTED: u32 = 2;
 
 /// A compaction is due when the entries have grown by so many bytes: some thirty turns, or one large upgrade.
@@ -49,14 +49,14 @@ pub(super) const COMPACT_AFTER: u64 = 512 << 10;
 /// Length of the file's header, and alignment of records.
 const ALIGN: usize = 16;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
 /// The longest payload: a plan of the largest message (64 MiB) and what is around it.
 const PAYLOAD_MAX: usize = 80 << 20;
 
-/// Room that is kept allocated behind the last record: an order with a plan for three hosts takes
-/// about 10 KiB, and a sequence with it about 60 KiB.
+/// Space that is preallocated after the last record: an order with a plan for three hosts takes about 10 KiB, and a
+/// sequence with it about 60 KiB.
 const AHEAD: u64 = 1 << 20;
 
 /// The running hash over all payloads up to a position.
@@ -85,13 +85,13 @@ impl TryFrom<String> for HashChain {
 }
 
 impl HashChain {
-    /// Returns the one at a position in hex; empty where there is none.
+    /// Returns the hash at a position in hex; empty where there is none.
     pub(super) fn at(&self, position: u64) -> String {
         let at = usize::try_from(position).ok().and_then(|position| position.checked_sub(1));
         at.and_then(|at| self.0.get(at)).map(|sum| HEXLOWER.encode(sum)).unwrap_or_default()
     }
 
-    /// Takes what a longer one has beyond.
+    /// Appends the hashes that a longer chain has beyond this one.
     pub(super) fn catch_up(&mut self, longer: &Self) {
         self.0.extend(longer.0.iter().skip(self.0.len()));
     }
@@ -102,7 +102,7 @@ impl HashChain {
 pub(super) struct OpenedLog {
     pub(super) log: Log,
     pub(super) contents: Contents,
-    /// An incomplete last record was cut off, here.
+    /// The offset at which a torn last record was truncated.
     pub(super) healed_at: Option<u64>,
 }
 
@@ -113,22 +113,22 @@ pub(super) struct Log {
     file: PathBuf,
     /// Where the next record goes.
     end: u64,
-    /// Up to where room is allocated.
+    /// The end of the allocated space.
     allocated: u64,
     /// Where the records ended when compaction was last tried.
     compacted_at: u64,
     pub(super) chain: HashChain,
-    /// A sync failed: what is on the disk is unknown until it is read again.
+    /// An fsync failed: the content on disk is unknown until it is read again.
     poisoned: bool,
 }
 
 impl Log {
-    /// Opens a log, making it if it is empty. `file` is only named in errors.
+    /// Opens a log, initializing it if it is empty. `file` is only named in errors.
     pub(super) fn open(mut storage: Box<dyn Storage>, file: &Path) -> Result<OpenedLog, Error> {
         let io = |what| move |source| Error::Io { what, file: file.to_owned(), source };
         let bytes = storage.read().map_err(io("read"))?;
         if all_zero(&bytes) {
-            // New, or its maker died before the first entry: nobody was told anything.
+            // New, or its creator died before the first entry: nothing was acknowledged.
             storage.truncate(0).map_err(io("truncate"))?;
             storage.write_at(0, &file_header(FORMAT)).map_err(io("write"))?;
             storage.sync().map_err(io("sync"))?;
@@ -138,7 +138,8 @@ impl Log {
         if read.torn {
             storage.truncate(read.end as u64).map_err(io("truncate"))?;
         }
-        // Its sync may have failed. Linux then shows it from memory and takes it for written, until it is written again.
+        // The last record's fsync may have failed. Linux then serves it from the page cache and treats it as clean,
+        // until it is written again.
         let last = bytes.get(read.last..read.end.min(bytes.len())).unwrap_or_default();
         storage.write_at(read.last as u64, last).map_err(io("write"))?;
         storage.sync().map_err(io("sync"))?;
@@ -158,28 +159,28 @@ impl Log {
         OpenedLog { log, contents: read.contents, healed_at: read.torn.then_some(end) }
     }
 
-    /// Returns the number of records that count.
+    /// Returns the number of committed records.
     pub(super) fn position(&self) -> u64 {
         self.chain.0.len() as u64
     }
 
-    /// Reads everything again, for entries that are not in memory any more.
+    /// Rereads the whole file, for entries that are no longer in memory.
     pub(super) fn read_again(&mut self) -> Result<Contents, Error> {
         let bytes = self.storage.read().map_err(|source| self.io("read", source))?;
         let mut contents = scan(&self.file, &bytes)?.contents;
-        // One whose sync has failed is there, and does not count.
+        // A record whose fsync failed is present, but not committed.
         let counted = self.position().saturating_sub(contents.checkpoint.state.position);
         contents.entries.truncate(usize::try_from(counted).unwrap_or(usize::MAX));
         Ok(contents)
     }
 
-    /// Tells whether it has grown enough to be compacted.
+    /// Whether the log has grown enough to be compacted.
     pub(super) const fn is_long(&self) -> bool {
         self.end.saturating_sub(self.compacted_at) >= COMPACT_AFTER
     }
 
-    /// Replaces all records with the checkpoint that `make` makes of them; room that was reserved stays. On an error
-    /// nothing has changed, or the log takes no more until it is opened again.
+    /// Replaces all records with the checkpoint that `make` builds from them; reserved space stays. On an error nothing
+    /// has changed, or the log is poisoned until it is reopened.
     pub(super) fn compact(
         &mut self,
         make: impl FnOnce(&Contents, &HashChain) -> Checkpoint,
@@ -187,13 +188,13 @@ impl Log {
         if self.poisoned {
             return Err(Error::Poisoned { file: self.file.clone() });
         }
-        // What fails is not tried again with each entry.
+        // Do not retry a failed compaction with each entry.
         self.compacted_at = self.end;
         let checkpoint = make(&self.read_again()?, &self.chain);
         let (record, _) = encode(entries::VERSION, &checkpoint, self.position(), None)
             .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let bytes = [file_header(FORMAT_COMPACTED), record].concat();
-        // Whatever would not be read as it is known now, such as an open lock, keeps the entries in place.
+        // If the checkpoint does not round-trip, as with an open lock, the entries stay in place.
         if !scan(&self.file, &bytes).is_ok_and(|read| read.contents.checkpoint == checkpoint) {
             return Err(self.io("compact", io::Error::other("the checkpoint would lose something")));
         }
@@ -207,7 +208,7 @@ impl Log {
         Ok(())
     }
 
-    /// Makes sure that so many bytes more find room.
+    /// Preallocates space for this many more bytes.
     pub(super) fn reserve(&mut self, bytes: u64) -> Result<(), Error> {
         let wanted = self.end.saturating_add(bytes);
         if wanted > self.allocated {
@@ -220,8 +221,8 @@ impl Log {
         Ok(())
     }
 
-    /// Appends durably and returns the position. On an error nothing was appended, or the log
-    /// takes no more until it is opened again.
+    /// Appends durably and returns the position. On an error nothing was appended, or the log is poisoned until it is
+    /// reopened.
     pub(super) fn append(&mut self, entry: &LedgerEntry) -> Result<u64, Error> {
         if self.poisoned {
             return Err(Error::Poisoned { file: self.file.clone() });
@@ -247,7 +248,7 @@ impl Log {
         let position = self.position().saturating_add(1);
         if let Some((record, _)) = encode(entry.body.version(), entry, position, None) {
             let half = record.get(..record.len() / 2).unwrap_or_default();
-            // Whether it arrives is just what is left open.
+            // Whether the write reaches the disk is deliberately left open.
             drop(self.storage.write_at(self.end, half));
             self.poisoned = true;
         }
@@ -258,7 +259,7 @@ impl Log {
     }
 }
 
-/// Reads a file's bytes; an incomplete last entry is left out.
+/// Parses a ledger file's bytes; a torn last entry is skipped.
 pub(super) fn read(file: &Path, bytes: &[u8]) -> Result<Contents, Error> {
     if all_zero(bytes) {
         return Ok(Contents::default());
@@ -273,7 +274,7 @@ fn file_header(format: u32) -> Vec<u8> {
     header
 }
 
-/// Makes a record, and the running hash at it from the one before.
+/// Encodes a record, and computes its running hash from the previous one.
 fn encode(
     version: u8,
     content: &impl Serialize,
@@ -316,7 +317,7 @@ struct ScanResult {
     last: usize,
     /// Where the next record goes.
     end: usize,
-    /// An incomplete record stands there.
+    /// A torn record is at `end`.
     torn: bool,
 }
 
@@ -392,7 +393,7 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
     }
 }
 
-/// Reads the beginning of a compacted file. `Err(None)` is plain damage.
+/// Reads the checkpoint of a compacted file. `Err(None)` means corruption.
 fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error>> {
     let rest = bytes.get(ALIGN..).ok_or(None)?;
     let header = header(rest).ok_or(None)?;
@@ -405,11 +406,11 @@ fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error
     }
     let end = (2 * ALIGN + header.length).next_multiple_of(ALIGN);
     let contents = Contents { checkpoint, entries: Vec::new() };
-    // It was durable before it got its name, and needs no second write.
+    // The file was durable before it was renamed, and needs no second write.
     Ok(ScanResult { contents, chain, first: end, last: end, end, torn: false })
 }
 
-/// The room behind the last record is a mebibyte and more: compared in blocks, not byte by byte.
+/// Compares in blocks, not byte by byte: the space after the last record is a mebibyte or more.
 pub(super) fn all_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
@@ -427,21 +428,21 @@ fn header(rest: &[u8]) -> Option<RecordHeader> {
     whole.then_some(RecordHeader { length, crc, position })
 }
 
-/// Tells whether the sector with the record's header, which begins at `start` of the file, was not
-/// written although later ones of the same record were.
+/// Whether the sector with the record's header, which begins at file offset `start`, was not written although later
+/// ones of the same record were.
 fn first_sector_missing(rest: &[u8], start: usize) -> bool {
     let upto = SECTOR - start % SECTOR;
     rest.iter().take(upto).all(|byte| *byte == 0)
 }
 
-/// Tells whether a later record than `at` follows: then `at` was synced and is not incomplete.
+/// Whether a later record than `at` follows: then `at` was synced and is not torn.
 fn any_record(rest: &[u8], at: usize) -> bool {
     let mut places = rest.chunks(ALIGN);
     places.any(|place| header(place).is_some_and(|found| found.position as usize > at))
 }
 
-/// Tells whether the end of the payload, or some sector's part of it, is zero and so was never
-/// written. The payload begins at `start` of the file.
+/// Whether the end of the payload, or some sector's part of it, is zero and so was never written. The payload begins at
+/// file offset `start`.
 fn has_hole(payload: &[u8], start: usize) -> bool {
     let first = (SECTOR - start % SECTOR).min(payload.len());
     let (head, tail) = payload.split_at(first);
@@ -449,7 +450,7 @@ fn has_hole(payload: &[u8], start: usize) -> bool {
     payload.last() == Some(&0) || zero(head) || tail.chunks(SECTOR).any(zero)
 }
 
-/// `Err(None)` is plain damage.
+/// `Err(None)` means corruption.
 fn decode<T: DeserializeOwned>(file: &Path, payload: &[u8]) -> Result<T, Option<Error>> {
     let (version, json) = payload.split_first().ok_or(None)?;
     if *version > entries::VERSION {

@@ -1,11 +1,11 @@
-//! The host agent's memory: a durable list of [`LedgerEntry`] and its fold.
+//! The host agent's persistent state: a durable list of [`LedgerEntry`] and its fold.
 //!
-//! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that [`Ledger::append`]
-//! returned `Ok` for survives a power loss. Entries that the core calls illegal are never written.
+//! One ledger for all installations of a host, in `STATE_DIR/ledger`. An entry that [`Ledger::append`] returned `Ok`
+//! for survives a power loss. Entries that the core rejects as illegal are never written.
 //!
-//! Who reads never waits for a disk: readers have a fold of their own, which takes an entry once it is durable.
+//! Readers never wait for the disk: they have their own fold, which applies an entry once it is durable.
 //!
-//! When it has grown and no lock is open, it is compacted (`checkpoint`).
+//! When the ledger has grown and no lock is open, it is compacted (`checkpoint`).
 
 mod checkpoint;
 mod fail_points;
@@ -42,7 +42,7 @@ pub use self::fail_points::{fail_points, name_of};
 pub use high_water_mark::{marks_of, set_marks_aside};
 pub use storage::{RealFile, Storage};
 
-/// File name of the ledger in the state folder.
+/// File name of the ledger in the state directory.
 pub const FILE: &str = "ledger";
 
 /// Reports kept in memory; older ones are read from the file when a coordinator wants them again.
@@ -57,7 +57,7 @@ pub const LOCK_ROOM: u64 = 4 << 20;
 pub enum Error {
     #[error("{what} `{file}`")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         file: PathBuf,
         #[source]
@@ -90,9 +90,9 @@ pub enum Error {
     )]
     Newer {
         file: PathBuf,
-        /// Its form.
+        /// Its format version.
         found: u32,
-        /// The newest form that this build reads.
+        /// The newest format version that this build reads.
         known: u32,
     },
     #[error(
@@ -107,13 +107,13 @@ pub enum Error {
     },
     #[error("another host agent works on `{folder}`: stop it first, or leave this one stopped")]
     Locked {
-        /// What is locked.
+        /// The locked directory.
         folder: PathBuf,
     },
-    /// The entry cannot follow; nothing was written.
+    /// The entry is an illegal transition; nothing was written.
     #[error(transparent)]
     Illegal(#[from] IllegalTransition),
-    /// An earlier write failed in a way that leaves the file's content open.
+    /// An earlier write failed and left the file's content unknown.
     #[error(
         "an earlier write to the ledger `{file}` failed: repair the disk and start the host agent again"
     )]
@@ -127,7 +127,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the code with a page of its own.
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. }
@@ -161,11 +160,11 @@ pub struct Ledger {
     id: LedgerId,
 }
 
-/// Held for as long as the disks take.
+/// The write side. Its lock is held during disk IO.
 struct Writer {
     log: Log,
     marks: HighWaterMarks,
-    /// With the entry that is being written.
+    /// Includes the entry that is being written.
     state: State,
 }
 
@@ -173,7 +172,7 @@ struct Writer {
 struct DurableState {
     state: State,
     chain: HashChain,
-    /// Why a mark says that this is an old ledger.
+    /// Why a high-water mark shows this ledger to be stale.
     lost: Option<String>,
     recent: VecDeque<Report>,
     /// Entries up to this one may have reports that are not in `recent`.
@@ -187,7 +186,7 @@ impl fmt::Debug for Ledger {
 }
 
 impl Ledger {
-    /// Opens, or makes, the ledger in `state_dir`, which must exist and be locked.
+    /// Opens or creates the ledger in `state_dir`, which must exist and be locked.
     pub fn open(state_dir: &Path, host: &HostId) -> Result<Self, Error> {
         let file = state_dir.join(FILE);
         let storage = RealFile::open(&file).map_err(|source| Error::Io {
@@ -242,7 +241,7 @@ impl Ledger {
         })
     }
 
-    /// Has its length marked in these folders too, and compares it with what is marked there (S8).
+    /// Maintains high-water marks in these directories, and compares the ledger with the existing ones (S8).
     #[must_use]
     pub fn marked(
         self,
@@ -257,7 +256,7 @@ impl Ledger {
         self
     }
 
-    /// Says why it cannot be the newest ledger of this host, if a mark outside its folder shows that.
+    /// Why this ledger is stale, if a high-water mark outside its directory shows that.
     pub fn lost(&self) -> Option<String> {
         self.written().lost.clone()
     }
@@ -276,7 +275,7 @@ impl Ledger {
         *self.position.borrow()
     }
 
-    /// Returns what it holds now, or at an earlier position (S8).
+    /// Returns the position and running hash, now or at an earlier position (S8).
     pub fn mark(&self, position: Option<u64>) -> LedgerMark {
         let written = self.written();
         let position = position.unwrap_or(written.state.position);
@@ -298,8 +297,8 @@ impl Ledger {
         self.decide(|_| (Some(body), ())).map(|(position, ())| position)
     }
 
-    /// Decides what to append from the state, with nobody writing in between. Returns the position
-    /// of the last entry afterwards, whether or not there is a new one.
+    /// Atomically decides from the state what to append, and appends it. Returns the position of the last entry
+    /// afterwards, whether or not there is a new one.
     pub fn decide<T>(
         &self,
         decide: impl FnOnce(&State) -> (Option<EntryBody>, T),
@@ -343,13 +342,13 @@ impl Ledger {
         Ok((position, result))
     }
 
-    /// Makes sure that so many bytes more find room on the disk (S5).
+    /// Preallocates disk space for this many more bytes (S5).
     pub fn reserve(&self, bytes: u64) -> Result<(), Error> {
         may_block(|| self.writer().log.reserve(bytes))
     }
 
     /// Returns at most `max` reports for entries after `position`, and the position up to which there is nothing more
-    /// to report. None if they are not in memory any more.
+    /// to report. `None` if they are no longer in memory.
     pub fn recent_reports(&self, position: u64, max: usize) -> Option<Reports> {
         let written = self.written();
         let newer = written.recent.iter().filter(|report| report.position > position);
@@ -357,7 +356,7 @@ impl Ledger {
             .then(|| at_most(newer.cloned(), max, written.state.position))
     }
 
-    /// The same, from the file if need be. Blocks then.
+    /// Returns at most `max` reports after `position`, from the file if necessary. Blocks in that case.
     pub fn reports_after(&self, position: u64, max: usize) -> Result<Reports, Error> {
         if let Some(found) = self.recent_reports(position, max) {
             return Ok(found);
@@ -404,7 +403,6 @@ impl DurableState {
     }
 }
 
-/// Appends, with fail points around it.
 fn append(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
     let name = name_of(&entry.body);
     failpoint::pass_fail_point(&["ledger", &name, "before"]);
@@ -417,14 +415,14 @@ fn append(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
     Ok(position)
 }
 
-/// Reads the state as it was written last, without changing anything; an empty state if there is no
-/// ledger. For the command line beside a running host agent.
+/// Reads the last written state without changing anything; an empty state if there is no ledger. For the command line,
+/// while a host agent is running.
 pub fn peek(state_dir: &Path) -> Result<State, Error> {
     let contradicts = |source| Error::Contradicts { file: state_dir.join(FILE), source };
     contents(state_dir)?.state().map_err(contradicts)
 }
 
-/// Tells whether this host agent has taken the backup whose manifest has this digest.
+/// Whether this host agent took the backup whose manifest has this digest.
 pub fn has_taken(state_dir: &Path, digest: &str) -> Result<bool, Error> {
     Ok(contents(state_dir)?.digests().any(|known| known == digest))
 }
@@ -444,8 +442,8 @@ fn contents(state_dir: &Path) -> Result<Contents, Error> {
 pub struct Locks(Vec<File>);
 
 impl Locks {
-    /// Locks the state folder and the folders of all installations. An installation whose folder does not
-    /// exist is left out: there is nothing to work on.
+    /// Locks the state directory and the directories of all installations. An installation whose directory does not
+    /// exist is skipped: there is nothing to work on.
     pub fn take<'a>(
         state_dir: &Path,
         installations: impl IntoIterator<Item = &'a Path>,
@@ -464,8 +462,8 @@ impl Locks {
     }
 }
 
-/// Unlocks, because closing the files is not enough: a program that is being started at this moment has them open
-/// too, until it runs.
+/// Unlocks explicitly, because closing the files is not enough: a child process that is being spawned has them open
+/// too, until it execs.
 impl Drop for Locks {
     fn drop(&mut self) {
         for file in &self.0 {
@@ -474,8 +472,8 @@ impl Drop for Locks {
     }
 }
 
-/// Locks a folder itself: no file of ours has to be put into an installation. The descriptor is
-/// closed in every program that we start, so that no helper keeps the lock.
+/// Locks the directory itself, so that no lock file has to be put into an installation. The descriptor is
+/// close-on-exec, so that no helper keeps the lock.
 fn lock(folder: &Path) -> io::Result<File> {
     let file = File::open(folder)?;
     if !mutant_active("one-host-agent") {

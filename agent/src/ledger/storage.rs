@@ -10,20 +10,20 @@ use rustix::fs::FallocateFlags;
 
 use crate::{files::temporary_name, ledger::log::all_zero};
 
-/// The preallocated room is looked through in pieces of this size, so that it never is in memory as a whole.
+/// The preallocated space is scanned in blocks of this size, so that it is never in memory all at once.
 const BLOCK: u64 = 64 << 10;
 
 /// The file that a ledger lives in.
 pub trait Storage: fmt::Debug + Send {
     /// Reads everything. Zeros at the end may be left out.
     fn read(&mut self) -> io::Result<Vec<u8>>;
-    /// Returns the length, with those zeros.
+    /// Returns the length, including trailing zeros.
     fn length(&mut self) -> io::Result<u64>;
-    /// Writes at a place. Not durable before [`Self::sync`].
+    /// Writes at an offset. Not durable before [`Self::sync`].
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Cuts off everything from `length` on. Not durable before [`Self::sync`].
+    /// Truncates to `length`. Not durable before [`Self::sync`].
     fn truncate(&mut self, length: u64) -> io::Result<()>;
-    /// Makes sure that writes in this range find room; what is new there reads as zeros.
+    /// Allocates disk space for this range; new space reads as zeros.
     fn allocate(&mut self, offset: u64, length: u64) -> io::Result<()>;
     /// Replaces everything with these bytes and `room` more, atomically; on an error nothing has changed. Until
     /// [`Self::sync`] a power loss may bring the old content back.
@@ -37,12 +37,12 @@ pub trait Storage: fmt::Debug + Send {
 pub struct RealFile {
     file: fs::File,
     path: PathBuf,
-    /// Its entry in the folder may not be durable.
+    /// Its directory entry may not be durable.
     is_new: bool,
 }
 
 impl RealFile {
-    /// Opens the file, or makes it, durably named in its folder; readable by us only.
+    /// Opens or creates the file, with a durable directory entry; readable only by us.
     pub fn open(path: &Path) -> io::Result<Self> {
         let mut opened = Self::create(path)?;
         opened.sync()?;
@@ -60,7 +60,7 @@ impl RealFile {
         Ok(Self { file, path: path.to_owned(), is_new: true })
     }
 
-    /// Makes these bytes and the room behind them its whole content, durably.
+    /// Durably replaces the content with these bytes, followed by `room` preallocated bytes.
     fn fill(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
         // A crash may have left something.
         self.truncate(0)?;

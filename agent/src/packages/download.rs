@@ -28,21 +28,20 @@ pub struct PackageToFetch {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct FetchError {
-    /// The code with a page of its own.
     pub code: Code,
-    /// In a person's words.
+    /// A human-readable message.
     pub why: String,
-    /// A person has to mend something first; otherwise it goes on by itself.
+    /// An operator has to fix something first; otherwise the download is retried automatically.
     pub lasts: bool,
 }
 
 impl FetchError {
-    /// It goes on by itself.
+    /// An error that is retried automatically.
     pub fn transient(why: impl Into<String>) -> Self {
         Self { code: Code::PackageMissing, why: why.into(), lasts: false }
     }
 
-    /// A person has to mend something.
+    /// An error that an operator has to fix.
     pub fn permanent(code: Code, why: impl Into<String>) -> Self {
         Self { code, why: why.into(), lasts: true }
     }
@@ -65,7 +64,7 @@ pub struct PartialDownload {
 }
 
 impl PartialDownload {
-    /// Goes on with what an earlier attempt left, or begins.
+    /// Resumes the download of an earlier attempt, or starts one.
     pub fn open(target: &Path, wanted: &PackageToFetch) -> Result<Self, FetchError> {
         let folder = target.parent().unwrap_or_else(|| Path::new("/"));
         create_dirs_durably(&RealDisk, folder, 0o755)
@@ -92,19 +91,18 @@ impl PartialDownload {
         Ok(part)
     }
 
-    /// Returns how much is there: the next piece begins here.
+    /// Returns the offset at which the next chunk begins.
     pub const fn received_bytes(&self) -> u64 {
         self.file.received_bytes()
     }
 
-    /// Tells whether all of it is there.
     pub const fn is_whole(&self) -> bool {
         self.file.is_whole()
     }
 
-    /// Takes the next piece in.
+    /// Appends the next chunk.
     pub fn take(&mut self, data: &[u8]) -> Result<(), FetchError> {
-        // The database writes to the same volume, perhaps.
+        // The database may write to the same volume.
         self.room()?;
         let have = self.file.received_bytes();
         match self.file.take(have, data) {
@@ -117,7 +115,7 @@ impl PartialDownload {
         }
     }
 
-    /// Checks it and gives it its name. What is another file than was wanted goes.
+    /// Verifies the SHA-256 and renames the file to its final name. A mismatching file is discarded.
     pub fn finish(self, fetched: &FetchedPackages) -> Result<(), FetchError> {
         let found = self.file.finish().map_err(|e| FetchError::disk("read", &self.path, &e))?;
         if found != self.wanted.sha256 {
@@ -134,7 +132,7 @@ impl PartialDownload {
         fetched.note(&self.path, &self.target, &found);
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
         match RealDisk.rename(&self.path, &self.target) {
-            // Somebody has put one there meanwhile. It stays, and whoever uses it checks it.
+            // Somebody has put a file there meanwhile. It stays, and is verified when it is used.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {
                 self.discard();
                 Ok(())
@@ -145,9 +143,9 @@ impl PartialDownload {
         }
     }
 
-    /// Gives back the room that it takes.
+    /// Removes the partial file to free its disk space.
     fn discard(&self) {
-        // It may be gone already; whatever else is wrong is said when it is written again.
+        // It may be gone already; any other error is reported by the next write.
         drop(RealDisk.remove_file(&self.path));
     }
 
@@ -159,7 +157,7 @@ impl PartialDownload {
         if space.free_bytes >= left.saturating_add(floor) {
             return Ok(());
         }
-        // Room is what is missing: give back at once what was used.
+        // Disk space is short: free the partial file immediately.
         self.discard();
         let why = format!(
             "`{}` has {} free; `{}` needs {}, and {} must stay free",
@@ -173,14 +171,14 @@ impl PartialDownload {
     }
 }
 
-/// The name of a package on its way. Another file of the same name is another package.
+/// The file name of a partial download. It includes the digest: a different file of the same name is a different
+/// package.
 fn part_name(file: &str, sha256: &str) -> String {
     let digits: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
     format!("{file}.{digits}.part")
 }
 
-/// Tells whether a file is what an attempt to fetch a package has left behind: nobody is to have the package any more,
-/// or it is there already.
+/// Whether a file is a stale partial download: the package is no longer known, or is already there.
 fn is_left_over(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let parts = name.strip_suffix(".part").and_then(|name| name.rsplit_once('.'));
@@ -191,7 +189,7 @@ fn is_left_over(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
     })
 }
 
-/// Its name in the state folder.
+/// The list's file name in the state directory.
 const NAME: &str = "fetched.json";
 
 /// A package that this host agent downloaded.
@@ -210,13 +208,12 @@ pub struct FetchedPackages {
 }
 
 impl FetchedPackages {
-    /// Makes the list of a state folder.
     pub fn new(state_dir: &Path) -> Self {
         Self { file: state_dir.join(NAME) }
     }
 
-    /// Notes that a file is about to get its name. Without the note it stays for ever, like one that somebody
-    /// put there by hand.
+    /// Records a download just before its final rename. Without the record it is never removed, like a package that was
+    /// copied by hand.
     fn note(&self, part: &Path, target: &Path, sha256: &str) {
         let Ok(found) = fs::symlink_metadata(part) else { return };
         let mut all = self.read();
@@ -230,8 +227,8 @@ impl FetchedPackages {
         self.write(&all);
     }
 
-    /// Removes the packages that are not known any more, and what was left of them in these folders. `known`
-    /// is given a file name and the first digits of a SHA-256.
+    /// Removes the packages that are no longer known, and their partial downloads in these directories. `known` is
+    /// given a file name and the first digits of a SHA-256.
     pub fn tidy(&self, folders: &[PathBuf], known: &dyn Fn(&str, &str) -> bool) {
         let all = self.read();
         let (kept, old): (Vec<FetchedPackage>, Vec<FetchedPackage>) =

@@ -1,7 +1,7 @@
 //! Whether this machine's C library is new enough for a package.
 //!
-//! The loader refuses a program that was made for a newer one. With the new version installed it would be too late to
-//! find that out: from its first start no way leads back.
+//! The loader refuses a binary that was built for a newer one. With the new version installed it would be too late to
+//! find that out: there is no rollback after its first start.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use crate::{
     process::launch::{c_library_in, leading_number, names_of},
 };
 
-/// Where systems keep it.
+/// The usual paths of the C library.
 pub(super) const PLACES: [&str; 4] = [
     "/lib64/libc.so.6",
     "/lib/x86_64-linux-gnu/libc.so.6",
@@ -24,14 +24,14 @@ pub(super) const PLACES: [&str; 4] = [
     "/usr/lib/libc.so.6",
 ];
 
-/// What stands in it before the second number of its version.
+/// The text in the library that precedes its minor version.
 const SAYS: &[u8] = b"release version 2.";
 
-/// That number is shorter.
+/// An upper bound on the digits of the minor version.
 const DIGITS_MAX: usize = 8;
 
-/// Says what of a package needs a newer C library than this machine has: the program, or a library beside it that is
-/// loaded with it. None if nothing does, or if that cannot be told.
+/// Names the file of a package that needs a newer C library than this machine has: the binary, or a library next to it
+/// that it loads. `None` if there is none, or if that cannot be determined.
 pub fn too_old_for(staged: &StagedPackage) -> Option<String> {
     let has = PLACES.iter().find_map(|place| version_of(File::open(place).ok()?))?;
     let all = staged.entries.iter().filter_map(|entry| entry.relative());
@@ -57,8 +57,8 @@ pub fn too_old_for(staged: &StagedPackage) -> Option<String> {
     })
 }
 
-/// Reads the second number of its version from the library. It has megabytes, which the allocator would keep if it
-/// were read at once.
+/// Reads the minor version from the library, in blocks. It has megabytes, which the allocator would retain if it were
+/// read at once.
 pub(super) fn version_of(mut library: impl Read) -> Option<u32> {
     let mut window = Vec::new();
     loop {
@@ -68,7 +68,7 @@ pub(super) fn version_of(mut library: impl Read) -> Option<u32> {
         match rest {
             Some(rest) if count == 0 || rest.len() >= DIGITS_MAX => return leading_number(rest),
             None if count == 0 => return None,
-            // The words or the number may go on in the next piece.
+            // The text or the number may continue in the next block.
             Some(_) | None => {
                 drop(window.drain(..window.len().saturating_sub(SAYS.len() + DIGITS_MAX)));
             }

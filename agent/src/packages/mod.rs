@@ -1,4 +1,4 @@
-//! DolphinDB packages on a host: found, read through and unpacked.
+//! DolphinDB packages on a host: finding, inspecting and unpacking them.
 //!
 //! `grayfin_proto::packages` validates the zip, for the command line as well.
 
@@ -53,7 +53,7 @@ pub enum Error {
         /// The package's file.
         path: PathBuf,
         found: String,
-        /// What the plan says.
+        /// The SHA-256 in the plan.
         expected: String,
     },
     /// A file could not be read or written.
@@ -62,7 +62,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the code with a page of its own.
     pub fn code(&self) -> Code {
         match self {
             Self::Missing { .. } => Code::PackageMissing,
@@ -75,7 +74,7 @@ impl Error {
     }
 }
 
-/// What packages this machine needs.
+/// The package platform of this machine.
 pub fn own_platform() -> Platform {
     if rustix::system::uname().machine().to_bytes() == b"aarch64" {
         Platform::Arm64
@@ -84,21 +83,21 @@ pub fn own_platform() -> Platform {
     }
 }
 
-/// A package in a folder, known by its name alone.
+/// A package in a directory, known by its name alone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PackageFile {
     /// Where it is.
     pub path: PathBuf,
-    /// What its name claims.
+    /// The version in its file name.
     pub version: DdbVersion,
-    /// What its name claims.
+    /// The platform in its file name.
     pub platform: Platform,
     /// The file's size in bytes.
     pub bytes: u64,
 }
 
-/// Lists the packages in a folder, oldest version first. Other files are passed over. A folder that is not there
-/// has none: it is made with the first one that is fetched.
+/// Lists the packages in a directory, oldest version first. Other files are skipped. A missing directory has none: it
+/// is created by the first download.
 pub fn list(folder: &Path) -> Result<Vec<PackageFile>, Error> {
     let mut all = Vec::new();
     let at = |e: io::Error| files::Error::at("list", folder)(e);
@@ -112,7 +111,7 @@ pub fn list(folder: &Path) -> Result<Vec<PackageFile>, Error> {
             continue;
         };
         let path = entry.path();
-        // A link that leads nowhere, or in a circle, is no package and hides none.
+        // A dangling or looping symlink is no package, and must not hide the others.
         let Ok(metadata) = fs::metadata(&path) else { continue };
         if metadata.is_file() {
             all.push(PackageFile { path, version, platform, bytes: metadata.len() });
@@ -139,7 +138,7 @@ pub fn find(folder: &Path, version: &DdbVersion) -> Result<PackageFile, Error> {
     }
 }
 
-/// What was found out about a package.
+/// The result of inspecting a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inspection {
     /// SHA-256 of the file in hex.
@@ -150,8 +149,8 @@ pub struct Inspection {
     pub plugins: Vec<(String, String)>,
 }
 
-/// Reads a package through: its SHA-256, every entry's name, kind and checksum, its size unpacked, and
-/// what it shows about its version.
+/// Reads a whole package: its SHA-256, every entry's name, kind and checksum, its unpacked size, and what it shows
+/// about its version.
 pub fn inspect(
     disk: &dyn Disk,
     path: &Path,
@@ -166,7 +165,7 @@ pub fn inspect(
     Ok(Inspection { sha256, unpacked_bytes: archive.unpacked_bytes(), plugins })
 }
 
-/// Lists the paths below `server/` of all files and links in a package, from its directory alone.
+/// Lists the paths under `server/` of all files and links in a package, from the zip's central directory alone.
 pub fn list_names(disk: &dyn Disk, path: &Path) -> Result<BTreeSet<PathBuf>, Error> {
     let archive = open_package(disk, path)?;
     let files = archive.entries().iter().filter(|entry| entry.kind != EntryKind::Folder);
@@ -186,7 +185,7 @@ pub fn read_file(
     Ok(found.map(|entry| archive.read_whole(&entry)).transpose()?)
 }
 
-/// Tells whether the vendor's upgrade script can unpack a package as it is.
+/// Whether the vendor's upgrade script can unpack a package as it is.
 pub fn is_plain(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
     Ok(open_package(disk, path)?.is_plain())
 }

@@ -13,12 +13,12 @@ use grayfin_proto::{
 
 use crate::{files::open_file, packages::StagedPackage};
 
-/// The folder in which each plugin has one of its own.
+/// The directory in which each plugin has a subdirectory.
 const PLUGINS: &str = "plugins";
 
 impl StagedPackage {
-    /// Leaves out each bundled plugin that was made for another release, where the installed one was made for this
-    /// release. Returns their folders. Installing the rest does not change the answer.
+    /// Skips each bundled plugin that was built for another release, where the installed one was built for this
+    /// release. Returns their directories. Installing the rest does not change the result.
     pub fn skip_outdated_plugins(&mut self, server_dir: &Path) -> Vec<PathBuf> {
         let target = self.version.release();
         let releases = |folder: PathBuf| -> Vec<[u16; 3]> {
@@ -43,7 +43,7 @@ impl StagedPackage {
     }
 }
 
-/// Lists the plugins that are described in a folder. One that does not exist has none.
+/// Lists the plugins whose description files are in a directory. A missing directory has none.
 pub fn described_in(folder: &Path) -> Result<Vec<Plugin>, String> {
     let mut found = Vec::new();
     for file in entries(folder)?.into_iter().filter(|path| may_describe(path) && path.is_file()) {
@@ -55,7 +55,7 @@ pub fn described_in(folder: &Path) -> Result<Vec<Plugin>, String> {
     Ok(found)
 }
 
-/// Lists the plugins of a `plugins` folder, where each has a folder of its own.
+/// Lists the plugins of a `plugins` directory, where each has its own subdirectory.
 pub fn installed_in(folder: &Path) -> Result<Vec<Plugin>, String> {
     let mut found = Vec::new();
     for plugin in entries(folder)?.into_iter().filter(|path| path.is_dir()) {
@@ -64,7 +64,7 @@ pub fn installed_in(folder: &Path) -> Result<Vec<Plugin>, String> {
     Ok(found)
 }
 
-/// The beginning of a file: dictionaries and samples may lie beside a description.
+/// Reads only the beginning of a file: dictionaries and samples may be stored next to a description.
 fn head(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open_file(path)?.take(DESCRIPTION_BYTES).read_to_end(&mut bytes)?;

@@ -15,7 +15,7 @@ use crate::{
     packages::StagedPackage,
 };
 
-/// The quickest compression: the host is down meanwhile.
+/// The fastest compression: the host is down meanwhile.
 const LEVEL: i64 = 1;
 
 /// Larger files need the zip64 format.

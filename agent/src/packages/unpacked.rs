@@ -1,4 +1,4 @@
-//! A package unpacked beside the installation, and the proof that it is still whole.
+//! A package unpacked next to the installation, and the verification that it is still intact.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +23,7 @@ use crate::{
 
 /// Mode of files for which the zip has none.
 const FILE_MODE: u32 = 0o644;
-/// Mode of folders for which the zip has none.
+/// Mode of directories for which the zip has none.
 const FOLDER_MODE: u32 = 0o755;
 /// Mode of every link.
 const LINK_MODE: u32 = 0o777;
@@ -31,17 +31,17 @@ const LINK_MODE: u32 = 0o777;
 /// The disk, cancellation and file owner for unpacking a package.
 #[derive(Debug)]
 pub struct UnpackOptions<'a> {
-    /// Where to.
+    /// The disk to unpack to.
     pub disk: &'a dyn Disk,
-    /// Stop flag, progress and pace.
+    /// Stop flag, progress and rate limit.
     pub control: &'a IoControl,
     /// User and group that the files get.
     pub owner: (u32, u32),
 }
 
-/// Unpacks a package into `target/server`; `target` must be an existing, empty folder. Returns the
-/// entries below `target`, parents first, and their quicker digests. Files are durable when this returns; a failure leaves
-/// what there is for the caller to remove.
+/// Unpacks a package into `target/server`; `target` must be an existing, empty directory. Returns the entries under
+/// `target`, parents first, and their BLAKE3 digests. Files are durable when this returns; after a failure the caller
+/// cleans up.
 fn unpack(
     how: &UnpackOptions<'_>,
     package: &Path,
@@ -108,7 +108,7 @@ fn mode_of(entry: &ArchiveEntry) -> u32 {
     if entry.path == Path::new(BINARY) { mode | 0o755 } else { mode }
 }
 
-/// All folders with their modes, parents first, also those that only names imply.
+/// All directories with their modes, parents first, including those that are only implied by paths.
 fn folders(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
     let mut all: BTreeSet<PathBuf> = BTreeSet::from([PathBuf::new()]);
     for entry in safe {
@@ -120,7 +120,7 @@ fn folders(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
     let mode = |folder: &Path| {
         let own = safe.iter().find(|e| e.kind == EntryKind::Folder && e.path == folder);
         let mode = own.and_then(|e| e.mode).unwrap_or(FOLDER_MODE);
-        // Tools of Windows give a folder the mode of a file: whoever may list it may enter it.
+        // Windows tools give a directory the mode of a file: add execute permission wherever there is read permission.
         mode | 0o700 | (mode & 0o044) >> 2
     };
     all.into_iter().map(|folder| (folder.clone(), mode(&folder))).collect()
@@ -143,13 +143,13 @@ fn set(disk: &dyn Disk, path: &Path, attributes: &Attributes) -> Result<(), File
 // `<server_dir>/../.grayfin-stage-<name of server_dir>-…` instead, or inside the installation where files cannot be
 // moved from the folder above it either.
 
-/// What the names of these folders begin with, around an installation.
+/// The name prefix of staging directories in or next to an installation.
 pub const STAGE_PREFIX: &str = ".grayfin-stage-";
 
-/// The same in the host agent's own folder.
+/// The name prefix in the host agent's own directory.
 const OWN_STAGE: &str = "stage-";
 
-/// Labels are some dozen bytes long.
+/// SELinux labels are some dozen bytes long.
 const LABEL_MAX: usize = 4_096;
 
 /// The manifest's name.
@@ -168,21 +168,21 @@ struct StagedHeader {
 /// A package that is completely unpacked.
 #[derive(Debug, Clone)]
 pub struct StagedPackage {
-    /// Its folder.
+    /// Its directory.
     pub root: PathBuf,
     /// The version that it claims.
     pub version: DdbVersion,
     /// SHA-256 of the zip.
     pub sha256: String,
-    /// What was unpacked, as paths below the folder: `server/…`.
+    /// The unpacked entries, as paths relative to the directory: `server/…`.
     pub entries: Vec<TreeEntry>,
-    /// The quicker digests of its files: they are read once more while the host is down.
+    /// The BLAKE3 digests of its files: they are read once more while the host is down.
     pub quick: Blake3BySha256,
 }
 
-/// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own
-/// folder, for a service of the site may watch what lies around the installation (S15). One that is beside the
-/// installation already, from an older host agent, is used there.
+/// Where the package with this SHA-256 is unpacked for an installation of a cluster: in the host agent's own directory,
+/// because a service of the site may watch the installation's surroundings (S15). One that an older host agent already
+/// staged next to the installation is used there.
 pub fn staging_dir(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &str) -> PathBuf {
     let short: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
     let beside = own_folder(server_dir, STAGE_PREFIX, &short);
@@ -192,8 +192,8 @@ pub fn staging_dir(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &
     state_dir.join(format!("{OWN_STAGE}{cluster}-{short}"))
 }
 
-/// Tells whether a name in the host agent's folder, or around an installation, is that of an unpacked package
-/// of this cluster, whole or not.
+/// Whether a name in the host agent's directory, or around an installation, is that of a staging directory of this
+/// cluster, complete or not.
 pub fn is_stage(server_dir: &Path, cluster: &str, name: &str) -> bool {
     let server = server_dir.file_name().unwrap_or_default().to_string_lossy();
     let digits = [format!("{OWN_STAGE}{cluster}-"), format!("{STAGE_PREFIX}{server}-")]
@@ -205,8 +205,8 @@ pub fn is_stage(server_dir: &Path, cluster: &str, name: &str) -> bool {
     })
 }
 
-/// Tells whether files can be moved from one folder into the other, and are there as if they had been made
-/// there: a file keeps the label that a security module gave it where it was made.
+/// Whether files can be renamed from one directory into the other, and are then as if created there: a file keeps the
+/// security label of the place where it was created.
 fn moves_between(from: &Path, to: &Path) -> bool {
     let label = |path: &Path| {
         let mut label = vec![0_u8; LABEL_MAX];
@@ -216,8 +216,8 @@ fn moves_between(from: &Path, to: &Path) -> bool {
     volume(from).is_some_and(|here| volume(to) == Some(here)) && label(from) == label(to)
 }
 
-/// Files can be moved between folders for which this is the same: the file system, the mount, and whether the folder
-/// belongs to a project with a quota, which takes no files of others. Bind mounts of one file system are two places.
+/// Files can be renamed between directories for which this is equal: the file system, the mount, and whether the
+/// directory has a project quota, which accepts no files from elsewhere. Bind mounts of one file system differ.
 fn volume(path: &Path) -> Option<(u64, u64, bool)> {
     let device = std::fs::metadata(path).ok()?.dev();
     let wanted = StatxFlags::MNT_ID;
@@ -229,8 +229,8 @@ fn volume(path: &Path) -> Option<(u64, u64, bool)> {
     Some((device, mount, flags.is_ok_and(|flags| flags.contains(IFlags::PROJECT_INHERIT))))
 }
 
-/// A folder of ours beside the installation, or in it where files cannot be moved between the two. Its name has the
-/// installation's, because another one may lie in the same folder.
+/// A Grayfin directory next to the installation, or inside it if files cannot be renamed between the two. Its name
+/// includes the installation's, because another one may have the same parent.
 pub fn own_folder(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
     let name = server_dir.file_name().unwrap_or_default().to_string_lossy();
     let name = format!("{prefix}{name}-{what}");
@@ -241,7 +241,7 @@ pub fn own_folder(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
 }
 
 impl StagedPackage {
-    /// Opens a staged package; none if it is not there or not whole.
+    /// Opens a staged package; `None` if it is missing or incomplete.
     pub fn open(disk: &dyn Disk, place: &Path) -> Result<Option<Self>, Error> {
         let path = place.join(CONTENTS);
         if !path.exists() {
@@ -249,8 +249,8 @@ impl StagedPackage {
         }
         match read_manifest::<StagedHeader, TreeEntry>(disk, &path) {
             Ok((header, mut entries, _)) => {
-                // Around an installation its owner can write all of this, and root gives files what it says: nobody
-                // gets more than a package may have.
+                // Around an installation its owner can write the manifest, and root applies its attributes to files:
+                // allow no more than a package may have.
                 for entry in &mut entries {
                     entry.attributes.mode &= 0o777;
                     entry.attributes.xattrs.clear();
@@ -279,7 +279,7 @@ impl StagedPackage {
         remove_tree(how.disk, place)?;
         let (StagedHeader { sha256, version, quick }, entries) =
             Self::fill(how, package, sha256, version, &partial).inspect_err(|_| {
-                // Room is what is missing most often: give back at once what was used.
+                // The most common cause is lack of disk space: free it immediately.
                 drop(remove_tree(how.disk, &partial));
             })?;
         rename_durably(how.disk, &partial, place)?;
@@ -300,7 +300,7 @@ impl StagedPackage {
         Ok((header, entries))
     }
 
-    /// Makes a comparison with the contents of its files.
+    /// Returns the options for comparing the contents of its files.
     pub fn comparison<'a>(
         &'a self,
         disk: &'a dyn Disk,

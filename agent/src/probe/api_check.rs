@@ -1,7 +1,7 @@
 //! Calls each function of the catalogue, and compares the response with the expected shape.
 //!
-//! Asked with the same connections, accounts and limits as in a rollout. Nothing here changes anything, and
-//! what costs a node much is left to the looks, which ration it.
+//! It uses the same connections, accounts and timeouts as a rollout. Nothing here changes anything, and expensive calls
+//! are left to the probes, which ration them.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -32,10 +32,9 @@ pub struct ApiCheckResult {
     pub node: NodeAlias,
     /// The function, as the catalogue names it.
     pub function: String,
-    /// Its arguments in words, which tell two entries of one name apart.
+    /// A description of its arguments, which distinguishes two entries of one name.
     #[serde(default)]
     pub arguments: String,
-    /// What came.
     pub outcome: ApiCheckOutcome,
 }
 
@@ -43,13 +42,13 @@ pub struct ApiCheckResult {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ApiCheckOutcome {
-    /// An answer of this form.
+    /// A response with this schema.
     Answered(ResponseSchema),
-    /// No answer.
+    /// The call failed.
     Failed {
         /// Which kind of failure.
         why: ApiCheckFailure,
-        /// The words for it.
+        /// The error message.
         text: String,
     },
 }
@@ -64,11 +63,11 @@ pub enum ApiCheckFailure {
     StreamingOff,
     /// The account may not call it.
     Right,
-    /// There is no login that works.
+    /// No login works.
     Login,
     /// The node did not answer at all.
     Silent,
-    /// The server answered with another error, or in no form of the protocol.
+    /// The server returned another error, or violated the protocol.
     Error,
 }
 
@@ -115,7 +114,7 @@ impl ApiCheckOutcome {
 }
 
 impl Prober {
-    /// Looks at everything as for a preflight, and waits for the scan of the chunks however long it takes.
+    /// Probes everything as for a preflight, and waits for the chunk scan however long it takes.
     pub async fn full_probe(&self, standing: AgentStatus) -> (HostFacts, ClusterFacts) {
         let cluster = self.probe_cluster(true, None, self.0.options.scan, Duration::ZERO).await;
         let cluster = self.with_progress(cluster).await;
@@ -123,8 +122,8 @@ impl Prober {
         (host, cluster)
     }
 
-    /// Asks every node each question that it must be able to answer. `leader` alone is asked what only a
-    /// leading controller is asked in a rollout. Members of `groups` are asked who leads them.
+    /// Calls on every node each function that it must support. Only `leader` gets the calls that a rollout makes only
+    /// on the leader controller. Members of `groups` are queried for their group's leader.
     pub async fn try_all(
         &self,
         nodes: &[NodeSpec],
@@ -159,7 +158,7 @@ struct ApiChecker<'a> {
     pool: &'a Pool,
     spec: &'a NodeSpec,
     call: &'a CallOptions,
-    /// The file that the node would read at its next start, if it is there and can be named to it.
+    /// The licence file that the node would read at its next start, if it exists and can be passed to it.
     licence: Option<&'a Path>,
     /// The Raft groups that it is a member of.
     groups: Vec<RaftGroup>,
@@ -174,12 +173,12 @@ impl ApiChecker<'_> {
                 continue;
             }
             let answer = self.ask(function, &trial()).await;
-            // A follower that takes no login is asked only what guests may ask, also in a rollout.
+            // A follower that accepts no login gets only guest calls, in a rollout too.
             if !leads && answer.as_ref().is_err_and(is_redirect) {
                 continue;
             }
             tried.push(ApiCheckResult::new(self.spec, function, &answer));
-            // One that hangs would cost the deadline each time.
+            // A hung node would cost the full deadline on each call.
             if tried.last().is_some_and(|one| one.outcome.is_silence()) {
                 break;
             }
@@ -203,8 +202,7 @@ impl ApiChecker<'_> {
         tried
     }
 
-    /// Asks with the account that the function is listed with; what guests may ask, without a login where
-    /// there is none that works.
+    /// Calls a function with the account that it is listed with. A guest function falls back to no login if none works.
     async fn ask(&self, function: &Function, arguments: &[Value]) -> Result<Value, QueryError> {
         if function.right == Privilege::Guest {
             return self.pool.ask_or_as_guest(self.spec, function, arguments, self.call).await;
@@ -212,7 +210,7 @@ impl ApiChecker<'_> {
         self.pool.ask(self.spec, function, arguments, self.call).await
     }
 
-    /// Asks what can only be asked where there is something to ask about, as an answer has just shown.
+    /// Makes the follow-up calls that need an object which a response has just shown to exist.
     async fn about(&self, function: &Function, answer: &Value) -> Vec<ApiCheckResult> {
         if function.name == LICENSE.name {
             let Some(file) = self.licence else { return Vec::new() };
@@ -249,20 +247,20 @@ impl ApiChecker<'_> {
     }
 }
 
-/// What came of trying them.
+/// The result of checking the database accounts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accounts {
-    /// The nodes that were asked; none if no controller answers, and then nothing is proven.
+    /// The nodes that were queried; empty if no controller responds, and then nothing is verified.
     pub asked: Vec<NodeAlias>,
     /// Why controllers did not answer.
     pub silent: Vec<String>,
-    /// Logins that were refused, and rights that are missing.
+    /// Refused logins and missing privileges.
     pub problems: Vec<Problem>,
 }
 
 impl Prober {
-    /// Tries both accounts on a controller and on one of this host's data nodes, with every question that a
-    /// rollout will ask. Changes nothing.
+    /// Checks both accounts on a controller and on one of this host's data nodes, with every query that a rollout will
+    /// make. Changes nothing.
     pub async fn try_accounts(&self) -> Accounts {
         let inner = Arc::clone(&self.0);
         let credentials = inner.pool.credentials();
@@ -270,7 +268,7 @@ impl Prober {
         let call = CallOptions::urgent(inner.options.probe);
         let (all, own) = (self.nodes().await, self.own_nodes().await);
         let is = |role| move |node: &&NodeSpec| node.role == role;
-        // This host's own one first: nothing is between it and us.
+        // This host's own controller first: there is no network in between.
         let own_controllers = own.iter().filter(is(NodeRole::Controller));
         let controllers = own_controllers.chain(all.iter().filter(is(NodeRole::Controller)));
         let (mut silent, mut asked) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! On which days a market trades, as the cluster's own DolphinDB knows it.
+//! A market's trading days, read from the cluster's own DolphinDB.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +14,11 @@ use crate::{
     probe::Prober,
 };
 
-/// So many data nodes are tried until one answers.
+/// Maximum number of data nodes to try.
 const NODES_MAX: usize = 3;
 
 impl Prober {
-    /// Asks the first data node that answers, this host's own before others. No upgrade depends on it.
+    /// Queries the first data node that responds, this host's own first. No upgrade depends on the result.
     pub async fn trading_days(&self, market: &str) -> Observed<BTreeSet<String>> {
         self.0.pool.credentials().refresh();
         let local = self.0.local().await;
@@ -43,7 +43,7 @@ impl Prober {
             };
             why = describe_error(&error);
             if error.call().is_some_and(Error::is_missing_right) {
-                // As a problem of this host it would stand against upgrades.
+                // Reported as a problem of this host, the missing right would block upgrades.
                 let credentials = self.0.pool.credentials();
                 credentials.note_right(GET_MARKET_CALENDAR.name, Account::Probe, None);
             }
@@ -67,8 +67,8 @@ fn describe_error(error: &QueryError) -> String {
     }
 }
 
-/// Takes the days from the last December to the end of the next year. They are the same all year, and begin before
-/// holidays that are not over yet.
+/// Selects the days from last December to the end of next year. The range is the same all year, and starts before any
+/// holiday that is not over yet.
 pub(super) fn near(days: &Vector, today: Date) -> BTreeSet<String> {
     let near = date(today.year() - 1, 12, 1)..=date(today.year() + 1, 12, 31);
     let days = (0..days.len()).filter_map(|at| {

@@ -1,4 +1,4 @@
-//! The whole cluster, as this host sees it.
+//! Probes the whole cluster from this host.
 
 use std::{
     collections::BTreeMap,
@@ -46,20 +46,20 @@ pub struct LiveSettings {
 
 /// DolphinDB raises every recovery wait below this one to it.
 const RECOVERY_WAIT_FLOOR_MS: u64 = 60_000;
-/// With more of its memory in use than this the leader is not asked for its whole chunk table.
+/// Above this fraction of its memory in use, the leader is not queried for its chunk table.
 const LEADER_MEMORY_MAX: f64 = 0.8;
-/// A look waits this long for a scan; one that takes longer is told in the look after its end.
+/// How long a probe waits for a scan. A slower scan is reported by the first probe after it finishes.
 const SCAN_WAIT: Duration = Duration::from_secs(10);
-/// The same for a guard, whose go is fresh for five seconds.
+/// The same for a guard, whose permit is fresh for five seconds.
 const GUARD_SCAN_WAIT: Duration = Duration::from_secs(2);
-/// The live `cluster.cfg` is read again after this time, and not at each look: every time the controller
-/// loads its configuration anew, and writes a line to its audit log.
+/// How long the live `cluster.cfg` is cached. Each read makes the controller reload its configuration and write a line
+/// to its audit log.
 const CFG_AGE_MAX: Duration = Duration::from_secs(120);
 
 impl Prober {
-    /// Looks at the whole cluster: every controller's word on the leader, the leader's view of all
-    /// nodes, and a direct probe of each node from here. With `chunks` a scan is made where its
-    /// ration allows one; its age tells. It compares the chunks with a list from before a rollout, if one is given.
+    /// Probes the whole cluster: each controller's view of who leads, the leader's view of all nodes, and each node
+    /// directly. With `chunks` it also scans the chunks if the cooldown allows; the result has its age. The scan
+    /// compares the chunks with the baseline `list`, if given.
     pub async fn cluster_facts(
         &self,
         chunks: bool,
@@ -104,7 +104,7 @@ impl Prober {
             }
             _ => self.0.scanner.last(),
         };
-        // Whoever is about to stop a node asks for what is needed now, and has no time for more.
+        // A caller that is about to stop a node has time only for the essentials.
         let may_wait = !cfg_age.is_zero();
         let uses = self.uses(&from.raft_groups, &from.replicates, may_wait).await;
         let floor = |wait: &u64| if *wait == 0 { 0 } else { (*wait).max(RECOVERY_WAIT_FLOOR_MS) };
@@ -140,19 +140,19 @@ impl Prober {
         }
     }
 
-    /// What S4 is evaluated on, from this host and now: like [`Self::cluster_facts`] with chunks.
-    /// Every node that is counted on has just been asked directly. Takes less time than a permit stays
-    /// fresh, so a scan that takes longer than two seconds is told with its age.
+    /// Fresh facts from this host to evaluate S4 on: like [`Self::cluster_facts`] with chunks. Every node that is
+    /// counted on has just been probed directly. Must finish while a permit is still fresh, so if the scan takes more
+    /// than two seconds, the last one is reported with its age.
     pub async fn guard_facts(&self) -> ClusterFacts {
         self.probe_cluster(true, None, GUARD_SCAN_WAIT, Duration::ZERO).await
     }
 
-    /// Asks every node directly.
+    /// Probes every node directly.
     async fn probed(&self, nodes: Vec<(NodeSpec, Option<bool>)>) -> Vec<ClusterNode> {
         let asked = self.each(nodes, |prober, (spec, up)| async move {
             let answer = prober.answer_of(&spec).await;
             let answers = answers(&answer, up);
-            // Versions before 2.00.7 list the leading controller alone: the others' own answers count.
+            // Versions before 2.00.7 list only the leading controller: for the others, their own responses count.
             let up = up.unwrap_or_else(|| answers == Observed::Known(true));
             ClusterNode { up, answers, version: answer.version, spec }
         });
@@ -194,7 +194,7 @@ impl Prober {
     }
 }
 
-/// Tells whether replicas on a node count: it is a data node that can be counted on.
+/// Whether a node's replicas count: it is a data node that is up and ready.
 fn keeps_replicas(node: &ClusterNode) -> bool {
     node.spec.role == NodeRole::DataNode && node.up && node.answers == Observed::Known(true)
 }
@@ -203,7 +203,7 @@ fn place(node: &ClusterNode) -> (NodeAlias, String) {
     (node.spec.alias.clone(), node.spec.address.clone())
 }
 
-/// Says why a controller must not be asked for its whole chunk table.
+/// Returns why a controller is too short of memory for a chunk scan, if it is.
 fn short_of_memory(row: &PerfRow) -> Option<String> {
     let (used, max) = (row.memory_used?, row.memory_max.filter(|max| *max > 0.0)?);
     (used > max * LEADER_MEMORY_MAX).then(|| {
@@ -217,8 +217,8 @@ fn short_of_memory(row: &PerfRow) -> Option<String> {
     })
 }
 
-/// Whether a node can be counted on: it answers, and does not say that it is not ready. If its own word on that cannot
-/// be read, it is enough that the leader counts it as `up`.
+/// Whether a node can be counted on: it responds, and does not report that it is not ready. If its readiness cannot be
+/// read, it is enough that the leader counts it as `up`.
 fn answers(answer: &NodeResponse, up: Option<bool>) -> Observed<bool> {
     match &answer.ready {
         Observed::Unknown(_) if answer.answered && up == Some(true) => Observed::Known(true),
@@ -252,11 +252,11 @@ pub(super) struct PerfRow {
     memory_used: Option<f64>,
     /// Memory that the node may use, in bytes.
     memory_max: Option<f64>,
-    /// Empty where there are none, and for nodes without one.
+    /// Empty if the cluster has no zones, or the node is in none.
     zone: String,
 }
 
-/// Asks for the nodes of the live configuration.
+/// Queries the nodes of the live configuration.
 async fn nodes(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -265,7 +265,7 @@ async fn nodes(
     listed(&answer.map_err(|e| error_chain(&e))?)
 }
 
-/// The same on a connection that was kept: where a site has `enableAuditLog` on, each new one is three lines there.
+/// The same on a pooled connection: with `enableAuditLog` on, each new connection adds three lines to the audit log.
 pub(super) async fn nodes_of(
     pool: &Pool,
     spec: &NodeSpec,
@@ -281,7 +281,7 @@ fn listed(answer: &Value) -> Result<ConfiguredNodes, String> {
     ConfiguredNodes::from_lines("getClusterNodesCfg()", lines).map_err(|bad| bad.to_string())
 }
 
-/// Asks for the live `cluster.cfg`. The inner error says why the answer cannot be used.
+/// Queries the live `cluster.cfg`. The inner error says why the response cannot be used.
 async fn cluster_cfg(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -297,8 +297,8 @@ async fn cluster_cfg(
     Ok(understood(text.join("\n")))
 }
 
-/// Reads what can be understood of it. The cluster runs with all of its lines, also with those that are no settings.
-/// Only one that may name a Raft group leaves open what must stay up, and then no host goes down.
+/// Parses leniently, because the cluster runs even with lines that are not settings. A bad line is an error only if it
+/// may name a Raft group: then it is unknown what must stay up, and no host goes down.
 fn understood(text: String) -> Result<Properties, String> {
     let text = DecodedText { text, guessed: false };
     let (cfg, bad) = Properties::read("loadClusterNodesConfigs()", &text);
@@ -312,8 +312,8 @@ fn understood(text: String) -> Result<Properties, String> {
     }
 }
 
-/// Asks for every node's state. To be called on the leader alone, never on several controllers at
-/// the same time: versions before 3.00.3.3 can hang then. None if the answer cannot be read.
+/// Queries every node's state. Call it only on the leader, never on several controllers concurrently: versions before
+/// 3.00.3.3 can hang then. `None` if the response cannot be parsed.
 async fn perf(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -332,7 +332,7 @@ async fn perf(
     Ok(Some((0..table.rows).filter_map(row).collect()))
 }
 
-/// Reads one row. Where its `mode` is unknown, the configuration has the node's role.
+/// If the row's `mode` is unknown, the node's role comes from the configuration.
 fn perf_row(table: &Table, at: usize, known: &[NodeSpec]) -> Result<PerfRow, String> {
     let column = |name: &str| table.column(name);
     let missing = |name: &str| format!("row {at} of `getClusterPerf` has no good `{name}`");
@@ -360,14 +360,14 @@ fn perf_row(table: &Table, at: usize, known: &[NodeSpec]) -> Result<PerfRow, Str
         },
         up: column("state").and_then(|c| c.boolean(at)) == Some(true),
         memory_used: column("memoryUsed").and_then(|c| c.number(at)),
-        // In GiB, unlike the other.
+        // In GiB, unlike `memoryUsed`.
         memory_max: column("maxMemSize").and_then(|c| c.number(at)).map(|gib| gib * GIB),
         zone: text("zone").unwrap_or_default(),
     })
 }
 
-/// Asks the leader for a running value. Null means that the key is not set, or that the account may
-/// not see it: if the file on this host sets it, that is the second.
+/// Queries the leader for a setting's running value. Null means that the key is unset or hidden from the account; if
+/// this host's file sets it, it is hidden.
 async fn setting(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -403,7 +403,7 @@ fn number_of(
     }
 }
 
-/// The election tick only stretches a wait. Where the leader does not tell it, this host's file or the default will do.
+/// The election tick only lengthens a wait. If the leader does not report it, this host's file or the default will do.
 async fn election_tick(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -414,8 +414,8 @@ async fn election_tick(
     told.known().copied().or_else(configured).unwrap_or(DEFAULT_ELECTION_TICK)
 }
 
-/// The zones of the cluster's data nodes, each with its own replication factor; none where no data node is in
-/// one. Every zone must have a factor, so one that has none in sight is unknown.
+/// Queries the zones of the data nodes, each with its replication factor; empty if no data node is in a zone. Every
+/// zone must have a factor, so a missing one is an error.
 async fn zones(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
@@ -432,7 +432,7 @@ async fn zones(
     let mut zones = Vec::new();
     for (name, data_nodes) in members {
         let key = if name.is_empty() { FACTOR.to_owned() } else { format!("{name}.{FACTOR}") };
-        // The manual does not say whether a zone's own key is told; this host's controller has the same.
+        // The manual does not say whether a zone's own key can be queried; this host's controller has the same value.
         let factor = match setting(lease, call, &key, file, 0).await {
             Observed::Known(0) => {
                 Err(format!("`{key}` is not set, though data nodes are in that zone"))
@@ -447,7 +447,7 @@ async fn zones(
 }
 
 impl Prober {
-    /// What the controllers would start data and compute nodes with now, whatever was told before.
+    /// The settings that the controllers would start data and compute nodes with now. Bypasses the cache.
     pub(super) async fn live_settings(&self) -> Result<LiveSettings, String> {
         let (leader, limit) = (self.leader().await?, self.0.options.probe);
         let lease = self.0.pool.take(&leader, Account::Probe, limit).await;
@@ -456,7 +456,7 @@ impl Prober {
         Ok(LiveSettings { groups: raft_groups(&cfg)?, pairs: cfg.pairs() })
     }
 
-    /// The live `cluster.cfg` or its fallback, and whether it can be taken for all settings and not just the Raft groups.
+    /// The live `cluster.cfg` or its fallback, and whether it is valid for all settings and not just the Raft groups.
     async fn live_cfg(
         &self,
         lease: &mut PooledConnection<'_>,
@@ -474,12 +474,12 @@ impl Prober {
     }
 }
 
-/// Counts recovery tasks that wait or run. Only the endings are known by name in all versions
-/// (`Finished`, before 2.00.10 `Finish`; `Aborted`, before that `Abort`); all else is going on.
-/// Also says how many copy to which node.
+/// Counts waiting and running recovery tasks, in total and by destination node. Only the terminal states are known by
+/// name in all versions (`Finished`, before 2.00.10 `Finish`; `Aborted`, before that `Abort`); any other counts as
+/// active.
 ///
-/// There may be very many. So this is no urgent call: a controller has one worker for those, and if that is busy it
-/// can take nodes for dead.
+/// There may be very many, so this is not an urgent call: a controller has one worker for those, and while that is busy
+/// it can consider nodes dead.
 async fn recovery_tasks(
     lease: &mut PooledConnection<'_>,
     limit: Duration,
@@ -506,8 +506,8 @@ async fn recovery_tasks(
     Ok((open, to.into_iter().collect()))
 }
 
-/// Reads the Raft groups of data nodes that a configuration names:
-/// `streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4` and the same for MVCC tables.
+/// Parses the data nodes' Raft groups from a configuration: `streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4`, and likewise
+/// for MVCC tables.
 fn raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
     let mut groups: Vec<RaftGroup> = Vec::new();
     for (kind, key) in GROUP_KEYS {
@@ -533,26 +533,26 @@ fn raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
 
 /// `dfsReplicationFactor` where nothing is set.
 const DEFAULT_FACTOR: u64 = 2;
-/// After this time DolphinDB copies the chunks of a node that is away; never if it is 0.
+/// After this time DolphinDB re-replicates the chunks of an offline node; never if it is 0.
 const RECOVERY_WAIT: &str = "dfsRecoveryWaitTime";
-/// The live `cluster.cfg` is read again if nobody has looked for this long: somebody starts afresh, perhaps
-/// after a change.
+/// The cached `cluster.cfg` expires after this long without a probe: somebody is starting afresh, perhaps after a
+/// change.
 const CFG_IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// The live `cluster.cfg` as last asked for.
+/// The cached live `cluster.cfg`.
 #[derive(Debug)]
 pub(super) struct ClusterCfg {
     asked: Instant,
     used: Instant,
-    /// The leader that was asked, and the nodes that it knew: with others it is asked for again.
+    /// The cache key: the leader that was queried, and the digest of its node list.
     sign: (NodeAlias, Option<String>),
     cfg: (Properties, bool),
 }
 
-/// What only the leader knows.
+/// Facts that only the leading controller has.
 pub(super) struct FromLeader {
     pub(crate) nodes: Observed<Vec<PerfRow>>,
-    /// The leader's table cannot be read, so `nodes` is empty: each node's own answer counts.
+    /// The leader's table cannot be read, so `nodes` is empty: each node's own response counts.
     lacks_table: bool,
     /// The live `cluster.nodes`.
     pub(super) listed: Observed<Vec<NodeSpec>>,
@@ -592,12 +592,12 @@ impl FromLeader {
 }
 
 impl Prober {
-    /// Tells whether DolphinDB copies the chunks of a host that stays away. Not if that is unknown.
+    /// Whether DolphinDB re-replicates the chunks of a host that stays offline. False if unknown.
     pub(super) async fn copies_chunks(&self) -> bool {
         self.recovery_wait_ms().await.is_some_and(|wait_ms| wait_ms > 0)
     }
 
-    /// Tells whether it is known to copy none: then there is no recovery to suspend.
+    /// Whether it is known never to re-replicate: then there is no recovery to suspend.
     pub(super) async fn never_copies_chunks(&self) -> bool {
         self.recovery_wait_ms().await == Some(0)
     }
@@ -610,7 +610,7 @@ impl Prober {
         number_of(answer, RECOVERY_WAIT, file, 0).known().copied()
     }
 
-    /// Asks the leader for what only it knows, one question after the other on one connection.
+    /// Runs the leader-only queries sequentially on one connection.
     async fn ask_leader(
         &self,
         leader: &Observed<NodeAlias>,
@@ -625,7 +625,7 @@ impl Prober {
         let Some(spec) = spec else {
             return FromLeader::unknown("the leader is not among the configured controllers");
         };
-        // It has just answered on this connection.
+        // The leader has just responded on this connection.
         let lease = self.0.pool.take(spec, Account::Probe, self.0.options.probe).await;
         let mut lease = match lease {
             Ok(lease) => lease,
@@ -642,7 +642,7 @@ impl Prober {
         let rows = nodes.as_deref().unwrap_or_default();
         let is_of_zone = |key: &str| key != FACTOR && key.ends_with(FACTOR);
         let (factor, zones) = match zones(&mut lease, &call, rows, file).await {
-            // Only the table tells which nodes are in which zone.
+            // Only the table shows which nodes are in which zone.
             Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_of_zone(key)) => {
                 (Observed::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
             }
@@ -665,7 +665,7 @@ impl Prober {
         });
         let settings = whole.clone().map(|cfg| environment::cluster_settings(cfg, known));
         let replicates = fact(whole.map(features::replicates));
-        // Last: if a busy leader answers late, the connection is lost for this question alone.
+        // Last: if a busy leader times out, losing the connection affects only this query.
         let (recovery_tasks, copies_to) = match recovery_tasks(&mut lease, call.deadline).await {
             Ok((open, to)) => (Observed::Known(open), to),
             Err(why) => (Observed::Unknown(why), Vec::new()),
@@ -691,8 +691,8 @@ impl Prober {
         }
     }
 
-    /// The interval in force, which only administrators may ask for; else the configured one. Also tells whether this
-    /// version can change it.
+    /// The effective restart interval, which only administrators may query; otherwise the configured one. Also returns
+    /// whether this version can change it.
     pub(super) async fn restart_interval(
         &self,
         controller: &NodeSpec,
@@ -715,7 +715,7 @@ impl Prober {
         (number_of(answer, key, file, 0), !is_missing)
     }
 
-    /// The live `cluster.cfg`, as told lately or now.
+    /// The live `cluster.cfg`, from the cache if that is fresh.
     async fn cluster_cfg(
         &self,
         lease: &mut PooledConnection<'_>,
@@ -739,8 +739,7 @@ impl Prober {
     }
 }
 
-/// Every node of the live list with the leader's word on it; without a list the leader's table is
-/// the list.
+/// Every node of the live list, with whether the leader counts it as up. Without a list, the leader's table is used.
 fn merged(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     let rows = match &from.nodes {
         Observed::Known(rows) => rows,
@@ -748,7 +747,7 @@ fn merged(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     };
     let listed = match &from.listed {
         Observed::Known(listed) => listed,
-        // A right may be missing for the list; the problem is reported by itself.
+        // A right may be missing for the list; that problem is reported separately.
         Observed::Unknown(_) => {
             return Observed::Known(
                 rows.iter().map(|row| (row.spec.clone(), Some(row.up))).collect(),
@@ -775,10 +774,10 @@ fn merged(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     Observed::Known(nodes)
 }
 
-/// What controllers say about the leader.
+/// The leader as reported by each controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Votes {
-    /// Each asked controller and its answer.
+    /// Each queried controller and its response.
     pub(crate) all: Vec<(NodeSpec, Result<NodeAlias, String>)>,
 }
 
@@ -813,7 +812,7 @@ impl Votes {
 }
 
 impl Prober {
-    /// Finds the leading controller: named alike by a majority of the configured ones, now.
+    /// Finds the leading controller: the one that a majority of the configured controllers names now.
     pub async fn leader(&self) -> Result<NodeSpec, String> {
         let local = self.0.local().await;
         let controllers = controllers_of(&self.topology(&local).await.all);
@@ -827,7 +826,7 @@ impl Prober {
         }
     }
 
-    /// Asks every one of them directly, now, whom it takes for the leader.
+    /// Queries each controller directly for its current leader.
     async fn votes(&self, controllers: &[NodeSpec]) -> Votes {
         let all = self.each(controllers.to_vec(), |prober, spec| async move {
             let limit = prober.0.options.probe * 2;
@@ -840,7 +839,6 @@ impl Prober {
     }
 }
 
-/// The controllers among nodes.
 pub(super) fn controllers_of(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
     nodes.iter().filter(|node| node.role == NodeRole::Controller).cloned().collect()
 }

@@ -1,5 +1,5 @@
-//! What steps ask of DolphinDB: start data nodes, flush caches. Each is sent once, on a
-//! fresh connection; whether it took effect without an answer is said, never guessed.
+//! Commands that steps send to DolphinDB: start data nodes, flush caches. Each is sent once, on a fresh connection.
+//! Without a reply the outcome is reported as unknown, never guessed.
 
 mod temporary_settings;
 
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// What writes caches to disk, on the nodes that have such ones.
+/// The functions that flush caches to disk, on the nodes that have them.
 const FLUSHES: [&Function; 4] =
     [&FLUSH_OLAP_CACHE, &FLUSH_TSDB_CACHE, &FLUSH_PKEY_CACHE, &FLUSH_COMPUTE_NODE_MEM_CACHE];
 
@@ -41,32 +41,33 @@ pub enum CommandError {
     Refused {
         /// The function.
         command: &'static str,
-        /// The node's words.
+        /// The node's error message.
         why: String,
     },
-    /// It was sent and no answer came: it may take effect, now or late.
+    /// It was sent and no reply came: it may take effect, now or later.
     #[error("the outcome of `{command}` is unknown: {why}")]
     OutcomeUnknown {
         /// The function.
         command: &'static str,
-        /// What happened instead of an answer.
+        /// What happened instead of a reply.
         why: String,
     },
 }
 
 impl CommandError {
-    /// Tells whether the command may have taken effect, or may still.
+    /// Whether the command may have taken effect, or may still.
     pub const fn outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. })
     }
 }
 
 impl Prober {
-    /// Asks the leading controller to start data and compute nodes. Success means that it accepted;
-    /// whether they start is seen by their processes.
+    /// Asks the leading controller to start data and compute nodes. Success means that it accepted; only their
+    /// processes show whether they start.
     ///
-    /// The vendor's own web page names nodes by alias, the manual by `host:port`. A version may refuse one form, or
-    /// accept it and do nothing. So the other form follows a refusal at once, and comes first in the next order.
+    /// The vendor's web UI names nodes by alias, the manual by `host:port`. A version may refuse one form, or accept it
+    /// and do nothing. So a refusal is retried immediately in the other form, and the next call starts with the form
+    /// that was not accepted last.
     pub async fn start_data_nodes(&self, aliases: &[NodeAlias]) -> Result<(), CommandError> {
         let leader = self.leader().await.map_err(CommandError::NoLeader)?;
         let nodes = self.nodes().await;
@@ -98,9 +99,8 @@ impl Prober {
         first_refusal
     }
 
-    /// Writes a node's caches to disk, so that its stop and its next start are short. Returns what could not
-    /// be written: one engine's refusal does not keep the others from it, and an engine that a version does
-    /// not have, or that is off, has nothing to write.
+    /// Flushes a node's caches to disk, to shorten its stop and its next start. Returns the refusals: one engine's does
+    /// not stop the others. An engine that a version lacks, or that is off, has nothing to flush.
     pub async fn flush_caches(&self, spec: &NodeSpec) -> Result<Vec<String>, CommandError> {
         let version = self.version_of(spec).await;
         let has = |function: &Function| match &version {
@@ -126,8 +126,8 @@ impl Prober {
         Ok(refused)
     }
 
-    /// The Raft groups of MVCC tables that a node is in. Where it does not tell them, nothing is written out
-    /// for them: its next start takes longer, and loses nothing.
+    /// The MVCC Raft groups that a node is in. If it does not report them, they are not checkpointed: its next start
+    /// takes longer, but loses nothing.
     async fn mvcc_groups(&self, spec: &NodeSpec) -> Vec<i32> {
         let call = CallOptions::urgent(self.0.options.probe);
         let answer = match self.0.pool.ask(spec, &GET_HA_MVCC_RAFT_GROUPS, &[], &call).await {
@@ -143,8 +143,8 @@ impl Prober {
         (0..ids.map_or(0, Vector::len)).filter_map(id).collect()
     }
 
-    /// Looks for transactions of a data node that have not reached its files for good: what a stop
-    /// waits for, or a start replays.
+    /// Queries a data node's transactions that are not yet persisted in its files: a stop waits for them, or a start
+    /// replays them.
     pub async fn pending_transactions(
         &self,
         spec: &NodeSpec,
@@ -185,7 +185,7 @@ impl Prober {
     }
 }
 
-/// The server does not have a function, or does not have the engine on.
+/// Whether an error text means that the server lacks the function, or has the engine off.
 fn lacks(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     ["recognize", "not defined", "not enabled", "isn't enabled", "disabled", "not supported"]

@@ -29,30 +29,29 @@ use crate::{
 pub(super) const TEXT_MAX: u64 = 1 << 20;
 /// A package has some hundred files, and a backup more.
 const FILES_MIN: u64 = 5_000;
-/// How long a volume may take to answer. Facts are as old as that, and no host is stopped on facts of 15 s.
+/// Timeout for probing a volume. Facts age by that much, and no host is stopped on facts that are 15 s old.
 const SILENT: Duration = Duration::from_secs(5);
 /// The purpose of the volume with the packages.
 pub(super) const PACKAGES: &str = "package";
 /// The purpose of the volume with the backups.
 pub(super) const BACKUPS: &str = "backup";
 
-/// Which file it was, so that a result is not used for another one.
+/// Identifies a file, so that a cached result is not used for another one.
 pub(super) type FileId = (u64, u64, u64, i64, i64);
 /// The result of verifying a package, or an error code and message.
 type PackageVerification = Result<Inspection, (Code, String)>;
 
-/// Reads a file's identity.
 pub(super) fn file_id(path: &Path) -> std::io::Result<FileId> {
     let m = std::fs::metadata(path)?;
     Ok((m.dev(), m.ino(), m.size(), m.mtime(), m.mtime_nsec()))
 }
 
-/// Volumes that are asked at each look. One on another machine may be silent for hours.
+/// Hang guards for the volumes that each probe checks. A network volume may hang for hours.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes([HangGuard; 4]);
 
 impl Volumes {
-    /// Reads the room on the volumes that matter.
+    /// Reads the disk space of the backup, package, installation and ledger volumes.
     pub(crate) fn probe(
         &self,
         installation: &Installation,
@@ -85,11 +84,11 @@ impl Volumes {
     }
 }
 
-/// Reads the room for one purpose, and what is wrong with it.
+/// Reads the disk space for one purpose, and the volume's problems.
 fn room_at(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
     let problem = |code, detail| Problem { code, subject: path.display().to_string(), detail };
     let mut problems = Vec::new();
-    // A folder that will be made lies on the volume of the nearest one above it.
+    // A directory that is yet to be created is on the volume of its nearest existing ancestor.
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
     // Packages are only read.
     if purpose != PACKAGES && is_read_only(existing) {
@@ -119,10 +118,10 @@ fn room_at(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
     (volume, problems)
 }
 
-/// Says that others than root can change the folder of the backups.
+/// Reports a problem if accounts other than root can modify the backup directory.
 pub(crate) fn exposed_backups(installation: &Installation) -> Option<Problem> {
     let folder = &installation.backup_dir;
-    // What cannot be looked at has no room either, and that is a problem.
+    // If it cannot be inspected, its disk space is unknown too, which is already a problem.
     let part = changeable_folder(folder).ok().flatten()?;
     let detail = format!(
         "accounts other than root can change {}, and so replace a backup: `sudo grayfin-agent backup move --cluster {}`",
@@ -133,7 +132,7 @@ pub(crate) fn exposed_backups(installation: &Installation) -> Option<Problem> {
     Some(Problem { code: Code::BackupsExposed, subject, detail })
 }
 
-/// Reads how full the volumes are on which data nodes keep their chunks, each once.
+/// Reads the usage of the volumes on which data nodes store chunks, deduplicated by device.
 pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
     let mut volumes: Vec<VolumeFacts> = Vec::new();
     for node in nodes.iter().filter(|node| node.source.spec.role == NodeRole::DataNode) {
@@ -156,27 +155,26 @@ pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
     volumes
 }
 
-/// File systems that make inodes as they need them count none.
+/// File systems that allocate inodes on demand report a total of zero.
 fn has_few_inodes(path: &Path) -> bool {
     rustix::fs::statvfs(path).is_ok_and(|all| all.f_files > 0 && all.f_favail < FILES_MIN)
 }
 
-/// Tells whether nothing can be written there, however much is free. What cannot be asked is told by
-/// the question for the room.
+/// Whether the volume is mounted read-only. If it cannot be queried, the disk space probe reports that.
 fn is_read_only(path: &Path) -> bool {
     rustix::fs::statvfs(path)
         .is_ok_and(|all| all.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
 }
 
-/// What was found out about package files by reading them through.
+/// Caches the results of verifying package files.
 #[derive(Debug, Default)]
 pub(crate) struct Packages {
     known: Mutex<HashMap<PathBuf, (FileId, PackageVerification)>>,
 }
 
 impl Packages {
-    /// Lists the packages for this machine. With `read` the one of that version is read through,
-    /// unless that was done for this very file before. Blocks for as long as that takes.
+    /// Lists the packages for this machine. Verifies the one of version `read`, unless the result for that same file is
+    /// cached. Blocks meanwhile.
     pub(crate) fn probe(
         &self,
         folder: &Path,
@@ -206,13 +204,13 @@ impl Packages {
         (facts, problems)
     }
 
-    /// What is known of the package of a version at this path, without reading it.
+    /// The cached inspection of a version's package at this path. Does not read the package.
     pub(super) fn inspected(&self, path: &Path, version: &DdbVersion) -> Option<Inspection> {
         let package = packages::find(path.parent()?, version).ok().filter(|it| it.path == path)?;
         self.read_through(&package, false)?.ok()
     }
 
-    /// What reading this very file through has shown. It is read now if that is asked for and was not done yet.
+    /// The cached verification of this exact file. On a cache miss it is verified only if `now` is set.
     fn read_through(&self, package: &PackageFile, now: bool) -> Option<PackageVerification> {
         let known = || self.known.lock();
         let id = file_id(&package.path).ok()?;
@@ -221,7 +219,7 @@ impl Packages {
         if found.is_some() || !now {
             return found;
         }
-        // It can take a minute, and nothing is locked meanwhile: quick looks go on.
+        // This can take a minute. No lock is held meanwhile, so cheap probes continue.
         let control = IoControl::default();
         let found = packages::inspect(&RealDisk, &package.path, &package.version, &control);
         let found = found.map_err(|error| (error.code(), error_chain(&error)));
@@ -251,7 +249,7 @@ fn package_facts(
             Observed::Known(found.unpacked_bytes),
         ),
         Some(Err((code, why))) => {
-            // Whether the file could be read at all, and only then what it is.
+            // An unreadable file is unknown, not damaged.
             let damaged = matches!(code, Code::PackageCorrupt | Code::PackageWrongVersion);
             let intact =
                 if damaged { Observed::Known(false) } else { Observed::Unknown(why.clone()) };
@@ -289,7 +287,7 @@ pub(super) fn plugins(
             Ok(here) => here.into_iter().map(Plugin::into_pair),
             Err(why) => return Observed::Unknown(why),
         };
-        // A package replaces those of its own folder only.
+        // A package replaces only the plugins in its own directory.
         let elsewhere = folder != own;
         found.extend(here.map(|(name, version)| match elsewhere {
             true => (format!("{name} in {}", folder.display()), version),
@@ -301,8 +299,8 @@ pub(super) fn plugins(
     Observed::Known(found)
 }
 
-/// Names the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include "tables.dos"`. What works a
-/// name out is passed over, and so is `run{"tables.dos"}`: that is handed on, mostly to a scheduled job, and runs later.
+/// Lists the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include "tables.dos"`. Computed
+/// names are skipped, and so is `run{"tables.dos"}`: that is passed on, mostly to a scheduled job, and runs later.
 pub(super) fn run_by(script: &str) -> impl Iterator<Item = &str> {
     ["run", "#include"].into_iter().flat_map(move |word| {
         script.match_indices(word).filter_map(move |(at, _)| {
@@ -313,7 +311,7 @@ pub(super) fn run_by(script: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Leaves out `// …` and `/* … */`: what is commented out is not made again.
+/// Strips `// …` and `/* … */`: commented-out code recreates nothing.
 pub(super) fn without_comments(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;

@@ -1,5 +1,5 @@
-//! A node for tests, in this process: the stand-in's codec and evaluator with answers set by hand.
-//! It counts logins and calls, can hang, break and lie, and keeps one table of rows.
+//! An in-process fake node for tests: the simulated server's codec and evaluator with canned responses. It counts
+//! logins and calls, can hang, disconnect and lie, and stores one table of rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,34 +24,34 @@ use tokio::{
 
 use crate::host::config_files::NodeAddress;
 
-/// The password that fake nodes take.
+/// The password that fake nodes accept.
 pub(crate) const PASSWORD: &str = "right";
 
 /// How a function of the fake node responds.
 #[derive(Debug, Clone)]
 pub(crate) enum FakeBehaviour {
-    /// Answers this.
+    /// Returns this value.
     Value(Value),
-    /// Answers this error.
+    /// Returns this error.
     Error(String),
-    /// Never answers.
+    /// Never responds.
     Hang,
-    /// Does its work, and the connection breaks before the answer.
+    /// Does its work, and the connection breaks before the reply.
     Break,
 }
 
 /// How the node's table behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inserts {
-    /// Applied and answered.
+    /// Applied and acknowledged.
     Good,
-    /// Applied; the connection breaks before the answer.
+    /// Applied; the connection breaks before the reply.
     AppliedOnly,
     /// Not applied; the connection breaks.
     Lost,
     /// Refused with an error.
     Refused,
-    /// Neither applied nor answered.
+    /// Neither applied nor acknowledged.
     Hanging,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct FakeStore {
     pub(crate) tables: Mutex<BTreeMap<String, Table>>,
     /// Databases with their engines.
     pub(crate) engines: Mutex<BTreeMap<String, String>>,
-    /// No database is made in this engine.
+    /// Creating a database with this engine fails.
     pub(crate) refused: Mutex<&'static str>,
     pub(crate) created: AtomicUsize,
 }
@@ -75,19 +75,19 @@ pub(crate) struct FakeNode {
     pub(crate) unmodelled: Mutex<BTreeSet<String>>,
     inserts: Mutex<Inserts>,
     pub(crate) store: Arc<FakeStore>,
-    /// Changed to cut every connection.
+    /// Incremented to drop every connection.
     cut: watch::Sender<u64>,
     down: watch::Sender<bool>,
-    /// Scripts with this word are begun when it is taken back, whoever has hung up since.
+    /// Scripts that contain this word are held until it is cleared, and then run even if the client has disconnected.
     pub(crate) stuck: watch::Sender<Option<&'static str>>,
-    /// How many scripts have ended.
+    /// The number of finished scripts.
     pub(crate) scripts: watch::Sender<usize>,
-    /// The error with which every login is answered.
+    /// The error that every login gets.
     pub(crate) login_error: Mutex<Option<String>>,
     /// Scripts with this word are syntax errors.
     pub(crate) refused_word: Mutex<Option<&'static str>>,
     pub(crate) regex_loop: Mutex<RegexLoop>,
-    /// The scripts that came as urgent.
+    /// The scripts that were sent with the urgent flag.
     pub(crate) urgent_scripts: Mutex<Vec<String>>,
     /// The arguments of the last call of each function.
     pub(crate) arguments: Mutex<BTreeMap<String, Vec<Value>>>,
@@ -137,17 +137,16 @@ impl FakeNode {
         fake
     }
 
-    /// Sets what a function answers; `name/1` is for calls with one argument.
+    /// Sets what a function returns; `name/1` is for calls with one argument.
     pub(crate) fn answer(&self, name: &str, value: Value) {
         self.act(name, FakeBehaviour::Value(value));
     }
 
-    /// Sets what a function does.
     pub(crate) fn act(&self, name: &str, act: FakeBehaviour) {
         lock(&self.acts).insert(name.to_owned(), act);
     }
 
-    /// Answers who the licence is for, and whether the accounts are administrators'.
+    /// Sets the licensee, and whether the accounts are administrators.
     pub(crate) fn answer_as(&self, client: &str, is_admin: bool) {
         let licence = [("clientName", Value::string(client)), ("expiration", Value::date(60_000))];
         self.answer("license", Value::dictionary(licence));
@@ -164,12 +163,12 @@ impl FakeNode {
         lock(&self.calls).iter().filter(|call| call.as_str() == name).count()
     }
 
-    /// Cuts every connection; new ones are taken.
+    /// Drops every connection; new ones are accepted.
     pub(crate) fn cut(&self) {
         self.cut.send_modify(|count| *count += 1);
     }
 
-    /// Turns every connection away, or no longer.
+    /// Starts or stops rejecting all connections.
     pub(crate) fn set_down(&self, down: bool) {
         self.down.send_replace(down);
         self.cut();
@@ -292,7 +291,7 @@ impl Host for FakeNode {
             lock(&self.arguments).insert(name.to_owned(), args.clone());
             let act = {
                 let acts = lock(&self.acts);
-                // `getConfig(key)` answers another thing than `getConfig()`.
+                // `getConfig(key)` returns something other than `getConfig()`.
                 acts.get(&format!("{name}/{}", args.len())).or_else(|| acts.get(name)).cloned()
             };
             match act {

@@ -1,7 +1,7 @@
 //! Probes which storage engines and features a cluster uses: both versions must support them side by side.
 //!
-//! A cluster can have thousands of databases. Their list is read every few minutes, and each database is asked for
-//! its engine once, many in one question. All of that happens beside the looks, which tell what is known so far.
+//! A cluster can have thousands of databases. Their list is read every few minutes, and each database's engine is
+//! queried once, in batches. All of that runs in the background; probes report what is cached so far.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,17 +32,17 @@ use crate::{
     probe::{Prober, memory, node},
 };
 
-/// It is asked for again after this time.
+/// The cache is refreshed after this time.
 const AGE_MAX: Duration = Duration::from_secs(120);
-/// What was found out once holds for so long while nobody can be asked, for example because a host is down.
+/// How long a result stays valid while refreshes fail, for example because a host is down.
 const GOOD_FOR: Duration = Duration::from_secs(600);
-/// After a failure it is tried again sooner.
+/// The retry delay after a failed refresh.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
-/// Databases in one question.
+/// Databases per query.
 const AT_ONCE: usize = 100;
-/// A look waits so long for the first answer, and for no other.
+/// How long a probe waits for the first refresh. It does not wait for later ones.
 const FIRST_WAIT: Duration = Duration::from_millis(700);
-/// Whoever needs to know it as of now waits so long.
+/// How long a caller that needs a fresh result waits.
 const NOW_WAIT: Duration = Duration::from_secs(5);
 /// DolphinDB's own name for the engine of databases that do not name one.
 pub(crate) const OLAP: &str = "OLAP";
@@ -51,9 +51,9 @@ pub(crate) const OLAP: &str = "OLAP";
 #[derive(Debug)]
 pub(super) struct UsageCache {
     known: Mutex<UsageState>,
-    /// Taken while somebody asks.
+    /// Held while a refresh runs.
     turn: Arc<Semaphore>,
-    /// Changes with each list of databases, and when asking has ended.
+    /// Changes with each list of databases, and when a refresh finishes.
     asked: watch::Sender<u64>,
 }
 
@@ -70,11 +70,11 @@ impl Default for UsageCache {
 /// The cached probe of which DolphinDB features the cluster uses.
 #[derive(Debug, Default)]
 struct UsageState {
-    /// When it was asked for last, and why that failed, if it did.
+    /// When the last refresh finished, and its error, if any.
     last: Option<(Instant, Option<String>)>,
-    /// The last time that it was found out.
+    /// The last successful result, and its time.
     good: Option<(Instant, FeaturesInUse)>,
-    /// The account is an administrator: the generation of credentials of which that is known.
+    /// The generation of credentials for which the account is known to be an administrator.
     sees_all: Option<u64>,
     /// Databases with their engines, and when their list was read.
     databases: BTreeMap<String, String>,
@@ -91,7 +91,6 @@ impl UsageState {
         })
     }
 
-    /// Notes how asking has ended.
     fn ended(&mut self, why: Option<String>) {
         let now = Instant::now();
         if why.is_none() {
@@ -123,7 +122,7 @@ impl UsageState {
     }
 }
 
-/// Tells whether the canary made a database, in whichever engine.
+/// Whether the canary created this database, with any engine.
 fn is_canarys(path: &str) -> bool {
     path.strip_prefix(OWN_DATABASE).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
 }
@@ -135,7 +134,7 @@ impl UsageCache {
 }
 
 impl Prober {
-    /// The storage engines of the site's databases, as of now if that can be found out soon.
+    /// The storage engines of the site's databases, refreshed first if that finishes in time.
     pub(crate) async fn engines_now(&self) -> Observed<BTreeSet<String>> {
         let listed = |known: &UsageState, since| known.listed.is_some_and(|at| at >= since);
         self.look_for_uses(true, NOW_WAIT, listed).await;
@@ -144,7 +143,8 @@ impl Prober {
         if is_good { Observed::Known(known.engines()) } else { known.unknown() }
     }
 
-    /// Asks beside the caller, who waits at most this long, until enough is known since now.
+    /// Starts a background refresh if `ask` is set. Waits up to `wait` for a running one to finish, or for `is_enough`
+    /// to hold.
     async fn look_for_uses(
         &self,
         ask: bool,
@@ -170,16 +170,16 @@ impl Prober {
                 }
             }
         };
-        // Too late: what is known so far has to do.
+        // On a timeout the cached state has to do.
         drop(tokio::time::timeout(wait, news).await);
     }
 
-    /// The storage engine of a database, if it was found out.
+    /// A database's storage engine, if cached.
     pub(crate) fn engine_of(&self, database: &str) -> Option<String> {
         self.0.used.known().databases.get(database).cloned()
     }
 
-    /// What the cluster uses in all, with what the leading controller says of its configuration.
+    /// All features that the cluster uses, including those in the leading controller's configuration.
     pub(super) async fn uses(
         &self,
         groups: &Observed<Vec<RaftGroup>>,
@@ -215,7 +215,7 @@ impl Prober {
         let nodes = self.nodes().await;
         let of = |role| nodes.iter().filter(move |node| node.role == role);
         let own = self.own_nodes().await;
-        // This host's own ones first: nothing is between them and us.
+        // This host's own nodes first: no network is in between.
         let mut data: Vec<&NodeSpec> = of(NodeRole::DataNode).collect();
         data.sort_by_key(|node| !own.contains(node));
         let controllers: Vec<&NodeSpec> = of(NodeRole::Controller).collect();
@@ -228,7 +228,7 @@ impl Prober {
         }
         if why.is_none() {
             self.0.used.known().listed = Some(Instant::now());
-            // Whoever writes needs no more than this.
+            // A writer needs no more than this.
             self.0.used.asked.send_modify(|count| *count += 1);
             let workers =
                 of(NodeRole::DataNode).chain(of(NodeRole::ComputeNode)).cloned().collect();
@@ -237,7 +237,7 @@ impl Prober {
         self.0.used.known().ended(why);
     }
 
-    /// Finds the databases' engines out, from one data node.
+    /// Refreshes the databases and their engines from one data node.
     async fn databases(&self, node: &NodeSpec, controllers: &[&NodeSpec]) -> Result<(), String> {
         let (pool, call) = (&self.0.pool, CallOptions::plain(self.0.options.probe));
         let words = |name: &str, why: String| format!("`{name}` on `{}`: {why}", node.alias);
@@ -263,7 +263,7 @@ impl Prober {
         Ok(())
     }
 
-    /// Fails if the account is told of some databases only. Every controller knows the accounts.
+    /// Fails if the account may not see every database. Every controller knows the accounts.
     async fn sees_all(&self, controllers: &[&NodeSpec], call: &CallOptions) -> Result<(), String> {
         let generation = self.0.pool.credentials().generation();
         if self.0.used.known().sees_all == Some(generation) {
@@ -294,7 +294,7 @@ impl Prober {
         Err(why)
     }
 
-    /// Finds out which nodes have streams. One that does not answer is taken for what it was.
+    /// Refreshes which nodes have streams. A node that does not respond keeps its previous value.
     async fn streams(&self, nodes: Vec<NodeSpec>) -> Result<(), String> {
         let call = CallOptions::plain(self.0.options.probe);
         let found = self.each(nodes, |prober, node| {
@@ -314,7 +314,7 @@ impl Prober {
                 Err(_) => {}
             }
         }
-        // With one that has some, the others do not matter.
+        // If one node has streams, the others do not matter.
         let any = known.streams.values().any(|has| *has);
         silent.filter(|_| !any).map_or(Ok(()), Err)
     }
@@ -327,13 +327,13 @@ fn partial(user: &str) -> String {
     )
 }
 
-/// Tells whether the path of a database can stand in a script as it is.
+/// Whether a database path can be put in a script without escaping.
 pub(super) fn is_plain(path: &str) -> bool {
     !path.is_empty() && !path.contains(['"', '\\', '\n', '\r'])
 }
 
-/// Asks for the engines of databases. If one cannot be told, each is asked for by itself, so that it is named: it may
-/// have been dropped meanwhile, and then the next list lacks it.
+/// Queries the engines of databases. If the batch fails, each is queried separately, so that the error names the
+/// database. It may have been dropped meanwhile, and then the next list lacks it.
 async fn engines(
     pool: &Pool,
     node: &NodeSpec,
@@ -367,7 +367,7 @@ async fn engines(
     Ok(paths.iter().cloned().zip(words.into_iter().map(engine)).collect())
 }
 
-/// Tells whether a live `cluster.cfg` has data nodes replicate to or from another cluster.
+/// Whether a live `cluster.cfg` has data nodes replicate to or from another cluster.
 pub(super) fn replicates(cfg: &Properties) -> bool {
     let mode = |value: &str| matches!(value.trim().to_lowercase().as_str(), "master" | "slave");
     cfg.all("clusterReplicationMode").any(mode)

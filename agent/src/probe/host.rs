@@ -1,4 +1,4 @@
-//! A look at this host: everything that coordinators are told of it.
+//! Probes this host: all the facts that coordinators receive about it.
 
 use std::{
     collections::HashMap,
@@ -49,13 +49,13 @@ use crate::{
     },
 };
 
-/// What is remembered between looks.
+/// State that is cached between probes.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     pub(super) packages: Packages,
     volumes: Volumes,
     state: Mutex<HostCache>,
-    /// Held by the quick look that reads files. On a silent volume it hangs, and others beside it would, too.
+    /// Held by the cheap probe that reads files. On an unresponsive volume it hangs, and concurrent ones would too.
     pub(super) reads: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -67,22 +67,23 @@ type Plugins = Observed<Vec<(String, String)>>;
 pub(crate) struct HostCache {
     /// Settings by alias, with the process that they came from.
     pub(crate) settings: HashMap<String, (Option<ProcessIdentity>, NodeSettings)>,
-    /// The parts of a backup, with the settings that they follow from.
+    /// The parts of a backup, with the settings that they derive from.
     parts: Option<(Vec<NodeSettings>, BackupParts)>,
-    /// Bytes by part, as last weighed.
+    /// Bytes by part, as last measured.
     weights: HashMap<String, Observed<Option<u64>>>,
     memory: Option<(Instant, Vec<ProcessIdentity>, Observed<Vec<MemoryObject>>)>,
     pub(crate) published: Option<Published>,
     pub(crate) licence: Option<(Instant, Licence)>,
-    /// What the account `operate` lacks, with the state of the accounts' file that it was asked with.
+    /// The rights that the account `operate` lacks, with the generation of the credentials file that they were queried
+    /// with.
     rights: Option<(u64, Vec<Problem>)>,
-    /// What would keep nodes from starting again, and what is worth knowing, as last looked for.
+    /// Restart blockers and notes, from the last full probe.
     next_start: (Vec<Problem>, Vec<Problem>),
-    /// Accounts that `su` let root become, and by what it went then.
+    /// Accounts that root could switch to with `su`, with the modification times of the account files at that time.
     pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountsChanged)>,
-    /// The executable whose version a process of it told.
+    /// The executable, with the version that a process running it reported.
     pub(crate) installed: Option<(environment::FileId, DdbVersion)>,
-    /// Every plugin has a description of its own.
+    /// Cached, because every plugin has its own description to read.
     plugins: Option<(Instant, Plugins)>,
 }
 
@@ -91,7 +92,7 @@ impl Cache {
         self.state.lock()
     }
 
-    /// Tells whether a node's `logLevel` leaves out what it writes when its start is complete.
+    /// Whether a node's `logLevel` suppresses the line that marks a completed start.
     pub(super) fn is_quiet(&self, spec: &NodeSpec) -> bool {
         let known = self.state().settings.get(spec.alias.as_str()).map(|(_, s)| s.get("logLevel"));
         let level = known.flatten().unwrap_or_default();
@@ -101,7 +102,7 @@ impl Cache {
 
 /// The facts that need blocking file IO.
 struct FileSystemFacts {
-    /// Of the log of each own node: whether a controller's start marker is there, and with what error a node ended.
+    /// From each local node's log: whether a controller's start marker is there, and the error that a node exited with.
     logs: Vec<(Option<Observed<bool>>, String)>,
     installed: Observed<DdbVersion>,
     volumes: Vec<grayfin_types::host::VolumeFacts>,
@@ -114,9 +115,9 @@ struct FileSystemFacts {
 }
 
 impl Prober {
-    /// Looks at this host. A cheap look asks each own node two or three short questions on open
-    /// connections and reads what was appended to the controllers' logs; all else is as it was found
-    /// lately. A full look also weighs the backup and reads the package through.
+    /// Probes this host. A cheap probe sends each local node two or three short queries on open connections and reads
+    /// what was appended to the controllers' logs; all else comes from the cache. A full probe also measures the backup
+    /// and verifies the package.
     pub async fn host_facts(&self, depth: &Depth, standing: AgentStatus) -> HostFacts {
         let local = self.0.local().await;
         let topology = self.topology(&local).await;
@@ -205,7 +206,7 @@ impl Prober {
         }
     }
 
-    /// Asks every own node whose process is there.
+    /// Probes every local node that has a process.
     async fn answers(&self, local: &LocalFacts, topology: &Topology) -> Vec<NodeResponse> {
         let things: Vec<(NodeSpec, ProcessState)> =
             topology.own.iter().map(|spec| (spec.clone(), local.processes.state(spec))).collect();
@@ -238,8 +239,8 @@ impl Prober {
         .await
     }
 
-    /// The settings of every own node: as it told them since its process runs, or from the files. All are asked at the
-    /// same time, for each that hangs costs its deadline.
+    /// The settings of every local node: as reported by its current process, or from the files. Nodes are queried
+    /// concurrently, because each one that hangs costs a timeout.
     pub(super) async fn settings(
         &self,
         local: &LocalFacts,
@@ -261,7 +262,7 @@ impl Prober {
     ) -> NodeSettings {
         let identity = process.map(|process| process.identity.clone());
         let known = self.0.host_cache.state().settings.get(spec.alias.as_str()).cloned();
-        // A node that is down keeps its state in the same folders as when it ran.
+        // A node that is down has its state in the same directories as when it ran.
         let fits = |before: &Option<ProcessIdentity>| identity.is_none() || *before == identity;
         if let Some((_, known)) = known.filter(|(before, known)| known.running && fits(before)) {
             return known;
@@ -279,8 +280,7 @@ impl Prober {
         found
     }
 
-    /// What own nodes hold only in memory. Asked again when a process is another one, at a full
-    /// look, and after a while.
+    /// The memory-only objects of local nodes. Refreshed when a process changes, on a full probe, and after a while.
     pub(super) async fn memory(
         &self,
         local: &LocalFacts,
@@ -313,7 +313,7 @@ impl Prober {
             let provides = |kind: &str, name: &str| startup.provides(kind, name);
             let call = CallOptions::urgent(limit);
             let asked = memory::objects(&prober.0.pool, &spec, &call, &provides);
-            // Eight questions, of which the first without an answer is the last: a busy node may take a while.
+            // Eight queries, ending at the first that gets no reply: a busy node may take a while.
             let asked = tokio::time::timeout(limit * 4, asked).await;
             asked.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", spec.alias)))
         });
@@ -327,7 +327,7 @@ impl Prober {
         memory
     }
 
-    /// The startup scripts, by the settings known so far.
+    /// Reads the startup scripts that the cached settings name.
     pub(super) async fn startup(&self) -> Startup {
         let inner = Arc::clone(&self.0);
         off_thread(move || {
@@ -338,8 +338,8 @@ impl Prober {
         .await
     }
 
-    /// What the account that stops and starts nodes lacks; asked at a full look, when the file of the
-    /// accounts has changed, and again while it is unknown.
+    /// The rights that the account that stops and starts nodes lacks. Refreshed on a full probe, when the credentials
+    /// file changes, and while unknown.
     pub(super) async fn rights(
         &self,
         local: &LocalFacts,
@@ -354,7 +354,7 @@ impl Prober {
         }
         let runs =
             |spec: &NodeSpec| spec.role != NodeRole::DdbAgent && local.processes.of(spec).is_some();
-        // If no node runs, no rollout can start anyway, and other facts say so.
+        // If no node runs, no rollout can start anyway, and other facts show that.
         let asked = if topology.own.iter().any(runs) {
             let asked = self.each(controllers_of(&topology.all), |prober, spec| async move {
                 let (pool, call) = (&prober.0.pool, CallOptions::urgent(prober.0.options.probe));
@@ -365,14 +365,14 @@ impl Prober {
         } else {
             vec![]
         };
-        // One that was just started knows no accounts yet; another one does.
+        // A controller that has just started knows no accounts yet; another one does.
         let known = asked.iter().find(|problems| !node::are_unknown(problems));
         let problems = known.or_else(|| asked.first()).cloned().unwrap_or_default();
         self.0.host_cache.state().rights = Some((generation, problems.clone()));
         problems
     }
 
-    /// What has to be read from files, on a thread that may block.
+    /// Collects the file system facts on a blocking thread.
     async fn blocking(
         &self,
         local: &LocalFacts,
@@ -396,7 +396,8 @@ impl Prober {
         looked.await.unwrap_or_else(|error| self.broke_off(topology, &error))
     }
 
-    /// It reads packages and plugins of any kind. If that panics, people read why there is no rollout.
+    /// The probe reads arbitrary packages and plugins. If it panics, these facts tell the operator why no rollout
+    /// starts.
     fn broke_off(&self, topology: &Topology, error: &JoinError) -> FileSystemFacts {
         let why = format!("the look broke off: {error}");
         let log = |spec: &NodeSpec| {
@@ -433,7 +434,7 @@ impl Inner {
         let installed = self.installed(local, own, answers);
         let (mut volumes, mut problems) =
             self.host_cache.volumes.probe(&self.installation, &self.state_dir);
-        // Whoever looks at a volume that does not answer would hang as well.
+        // Any access to an unresponsive volume would hang as well.
         let answers = |purpose: &str| volumes.iter().any(|it| it.purpose == purpose);
         let (packages_answer, backups_answer) =
             (answers(environment::PACKAGES), answers(environment::BACKUPS));
@@ -483,7 +484,7 @@ impl Inner {
         }
     }
 
-    /// Looks through nodes' folders for the parts of a backup, or takes what it found last.
+    /// Finds the parts of a backup in the nodes' directories, or returns the cached ones.
     fn parts(&self, settings: &[NodeSettings], full: bool) -> BackupParts {
         if !full
             && let Some((known, parts)) = &self.host_cache.state().parts
@@ -496,7 +497,7 @@ impl Inner {
         parts
     }
 
-    /// Lists the plugins, or takes the list of a short while ago.
+    /// Lists the plugins, or returns a recent cached list.
     fn plugins(&self, settings: &[NodeSettings], full: bool) -> Plugins {
         if !full
             && let Some((at, plugins)) = &self.host_cache.state().plugins
@@ -510,10 +511,10 @@ impl Inner {
         plugins
     }
 
-    /// Weighs a part, or takes what it weighed last.
+    /// Fills in a part's size: measured on a full probe, otherwise cached.
     fn weighed(&self, part: &BackupSource, mut shown: BackupPart, full: bool) -> BackupPart {
         if full {
-            // Nothing else is held while a large folder is weighed.
+            // No lock is held while a large directory is measured.
             let weighed = measure_sizes(std::slice::from_ref(part)).into_iter().next();
             if let Some(weighed) = weighed {
                 shown.bytes = weighed.bytes;
@@ -525,7 +526,7 @@ impl Inner {
         shown
     }
 
-    /// None where the log is not expected to have one.
+    /// `None` if the log is not expected to have a start marker.
     fn start_marker(&self, local: &LocalFacts, spec: &NodeSpec) -> Option<Observed<bool>> {
         if spec.role != NodeRole::Controller || self.host_cache.is_quiet(spec) {
             return None;
@@ -557,7 +558,7 @@ fn nothing_own(server_dir: &Path) -> Problem {
     }
 }
 
-/// What stands against a start, by the check that says so before a rollout.
+/// Restart blockers, grouped by the preflight check that reports them.
 pub(super) struct Obstacles {
     /// `host-checks`.
     pub(super) checks: Vec<Problem>,
@@ -565,7 +566,7 @@ pub(super) struct Obstacles {
     pub(super) licence: Vec<Problem>,
 }
 
-/// The nodes that run, and what was asked anew for their next start.
+/// The running nodes, with the fresh checks for their next start.
 #[derive(Debug, Default)]
 struct NextStart {
     pub(crate) nodes: Vec<RunningNode>,
@@ -586,7 +587,7 @@ impl Prober {
         NextStart { nodes, asked, tied: Vec::new() }
     }
 
-    /// Names the units that systemd stops together with these nodes. The step that stops them asks again.
+    /// Lists the units that systemd stops together with these nodes. The step that stops them queries again.
     async fn tied(&self, nodes: &[RunningNode]) -> Vec<Problem> {
         let units = nodes.iter().filter_map(|node| Some(node.unit.as_ref()?.name.clone()));
         let units: Vec<String> = units.filter(|name| !name.is_empty()).collect();
@@ -609,7 +610,7 @@ impl Prober {
         all
     }
 
-    /// What is not told in time is unknown, and nothing is compared with it.
+    /// A definition that systemd does not return in time is unknown, and nothing is compared with it.
     async fn definition(
         &self,
         role: NodeRole,
@@ -626,7 +627,7 @@ impl Prober {
                 let found = tokio::time::timeout(limit, systemctl.unit_of(&process.identity));
                 match found.await {
                     Ok(Ok(unit)) => unit?,
-                    // It may have one: what its script would do says nothing.
+                    // It may have a unit, so what its script would do proves nothing.
                     Ok(Err(_)) | Err(_) => return Some(UnitDefinition::default()),
                 }
             }
@@ -635,15 +636,14 @@ impl Prober {
         Some(told.unwrap_or_else(|| UnitDefinition { name, ..UnitDefinition::default() }))
     }
 
-    /// Says what would keep this host's nodes from starting again as they run.
+    /// Returns what would keep this host's nodes from restarting as they run now.
     pub async fn may_not_restart(&self) -> Vec<Problem> {
         let mut found = self.blockers(None).await.checks;
         found.retain(|problem| problem.code != Code::FactUnknown);
         found
     }
 
-    /// Looks afresh for what stands against starting this host's nodes again, with the version that runs or with
-    /// the target.
+    /// Re-probes what blocks restarting this host's nodes, with the running version or with the target.
     pub(super) async fn blockers(&self, target: Option<&DdbVersion>) -> Obstacles {
         let local = self.0.local().await;
         let topology = self.topology(&local).await;
@@ -651,7 +651,7 @@ impl Prober {
         let settings = self.settings(&local, &topology).await;
         let next = self.next_start(&local, &topology, &settings).await;
         let licence = self.licence(&local, &topology, true).await;
-        // Where nodes are down perhaps none is left that could tell it.
+        // If nodes are down, perhaps none is left that could report the licence.
         let all_run = next.nodes.len() == settings.len();
         let target = target.filter(|_| all_run);
         let of_licence = target.map(|target| licence.against(target)).unwrap_or_default();
@@ -670,17 +670,17 @@ impl Prober {
     }
 }
 
-// What is asked anew before a node is stopped, because it may say something else by now than when the node started:
-// where names lead, whether `su` still works, and whether a node takes new connections.
+// Checks that are repeated before a node is stopped, because their results may have changed since it started: name
+// resolution, whether `su` still works, and whether a node accepts new connections.
 
-/// For `su`, which may ask a directory.
+/// Timeout for `su`, which may query a directory service.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
-/// One that worked is tried again after this time, or when something below changes.
+/// A successful `su` is retested after this time, or when one of the files below changes.
 const LOGIN_AGE_MAX: Duration = Duration::from_mins(10);
-/// What it goes by.
+/// The files that `su` depends on.
 const ACCOUNTS: [&str; 4] = ["/etc/passwd", "/etc/shadow", "/etc/pam.d/su", "/etc/login.defs"];
 
-/// When the files last changed that `su` goes by.
+/// The modification times of the files that `su` depends on.
 pub(crate) type AccountsChanged = Vec<Option<SystemTime>>;
 
 fn accounts_changed() -> AccountsChanged {
@@ -689,13 +689,13 @@ fn accounts_changed() -> AccountsChanged {
 }
 
 impl Prober {
-    /// Drops idle connections to this host's nodes and to all controllers: they live on where a new one fails.
+    /// Drops idle connections to this host's nodes and to all controllers: they may survive where a new one fails.
     fn connect_anew(&self, topology: &Topology) {
         let controllers = topology.all.iter().filter(|spec| spec.role == NodeRole::Controller);
         topology.own.iter().chain(controllers).for_each(|spec| self.0.pool.forget(spec));
     }
 
-    /// Asks what nodes need that run here, of a cluster with `all` these nodes.
+    /// Runs the start checks for the nodes that run here. `all` is every node of the cluster.
     pub(super) async fn asked(&self, all: &[NodeSpec], running: &[RunningNode]) -> StartChecks {
         let (names, others) = checks::names(all, running);
         let places = self.each(names.clone(), |prober, name| async move {
@@ -703,7 +703,7 @@ impl Prober {
         });
         let names = names.into_iter().zip(places.await).collect();
         let mut asked = StartChecks { names, others, ..StartChecks::default() };
-        // Only root can become somebody else without a password.
+        // Only root can switch users without a password.
         if rustix::process::geteuid().is_root() {
             let (installation, running) = (Arc::clone(&self.0.installation), running.to_vec());
             for login in off_thread(move || checks::logins(&installation, &running)).await {
@@ -720,7 +720,7 @@ impl Prober {
         if known.is_some_and(|(at, then)| then == now && at.elapsed() < LOGIN_AGE_MAX) {
             return Ok(());
         }
-        // Of this process alone: a second one may look at the same time.
+        // Scoped to this process: another one may probe concurrently.
         let cluster = &self.0.installation.cluster;
         let scope = format!("{cluster} {} {}", std::process::id(), login.account);
         let helper = Helper::new(Launcher::default(), Scope::new(&self.0.state_dir, &scope));
@@ -737,11 +737,11 @@ impl Prober {
     }
 }
 
-/// Looks a name up, whatever it led to before.
+/// Resolves a name, bypassing earlier results.
 async fn place_of(name: &str, limit: Duration) -> ResolvedName {
     match tokio::time::timeout(limit, tokio::net::lookup_host((name, 0))).await {
         Ok(Ok(found)) => ResolvedName::Here(found.map(|place| place.ip()).collect()),
-        // The resolver's own word for a server that did not answer.
+        // The resolver's message for a name server that did not respond.
         Ok(Err(error)) if error.to_string().contains("Temporary failure") => ResolvedName::Unknown,
         Ok(Err(error)) => ResolvedName::Nowhere(error.to_string()),
         Err(_) => ResolvedName::Unknown,

@@ -23,14 +23,15 @@ use crate::{
 const NAME: &str = "dolphindb.dos";
 /// The vendor's is smaller.
 const BYTES_MAX: u64 = 8 << 20;
-/// Lines that are named; the rest is counted.
+/// Maximum number of lines shown; the rest are counted.
 const SHOWN_MAX: usize = 3;
-/// What a site adds, and no vendor's script has: where it cannot be compared, its own lines are known by them.
+/// Calls that sites add and no vendor script has. Without the original to compare with, they identify a site's own
+/// lines.
 const SITES: [&str; 2] = ["loadPlugin(", "loadModule("];
 
-/// Names the files that nodes run in place of the one that a package brings. They stay old: from 3.00.0 on a node with
-/// another version's does not start. A file in the home folder or the work folder comes before the one beside the
-/// executable, and `init` may name any.
+/// Reports the files that nodes run instead of the package's script. They are not upgraded, and from 3.00.0 on a node
+/// does not start with another version's. A file in the home or work directory takes precedence over the one next to
+/// the executable, and `init` may name any file.
 pub(super) fn hidden(installation: &Installation, nodes: &[NodeSettings]) -> Vec<Problem> {
     let mut found: BTreeMap<PathBuf, String> = BTreeMap::new();
     for node in nodes {
@@ -58,20 +59,20 @@ pub(super) fn hidden(installation: &Installation, nodes: &[NodeSettings]) -> Vec
 /// Returns the file that a node runs first, if its configuration names one that no package replaces.
 fn named_by_init(installation: &Installation, node: &NodeSettings) -> Option<PathBuf> {
     let name = node.get("init")?;
-    // A node also tells the default.
+    // A node also reports the default.
     let name = Some(name.trim()).filter(|name| !name.is_empty() && *name != NAME)?;
     let folders = [&node.source.home, &installation.work_dir, &installation.server_dir];
     let mut places = folders.into_iter().map(|folder| folder.join(name));
     other(installation, &places.find(|place| place.is_file())?)
 }
 
-/// The real place of a file, unless it is the package's own.
+/// A file's canonical path, unless it is the package's own script.
 fn other(installation: &Installation, file: &Path) -> Option<PathBuf> {
     let own = fs::canonicalize(installation.server_dir.join(NAME)).ok();
     fs::canonicalize(file).ok().filter(|file| own.as_ref() != Some(file))
 }
 
-/// Names the site's own lines in the installed script: an upgrade to `target` would replace them.
+/// Reports the site's own lines in the installed script: an upgrade to `target` would replace them.
 pub(super) fn own_lines(
     installation: &Installation,
     installed: &Observed<DdbVersion>,
@@ -107,7 +108,7 @@ pub(super) fn own_lines(
     })
 }
 
-/// Lists the lines, with their numbers, that neither the script of the installed version has nor that of the new one.
+/// Lists the lines, with their numbers, that are in neither the installed version's script nor the new one's.
 fn added<'a>(has: &'a str, old: Option<&str>, new: Option<&str>) -> Vec<(usize, &'a str)> {
     let known: BTreeSet<&str> =
         old.iter().chain(&new).flat_map(|text| text.lines()).map(str::trim).collect();
@@ -121,7 +122,7 @@ fn added<'a>(has: &'a str, old: Option<&str>, new: Option<&str>) -> Vec<(usize, 
     lines.filter(|(_, line)| is_own(line)).collect()
 }
 
-/// The beginning of a line, up to the first value: that may be a password.
+/// Truncates a line at its first value, which may be a password.
 fn without_values(line: &str) -> String {
     let is_value = |letter: char| ['(', '=', '"', '\'', '`'].contains(&letter);
     let end = line.find(is_value).unwrap_or(line.len());
@@ -129,7 +130,7 @@ fn without_values(line: &str) -> String {
     if said.len() < line.len() { format!("{}…", said.trim_end()) } else { said }
 }
 
-/// The installation's startup scripts, in which memory-only objects may be made again (S13).
+/// The installation's startup scripts, which may recreate memory-only objects (S13).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Startup {
     pub(super) text: String,
@@ -139,14 +140,14 @@ pub(crate) struct Startup {
 impl Startup {
     /// Reads the scripts. Blocks for a few small files.
     pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
-        // A relative name is looked for in the home folder, the work folder and beside the executable; the
-        // first one found is run, and those behind it are not.
+        // A relative name is searched in the home directory, the work directory and next to the executable; only the
+        // first match is run.
         let found = |home: Option<&Path>, name: &str| {
             let folders = [home, Some(&*installation.work_dir), Some(&*installation.server_dir)];
             let mut paths = folders.into_iter().flatten().map(|folder| folder.join(name));
             paths.find(|path| path.is_file())
         };
-        // Each with the home folder of the node that runs it.
+        // Each with the home directory of the node that runs it.
         let mut files: Vec<(Option<&Path>, PathBuf)> = Vec::new();
         let mut preload: Vec<String> = Vec::new();
         if nodes.is_empty() {
@@ -159,7 +160,7 @@ impl Startup {
                 let name = node.get(key).unwrap_or_else(|| format!("{key}.dos"));
                 files.extend(found(home, &name).map(|file| (home, file)));
             }
-            // The one beside the executable is replaced, and what was added there is gone.
+            // The script next to the executable is replaced, and additions to it are lost.
             files.extend(named_by_init(installation, node).map(|file| (home, file)));
             let modules = node.get("preloadModules").unwrap_or_default();
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
@@ -180,8 +181,7 @@ impl Startup {
         Self { text: texts.into_values().collect(), preload }
     }
 
-    /// Tells whether an object is made again: a plugin that is loaded before anything else, or one
-    /// that the scripts name.
+    /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts name.
     pub(super) fn provides(&self, kind: &str, name: &str) -> bool {
         if kind == "plugin" {
             let wanted = format!("plugins::{}", name.to_ascii_lowercase());
@@ -195,7 +195,7 @@ impl Startup {
             && parts.iter().filter(|part| !part.is_empty()).all(|part| self.names(part))
     }
 
-    /// Tells whether a name stands in the scripts as a word of its own.
+    /// Whether a name occurs in the scripts as a whole word.
     fn names(&self, name: &str) -> bool {
         let word = |c: char| c.is_alphanumeric() || c == '_';
         self.text.match_indices(name).any(|(at, _)| {

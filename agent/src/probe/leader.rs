@@ -1,4 +1,4 @@
-//! Whom one controller takes for the leader: by `getActiveMaster`, or by two fallbacks.
+//! Queries one controller for its current leader: with `getActiveMaster`, or with two fallbacks.
 
 use grayfin_types::{NodeAlias, host::NodeSpec, reason::Observed};
 
@@ -12,11 +12,11 @@ use crate::{
     probe::{Prober, node},
 };
 
-/// Older controllers can hang if several are asked for `getClusterPerf` at the same time.
+/// Older controllers can hang if `getClusterPerf` is called on several concurrently.
 const PERF_IS_SAFE_SINCE: [u16; 4] = [3, 0, 3, 3];
 
 impl Prober {
-    /// Asks a controller for the leader's alias.
+    /// Queries a controller for the leader's alias.
     pub(super) async fn leader_by(&self, spec: &NodeSpec) -> Result<NodeAlias, String> {
         let why = match self.guest_function(spec, &GET_ACTIVE_MASTER).await {
             Ok(answer) if answer.is_null() => return Err("it knows no leader".to_owned()),
@@ -51,8 +51,8 @@ impl Prober {
         alias_in(names.str(at)?)
     }
 
-    /// Asks what only the leader answers: a follower names it instead. If followers answer too, each names itself, and
-    /// there is no majority.
+    /// Calls a leader-only function: a follower redirects to the leader instead. If followers answer it too, each names
+    /// itself, and there is no majority.
     async fn leader_by_redirect(&self, spec: &NodeSpec) -> Option<NodeAlias> {
         match self.guest_function(spec, &IS_CONTROLLER_INITIALIZED).await {
             Ok(answer) => (answer.boolean() == Some(true)).then(|| spec.alias.clone()),
@@ -61,7 +61,7 @@ impl Prober {
     }
 }
 
-/// Reads `alias` or `host:port:alias`.
+/// Parses `alias` or `host:port:alias`.
 fn alias_in(text: &str) -> Option<NodeAlias> {
     NodeAlias::new(text.trim()).ok().or_else(|| Some(NodeAddress::parse(text).ok()?.alias))
 }

@@ -23,29 +23,29 @@ use crate::{
     probe::{LocalFacts, Prober, SLOW, Topology, node::NodeSettings, off_thread},
 };
 
-/// By this file a node finds its licence server, beside the executable or in its home folder.
+/// The file by which a node finds its licence server; next to the executable or in the node's home directory.
 const SERVER_FILE: &str = "licenseServer.lic";
-/// No further node is asked after this time. Each that hangs costs its deadline, and the whole look is waited for.
+/// No further node is queried after this time. Each one that hangs costs a timeout, and delays the whole probe.
 const ASKED_MAX: Duration = Duration::from_secs(5);
-/// For a connection to a licence server.
+/// Connect timeout for a licence server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
-/// What a licence limits, and the words for it. Zero and less stand for no limit.
+/// A licence's limit keys, and their descriptions. Zero or less means unlimited.
 const LIMITS: [(&str, &str); 3] = [
     ("maxNodes", "nodes"),
     ("maxCoresPerNode", "cores for a node"),
     ("maxMemoryPerNode", "GiB of memory for a node"),
 ];
 
-/// What is known of it.
+/// The result of probing the licence.
 #[derive(Debug, Clone)]
 pub(crate) struct Licence {
     pub(super) facts: Observed<LicenceFacts>,
-    /// What is wrong with the file, beside the licence in a running node's memory.
+    /// Problems of the licence file, compared with the licence in a running node's memory.
     pub(crate) problems: Vec<Problem>,
 }
 
 impl Licence {
-    /// Says why no node could start with a version.
+    /// Returns why no node could start with the version `target`.
     pub(super) fn against(&self, target: &DdbVersion) -> Vec<Problem> {
         let problem = |code, detail| Problem { code, subject: LICENCE.to_owned(), detail };
         let facts = match &self.facts {
@@ -67,8 +67,8 @@ impl Licence {
 }
 
 impl Prober {
-    /// The licence, from the first own node that answers. The DolphinDB agent is asked last: it may
-    /// need a login that it does not have.
+    /// Probes the licence on the first local node that responds. The DolphinDB agent is queried last: it may need a
+    /// login that it does not have.
     pub(super) async fn licence(
         &self,
         local: &LocalFacts,
@@ -85,7 +85,7 @@ impl Prober {
         let mut running: Vec<&NodeSpec> =
             topology.own.iter().filter(|spec| local.processes.of(spec).is_some()).collect();
         let settings = self.0.host_cache.state().settings.clone();
-        // One that has not even told its settings may hang.
+        // A node that has not even reported its settings may hang.
         let is_silent = |spec: &NodeSpec| {
             let known = settings.get(spec.alias.as_str());
             known.is_none_or(|(_, settings)| !settings.running)
@@ -136,8 +136,8 @@ impl Prober {
         licence
     }
 
-    /// Compares the licence in the file with the one that the node has in its memory. Where the node does not
-    /// tell that one, its next start is evaluated by the file alone.
+    /// Reports a licence file that allows less than the licence in the node's memory. If the node does not report the
+    /// latter, its next start is evaluated by the file alone.
     async fn allows_less(
         &self,
         spec: &NodeSpec,
@@ -168,8 +168,8 @@ impl Prober {
     }
 }
 
-/// What a node that gets its licence from a server would miss at its next start. Older versions name the server
-/// in their configuration; from 3.00.2 on its address is within a file that only DolphinDB reads.
+/// Checks what a node that uses a licence server needs at its next start. Older versions name the server in their
+/// configuration; from 3.00.2 on its address is in a file that only DolphinDB reads.
 async fn without_server(
     spec: &NodeSpec,
     settings: &NodeSettings,
@@ -216,13 +216,13 @@ fn missing(spec: &NodeSpec, file: &Path) -> Problem {
     Problem { code: Code::MayNotRestart, subject: file.display().to_string(), detail }
 }
 
-/// Reads a limit of a licence; the highest number stands for none.
+/// Reads a limit of a licence; `u64::MAX` means unlimited.
 fn limit(licence: &Dictionary, key: &str) -> Option<u64> {
     let number = licence.value(key)?.integer()?;
     Some(u64::try_from(number).ok().filter(|number| *number > 0).unwrap_or(u64::MAX))
 }
 
-/// Lists what one licence allows less of than another one.
+/// Describes the limits that are lower in `new` than in `old`.
 fn less(new: &Dictionary, old: &Dictionary) -> Vec<String> {
     let one = |(key, words): &(&str, &str)| {
         let (new, old) = (limit(new, key)?, limit(old, key)?);
@@ -232,8 +232,8 @@ fn less(new: &Dictionary, old: &Dictionary) -> Vec<String> {
     LIMITS.iter().filter_map(one).collect()
 }
 
-/// Asks a node for the licence in `file`, which it reads at its next start; without one, for that in its
-/// memory. One from a licence server is in no file.
+/// Queries a node for the licence in `file`, which it reads at its next start; without a file, for the one in its
+/// memory. A licence from a licence server is in no file.
 async fn told(
     pool: &Pool,
     spec: &NodeSpec,
@@ -266,7 +266,7 @@ async fn told(
     licence.ok_or_else(|| format!("`{LICENSE}` answered no dictionary"))
 }
 
-/// Reads what a rollout needs to know of a licence.
+/// Extracts the licence facts that a rollout needs.
 fn read(licence: &Dictionary) -> LicenceFacts {
     let expires = licence.word("expiration");
     let expires =
@@ -295,7 +295,7 @@ fn read(licence: &Dictionary) -> LicenceFacts {
     }
 }
 
-/// Tells whether a version's `license` takes no file.
+/// Whether an error means that this version's `license` takes no file.
 pub(super) fn takes_no_argument(error: &Error) -> bool {
     let text = error.server_text().filter(|_| error.is_server()).unwrap_or_default();
     ["argument", "parameter", "Usage:"].iter().any(|word| text.contains(word))
@@ -307,7 +307,7 @@ fn date_of_days(days: i32) -> Option<jiff::civil::Date> {
     jiff::civil::date(1970, 1, 1).checked_add(span).ok()
 }
 
-/// `2024.09.30`.
+/// Parses a date like `2024.09.30`.
 fn date_of_text(text: &str) -> Option<jiff::civil::Date> {
     let mut parts = text.trim().splitn(3, '.');
     let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);

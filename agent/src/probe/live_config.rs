@@ -1,7 +1,7 @@
-//! The fallback for the live `cluster.cfg`, if the leading controller does not tell it readably.
+//! The fallback for the live `cluster.cfg`, if the leading controller's response is unreadable.
 //!
-//! This host's file may be outdated: a cluster with several controllers keeps its configuration in their Raft log. So
-//! every data and compute node is asked for the Raft groups that it runs with, and these are added to the file's.
+//! This host's file may be outdated: a cluster with several controllers stores its configuration in their Raft log. So
+//! every data and compute node is queried for the Raft groups that it runs with, and these are added to the file's.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a node holds in memory, and whether it is there again after a restart (S13).
+//! What a node holds in memory, and whether it survives a restart (S13).
 
 use std::{collections::BTreeSet, net::ToSocketAddrs};
 
@@ -22,23 +22,23 @@ use crate::{
     probe::{Prober, Topology, init_script::Startup, node, off_thread},
 };
 
-/// Objects listed per node; a node with more is unknown rather than half told.
+/// Maximum objects listed per node; with more, the list is unknown rather than truncated.
 const OBJECTS_MAX: usize = 10_000;
-/// Batch jobs that are fetched if the node does not choose the running ones itself.
+/// Batch jobs to fetch if the node cannot filter for the running ones.
 const JOBS_MAX: i32 = 10_000;
-/// Stream tables that are asked about at once.
+/// Stream tables per query.
 pub(super) const TABLES_AT_ONCE: usize = 200;
 
 /// The objects that a node would lose in a restart.
 #[derive(Debug)]
 pub(super) struct InMemoryState {
     pub(super) objects: Vec<MemoryObject>,
-    /// It says nothing of its subscriptions: others have to be asked.
+    /// The node does not report its subscriptions: the publishers must be queried.
     hides_subscriptions: bool,
 }
 
-/// Lists what one data or compute node has in its memory. `provides` tells whether the startup script makes
-/// an object of this kind and name again; what DolphinDB itself keeps on disk counts as provided for.
+/// Lists the in-memory objects of one data or compute node. `provides` says whether the startup script recreates an
+/// object of this kind and name; what DolphinDB itself persists counts as provided for.
 pub(super) async fn objects(
     pool: &Pool,
     spec: &NodeSpec,
@@ -55,7 +55,7 @@ pub(super) async fn objects(
     let shared = table(&OBJS, &shared)?;
     let (streams, persisted) = match ask(&GET_STREAM_TABLES, vec![Value::int(0)]).await {
         Ok(value) => loaded(table(&GET_STREAM_TABLES, &value)?),
-        // Without it, a stream table shows its type. None counts as kept by a Raft group then.
+        // Fall back to the object's type. No stream table then counts as replicated by a Raft group.
         Err(error) if error.is_unreadable() => {
             (names_where(shared, "name", |at| is_text(shared, "type", at, "REALTIME")), vec![])
         }
@@ -94,7 +94,7 @@ pub(super) async fn objects(
             let plugins = table(&GET_LOADED_PLUGINS, &value)?;
             list.add("plugin", names_where(plugins, "plugin", |_| true));
         }
-        // Versions before it have no way to tell; the installed ones are compared anyway.
+        // Older versions cannot list loaded plugins; the installed ones are compared anyway.
         Err(QueryError::Call(error)) if error.is_unknown_function() => {}
         Err(error) => return Err(failed(&GET_LOADED_PLUGINS, error)),
     }
@@ -108,7 +108,7 @@ pub(super) async fn objects(
     Ok(InMemoryState { objects: list.finish()?, hides_subscriptions })
 }
 
-/// Says why the list is unknown. It names the query and quotes the answer: an operator may have to vouch for it.
+/// Describes why the list is unknown. Names the query and quotes the response: an operator may have to vouch for it.
 fn unknown(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
     // `shared=true` is called as `true`; an argument without a value is left out.
     let argument = function.arguments.split_once('=').map_or("", |(_, value)| value);
@@ -119,7 +119,7 @@ fn unknown(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
     format!("`{function}` on `{}`: {why}", spec.alias)
 }
 
-/// Reads names out of an answer. If there are some, and the node has Orca's filter, it reads the filtered answer
+/// Extracts names from a response. If there are any, and the node has Orca's filter, uses the filtered response
 /// instead: Orca restores its own engines and subscriptions.
 async fn without_orca(
     pool: &Pool,
@@ -141,8 +141,8 @@ async fn without_orca(
     }
 }
 
-/// Tells whether `getStreamingStat` failed because the node publishes nothing: by the error's code, or else by the
-/// setting that turns publishing on.
+/// Whether `getStreamingStat` failed because publishing is off: judged by the error code, or else by the setting that
+/// enables it.
 async fn publishes_nothing(
     pool: &Pool,
     spec: &NodeSpec,
@@ -158,7 +158,7 @@ async fn publishes_nothing(
     error.is_unreadable() && pool.ask(spec, &GET_SETTING, &key, call).await.is_ok_and(is_off)
 }
 
-/// The ids of batch jobs that have not ended. The node chooses them; if it cannot, they are chosen here.
+/// The ids of unfinished batch jobs. Filtered on the node, or here if that fails.
 async fn running_jobs(
     pool: &Pool,
     spec: &NodeSpec,
@@ -213,8 +213,8 @@ pub(super) async fn has_streams(
     }
 }
 
-/// The stream tables that are in memory, and those of them that are on disk as well. A start lists
-/// persisted ones again, but leaves it to the site's scripts to load them.
+/// The stream tables that are in memory, and those of them that are also persisted. After a start, persisted ones are
+/// listed again, but the site's scripts must load them.
 pub(super) fn loaded(tables: &Table) -> (Vec<String>, Vec<String>) {
     let flag = |name: &str, at| tables.column(name).and_then(|column| column.boolean(at));
     let is_loaded = |at| flag("loaded", at) != Some(false);
@@ -222,13 +222,13 @@ pub(super) fn loaded(tables: &Table) -> (Vec<String>, Vec<String>) {
     (names_where(tables, "name", is_loaded), names_where(tables, "name", is_persisted))
 }
 
-/// Tells whether a name can stand in a script as it is.
+/// Whether a name can be put in a script without escaping.
 pub(super) fn is_plain(name: &str) -> bool {
     name.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 
-/// Those of these tables that a Raft group keeps: they are there again after a start. A node that does not
-/// say so leaves them to be provided for.
+/// The tables among `names` that a Raft group replicates, and that therefore survive a restart. If the node cannot
+/// tell, they must be provided for.
 async fn of_groups(
     pool: &Pool,
     spec: &NodeSpec,
@@ -255,19 +255,18 @@ async fn of_groups(
     Ok(found)
 }
 
-/// Transactions of a data node that have not reached its files for good.
+/// A data node's transactions that are not yet persisted in its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PendingTransactions {
-    /// Those still to be written out.
+    /// The number still to be flushed.
     pub flush: u64,
-    /// The oldest one still to be written out, where the node tells it.
+    /// The oldest one still to be flushed, if the node reports it.
     pub oldest: Option<i64>,
 }
 
 impl PendingTransactions {
-    /// Tells whether everything that was to be written out at `before` has been since. Under load
-    /// there are always newer ones: an engine writes out all that it holds at once, so the rest has
-    /// gone with the oldest.
+    /// Whether everything that was pending at `before` has been flushed since. Under load there are always newer
+    /// transactions; an engine flushes all that it holds together, so the rest went with the oldest.
     #[must_use]
     pub fn is_past(&self, before: &Self) -> bool {
         let oldest = (self.oldest, before.oldest);
@@ -275,8 +274,7 @@ impl PendingTransactions {
     }
 }
 
-/// Asks whether there are transactions that a stop would have to wait for, or that a restart would
-/// have to replay.
+/// Queries the transactions that a stop would have to wait for, or a restart to replay.
 pub(super) async fn pending_transactions(
     pool: &Pool,
     spec: &NodeSpec,
@@ -306,7 +304,7 @@ struct ObjectCollector<'a> {
 }
 
 impl ObjectCollector<'_> {
-    /// Adds what only the startup script makes again.
+    /// Adds objects that only the startup script recreates.
     fn add(&mut self, kind: &str, names: Vec<String>) {
         for name in names {
             let provided_for = (self.provides)(kind, &name);
@@ -314,7 +312,7 @@ impl ObjectCollector<'_> {
         }
     }
 
-    /// Adds what DolphinDB keeps on disk and has again after a start.
+    /// Adds objects that DolphinDB persists and restores on start.
     fn add_kept(&mut self, kind: &str, names: Vec<String>) {
         names.into_iter().for_each(|name| self.push(kind, name, true));
     }
@@ -334,7 +332,6 @@ impl ObjectCollector<'_> {
     }
 }
 
-/// The table in an answer.
 fn table<'v>(name: &Function, value: &'v Value) -> Result<&'v Table, String> {
     value.table().ok_or_else(|| format!("`{name}` answered no table"))
 }
@@ -353,8 +350,8 @@ fn is_text(table: &Table, column: &str, at: usize, text: &str) -> bool {
     table.column(column).and_then(|column| column.str(at)) == Some(text)
 }
 
-/// Topics (`publisher/table/action`) that do not belong to a Raft group: those are taken over by another
-/// member. From 3.00.5 on the name of such a one ends with the subscribing node.
+/// Topics (`publisher/table/action`) outside any Raft group; those in a group fail over to another member. From 3.00.5
+/// on, the name of a group's topic ends with the subscribing node.
 fn topics(stat: &Value) -> Vec<String> {
     let workers = stat.dictionary().and_then(|tables| tables.value("subWorkers"));
     let Some(workers) = workers.and_then(Value::table) else { return Vec::new() };
@@ -379,8 +376,8 @@ fn engine_names(stat: &Value) -> Vec<String> {
         .collect()
 }
 
-// Subscriptions of nodes that do not tell them: from 3.00.5 on a node that publishes nothing, which is the default, says
-// nothing of streaming at all. Those that publish name their subscribers.
+// Subscriptions of nodes that do not report them: from 3.00.5 on, a node with publishing off, which is the default,
+// reports no streaming state at all. Publishers list their subscribers.
 
 /// One subscriber, as the publishing node lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -391,12 +388,12 @@ struct SubscriberRow {
     name: String,
 }
 
-/// The subscriptions of nodes that hide them, with the processes that these were then.
+/// The subscriptions of nodes that hide them, with those nodes' processes at the time.
 pub(crate) type Published = (Vec<ProcessIdentity>, Vec<MemoryObject>);
 
 impl Prober {
-    /// Puts together what own nodes hold, and adds the subscriptions of those that hide them. Between full looks these
-    /// stay as they were found: all hosts would ask all nodes for them.
+    /// Merges the local nodes' objects, and adds the subscriptions of nodes that hide them. Those are cached between
+    /// full probes: otherwise every host would keep querying every node.
     pub(super) async fn with_subscriptions(
         &self,
         topology: &Topology,
@@ -429,8 +426,8 @@ impl Prober {
         Ok(objects)
     }
 
-    /// Asks all nodes that may publish for the subscriptions of these. Names come with the place of their node in
-    /// `silent`.
+    /// Queries all possible publishers for the subscriptions of the nodes in `silent`. Each name comes with its node's
+    /// index in `silent`.
     async fn published_to(
         &self,
         topology: &Topology,
@@ -448,7 +445,7 @@ impl Prober {
         if rows.is_empty() {
             return Ok(Vec::new());
         }
-        // Names of machines may have to be looked up.
+        // Host names may have to be resolved, which blocks.
         Ok(off_thread(move || of_these(&silent, rows)).await)
     }
 
@@ -457,7 +454,7 @@ impl Prober {
         let account = GET_STREAMING_STAT.account_on(spec.role);
         let mut lease = self.0.pool.take(spec, account, call.deadline).await?;
         let told = lease.function(&GET_STREAMING_STAT, &[], &call).await;
-        // With every host asking, a large cluster would keep thousands of connections.
+        // With every host querying, a large cluster would hold thousands of connections.
         lease.close();
         match told.map_err(QueryError::Call) {
             Ok(told) => {
@@ -490,7 +487,7 @@ fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
     (0..tables.rows).filter_map(of_row).flatten().collect()
 }
 
-/// Those rows whose subscriber is one of these nodes. Programs subscribe, too.
+/// Selects the rows whose subscriber is one of `nodes`. Client applications subscribe too.
 fn of_these(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize, String)> {
     let places = |address: &str| -> BTreeSet<_> {
         address.to_socket_addrs().into_iter().flatten().collect()

@@ -1,11 +1,11 @@
-//! Looking: what is true on this host and, when this host is the observer, in its cluster.
+//! Probing: the state of this host and, when this host is the observer, of its cluster.
 //!
-//! [`Prober`] gathers [`HostFacts`] and [`ClusterFacts`], and answers the single questions that steps have
-//! ([`node_control`]). It never acts by itself; the few commands that steps need from DolphinDB (start data nodes, flush
+//! [`Prober`] gathers [`HostFacts`] and [`ClusterFacts`], and serves the individual queries of steps
+//! ([`node_control`]). It never acts on its own; the few commands that steps send to DolphinDB (start data nodes, flush
 //! caches) are here too, because they use the same accounts and connections.
 //!
-//! Whatever cannot be found out is unknown with a reason; unknown never means fine. Every call has a
-//! deadline, and a look as a whole ends in bounded time.
+//! Whatever cannot be determined is unknown with a reason; unknown never means healthy. Every call has a timeout, and a
+//! whole probe finishes in bounded time.
 
 mod api_check;
 mod calendar;
@@ -71,8 +71,8 @@ pub use memory::PendingTransactions;
 pub use node::NodeResponse;
 pub use node_control::ProbedNodes;
 
-/// Whatever becomes of the host agent, nothing that [`FactSource::change_controller`] asked of the controller happens
-/// later than this after it was sent. A healthy one needs milliseconds.
+/// No call that [`FactSource::change_controller`] sends to the controller takes effect later than this after it was
+/// sent, whatever happens to the host agent. A healthy controller needs milliseconds.
 pub const CALL_LIVES: Duration = Duration::from_secs(10);
 
 /// The running DolphinDB controller of this host.
@@ -80,57 +80,56 @@ pub const CALL_LIVES: Duration = Duration::from_secs(10);
 pub struct LocalController {
     /// Its name in the cluster.
     pub alias: NodeAlias,
-    /// Names its process; none if it surely does not run.
+    /// Identifies its process; `None` if it is known not to run.
     pub process: Option<String>,
     /// Its restart interval in seconds.
     pub interval_s: Observed<u64>,
 }
 
-/// What came of changing a temporary setting, if it did not simply fail.
+/// The outcome of changing a temporary setting, other than a plain failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Applied {
-    /// The controller took it.
+    /// The controller accepted it.
     Done,
-    /// This version cannot be told, for this reason, and its host can go down without.
+    /// This version does not support it, for this reason, and its host can go down without it.
     Unsupported(String),
-    /// The controller takes it only while it leads, as these words of it say. Only a leader acts on it.
+    /// The controller accepts it only as the leader, according to this message. Only a leader acts on it.
     OnlyAsLeader(String),
 }
 
 /// Probes hosts and clusters, and applies temporary settings. A probe always ends: what timed out is unknown. The
 /// caller numbers the results and adds the boot id.
 pub trait FactSource: Send + Sync + 'static {
-    /// Looks at this host. With the version of a package it also hashes and reads that through, and weighs the
-    /// backup (preflight).
+    /// Probes this host. Given a package version, also hashes and verifies that package and measures the backup
+    /// (preflight).
     fn host_facts(
         &self,
         cluster: &ClusterId,
         standing: AgentStatus,
         package: Option<&str>,
     ) -> impl Future<Output = HostFacts> + Send;
-    /// Looks at the whole cluster, as its designated observer. Scans the chunks if that is wanted, but keeps its
-    /// own limits, and compares them with a list from before a rollout.
+    /// Probes the whole cluster, as its designated observer. Scans the chunks if requested, subject to its own rate
+    /// limit, and compares them with the baseline `list`.
     fn cluster_facts(
         &self,
         cluster: &ClusterId,
         chunks: bool,
         list: Option<&BaselineRequest>,
     ) -> impl Future<Output = ClusterFacts> + Send;
-    /// Looks at this host's controller; none on a host without one. Says why that is unknown.
+    /// Probes this host's controller; `None` on a host without one. The error says why that is unknown.
     fn controller(
         &self,
         cluster: &ClusterId,
     ) -> impl Future<Output = Result<Option<LocalController>, String>> + Send;
-    /// Makes a temporary setting on this host's controller, or restores it (S10). May be called again. Says why it
-    /// could not. Returns only when nothing that it asked for can happen any more: what is done next comes behind
-    /// it.
+    /// Applies a temporary setting on this host's controller, or restores it (S10). Idempotent. Returns only when none
+    /// of its calls can still take effect, so whatever is done next is ordered after it.
     fn change_controller(
         &self,
         cluster: &ClusterId,
         effect: TemporarySetting,
         undo: bool,
     ) -> impl Future<Output = Result<Applied, String>> + Send;
-    /// Asks the cluster's DolphinDB on which days a market trades: `YYYY-MM-DD`, of this year and the next.
+    /// Queries the cluster's DolphinDB for a market's trading days: `YYYY-MM-DD`, of this year and the next.
     fn trading_days(
         &self,
         cluster: &ClusterId,
@@ -138,7 +137,7 @@ pub trait FactSource: Send + Sync + 'static {
     ) -> impl Future<Output = Observed<BTreeSet<String>>> + Send;
 }
 
-/// Reads the host agent's standing from its ledger.
+/// Reads the host agent's status from its ledger.
 pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
     ledger.state(|state| AgentStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -150,25 +149,24 @@ pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
     })
 }
 
-/// What changes slowly is looked at again after this time, or at a full look.
+/// Slowly changing facts are re-probed after this time, or on a full probe.
 const SLOW: Duration = Duration::from_secs(30);
 
-/// Nodes asked at the same time: a cluster of 300 nodes is asked in ten rounds.
+/// Maximum nodes queried concurrently: a cluster of 300 nodes takes ten rounds.
 const ASKED_AT_ONCE: usize = 32;
-/// The live list of nodes is asked again after this time.
+/// How long the live node list is cached.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// How long things may take.
+/// A prober's timeouts and TLS settings.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// For one question to one node.
+    /// For one query to one node.
     pub probe: Duration,
     /// For one part of a chunk scan: a table of 10 million rows is built.
     pub scan: Duration,
     /// For starting and stopping data nodes and flushing caches.
     pub command: Duration,
-    /// For one call that changes a setting of this host's controller: it has ended by then, whether it was
-    /// answered or not.
+    /// For one call that changes a setting of this host's controller: it is over by then, with or without a reply.
     pub effect: Duration,
     /// TLS towards the nodes, where they have it on.
     pub tls: Option<Tls>,
@@ -187,20 +185,19 @@ impl Default for Options {
     }
 }
 
-/// How closely to look at the host.
+/// How thoroughly to probe the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Depth {
-    /// Cheap: what changes, and what was found out earlier.
+    /// Probes what changes quickly; the rest comes from the cache.
     Cheap,
-    /// Everything, as for a preflight: the backup is weighed, and the package of this version is
-    /// read through.
+    /// Everything, as for a preflight: the backup is measured, and the package of this version is verified.
     Full {
         /// The version, if there is one already.
         package: Option<DdbVersion>,
     },
 }
 
-/// Looks at one installation and its cluster. Clones share everything.
+/// Probes one installation and its cluster. Clones share all state.
 #[derive(Debug, Clone)]
 pub struct Prober(Arc<Inner>);
 
@@ -216,7 +213,7 @@ struct Inner {
     markers: logs::LogFollower,
     scanner: chunks::Scanner,
     used: features::UsageCache,
-    /// `getClusterPerf` is asked once at a time.
+    /// Serializes calls of `getClusterPerf`.
     cluster_turn: tokio::sync::Mutex<()>,
     host_cache: host::Cache,
 }
@@ -225,15 +222,15 @@ struct Inner {
 #[derive(Debug)]
 struct ProbeCache {
     places: ConfigPaths,
-    /// What the files said, their state then, and what had been seen here.
+    /// The parsed configuration files, with their stamp and the sites seen here at the time.
     configured: Option<(ConfigStamp, SeenSites, Arc<DdbConfig>)>,
-    /// Who runs here, or did: that stays true while it is down.
+    /// The sites of nodes that run here, or did: that stays true while they are down.
     seen: SeenSites,
     live: Option<(Instant, ConfiguredNodes)>,
-    /// Where nodes log, by what their processes said.
+    /// The nodes' log files, as seen from their processes.
     logs: BTreeMap<NodeAlias, PathBuf>,
     cluster_cfg: Option<cluster::ClusterCfg>,
-    /// What members of Raft groups had to reach, by kind and id of the group.
+    /// The catch-up targets of Raft group members, by kind and id of the group.
     groups: BTreeMap<(String, String), raft_groups::CatchUpTracker>,
     /// The next `startDataNode` names nodes by `host:port` first.
     starts_by_site: bool,
@@ -246,12 +243,12 @@ struct LocalFacts {
     pub(crate) configured: Arc<DdbConfig>,
 }
 
-/// Who is in the cluster.
+/// The cluster's nodes, and which of them are local.
 #[derive(Debug, Clone)]
 struct Topology {
     /// Every node, as the files name it or, without files, the live configuration.
     pub(crate) all: Vec<NodeSpec>,
-    /// This host's.
+    /// The nodes of this host.
     pub(crate) own: Vec<NodeSpec>,
     pub(crate) digest: Observed<String>,
     /// Processes of nodes that nobody configured.
@@ -259,7 +256,7 @@ struct Topology {
 }
 
 impl Prober {
-    /// Makes a prober; looks at nothing yet.
+    /// Creates a prober; probes nothing yet.
     pub fn new(
         host: HostId,
         installation: Arc<Installation>,
@@ -296,7 +293,7 @@ impl Prober {
         &self.0.installation
     }
 
-    /// Returns the connections, for others who speak to the same cluster.
+    /// The connection pool, for other clients of the same cluster.
     pub fn pool(&self) -> &Pool {
         &self.0.pool
     }
@@ -313,7 +310,7 @@ impl Prober {
         self.topology(&local).await.own
     }
 
-    /// Works out who is in the cluster and who is this host's own.
+    /// Determines the cluster's nodes, and which of them are this host's.
     async fn topology(&self, local: &LocalFacts) -> Topology {
         let configured = &local.configured;
         let (mut all, digest) = match &configured.nodes {
@@ -337,7 +334,7 @@ impl Prober {
         Topology { all, own, digest, strangers }
     }
 
-    /// Asks controllers for the live list of nodes, one after the other; remembers it for a while.
+    /// Queries the controllers in turn for the live node list; caches it for a while.
     async fn live_nodes(&self, configured: &DdbConfig) -> Result<ConfiguredNodes, String> {
         if let Some((at, nodes)) = &self.0.memo().live
             && at.elapsed() < LIVE_AGE_MAX
@@ -360,8 +357,8 @@ impl Prober {
         Err(why)
     }
 
-    /// Asks about many things at once, at most [`ASKED_AT_ONCE`] at a time; answers come in the order of the
-    /// things. Dropping the future cancels all.
+    /// Runs `ask` on each item concurrently, at most [`ASKED_AT_ONCE`] at a time; results keep the input order.
+    /// Dropping the future cancels all.
     async fn each<I, T, F>(&self, things: Vec<I>, ask: impl Fn(Self, I) -> F) -> Vec<T>
     where
         T: Send + 'static,
@@ -390,7 +387,7 @@ impl Inner {
         self.memo.lock()
     }
 
-    /// Looks at processes and files.
+    /// Probes local processes and configuration files.
     async fn local(self: &Arc<Self>) -> LocalFacts {
         let inner = Arc::clone(self);
         off_thread(move || inner.local_blocking()).await
@@ -401,7 +398,7 @@ impl Inner {
         let mut processes = Processes::probe(&self.installation);
         let (places, seen, known) = {
             let mut memo = self.memo();
-            // A running process says where its files are; that stays true while it is down.
+            // A running process shows where its files are; that stays true while it is down.
             for process in processes.found() {
                 memo.places.follow(process);
                 if let Some(role @ (NodeRole::Controller | NodeRole::DdbAgent)) = process.role {
@@ -410,7 +407,7 @@ impl Inner {
             }
             (memo.places.clone(), memo.seen.clone(), memo.configured.clone())
         };
-        // Files on a silent volume hang. Whoever needs the memo meanwhile must not.
+        // Files on an unresponsive volume hang, so the cache lock is not held here.
         let stamp = places.stamp();
         let is_settled =
             stamp.iter().flatten().all(|(_, _, changed, _)| config_files::is_settled(*changed));
@@ -441,7 +438,6 @@ impl Inner {
     }
 }
 
-/// Takes a result for a fact.
 fn fact<T>(result: Result<T, String>) -> Observed<T> {
     match result {
         Ok(value) => Observed::Known(value),
@@ -449,17 +445,17 @@ fn fact<T>(result: Result<T, String>) -> Observed<T> {
     }
 }
 
-/// Does what may block on a thread for that: there are only a few others.
+/// Runs work on the blocking pool: the runtime has only a few worker threads.
 async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     result_of(tokio::task::spawn_blocking(work).await).await
 }
 
-/// Takes the result of a task. A panic in it goes on here: the answers of the others are not the whole answer.
+/// Unwraps a task's result. A panic is resumed here, because the other tasks' results alone are incomplete.
 async fn result_of<T>(ended: Result<T, JoinError>) -> T {
     match ended {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // This process is ending, and nobody may act on half an answer.
+        // This process is shutting down, and nobody may act on a partial result.
         Err(_) => std::future::pending().await,
     }
 }
@@ -523,11 +519,11 @@ impl FactSource for Probers {
     }
 }
 
-// The version of the program on disk: a process that runs this very file tells it. It is kept in the state
-// folder, for a host whose nodes are all down when its agent is started again.
+// The version of the executable on disk, as reported by a process that runs that same file. It is persisted in the
+// state directory, for a host whose nodes are all down when its agent restarts.
 
 impl Inner {
-    /// What the executable on disk claims, by what this host's own nodes answered.
+    /// The version of the executable on disk, from the responses of this host's nodes.
     fn installed(
         &self,
         local: &LocalFacts,
@@ -558,7 +554,7 @@ impl Inner {
         }
     }
 
-    /// The version that a process of the same executable has told.
+    /// The version that a process of the same executable has reported.
     fn version_of_executable(&self, pid: u32) -> Option<DdbVersion> {
         let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
         let known = self.host_cache.state().installed.clone();
@@ -591,8 +587,7 @@ impl Inner {
 }
 
 impl Inner {
-    /// The log of a node: as its process says, or said when it last ran, or where the package's own scripts
-    /// put it.
+    /// A node's log file: that of its current or last process, or else where the package's own scripts put it.
     fn log_of(&self, local: &LocalFacts, spec: &NodeSpec) -> PathBuf {
         if let Some(log) = local.processes.of(spec).and_then(|process| process.log.clone()) {
             return log;
@@ -608,7 +603,7 @@ impl Inner {
         self.installation.work_dir.join("log").join(format!("{name}.log"))
     }
 
-    /// The error with which a node without a process ended; empty if its log has none.
+    /// The error that a node without a process exited with; empty if its log has none.
     fn last_words(&self, local: &LocalFacts, spec: &NodeSpec) -> String {
         if local.processes.state(spec) != ProcessState::Absent {
             return String::new();

@@ -1,4 +1,4 @@
-//! What one node answers: its version, readiness and leader, its settings, and the rights of our accounts.
+//! Queries one node: its version, readiness and leader, its settings, and the rights of our accounts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,14 +39,14 @@ pub struct NodeResponse {
     pub version: Observed<DdbVersion>,
     /// Whether it is ready to serve.
     pub ready: Observed<bool>,
-    /// For a controller: whom it takes for the leader.
+    /// For a controller: the leader that it reports.
     pub leader: Option<Observed<NodeAlias>>,
-    /// It answered, although perhaps in a form that cannot be read.
+    /// The node responded, although perhaps unreadably.
     pub answered: bool,
 }
 
 impl NodeResponse {
-    /// Nothing was found out, for this reason.
+    /// A response in which everything is unknown, for this reason.
     pub fn unknown(role: NodeRole, why: &str) -> Self {
         let leader = (role == NodeRole::Controller).then(|| Observed::Unknown(why.to_owned()));
         Self {
@@ -59,13 +59,13 @@ impl NodeResponse {
 }
 
 impl Prober {
-    /// Asks a node for its version, readiness and leader, now.
+    /// Queries a node for its version, readiness and leader, after refreshing the credentials.
     pub async fn ask(&self, spec: &NodeSpec) -> NodeResponse {
         self.0.pool.credentials().refresh();
         self.answer_of(spec).await
     }
 
-    /// The same within a look. Takes at most twice the deadline of a question, whatever the node does.
+    /// The same within a probe. Takes at most twice the query timeout, whatever the node does.
     pub(super) async fn answer_of(&self, spec: &NodeSpec) -> NodeResponse {
         let limit = self.0.options.probe * 2;
         match tokio::time::timeout(limit, self.answer_unlimited(spec)).await {
@@ -80,8 +80,8 @@ impl Prober {
     async fn answer_unlimited(&self, spec: &NodeSpec) -> NodeResponse {
         let version = match self.version_of(spec).await {
             Ok(version) => version,
-            // A node that does not even tell its version is not asked more: a hung one would cost
-            // the deadline each time.
+            // A node that does not even report its version gets no more queries: a hung one would cost a timeout each
+            // time.
             Err(error) => {
                 let mut answer = NodeResponse::unknown(spec.role, &error.describe());
                 if says_not_ready(&error) {
@@ -96,7 +96,7 @@ impl Prober {
                 let ready = self.controller_ready(spec, &leader).await;
                 NodeResponse { version, ready, leader: Some(fact(leader)), answered: true }
             }
-            // It answers: there is nothing else that it could be ready for.
+            // A DolphinDB agent that responds is ready.
             NodeRole::DdbAgent => {
                 NodeResponse { version, ready: Observed::Known(true), leader: None, answered: true }
             }
@@ -108,7 +108,7 @@ impl Prober {
         }
     }
 
-    /// Asks a function without arguments that guests may call too.
+    /// Calls a function without arguments that guests may call too.
     pub(super) async fn guest_function(
         &self,
         spec: &NodeSpec,
@@ -118,7 +118,7 @@ impl Prober {
         self.0.pool.ask_or_as_guest(spec, function, &[], &call).await
     }
 
-    /// Asks for the version. An answer without one is unknown, and no error.
+    /// Queries the version. A response without one is unknown, not an error.
     pub(super) async fn version_of(
         &self,
         spec: &NodeSpec,
@@ -135,7 +135,7 @@ impl Prober {
         Ok(version_in(&answer).map_or_else(unknown, Observed::Known))
     }
 
-    /// Asks functions that answer yes or no, until one does.
+    /// Tries boolean functions in order until one returns a value.
     async fn flag(&self, spec: &NodeSpec, functions: &[&Function]) -> Observed<bool> {
         let mut unknown = None;
         for function in functions {
@@ -156,7 +156,7 @@ impl Prober {
         unknown.map_or(Observed::Known(true), Observed::Unknown)
     }
 
-    /// A leader says itself whether it is initialised; a follower is ready when it follows one.
+    /// A leader reports whether it is initialised; a follower is ready when it follows a leader.
     async fn controller_ready(
         &self,
         spec: &NodeSpec,
@@ -168,7 +168,8 @@ impl Prober {
             }
             Ok(_) => match self.guest_function(spec, &IS_NODE_INITIALIZED).await {
                 Ok(value) if value.boolean() == Some(true) => Observed::Known(true),
-                // No source says that a follower ever answers `true`. Its log or the leader has to tell.
+                // No source says that a follower ever returns `true`. Its log or the leader has to show that it is
+                // ready.
                 Ok(value) => Observed::Unknown(answered("isNodeInitialized()", &value.excerpt())),
                 Err(error) if says_not_ready(&error) => Observed::Known(false),
                 Err(error) if error.call().is_some_and(Error::is_unknown_function) => {
@@ -182,8 +183,8 @@ impl Prober {
 }
 
 impl Inner {
-    /// Fills in what a node of this host answered unreadably. Its version is that of another process of the same
-    /// executable, and it is ready if its log says that its start is complete.
+    /// Fills in the unreadable parts of a local node's response. Its version is that of another process of the same
+    /// executable, and it is ready if its log has the start marker.
     pub(super) fn complete(
         &self,
         answer: &mut NodeResponse,
@@ -202,12 +203,12 @@ impl Inner {
     }
 }
 
-/// Tells whether a node says of itself that it is not ready.
+/// Whether the node itself reports that it is not ready.
 fn says_not_ready(error: &QueryError) -> bool {
     error.call().is_some_and(Error::is_not_ready)
 }
 
-/// Words an answer that cannot be used, so that an operator can judge it and repeat the query.
+/// Describes an unusable response, so that an operator can judge it and repeat the query.
 pub(super) fn answered(query: &str, excerpt: &str) -> String {
     format!("`{query}` answered `{}`", logs::masked(excerpt))
 }
@@ -220,7 +221,7 @@ pub(super) fn unreadable(query: &str, error: &QueryError) -> String {
     }
 }
 
-/// Finds the version in an answer of `version()`: the first word, or else the only one that looks like a version.
+/// Finds the version in the result of `version()`: the first word, or else the only one that looks like a version.
 fn version_in(answer: &str) -> Option<DdbVersion> {
     let words = answer.split(|c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '_'));
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
@@ -239,26 +240,25 @@ fn version_in(answer: &str) -> Option<DdbVersion> {
     DdbVersion::from_answer(&format!("{version} {}", words.join(" "))).ok()
 }
 
-// Where each own node keeps its state, and with it what a backup of this host would contain.
+// Where each local node stores its state, and so what a backup of this host would contain.
 //
-// Every node is asked for its own running configuration; only one that does not answer is worked
-// out from the files, and its parts say so. What belongs into a backup is decided by
-// `backup::find`, the same function that the backup step uses.
+// Every node is queried for its running configuration; only for one that does not respond is it derived from the files,
+// and its parts say so. `backup::find` decides what belongs in a backup, as it does for the backup step.
 
-/// Said in a part whose place comes from files.
+/// Appended to the description of a part whose path comes from the configuration files.
 const FROM_FILES: &str = " (place from the configuration files: the node does not answer)";
 
-/// Where one node keeps its state.
+/// A node's configuration, and where it stores its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeSettings {
-    /// The node, its home folder and its configuration.
+    /// The node, its home directory and its configuration.
     pub(super) source: NodeSource,
-    /// The node itself said so.
+    /// The settings come from the running node, not from files.
     pub(super) running: bool,
 }
 
 impl NodeSettings {
-    /// Asks a node.
+    /// Queries a running node for its settings.
     pub(super) async fn ask(
         pool: &Pool,
         spec: &NodeSpec,
@@ -280,7 +280,7 @@ impl NodeSettings {
                 (!text.is_empty()).then_some((key, text))
             })
             .collect();
-        // DolphinDB's agents are asked without a login, and a guest may not ask them this.
+        // DolphinDB's agents are queried without a login, and a guest may not call this.
         let home = match GET_HOME_DIR.on.has(spec.role) {
             true => pool.ask(spec, &GET_HOME_DIR, &[], call).await.ok(),
             false => None,
@@ -294,7 +294,7 @@ impl NodeSettings {
         Ok(Self { source, running: true })
     }
 
-    /// Works the settings out from the files.
+    /// Derives the settings from the configuration files.
     pub(super) fn from_files(
         installation: &Installation,
         configured: &DdbConfig,
@@ -322,7 +322,7 @@ impl NodeSettings {
     }
 }
 
-/// Reads `lanCluster` of a controller, which is on by default; none if it does not tell its configuration.
+/// Reads a controller's `lanCluster`, which is on by default; `None` if it does not report its configuration.
 pub(super) fn lan_cluster(nodes: &[NodeSettings], spec: &NodeSpec) -> Option<bool> {
     let node = nodes.iter().find(|node| node.source.spec == *spec && node.running)?;
     let value = node.get("lanCluster");
@@ -333,8 +333,8 @@ pub(super) fn lan_cluster(nodes: &[NodeSettings], spec: &NodeSpec) -> Option<boo
 /// The sources of a backup, each with its reported form.
 pub(super) type BackupParts = Vec<(BackupSource, BackupPart)>;
 
-/// Lists the parts of a backup, as the backup step selects them. Those that do not exist and need not
-/// are left out. Blocks for a few dozen look-ups of names.
+/// Lists the parts of a backup, as the backup step selects them. Optional parts that do not exist are omitted. Blocks
+/// for a few dozen path lookups.
 pub(super) fn parts(installation: &Installation, nodes: &[NodeSettings]) -> BackupParts {
     let source = InstallationSource {
         server_dir: installation.server_dir.clone(),
@@ -373,14 +373,14 @@ fn unit_files(installation: &Installation) -> Vec<PathBuf> {
     units.filter_map(found).collect()
 }
 
-// Whether the account that stops and starts nodes may do so: found out before it is needed. A host
-// whose data nodes were stopped and cannot be started again is the worst that a missing right can do.
+// Checks in advance that the account that stops and starts nodes has the right to. At worst a missing right leaves a
+// host whose data nodes were stopped and cannot be started again.
 
 /// What the account `operate` must be able to call. DolphinDB lets administrators do so only.
 const NEEDED: &str = "startDataNode";
 
-/// Asks one controller what the account may do; every one of a cluster knows the same accounts. A login
-/// that is refused is told by the accounts themselves.
+/// Queries one controller for the account's rights; all controllers of a cluster know the same accounts. A refused
+/// login is reported by the credentials instead.
 pub(super) async fn missing_rights(
     pool: &Pool,
     spec: &NodeSpec,
@@ -421,7 +421,7 @@ fn no_administrator(user: &str, file: &Path) -> Problem {
     }
 }
 
-/// Tells whether nothing was found out.
+/// Whether the rights could not be determined.
 pub(super) fn are_unknown(problems: &[Problem]) -> bool {
     problems.iter().any(|problem| problem.code == Code::FactUnknown)
 }

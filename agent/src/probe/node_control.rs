@@ -1,7 +1,7 @@
 //! The interface through which steps probe and command DolphinDB nodes.
 //!
-//! Steps decide by what they see here and on the host; they speak no protocol. The real one asks the
-//! nodes (`crate::probe`); the tests' one plays a small cluster.
+//! Steps decide by what they see here and on the host; they speak no protocol. The real implementation queries the
+//! nodes (`crate::probe`); the one in the tests fakes a small cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,9 +35,9 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalNode {
     pub spec: NodeSpec,
-    /// Its process, none if there surely is none.
+    /// Its process; `None` if it is known not to run.
     pub process: Option<ProcessIdentity>,
-    /// Where it logs, if its process says so.
+    /// Its log file, if known.
     pub log: Option<PathBuf>,
 }
 
@@ -46,22 +46,22 @@ pub struct LocalNode {
 pub struct NodeSelfReport {
     pub version: Observed<DdbVersion>,
     pub ready: Observed<bool>,
-    /// For a controller: whom it takes for the leader.
+    /// For a controller: the leader that it reports.
     pub leader: Option<Observed<NodeAlias>>,
-    /// Its start marker is in its log, behind the place that was marked.
+    /// Whether its log has the start marker after the marked position.
     pub start_marker: Observed<bool>,
-    /// It answered, although perhaps in a form that cannot be read.
+    /// The node responded, although perhaps unreadably.
     pub answered: bool,
 }
 
 /// Whether the leading controller accepted a request to start nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartRequestOutcome {
-    /// It took the order.
+    /// It accepted the request.
     Taken,
-    /// It did not, or could not be asked: nothing will come of it.
+    /// It refused, or could not be reached: the request has no effect.
     NotTaken(String),
-    /// Nobody knows whether something will come of it.
+    /// It is unknown whether the request will take effect.
     Unknown(String),
 }
 
@@ -71,29 +71,28 @@ pub trait NodeControl: Send + Sync + 'static {
     /// process of the installation is no configured node.
     fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>>;
 
-    /// S4 from here, now, by direct probes: may `gone` go (they and whatever of this host is down
-    /// already)?
+    /// Checks S4 from this host with fresh, direct probes: may the nodes in `gone` go down, together with those of this
+    /// host that are down already?
     fn guard<'a>(
         &'a self,
         ctx: &'a Context,
         gone: &'a [NodeAlias],
     ) -> Boxed<'a, Result<StepSummary, StepError>>;
 
-    /// Waits for the end of a count of the chunks that [`Self::guard`] has begun: in a large cluster it takes minutes,
-    /// and a guard has seconds. Tells whether one has ended.
+    /// Waits for a chunk scan that [`Self::guard`] has started: in a large cluster it takes minutes, and a guard has
+    /// seconds. Returns whether one finished.
     fn chunks_counted<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Looks afresh for what would keep the nodes of this host from starting again (S14), but for what an operator
-    /// set aside.
+    /// Re-probes what would keep this host's nodes from restarting (S14), except for checks that an operator overrode.
     fn obstacles<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>>;
 
-    /// Home folder and running configuration of each node of this host.
+    /// The home directory and running configuration of each node of this host.
     fn sources<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>>;
 
-    /// Asks data nodes to write out their caches and waits, bounded, for transactions and redo logs.
-    /// Returns what was seen; what could not be waited for is said there and is no error.
+    /// Asks data nodes to flush their caches, and waits a bounded time for transactions and redo logs. Whatever is
+    /// still pending is noted in the summary, and is not an error.
     fn flush<'a>(
         &'a self,
         ctx: &'a Context,
@@ -110,45 +109,45 @@ pub trait NodeControl: Send + Sync + 'static {
     /// What the nodes of this host hold only in memory.
     fn memory<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>>;
 
-    /// How many chunks the data nodes of this host have, those that tell it.
+    /// The chunk count of each data node of this host that reports one.
     fn chunks<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>>;
 
-    /// Tells whether DolphinDB copies the chunks of a host that stays away to others. Not if that is unknown.
+    /// Whether DolphinDB re-replicates the chunks of a host that stays offline. False if unknown.
     fn copies_chunks<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Tells whether each of these controllers says that it starts no stopped node by itself.
+    /// Whether each of these controllers confirms that it does not restart stopped nodes automatically.
     fn restarts_are_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// What a probe has found in this package of this version, if one has read it through and found it intact. May block.
+    /// A probe's cached inspection of this package and version, if it verified the package as intact. May block.
     fn inspected(&self, package: &Path, version: &DdbVersion) -> Option<Inspection>;
 
-    /// Asks the leading controller for the live settings, now; or says why they are unknown.
+    /// Queries the leading controller for the live settings. The error says why they are unknown.
     fn live_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<LiveSettings, String>>;
 
-    /// Remembers how far each node's log has been written, so that a later start marker is told from
-    /// an earlier one. What it returns is stored as it is.
+    /// Records the current end of each node's log, to tell a later start marker from an earlier one. The result is
+    /// stored verbatim.
     fn mark_logs<'a>(
         &'a self,
         ctx: &'a Context,
         nodes: &'a [LocalNode],
     ) -> Boxed<'a, Result<Value, StepError>>;
 
-    /// Tells whether a node still runs a startup script of the site, as far as its log says so. `marks` is what
-    /// [`Self::mark_logs`] returned.
+    /// Whether a node's log shows that it still runs a startup script of the site. `marks` is what [`Self::mark_logs`]
+    /// returned.
     fn runs_script<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Tells whether a node has written to its log since it was marked.
+    /// Whether a node has written to its log since it was marked.
     fn has_written<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Asks one node. `marks` is what [`Self::mark_logs`] returned, null if nothing was marked.
+    /// Probes one node. `marks` is what [`Self::mark_logs`] returned, null if nothing was marked.
     fn look<'a>(
         &'a self,
         ctx: &'a Context,
@@ -157,23 +156,21 @@ pub trait NodeControl: Send + Sync + 'static {
     ) -> Boxed<'a, NodeSelfReport>;
 }
 
-/// Gates that an operator may set aside.
+/// Checks that an operator may override.
 const CAPACITY_GATE: &str = "partition-capacity";
 const CHECKS_GATE: &str = "host-checks";
 const LICENCE_GATE: &str = "licence";
-/// How long transactions are waited for that were pending when a node was told to write out its
-/// caches. The engines do so by themselves every 30 and 60 s; what is left after that only makes the
-/// stop and the next start longer.
+/// How long to wait for transactions that were pending when a node was told to flush. The engines flush automatically
+/// every 30 and 60 s; what is left after that only makes the stop and the next start longer.
 const FLUSH_MAX: Duration = Duration::from_secs(75);
-/// The part of a step's remaining time that waiting for them may take.
+/// That wait may take at most the step's remaining time divided by this.
 const FLUSH_SHARE: u32 = 4;
 
-/// The nodes of one installation, for the steps.
+/// The nodes of one installation, as the steps see them through a prober.
 #[derive(Debug, Clone)]
 pub struct ProbedNodes(Prober);
 
 impl ProbedNodes {
-    /// Sees through a prober.
     pub const fn new(prober: Prober) -> Self {
         Self(prober)
     }
@@ -252,8 +249,8 @@ impl ProbedNodes {
         checks.chain(found.licence.into_iter().filter(|_| counts(LICENCE_GATE))).collect()
     }
 
-    /// Has the caches written out and waits, bounded, for what was pending then. Clients go on
-    /// writing meanwhile; what comes later is the stop's own affair.
+    /// Flushes the caches and waits a bounded time for what was pending then. Clients keep writing meanwhile; later
+    /// writes are left to the stop itself.
     async fn flushed(&self, ctx: &Context, nodes: &[NodeSpec]) -> Result<StepSummary, StepError> {
         let until = Instant::now() + FLUSH_MAX.min(ctx.remaining() / FLUSH_SHARE);
         let mut words = Vec::new();
@@ -273,7 +270,7 @@ impl ProbedNodes {
         Ok(text.into())
     }
 
-    /// The same for one node; what it does not answer is no reason not to stop it.
+    /// The same for one data node. A missing response is no reason not to stop it.
     async fn flushed_one(
         &self,
         ctx: &Context,
@@ -316,8 +313,8 @@ impl ProbedNodes {
         }
     }
 
-    /// What a data node does not answer is not compared. It is no urgent call: a node has one worker for those, which
-    /// also serves logins.
+    /// A data node that does not respond is omitted, and not compared. This is not an urgent call: a node has one
+    /// worker for those, which also serves logins.
     async fn own_chunks(&self) -> BTreeMap<NodeAlias, u64> {
         let (pool, call) = (self.0.pool(), CallOptions::plain(self.0.0.options.scan));
         let mut all = BTreeMap::new();
@@ -331,7 +328,7 @@ impl ProbedNodes {
         all
     }
 
-    /// Of every node or of none: a backup would be proven without the state of one that is missing here.
+    /// All or nothing: otherwise a backup would be verified without the state of a node that is missing here.
     async fn all_sources(&self) -> Result<Vec<NodeSource>, StepError> {
         let local = self.0.0.local().await;
         let topology = self.0.topology(&local).await;
@@ -370,8 +367,8 @@ impl ProbedNodes {
     }
 }
 
-/// The nodes of this host, also those that only their process shows to be its own, and that are down now: in
-/// `cluster.nodes` they have another name or network than their neighbours.
+/// The nodes of this host, plus the planned ones that are down now. Those may be recognizable as local only by their
+/// process, if `cluster.nodes` gives them another host name or network than their neighbours.
 fn own_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
     let Topology { all, own, .. } = topology;
     let same = |one: &NodeSpec, other: &NodeSpec| {
@@ -383,7 +380,7 @@ fn own_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
     all.into_iter().filter(is_here).collect()
 }
 
-/// What is said of a node whose caches were written out, but perhaps for those of some engines.
+/// Describes a node's flush, including the engines that refused.
 fn told(alias: &NodeAlias, refused: &[String]) -> String {
     if refused.is_empty() {
         return format!("`{alias}` has flushed");
@@ -399,7 +396,7 @@ struct LogMark {
     at: Option<(u64, u64, u64)>,
 }
 
-/// Notes where the logs end.
+/// Records where the logs end.
 fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
     let mut marks: BTreeMap<String, LogMark> = BTreeMap::new();
     for node in nodes {
@@ -415,8 +412,8 @@ fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
         .map_err(|error| StepError::new(Code::Internal, format!("log marks: {error}")))
 }
 
-/// The log of a node, and where its part since the mark begins. A process may log elsewhere than before: the whole
-/// of the new file is its own then.
+/// A node's log, and the marked position in it. If the process logs to another file than before, all of that file
+/// counts.
 fn place_of(node: &LocalNode, marks: &Value) -> Option<(PathBuf, Option<logs::LogPosition>)> {
     let mark: LogMark =
         serde_json::from_value(marks.get(node.spec.alias.as_str())?.clone()).ok()?;
@@ -427,8 +424,8 @@ fn place_of(node: &LocalNode, marks: &Value) -> Option<(PathBuf, Option<logs::Lo
     Some((log, since))
 }
 
-/// Looks for the start marker behind a mark. It stands in for a readiness flag that cannot be read. Data and compute
-/// nodes answer before their startup script has run, and write it afterwards.
+/// Searches for the start marker after a mark, as a substitute for an unreadable readiness flag. Data and compute nodes
+/// respond before their startup script has run, and write the marker afterwards.
 fn marked(markers: &logs::LogFollower, node: &LocalNode, marks: &Value) -> Observed<bool> {
     if node.spec.role == NodeRole::DdbAgent {
         return Observed::Unknown(
@@ -449,13 +446,13 @@ fn marked(markers: &logs::LogFollower, node: &LocalNode, marks: &Value) -> Obser
     }
 }
 
-/// Tells whether a log is not the file any more that was marked: a full one is renamed, perhaps days after the start.
+/// Whether a log is no longer the file that was marked: a full one is rotated, perhaps days after the start.
 fn is_another(log: &Path, since: Option<logs::LogPosition>) -> bool {
     let now = logs::LogPosition::of(log).ok().flatten();
     now.zip(since).is_none_or(|(now, then)| now.file != then.file || now.bytes < then.bytes)
 }
 
-/// Tells whether the process of a node has written its marker, to this log or to one that was renamed since.
+/// Whether a node's process has written its start marker, to this log or to one rotated since.
 fn has_written(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -> bool {
     let look = |process| markers.scan(&node.spec.alias, process, log);
     node.process.as_ref().map(look) == Some(Observed::Known(true))

@@ -1,5 +1,5 @@
-//! How far the members of Raft groups of data nodes are (S7). A member that was away fetches what it missed, and until
-//! then the group may have a majority of running members without having one that can take a write.
+//! The replication progress of the data nodes' Raft group members (S7). A member that was offline has to catch up.
+//! Until then the group may have a quorum of running members, but none that can commit a write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,29 +27,29 @@ use crate::{
     },
 };
 
-/// With more persisted stream tables than this a node is not asked how far they are.
+/// A node with more persisted stream tables than this is not queried for their progress.
 const TABLES_MAX: usize = 2_000;
-/// A write reaches the other members within milliseconds, so those that lack one are asked again after these pauses.
+/// A write reaches the other members within milliseconds, so lagging ones are queried again after these delays.
 const PAUSES: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300)];
-/// A member that had caught up lags behind again if it has not reached a number by the next look, which comes after 5 s.
-/// So it is noticed, too, if it was away between two looks.
+/// A member that had caught up counts as lagging again if it has not reached its target by the next probe, 5 s later.
+/// This also detects a member that was offline between two probes.
 const LAG_MAX: Duration = Duration::from_secs(4);
-/// After such a pause between two looks nothing is known any more.
+/// The tracked state is discarded after a gap this long between two probes.
 const FORGET: Duration = Duration::from_secs(30);
 
-/// Says why there is no comparison.
+/// The reason why MVCC groups are not compared.
 const MVCC_TELLS_NOTHING: &str = "DolphinDB does not tell how far members of MVCC groups are";
 
-/// Per table, the last index that it has of its Raft group's log.
+/// A node's last Raft log index, per table.
 type LastIndexes = BTreeMap<String, i64>;
 
 /// Why a node did not report its log indexes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum IndexQueryError {
-    /// It did not answer, or with an error that may pass.
+    /// It did not respond, or returned a possibly transient error.
     Silent,
-    /// It will never say it, for this reason.
+    /// A permanent failure, for this reason.
     Refused(String),
 }
 
@@ -81,14 +81,14 @@ pub(super) struct CatchUpTracker {
 /// Whether a member of a DolphinDB Raft group has caught up with its leader's log.
 #[derive(Debug, Default)]
 struct MemberProgress {
-    /// What the leader had, and when it was asked. It stays the same until the member has reached it.
+    /// The leader's indexes, and when they were queried. Fixed until the member has reached them.
     target: Option<(Instant, LastIndexes)>,
-    /// It has reached one since it was last away.
+    /// It has reached a target since it was last offline.
     caught_up: bool,
 }
 
 impl CatchUpTracker {
-    /// Begins a look: `there` are the members that answer, besides the leader.
+    /// Begins a probe round: `there` are the members that respond, other than the leader.
     fn begin(
         &mut self,
         leader: &NodeAlias,
@@ -101,7 +101,7 @@ impl CatchUpTracker {
         }
         self.looked = Some(now);
         if self.leader.as_ref() != Some(leader) {
-            // What only the last leader had may never come.
+            // Entries that only the previous leader had may never arrive.
             self.members.values_mut().for_each(|member| member.target = None);
             self.leader = Some(leader.clone());
         }
@@ -114,8 +114,7 @@ impl CatchUpTracker {
         }
     }
 
-    /// Compares what a member has with what it had to reach. Tells what it lacks, and whether it makes sense to ask
-    /// again in a moment.
+    /// Compares a member's indexes with its target. If it lags, returns how, and whether to retry in a moment.
     fn compare(
         &mut self,
         alias: &NodeAlias,
@@ -140,13 +139,13 @@ impl CatchUpTracker {
     }
 }
 
-/// The function that tells who leads a group.
+/// The name of the DolphinDB function that returns a group's leader.
 pub(super) fn leader_of(group: &RaftGroup) -> &'static str {
     if group.kind == "mvcc" { GET_HA_MVCC_LEADER.name } else { GET_STREAMING_LEADER.name }
 }
 
 impl Prober {
-    /// Adds how far the members of the cluster's Raft groups are.
+    /// Adds the progress of the cluster's Raft groups to the facts.
     pub(super) async fn with_progress(&self, facts: ClusterFacts) -> ClusterFacts {
         let (Observed::Known(groups), Observed::Known(nodes)) = (&facts.raft_groups, &facts.nodes)
         else {
@@ -160,7 +159,7 @@ impl Prober {
         ClusterFacts { group_progress: Some(all), ..facts }
     }
 
-    /// Asks every member of every group who leads it.
+    /// Queries every member of every group for its leader.
     async fn leaders(
         &self,
         groups: &[RaftGroup],
@@ -211,7 +210,7 @@ impl Prober {
         groups.iter().enumerate().map(of).collect()
     }
 
-    /// Asks a member who leads its group; none while there is no leader.
+    /// Queries a member for its group's leader; `None` while there is no leader.
     async fn named(
         &self,
         group: &RaftGroup,
@@ -233,8 +232,8 @@ impl Prober {
         NodeAlias::new(alias).map(Some).map_err(|error| refused(format!("`{function}`: {error}")))
     }
 
-    /// Asks the leaders of streaming groups what they have, and then the other members until they have it too or the
-    /// pauses are over.
+    /// Queries the leaders of streaming groups for their indexes, then the other members until they have caught up or
+    /// the retries are exhausted.
     async fn compare(
         &self,
         all: &mut [GroupProgress],
@@ -292,7 +291,7 @@ impl Prober {
         }
     }
 
-    /// Notes what the members of a group lack. Returns those that may have it in a moment.
+    /// Records which members of a group lag. Returns those that may catch up in a moment.
     fn judge(
         &self,
         one: &mut GroupProgress,
@@ -327,7 +326,7 @@ impl Prober {
         again
     }
 
-    /// What a node has of each Raft group's tables, by the group's id.
+    /// A node's last indexes of each Raft group's tables, by group id.
     async fn kept_by_groups(
         &self,
         spec: &NodeSpec,
@@ -346,7 +345,7 @@ impl Prober {
         Ok(tables)
     }
 
-    /// How far a node is with each persisted stream table.
+    /// A node's last index of each persisted stream table.
     async fn numbers(&self, spec: &NodeSpec) -> Result<LastIndexes, IndexQueryError> {
         let names = self.persisted(spec).await?;
         self.told(spec, &names, catalogue::numbers_of_tables).await

@@ -1,4 +1,4 @@
-//! Whether DolphinDB's controllers start a stopped data node again by themselves.
+//! Whether DolphinDB's controllers restart a stopped data node automatically.
 
 use grayfin_types::host::NodeSpec;
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Prober {
-    /// Tells whether each controller confirms that its restart interval is 0. Any doubt is a no.
+    /// Whether each controller confirms that its restart interval is 0. False in case of any doubt.
     pub(super) async fn restarts_are_off(&self, controllers: &[NodeSpec]) -> bool {
         for controller in controllers {
             if self.confirmed_interval_s(controller).await != Some(0) {
@@ -25,7 +25,7 @@ impl Prober {
         let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
         match pool.ask(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call).await {
             Ok(seconds) => seconds.integer(),
-            // A version without this function cannot change the interval while it runs, so its configuration tells.
+            // A version without this function cannot change the interval at runtime, so its configured value holds.
             Err(error) if error.call().is_some_and(Error::is_unknown_function) => {
                 let answer = pool.ask(controller, &GET_CONFIG, &[], &call).await.ok()?;
                 let config = answer.dictionary()?;

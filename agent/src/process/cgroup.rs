@@ -1,15 +1,14 @@
-//! Control groups: remembering a node's own, and giving helpers one that can be emptied.
+//! Control groups: recording a node's own, and giving helpers one that can be killed as a whole.
 //!
-//! Everything here is as good as the machine allows. Where groups cannot be made or joined, helpers
-//! still have their supervisor, and nodes stay in the host agent's group (whose unit is shipped with
-//! `KillMode=process` for that reason).
+//! Everything here is best effort. Where cgroups cannot be created or joined, helpers still have their supervisor, and
+//! nodes stay in the host agent's cgroup (whose unit is shipped with `KillMode=process` for that reason).
 
 use std::{fs, io, path::PathBuf};
 
 use super::{path_of, scopes};
 use crate::files::volumes::{Mount, own_mounts};
 
-/// Where a process is, one line per hierarchy: `0::/system.slice/x.service`.
+/// A process's cgroups, one line per hierarchy: `0::/system.slice/x.service`.
 pub(super) fn cgroups_of(pid: u32) -> io::Result<String> {
     fs::read_to_string(path_of(pid, "cgroup"))
 }
@@ -34,14 +33,14 @@ pub(super) fn is_within(text: &str, group: &str) -> bool {
     })
 }
 
-/// Tells whether a line of `/proc/PID/cgroup` names a group of somebody who is logged in. With `KillUserProcesses=yes`
-/// all that is in it ends when they log out.
+/// Whether a line of `/proc/PID/cgroup` names the cgroup of a logged-in user. With `KillUserProcesses=yes` everything
+/// in it is killed at logout.
 pub(super) fn ends_with_login(line: &str) -> bool {
     line.splitn(3, ':').nth(2).is_some_and(|path| path.starts_with("/user.slice/"))
 }
 
-/// Files to which a pid must be written so that it joins the groups of a `/proc/PID/cgroup` text;
-/// those that exist, outlast a login and their node, and where this process is not already.
+/// The `cgroup.procs` files to write a pid to, to join the cgroups of a `/proc/PID/cgroup` text. Only cgroups that
+/// exist, outlive a login and their node, and do not already contain this process.
 pub(super) fn joins(text: &str) -> Vec<PathBuf> {
     let own = cgroups_of(std::process::id()).unwrap_or_default();
     let mounts = own_mounts();
@@ -71,14 +70,14 @@ pub(super) fn mount_of(mounts: &[Mount], controllers: &str) -> Option<PathBuf> {
     mounts.iter().find(fits).map(|mount| mount.place.clone())
 }
 
-/// A group of our own for helpers.
+/// A dedicated cgroup for helpers.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(super) path: PathBuf,
 }
 
 impl Group {
-    /// Makes or finds the group below our own; none where that is not possible.
+    /// Creates or opens the cgroup below our own; `None` if that is not possible.
     pub(crate) fn make(name: &str) -> Option<Self> {
         let group = Self::place(name)?;
         match fs::create_dir(&group.path) {
@@ -88,7 +87,7 @@ impl Group {
         }
     }
 
-    /// Finds a group that an earlier life of this process may have left.
+    /// Finds a cgroup that an earlier run of the host agent may have left.
     pub(super) fn left_over(name: &str) -> Option<Self> {
         Self::place(name).filter(|group| group.path.is_dir())
     }
@@ -101,7 +100,7 @@ impl Group {
         Some(Self { path })
     }
 
-    /// The file to which a process is written that joins.
+    /// The file to write a pid to, to join the cgroup.
     pub(super) fn join_file(&self) -> PathBuf {
         self.path.join("cgroup.procs")
     }
@@ -122,7 +121,7 @@ impl Group {
 
     /// Removes the empty group.
     pub(crate) fn remove(&self) {
-        // It may not be empty for a moment yet; the next helper uses it again.
+        // It may not be empty yet; the next helper reuses it.
         drop(fs::remove_dir(&self.path));
     }
 }

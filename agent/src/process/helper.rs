@@ -1,9 +1,8 @@
-//! Running the site's scripts so that nothing of them outlives the answer.
+//! Runs the site's scripts so that none of their processes outlives the call.
 //!
-//! Each runs in a session of its own under a supervisor to which all orphans fall (S8). Everything it
-//! starts carries a mark in its environment, and lives in a cgroup of its own where one can be made;
-//! so a later life of the host agent finds and ends what an earlier one left, even if the supervisor
-//! was killed too.
+//! Each runs in its own session under a supervisor that is the subreaper of all its orphans (S8). Everything it starts
+//! carries a mark in its environment, and lives in a dedicated cgroup where one can be created. So a restarted host
+//! agent finds and kills what an earlier one left, even if the supervisor was killed too.
 
 use std::{path::Path, time::Duration};
 
@@ -20,26 +19,26 @@ use crate::{
     },
 };
 
-/// How much of what a program said before its limit is told.
+/// How many characters from the end of a program's output are reported.
 const SAID_MAX: usize = 300;
 /// The variable that marks everything a helper starts.
 const MARK: &str = "GRAYFIN_HELPER";
 
-/// What is kept of a script's words: its beginning and its end.
+/// A script's output is truncated to its head and its tail.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// The end is what says how it went.
+/// The tail shows how the script went.
 const TAIL_BYTES_MAX: usize = 48 << 10;
 
 /// How long killed processes may take to be gone: they only have to be scheduled once, unless the
 /// kernel holds them in a disk's queue.
 const EMPTY_LIMIT: Duration = Duration::from_secs(10);
 
-/// Whose helpers they are: one host agent's for one installation.
+/// Identifies the helpers of one host agent for one installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scope(String);
 
 impl Scope {
-    /// Makes the scope of a state folder and a cluster.
+    /// The scope of a state directory and a cluster.
     pub fn new(state_dir: &Path, cluster: &str) -> Self {
         let mut hasher = Sha256::new();
         hasher.update(state_dir.as_os_str().as_encoded_bytes());
@@ -54,22 +53,22 @@ impl Scope {
     }
 }
 
-/// How a script ended.
+/// A script's exit status and output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HelperOutcome {
     /// `exit 0`, `exit 1`, `signal 9`.
     pub status: String,
-    /// What it said, without colours; the middle is left out if it said too much.
+    /// Its output, without colours; the middle is omitted if it is too long.
     pub output: String,
 }
 
 impl HelperOutcome {
-    /// Tells whether it ended with exit code 0.
+    /// Whether it exited with code 0.
     pub fn succeeded(&self) -> bool {
         self.status == "exit 0"
     }
 
-    /// Returns the end of what it said, on one line.
+    /// The end of its output, on one line.
     pub fn output_tail(&self) -> String {
         last_words(&self.output)
     }
@@ -80,22 +79,20 @@ impl HelperOutcome {
 pub struct Helper {
     launcher: Launcher,
     scope: Scope,
-    /// How long what a script leaves running may take to end before it is killed; by default it is killed at once.
+    /// The grace period for processes that a script leaves running; by default they are killed immediately.
     pub patience: Duration,
 }
 
 impl Helper {
-    /// Makes one.
     pub fn new(launcher: Launcher, scope: Scope) -> Self {
         Self { launcher, scope, patience: Duration::ZERO }
     }
 
-    /// Runs a script with `input` as what a person would type. Its input stays open behind that: a
-    /// question that nobody expected waits until the limit and is not answered by chance.
+    /// Runs a script with `input` on its stdin. Stdin stays open after that: an unexpected prompt blocks until the
+    /// timeout, and is not answered by accident.
     ///
-    /// When this returns, in whatever way, nothing that the script started is left, or the error
-    /// says what is. If the future is dropped the same happens a moment later; call
-    /// [`Self::sweep`] to be sure.
+    /// However this returns, no process that the script started is left, or the error lists them. If the future is
+    /// dropped the same happens a moment later; call [`Self::sweep`] to be sure.
     pub async fn run(
         &self,
         program: &Program,
@@ -152,7 +149,7 @@ impl Helper {
             child.wait().await
         };
         let ended = tokio::time::timeout_at(deadline, reading).await;
-        // The supervisor ends everything when this pipe closes, if it has not done so already.
+        // The supervisor kills everything when this pipe closes, if it has not done so already.
         drop(alive);
         match ended {
             Ok(ended) => {
@@ -166,7 +163,7 @@ impl Helper {
                 Err(Error::Failed { program: name.clone(), status, output })
             }
             Err(_) => {
-                // The sweep of the caller ends the supervisor if it does not end by itself.
+                // The caller's sweep kills the supervisor if it does not exit on its own.
                 drop(tokio::time::timeout(EMPTY_LIMIT, child.wait()).await);
                 let limit_ms = millis(limit);
                 let output = last_words(&words.text());
@@ -175,8 +172,8 @@ impl Helper {
         }
     }
 
-    /// Ends everything that helpers of this scope, of this or an earlier life of the host agent,
-    /// have left. `what` names it in the error. Returns how many were ended.
+    /// Kills every process that helpers of this scope have left, in this or an earlier run of the host agent. `what`
+    /// names the program in the error. Returns how many were killed.
     pub async fn sweep(&self, what: &str) -> Result<usize, Error> {
         let deadline = Instant::now() + EMPTY_LIMIT;
         let mut ended = 0;
@@ -235,7 +232,7 @@ pub struct TruncatedOutput {
 }
 
 impl TruncatedOutput {
-    /// Takes in what was said next.
+    /// Appends output.
     pub fn push(&mut self, bytes: &[u8]) {
         let room = HEAD_BYTES_MAX.saturating_sub(self.head.len()).min(bytes.len());
         let (first, rest) = bytes.split_at(room);
@@ -246,7 +243,7 @@ impl TruncatedOutput {
         self.tail.drain(..surplus);
     }
 
-    /// Returns what was said as plain text, the middle of too much left out.
+    /// The output as plain text, with the middle omitted if it is too long.
     pub fn text(&self) -> String {
         let mut text = plain(&decode_lines(&self.head));
         if self.left_out > 0 {
@@ -274,7 +271,7 @@ fn plain(text: &str) -> String {
     out
 }
 
-/// The end of what a program said, on one line.
+/// The end of a program's output, on one line.
 fn last_words(text: &str) -> String {
     let count = text.chars().count();
     let end: String = text.chars().skip(count.saturating_sub(SAID_MAX)).collect();

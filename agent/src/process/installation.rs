@@ -1,9 +1,9 @@
-//! Every process of one installation.
+//! Finds every process of one installation.
 //!
-//! A process belongs to the installation if its executable lies below the installation's folder, or
-//! in one of the folders beside it in which Grayfin keeps old and new software. That finds renamed
-//! executables, copies, and processes whose executable was replaced under them; it does not depend
-//! on arguments, users or names. What cannot be read is unknown, and unknown blocks.
+//! A process belongs to the installation if its executable is under the installation's directory, or in one of the
+//! sibling directories in which Grayfin stores old and new software. That finds renamed executables, copies, and
+//! processes whose executable was replaced under them; it does not depend on arguments, users or names. What cannot be
+//! read is unknown, and unknown blocks.
 
 use std::{
     fs, io,
@@ -17,30 +17,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::process::{self, Error, Stat, boot_id, identify};
 
-/// Folder in the installation where the executable is while nothing may be started.
+/// The directory in the installation that holds the executable while nothing may be started.
 pub const HELD: &str = ".grayfin-held";
 
-/// What the names of Grayfin's own folders beside and in an installation begin with.
+/// The name prefix of Grayfin's own directories in and next to an installation.
 pub const OWN_PREFIX: &str = ".grayfin-";
 
 /// A process that runs a DolphinDB installation's executable, known node or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstallationProcess {
-    /// Tells this process from any other one, before and after.
+    /// Distinguishes this process from any other, past or future.
     pub identity: ProcessIdentity,
     pub arguments: Vec<String>,
 }
 
 impl InstallationProcess {
-    /// One line for people. Arguments are left out: some sites pass passwords there.
+    /// A one-line description. Arguments are omitted: some sites pass passwords there.
     pub fn describe(&self) -> String {
         let mode = self.argument("-mode").unwrap_or("unknown mode");
         let deleted = if self.identity.executable_deleted { ", replaced on disk" } else { "" };
         format!("process {} ({mode}{deleted})", self.identity.pid)
     }
 
-    /// Tells whether it is a terminal: the server's executable as a client of a node. Operators have one open for days,
-    /// and cron runs scripts with it. Whatever says its mode may be a node, and counts as one.
+    /// Whether it is a terminal: the server's executable used as a client of a node. Operators leave one open for days,
+    /// and cron runs scripts with it. Any process with `-mode` may be a node, and counts as one.
     fn is_terminal(&self) -> bool {
         self.argument("-remoteHost").is_some() && self.argument("-mode").is_none()
     }
@@ -57,20 +57,20 @@ pub(crate) fn behind<'a>(words: &'a [impl AsRef<str>], option: &str) -> Option<&
     words.get(at + 1).map(AsRef::as_ref)
 }
 
-/// Lists the processes of the installation in `server_dir`, whose executable has this name. Terminals are left out:
-/// they are no nodes, and have no files of the database open.
+/// Lists the processes of the installation in `server_dir`, whose executable has this name. Terminals are omitted: they
+/// are not nodes, and have no database files open.
 pub fn members(server_dir: &Path, executable: &str) -> Result<Vec<InstallationProcess>, Error> {
     let mut all = with_terminals(server_dir, executable)?;
     all.retain(|member| !member.is_terminal());
     Ok(all)
 }
 
-/// The same with terminals: all that a stop script of the site may end.
+/// The same with terminals: everything that a site's stop script may kill.
 pub fn with_terminals(
     server_dir: &Path,
     executable: &str,
 ) -> Result<Vec<InstallationProcess>, Error> {
-    // With a hiding `/proc` other users' processes would just not be there.
+    // With `hidepid` on `/proc`, other users' processes would silently be missing.
     if let Err(e) = fs::read(process::path_of(1, "stat")) {
         return Err(Error::Unknown(format!("`/proc` hides processes: {e}; run as root")));
     }
@@ -86,7 +86,7 @@ pub fn with_terminals(
     Ok(all)
 }
 
-/// How long a process may be without arguments: they are set last in its making.
+/// How long a new process may have no arguments: they are set last during exec.
 const UNFINISHED_MAX: Duration = Duration::from_millis(100);
 
 fn member(pid: u32) -> Result<Option<InstallationProcess>, Error> {
@@ -114,7 +114,7 @@ struct ExecutableLocations {
     /// interlock keeps it.
     inodes: Vec<(u64, u64)>,
     namespace: Option<PathBuf>,
-    /// Device and inode of our root folder.
+    /// Device and inode of our root directory.
     root: Option<(u64, u64)>,
 }
 
@@ -138,7 +138,7 @@ impl ExecutableLocations {
                 let is_known = || self.inode_of(pid).is_some_and(|it| self.inodes.contains(&it));
                 Ok(self.has_our_root(pid) && self.covers(&path) || is_known())
             }
-            // Kernel threads and zombies have no executable; others have ended.
+            // Kernel threads and zombies have no executable; others have exited.
             Err(e) if process::is_gone(&e) => Ok(false),
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => self.suspects(pid),
             Err(e) => Err(Error::at("read", process::path_of(pid, "exe"))(e)),
@@ -164,7 +164,7 @@ impl ExecutableLocations {
         theirs.is_none() || self.namespace.is_none() || theirs == self.namespace
     }
 
-    /// A service with a `/tmp` of its own has other mounts, and the same root folder: paths mean the same there.
+    /// A service with a private `/tmp` has other mounts but the same root directory: paths mean the same there.
     fn has_our_root(&self, pid: u32) -> bool {
         let theirs = fs::metadata(process::path_of(pid, "root"));
         theirs.is_ok_and(|it| Some((it.dev(), it.ino())) == self.root)
@@ -174,8 +174,8 @@ impl ExecutableLocations {
         fs::metadata(process::path_of(pid, "exe")).ok().map(|m| (m.dev(), m.ino()))
     }
 
-    /// Without the right to see the executable: arguments are readable for everybody. One that may
-    /// be ours makes the whole answer unknown.
+    /// The fallback without permission to read the executable link: arguments are world-readable. A process that may be
+    /// ours makes the whole result unknown.
     fn suspects(&self, pid: u32) -> Result<bool, Error> {
         let Ok(arguments) = process::arguments(pid) else { return Ok(false) };
         let program = arguments.first().map(Path::new);
@@ -189,25 +189,25 @@ impl ExecutableLocations {
     }
 }
 
-// What came of a start command: whether it, or anything that it started, still lives.
+// Tracks whether a start command, or anything that it started, is still alive.
 //
-// A start script may wait before its node appears: for a volume, for the site's own checks. Started a
-// second time meanwhile it would bring up two nodes on the same files.
+// A start script may wait before its node appears: for a volume, or for the site's own checks. Started a second time
+// meanwhile, it would bring up two nodes on the same files.
 
 /// The session of a start command. All processes that it started are in this session, or are children of
 /// such processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessSession {
-    /// The boot in which it was begun; numbers mean nothing in another one.
+    /// The boot in which the session began; pids mean nothing in another one.
     boot_id: String,
-    /// The process that began it, and gave it its number.
+    /// The session id: the pid of the session leader.
     session: u32,
     /// When that process started.
     start_ticks: u64,
 }
 
 impl ProcessSession {
-    /// The session that a process is about to begin.
+    /// The session that a process is about to create.
     pub(super) fn begun_by(pid: u32) -> Result<Self, Error> {
         let path = process::path_of(pid, "stat");
         let stat = process::stat(pid).map_err(Error::at("read", &path))?;
@@ -216,8 +216,8 @@ impl ProcessSession {
         Ok(Self { boot_id, session: pid, start_ticks: stat.start_ticks })
     }
 
-    /// Finds a living process of the start command. None if it has ended for good. `nodes` are DolphinDB's
-    /// nodes: they, and what they started, do not count.
+    /// Finds a live process of the start command; `None` if all have exited. `nodes` are the pids of DolphinDB's nodes:
+    /// they and their descendants do not count.
     pub fn living(&self, nodes: &[u32]) -> Result<Option<u32>, Error> {
         if boot_id().ok().as_ref() != Some(&self.boot_id) {
             return Ok(None);
@@ -232,13 +232,13 @@ impl ProcessSession {
     }
 
     fn first_of(&self, all: &[Stat], nodes: &[u32]) -> Option<u32> {
-        // The number is free for others once the session is empty.
+        // The session id can be reused as a pid once the session is empty.
         let taken = |stat: &Stat| stat.pid == self.session && stat.start_ticks != self.start_ticks;
         if all.iter().any(taken) {
             return None;
         }
         let spared = with_descendants(all, nodes.to_vec());
-        // The launcher itself stays for a moment, to see how the command ends.
+        // The launcher itself stays for a moment, to collect the command's exit status.
         let members =
             all.iter().filter(|stat| stat.session == self.session && stat.pid != self.session);
         let family = with_descendants(all, members.map(|stat| stat.pid).collect());
@@ -246,7 +246,7 @@ impl ProcessSession {
     }
 }
 
-/// Adds everything that comes of these processes.
+/// Adds all descendants of these processes.
 pub(super) fn with_descendants(all: &[Stat], mut family: Vec<u32>) -> Vec<u32> {
     let mut at = 0;
     while let Some(parent) = family.get(at).copied() {
@@ -258,7 +258,7 @@ pub(super) fn with_descendants(all: &[Stat], mut family: Vec<u32>) -> Vec<u32> {
     family
 }
 
-/// Names a process for people, without its arguments: some sites pass passwords there.
+/// Describes a process without its arguments: some sites pass passwords there.
 pub fn describe(pid: u32) -> String {
     match process::status(pid) {
         Ok(status) => format!("process {pid} (`{}`)", status.name),

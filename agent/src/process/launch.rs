@@ -1,10 +1,9 @@
-//! Starting programs apart from the host agent.
+//! Starts programs isolated from the host agent.
 //!
-//! A node that we start must survive us, and must not inherit our session, limits, umask or cgroup:
-//! it hands all of them on to what it starts. A script that we run must be ended together with
-//! everything it started. Both need work between fork and exec, which safe Rust does not offer; so
-//! the host agent's own executable is started once more as a small single-threaded program
-//! that does this work and then becomes, or watches over, the wanted program.
+//! A node that we start must survive us, and must not inherit our session, limits, umask or cgroup: it passes all of
+//! them on to what it starts. A script that we run must be killed together with everything it started. Both need work
+//! between fork and exec, which safe Rust does not offer. So the host agent's own executable is started again as a
+//! small single-threaded launcher, which does this work and then execs or supervises the program.
 
 mod elf;
 
@@ -39,32 +38,32 @@ use crate::process::{
 /// First argument that makes the executable a launcher.
 pub const LAUNCH: &str = "launch";
 
-/// First argument of the stage that becomes the program.
+/// First argument of the stage that execs the program.
 pub const BECOME: &str = "become";
 
-/// What a program that is on its own ended with is written here if it ends soon: beside its words.
+/// The file next to `output` that gets a detached program's exit status, if it exits soon.
 fn end_file(output: &Path) -> PathBuf {
     output.with_extension("end")
 }
 
-/// Tells whether a program that was started with this file for its words has ended with an error.
+/// Whether the program that was started with this output file has exited with an error.
 pub fn exited_with_error(output: &Path) -> bool {
     fs::read_to_string(end_file(output)).is_ok_and(|how| how != "exit 0")
 }
 
-/// The longest order to a launcher: an environment can be 2 MiB at most by the kernel's limits.
+/// The size limit of a launch request: the kernel limits an environment to 2 MiB.
 const ORDER_BYTES_MAX: usize = 4 << 20;
 
 /// What is run, and as whom.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// The program and its arguments; a bare name is looked for in the environment's `PATH`.
+    /// The program and its arguments; a bare name is searched in the environment's `PATH`.
     pub arguments: Vec<String>,
-    /// Where it works.
+    /// Its working directory.
     pub folder: PathBuf,
     /// Its whole environment.
     pub environment: Vec<(String, String)>,
-    /// As whom; none for ourselves.
+    /// The user to run as; `None` for ourselves.
     pub owner: Option<Owner>,
     /// File mode mask.
     pub umask: Option<u32>,
@@ -88,7 +87,7 @@ impl Program {
         }
     }
 
-    /// Sets one variable, in place of an earlier value.
+    /// Sets an environment variable, replacing an earlier value.
     #[must_use]
     pub fn with(mut self, name: &str, value: &str) -> Self {
         self.environment.retain(|(n, _)| n != name);
@@ -113,17 +112,17 @@ pub(crate) struct LaunchRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LaunchMode {
-    /// It is left alone; its words go to this file.
+    /// It runs on its own; its output goes to this file.
     Detached {
         /// The file, appended to.
         output: PathBuf,
     },
-    /// It is a helper: these words are its input, and it ends with all its children when our end of
-    /// the launcher's input is closed.
+    /// It is a helper: it gets this input, and is killed with all its children when our end of the launcher's stdin is
+    /// closed.
     Supervised {
-        /// Input; stays open behind it.
+        /// Written to its stdin, which stays open afterwards.
         input: String,
-        /// How long what it leaves running may take to end before it is killed.
+        /// The grace period for processes that it leaves running, before they are killed.
         patience: Duration,
     },
 }
@@ -147,18 +146,18 @@ impl Launcher {
         Self { program: program.to_path_buf() }
     }
 
-    /// Starts a program that is then on its own; returns its pid. What it says goes to `output`.
+    /// Starts a detached program and returns its pid. Its output goes to `output`.
     pub async fn start(&self, program: &Program, output: &Path) -> Result<u32, Error> {
         self.prepare()?.start(program, output).await
     }
 
-    /// Starts a launcher that waits for its order. It ends without one if we end first, so whatever comes
-    /// of the order can be written down before it is given.
+    /// Spawns a launcher that waits for its request. It exits without one if we exit first, so its session can be
+    /// recorded before the request is sent.
     pub fn prepare(&self) -> Result<IdleLauncher, Error> {
         Ok(IdleLauncher { child: self.run(&[])? })
     }
 
-    /// Starts a launcher and gives it its order. Its standard input stays open.
+    /// Spawns a launcher and sends it its request. Its standard input stays open.
     pub(crate) async fn spawn(
         &self,
         order: &LaunchRequest,
@@ -192,7 +191,7 @@ pub struct IdleLauncher {
 }
 
 impl IdleLauncher {
-    /// The session in which everything will be that comes of its order.
+    /// The session that will contain every process started by its request.
     pub fn family(&self) -> Result<ProcessSession, Error> {
         let pid = self.child.id();
         pid.map_or_else(
@@ -201,9 +200,9 @@ impl IdleLauncher {
         )
     }
 
-    /// Starts a program that is then on its own; returns its pid. What it says goes to `output`.
+    /// Starts a detached program and returns its pid. Its output goes to `output`.
     pub async fn start(mut self, program: &Program, output: &Path) -> Result<u32, Error> {
-        // What the last one ended with says nothing about this one.
+        // The previous program's exit status says nothing about this one.
         drop(fs::remove_file(end_file(output)));
         let manner = LaunchMode::Detached { output: output.to_path_buf() };
         give(&mut self.child, &LaunchRequest { program: program.clone(), manner }).await?;
@@ -215,7 +214,7 @@ impl IdleLauncher {
             BufReader::new(out.take(4096)).read_line(&mut answer).await.map_err(run)?;
         }
         if let Ok(pid) = answer.trim().parse() {
-            // The launcher stays for a moment, to see whether the program ends.
+            // The launcher stays for a moment, to see whether the program exits.
             return Ok(pid);
         }
         let mut complaint = String::new();
@@ -227,7 +226,6 @@ impl IdleLauncher {
     }
 }
 
-/// Gives a launcher its order.
 async fn give(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
     let name = order.program.display();
     let run = |source| Error::Run { program: name.clone(), source };
@@ -240,22 +238,22 @@ async fn give(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
     Ok(())
 }
 
-// The small program between the host agent and what it starts.
+// The launcher process, between the host agent and what it starts.
 //
-// It is single-threaded until it starts what it was asked for (the supervising one then has a
-// second thread that waits for its input to end), because user, group and limits are properties of
-// threads in Linux. It never prints what it was given: an environment can hold secrets.
+// It is single-threaded until it starts the requested program (a supervisor then has a second thread that waits for EOF
+// on its input), because user, group and limits are per-thread properties in Linux. It never prints its request: an
+// environment can hold secrets.
 
 /// Exit code of a launcher that could not do what it was asked for; shells use it for "not found".
 const FAILED: u8 = 127;
 
-/// How long a program may be busy, because somebody writes it or did so a moment ago.
+/// How long exec is retried on `ETXTBSY`: somebody is writing the file, or did so a moment ago.
 const BUSY_MAX: Duration = Duration::from_secs(10);
 
-/// How long it is watched whether a program ends that is on its own: start scripts take a moment.
+/// How long a detached program is watched for an exit: start scripts take a moment.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 
-/// Between two tries to start such a program.
+/// The delay between exec retries, and between polls for an exit.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Call this first in `main`, before any thread is started. Returns the exit code if this process
@@ -270,7 +268,7 @@ pub fn entry() -> Option<ExitCode> {
     Some(match done {
         Ok(code) => code,
         Err(e) => {
-            // Standard error is a pipe to the host agent, or the file for the program's words.
+            // Standard error is a pipe to the host agent, or the program's output file.
             drop(writeln!(io::stderr(), "{e}"));
             ExitCode::from(FAILED)
         }
@@ -301,34 +299,34 @@ fn launch() -> io::Result<ExitCode> {
     }
 }
 
-/// The stage that becomes the program, once it has read the order.
+/// The command for the stage that reads the request and execs the program.
 fn becoming() -> Command {
     let mut stage = Command::new("/proc/self/exe");
     stage.arg0("grayfin-agent").arg(BECOME).stdin(Stdio::piped());
     stage
 }
 
-/// Makes this process the head of a session of its own: signals to the host agent's group or
-/// terminal do not reach it.
+/// Makes this process the leader of a new session: signals to the host agent's process group or terminal do not reach
+/// it.
 fn leave_session() {
     match rustix::process::setsid() {
-        // Head of a session already.
+        // An error means that it is a leader already.
         Ok(_) | Err(_) => {}
     }
 }
 
-/// Runs the program; afterwards everything that came of it is ended. When our input ends, it is killed at once.
+/// Runs the program, then kills all its descendants. On EOF of our input, it is killed immediately.
 fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCode> {
-    // Orphans of the program become our children, whatever sessions and groups they make.
+    // Orphans of the program become our children, whatever sessions and groups they create.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let mut child = becoming().stderr(io::stdout().as_fd().try_clone_to_owned()?).spawn()?;
     let mut pipe = child.stdin.take();
     if let Some(pipe) = &mut pipe {
-        // It may end without reading.
+        // It may exit without reading.
         drop(pipe.write_all(line).and_then(|()| pipe.write_all(input.as_bytes())));
     }
     std::thread::spawn(|| {
-        // The host agent says nothing more; the end of this means that it is gone or wants us to end.
+        // The host agent sends nothing more; EOF means that it is gone or wants us to exit.
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
         end_descendants(process::StopSignal::Kill);
     });
@@ -342,7 +340,7 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits a while for the end of a program. Only its parent learns how it ended.
+/// Waits a bounded time for a program to exit. Only its parent gets the exit status.
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
 fn watched(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
     let until = Instant::now() + WATCH_MAX;
@@ -364,7 +362,7 @@ fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// Tells all that is left to end, once, and waits until it has, or for so long.
+/// Sends SIGTERM once to all remaining descendants, and waits up to `patience` for them to exit.
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
 fn end_in_order(patience: Duration) {
     let until = Instant::now() + patience;
@@ -378,8 +376,8 @@ fn end_in_order(patience: Duration) {
     }
 }
 
-/// Kills until this process has no children left. As everything that a descendant leaves behind
-/// becomes our child, none means that nothing is left at all.
+/// Kills until this process has no children left. Every orphaned descendant becomes our child, so no children means no
+/// descendants.
 fn empty() {
     loop {
         end_descendants(process::StopSignal::Kill);
@@ -395,13 +393,13 @@ fn end_descendants(how: process::StopSignal) {
     let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
     for pid in with_descendants(&all, vec![std::process::id()]).into_iter().skip(1) {
         if let Ok(Some(identity)) = identify(pid) {
-            // One that ended or changed meanwhile is met again in the next round.
+            // One that exited or changed meanwhile is handled in the next round.
             drop(process::send_signal(&identity, how));
         }
     }
 }
 
-/// Takes on everything that belongs to the program, then becomes it.
+/// Applies the program's cgroups, limits, umask and user, then execs it.
 fn become_program() -> io::Result<ExitCode> {
     let order: LaunchRequest = serde_json::from_slice(&read_line()?)?;
     let program = order.program;
@@ -423,9 +421,9 @@ fn become_program() -> io::Result<ExitCode> {
     Err(io::Error::new(why.kind(), format!("start `{name}`: {why}")))
 }
 
-/// Becomes a program; returns why that is not possible. Nobody can start a file that somebody has
-/// open for writing. A script of the site may just be saved, and what its writer has started
-/// meanwhile has the file open until it runs: both pass.
+/// Execs a program; returns only the error. Retries while the file is open for writing (`ETXTBSY`). A site's script may
+/// just be getting saved, and a child that its writer forked meanwhile holds the file open until it execs: both are
+/// transient.
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
 fn exec(command: &mut Command) -> io::Error {
     let until = Instant::now() + BUSY_MAX;
@@ -512,7 +510,7 @@ pub(crate) mod tests {
         *,
     };
 
-    /// The smallest library that names these.
+    /// The smallest ELF library with this dynamic string table.
     pub(crate) fn library(names: &[u8]) -> Vec<u8> {
         let (dynamic, begin, address) = (176_u64, 224_u64, 0x4000_u64);
         let all = begin + names.len() as u64;

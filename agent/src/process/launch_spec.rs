@@ -16,7 +16,7 @@ use crate::process::{
     launch::{self, Program},
 };
 
-/// Variables that tell a process about its own start; they would lie to another one.
+/// Variables that describe one particular start; they would be wrong for another process.
 const NOT_INHERITED: [&str; 12] = [
     "_",
     "INVOCATION_ID",
@@ -38,11 +38,11 @@ pub struct LaunchSpec {
     pub spec: NodeSpec,
     /// The boot in which the process was seen; a pid means nothing in another one.
     pub boot_id: String,
-    /// Its process; none if it did not run.
+    /// Its process; `None` if it was not running.
     pub identity: Option<ProcessIdentity>,
     /// Its systemd unit; empty if it has none.
     pub unit: String,
-    /// As whom it runs.
+    /// The user that it runs as.
     pub owner: Owner,
     /// File mode mask.
     pub umask: u32,
@@ -53,7 +53,7 @@ pub struct LaunchSpec {
 }
 
 impl LaunchSpec {
-    /// Reads how a running process runs.
+    /// Captures the launch settings of a running process.
     pub fn of(
         spec: &NodeSpec,
         identity: &ProcessIdentity,
@@ -64,7 +64,8 @@ impl LaunchSpec {
         let status =
             process::status(pid).map_err(Error::at("read", process::path_of(pid, "status")))?;
         if unit.is_empty() && matches!(spec.role, NodeRole::Controller | NodeRole::DdbAgent) {
-            // It is kept by itself; without it we would start the node in another way.
+            // The environment is stored separately, but must be readable: without it we would start the node
+            // differently.
             process::environment(pid)
                 .map_err(Error::at("read", process::path_of(pid, "environ")))?;
         }
@@ -83,7 +84,7 @@ impl LaunchSpec {
         })
     }
 
-    /// What is assumed for a node that did not run.
+    /// The defaults for a node that was not running.
     pub fn assumed(spec: &NodeSpec, owner: Owner, boot_id: &str) -> Self {
         Self {
             spec: spec.clone(),
@@ -97,7 +98,7 @@ impl LaunchSpec {
         }
     }
 
-    /// Reads the environment of the node's process, without what belongs to its own start.
+    /// Reads the environment of the node's process, without the variables of that particular start.
     pub fn environment(&self) -> Vec<(String, String)> {
         let all = self.identity.as_ref().and_then(|i| process::environment(i.pid).ok());
         all.unwrap_or_default().into_iter().filter(|(name, _)| is_inherited(name)).collect()
@@ -122,7 +123,7 @@ impl LaunchSpec {
     }
 }
 
-/// Adds what a login would set and is not there: `ps`-based scripts need `USER`.
+/// Adds the missing variables that a login would set: `ps`-based scripts need `USER`.
 pub fn account_environment(mut program: Program, uid: u32) -> Program {
     let account = Account::of(uid);
     let (name, home, shell) = account.map_or_else(
@@ -146,8 +147,8 @@ fn is_inherited(name: &str) -> bool {
     !NOT_INHERITED.contains(&name) && !name.starts_with("GRAYFIN_") && !name.starts_with("WATCHDOG")
 }
 
-/// The start scripts put their folder in front of the search path each time; after some upgrades it
-/// would be there many times.
+/// The start scripts prepend their directory to the search path each time; after several upgrades it would be there
+/// many times.
 fn dedup_search_paths(environment: &mut [(String, String)]) {
     for (name, value) in environment {
         if name == "LD_LIBRARY_PATH" {
@@ -162,7 +163,7 @@ fn dedup_search_paths(environment: &mut [(String, String)]) {
     }
 }
 
-/// How many files a process may open, and how many it may allow itself; none for no limit.
+/// A process's soft and hard limits on open files; `None` for unlimited.
 pub(crate) fn open_files(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
     let text = fs::read_to_string(process::path_of(pid, "limits")).ok()?;
     let line = text.lines().find(|line| line.starts_with("Max open files"))?;
@@ -175,8 +176,7 @@ fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
     };
     text.lines()
         .filter_map(|line| {
-            // The name has words, the columns are as wide as they like: the name ends before the
-            // first value.
+            // Names contain spaces and column widths vary: the name ends before the first value.
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             let at = words.iter().position(|word| value(word).is_some())?;
             let name = words.get(..at)?.join(" ");

@@ -1,14 +1,15 @@
-//! Processes of this host: which they are, ending exactly those, starting them as they ran before,
-//! and running the site's scripts so that nothing of them is left behind.
+//! Processes of this host: identifying them, signalling exactly those, restarting them as they ran before, and running
+//! the site's scripts so that they leave no process behind.
 //!
-//! This file says which process it is (a pid alone is not enough, S6), and ends exactly that one.
+//! This file identifies a process (a pid alone is not enough, S6), and signals exactly that one.
 //!
-//! - [`installation`]: every process of one DolphinDB installation, or the reason why that is unknown; whether a
-//!   start command, or anything of it, still lives.
-//! - [`launch_spec`]: how a node runs, captured before it is stopped. [`permissions`]: what its account may do with a file.
-//! - [`launch`]: a small program of our own that starts a node outside our session, limits and cgroup.
-//! - `helper`: the site's scripts, each in a session of its own under a supervisor that empties it.
-//! - [`units`] speaks to systemd; [`scopes`] has it stop the nodes that we started at a reboot.
+//! - [`installation`]: every process of one DolphinDB installation, or the reason why that is unknown; whether a start
+//!   command, or any descendant of it, is still alive.
+//! - [`launch_spec`]: how a node runs, captured before it is stopped. [`permissions`]: what its account may do with a
+//!   file.
+//! - [`launch`]: our own small launcher, which starts a node outside our session, limits and cgroup.
+//! - `helper`: the site's scripts, each in its own session under a supervisor that kills what is left.
+//! - [`units`] talks to systemd; [`scopes`] has it stop the nodes that we started at a reboot.
 
 mod cgroup;
 mod helper;
@@ -60,14 +61,14 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of a file, or of a link itself.
+    /// The owner of a file; does not follow a symlink.
     pub fn of_file(path: &Path) -> Result<Self, Error> {
         let found = fs::symlink_metadata(path).map_err(Error::at("look at", path))?;
         let groups = Account::of(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
         Ok(Self::with_groups(found.uid(), found.gid(), groups))
     }
 
-    /// An account of this host.
+    /// Looks up an account of this host.
     pub fn named(name: &str) -> Result<Self, Error> {
         let account = Account::named(name)?;
         Ok(Self::with_groups(account.uid, account.gid, account.groups()?))
@@ -81,16 +82,16 @@ impl Owner {
     }
 }
 
-/// Why something with processes did not work.
+/// Why a process operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{action} `{}`", path.display())]
     Io {
         /// What was being done.
         action: &'static str,
-        /// With what.
+        /// The path that it was done on.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -105,14 +106,14 @@ pub enum Error {
         pid: u32,
         /// The signal's name.
         signal: &'static str,
-        /// Why not.
+        /// The cause.
         #[source]
         source: io::Error,
     },
     #[error("run `{program}`")]
     Run {
         program: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -120,9 +121,9 @@ pub enum Error {
     Failed {
         /// The program with its arguments.
         program: String,
-        /// Exit code or signal in words.
+        /// The exit code or signal, as text.
         status: String,
-        /// The end of what it said.
+        /// The end of its output.
         output: String,
     },
     #[error(
@@ -132,7 +133,7 @@ pub enum Error {
     Timeout {
         program: String,
         limit_ms: u64,
-        /// The end of what it said: perhaps a question that nobody answered.
+        /// The end of its output: perhaps a prompt that nobody answered.
         output: String,
     },
     #[error("processes that `{program}` started are still there: {pids:?}; end them by hand")]
@@ -146,7 +147,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Names what was done, for `map_err`.
+    /// Builds an I/O error with its action and path, for `map_err`.
     pub(crate) fn at(
         action: &'static str,
         path: impl Into<PathBuf>,
@@ -155,7 +156,7 @@ impl Error {
         move |source| Self::Io { action, path, source }
     }
 
-    /// Returns the code with a page of its own.
+    /// The error code, which has its own documentation page.
     pub const fn code(&self) -> Code {
         match self {
             Self::Io { .. } | Self::Unknown(_) => Code::FactUnknown,
@@ -178,7 +179,7 @@ struct Stat {
     pub(crate) pid: u32,
     pub(crate) state: char,
     parent: u32,
-    /// The number of its session: the pid of the process that began it; 0 if it is none of ours.
+    /// Its session id: the pid of the session leader; 0 if it is none of ours.
     pub(crate) session: u32,
     /// Clock ticks after boot.
     pub(crate) start_ticks: u64,
@@ -191,8 +192,8 @@ impl Stat {
         matches!(self.state, 'Z' | 'X' | 'x') && !self.lingers()
     }
 
-    /// Tells whether its main thread has ended while another one goes on, perhaps stuck in a `sync`. It looks like a
-    /// zombie, and keeps its files and ports.
+    /// Whether its main thread has exited while another one still runs, perhaps stuck in a `sync`. It looks like a
+    /// zombie, but holds its files and ports.
     const fn lingers(&self) -> bool {
         self.state == 'Z' && self.threads > 1
     }
@@ -203,7 +204,7 @@ pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
     Some(stat(pid).ok()??.start_ticks)
 }
 
-/// Path of something of a process.
+/// The path `/proc/PID/what`.
 pub(crate) fn path_of(pid: u32, what: &str) -> PathBuf {
     Path::new(PROC).join(pid.to_string()).join(what)
 }
@@ -219,7 +220,7 @@ fn stat(pid: u32) -> io::Result<Option<Stat>> {
     }
 }
 
-/// Tells whether an error means that the process ended meanwhile.
+/// Whether an error means that the process has exited meanwhile.
 fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound
         || error.raw_os_error() == Some(Errno::SRCH.raw_os_error())
@@ -231,7 +232,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
         pid: stat.pid.try_into().ok()?,
         state: stat.state,
         parent: stat.ppid.try_into().ok()?,
-        // The kernel writes -1 for a process that it is just forgetting.
+        // The kernel writes -1 for a process that is just being reaped.
         session: stat.session.try_into().unwrap_or(0),
         start_ticks: stat.starttime,
         threads: stat.num_threads.try_into().ok()?,
@@ -249,7 +250,8 @@ pub(crate) fn pids() -> io::Result<Vec<u32>> {
     Ok(all)
 }
 
-/// Reads something of a process whose main thread has ended, and with it the entries in its own folder.
+/// Reads an entry from `/proc/PID/task` for a process whose main thread has exited: the entries in its own directory
+/// are gone then.
 fn of_threads<T>(pid: u32, what: &str, read: impl Fn(PathBuf) -> Option<T>) -> Option<T> {
     stat(pid).ok().flatten().filter(Stat::lingers)?;
     let threads = fs::read_dir(path_of(pid, "task")).ok()?;
@@ -322,15 +324,15 @@ pub fn boot_id() -> io::Result<String> {
 /// Whether a process that was seen earlier is still there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Presence {
-    /// The same process, running the same program in the same folder.
+    /// The same process, with the same executable and working directory.
     Same,
-    /// It has ended; its pid is free, a zombie's, or another process's.
+    /// It has exited; its pid is free, a zombie's, or another process's.
     Gone,
-    /// The same process, but with another program or folder than it had.
+    /// The same process, but with another executable or working directory.
     Changed(String),
 }
 
-/// Reads the identity of a process; none if it has ended.
+/// Reads the identity of a process; `None` if it has exited.
 pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
     let Some(before) = stat_or_error(pid)? else { return Ok(None) };
     if before.is_dead() {
@@ -360,7 +362,7 @@ pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
     }))
 }
 
-/// Looks whether a process is still the one that was seen.
+/// Checks whether a process is still the one that was seen.
 pub fn presence(seen: &ProcessIdentity) -> Result<Presence, Error> {
     if !is_alive(seen)? {
         return Ok(Presence::Gone);
@@ -398,7 +400,7 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Between two looks at a process on kernels that cannot tell us of its end (before 5.3).
+/// The poll interval on kernels that cannot notify us of a process's exit (before 5.3).
 const POLL: Duration = Duration::from_millis(5);
 
 /// SIGTERM or SIGKILL.
@@ -428,8 +430,8 @@ impl StopSignal {
 
 /// Sends a signal to exactly the process that was seen; `false` if it is gone already.
 ///
-/// The handle is opened first and the identity is checked through it afterwards, so that the
-/// signal cannot reach another process that got the pid in between.
+/// The pidfd is opened first and the identity is checked afterwards, so the signal cannot reach another process that
+/// reused the pid in between.
 pub fn send_signal(seen: &ProcessIdentity, ending: StopSignal) -> Result<bool, Error> {
     let Some(pid) = raw(seen.pid) else {
         return Err(Error::NotTheSame { pid: seen.pid, what: "it is no process id".into() });
@@ -456,7 +458,7 @@ pub fn send_signal(seen: &ProcessIdentity, ending: StopSignal) -> Result<bool, E
     }
 }
 
-/// Completes when the process is gone. Has no limit of its own.
+/// Completes when the process is gone. Has no timeout.
 pub fn gone(seen: &ProcessIdentity) -> impl Future<Output = Result<(), Error>> + Send + use<> {
     let seen = seen.clone();
     async move {
@@ -467,7 +469,7 @@ pub fn gone(seen: &ProcessIdentity) -> impl Future<Output = Result<(), Error>> +
             )]
             let watched = AsyncFd::with_interest(handle, Interest::READABLE)
                 .map_err(|e| failed_io(seen.pid, e))?;
-            // Readable means ended; the look below has the last word.
+            // Readable means exited; the check below is authoritative.
             drop(watched.readable().await.map_err(|e| failed_io(seen.pid, e))?);
         }
         while is_alive(&seen)? {
@@ -477,8 +479,7 @@ pub fn gone(seen: &ProcessIdentity) -> impl Future<Output = Result<(), Error>> +
     }
 }
 
-/// A handle that becomes readable at the process's end; none if there is no such process any more,
-/// or no such handle in this kernel.
+/// A pidfd, which becomes readable when the process exits; `None` if the process is gone, or the kernel has no pidfds.
 fn handle(seen: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
     let Some(pid) = raw(seen.pid) else { return Ok(None) };
     match pidfd_open(pid, PidfdFlags::empty()) {
@@ -500,13 +501,13 @@ fn failed_io(pid: u32, source: io::Error) -> Error {
     Error::Io { action: "watch", path: path_of(pid, ""), source }
 }
 
-/// Starts a program that waits for the end of its input.
+/// Spawns a program that waits for EOF on its stdin.
 #[cfg(test)]
 pub(crate) fn waiting(command: &mut std::process::Command) -> std::process::Child {
     started(command.stdin(std::process::Stdio::piped()))
 }
 
-/// Starts a program, and returns when `/proc` shows it: the kernel lets its maker go on a moment before.
+/// Spawns a program, and returns when `/proc` shows its arguments: the kernel resumes the parent a moment earlier.
 #[cfg(test)]
 pub(crate) fn started(command: &mut std::process::Command) -> std::process::Child {
     let child = command.spawn().unwrap();

@@ -8,14 +8,14 @@ use std::{
 
 use crate::process::{self, launch_spec::user_name};
 
-/// Where the kernel keeps it.
+/// The extended attribute that holds the ACL.
 const ATTRIBUTE: &str = "system.posix_acl_access";
-/// A list has some entries; it cannot be longer than this.
+/// The size limit of an ACL.
 const BYTES_MAX: usize = 64 << 10;
-/// The version of its form, in four bytes; then come entries of eight.
+/// The format version, in four bytes; entries of eight bytes follow.
 const VERSION: [u8; 4] = [2, 0, 0, 0];
 
-/// Whom an entry is for.
+/// The tags of ACL entries.
 const OWNER: u16 = 0x01;
 const USER: u16 = 0x02;
 const OWN_GROUP: u16 = 0x04;
@@ -23,12 +23,12 @@ const GROUP: u16 = 0x08;
 const MASK: u16 = 0x10;
 const OTHERS: u16 = 0x20;
 
-/// An access list, entry by entry: for whom, which rights, and the number of a named user or group.
+/// A POSIX ACL. Each entry has a tag, permission bits, and the id of a named user or group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AccessList(Vec<(u16, u32, u32)>);
 
 impl AccessList {
-    /// Reads that of a file; most have none.
+    /// Reads a file's ACL; most files have none.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut [0_u8; 0][..]).ok()?;
         let mut bytes = vec![0_u8; length.min(BYTES_MAX)];
@@ -46,7 +46,7 @@ impl AccessList {
         entries.map(entry).collect::<Option<Vec<_>>>().map(Self)
     }
 
-    /// Judges as the kernel does: the owner first, then a named user, then all groups together, then others.
+    /// Evaluates as the kernel does: the owner first, then a named user, then all groups together, then others.
     fn gives(&self, user: &User, file: &Metadata, wanted: u32) -> bool {
         let has = |rights: u32| rights & wanted == wanted;
         let of = |tag| self.0.iter().filter(move |(whom, ..)| *whom == tag);
@@ -67,7 +67,7 @@ impl AccessList {
     }
 }
 
-/// Read, write, enter: a digit of a file's mode.
+/// Read, write and execute (search) bits: one digit of a file's mode.
 pub(crate) const ENTER: u32 = 0o1;
 pub(crate) const WRITE: u32 = 0o2;
 pub(crate) const READ: u32 = 0o4;
@@ -75,7 +75,7 @@ pub(crate) const READ_ENTER: u32 = 0o5;
 pub(crate) const READ_WRITE: u32 = 0o6;
 pub(crate) const ALL: u32 = 0o7;
 
-/// As whom a process works.
+/// The effective user and groups of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) uid: u32,
@@ -90,7 +90,7 @@ impl User {
         Some(Self { uid: status.euid, groups })
     }
 
-    /// Tells whether a file or folder gives it these rights: by its access list, where it has one, or by its mode.
+    /// Whether a file or directory grants these permissions: by its ACL if it has one, otherwise by its mode.
     pub(crate) fn may_use(&self, path: &Path, file: &Metadata, wanted: u32) -> bool {
         match AccessList::of(path) {
             Some(list) => self.uid == 0 || list.gives(self, file, wanted),
@@ -98,12 +98,12 @@ impl User {
         }
     }
 
-    /// Its name, or its number.
+    /// The user's name, or its uid.
     pub(crate) fn name(&self) -> String {
         name_of(self.uid)
     }
 
-    /// Tells whether the file's mode gives it these rights. Access lists may give more.
+    /// Whether the file's mode grants these permissions. An ACL may grant more.
     pub(crate) fn may(&self, file: &Metadata, wanted: u32) -> bool {
         let shift = match file {
             file if file.uid() == self.uid => 6,
@@ -114,15 +114,15 @@ impl User {
     }
 }
 
-/// Returns what tells whether a process may read a file; one that is not there it may. The host agent reads as root
-/// what nodes name, and people see parts of it.
+/// Returns a predicate for whether a process may read a file; a missing file counts as readable. The host agent reads,
+/// as root, files that nodes name, and people see parts of them.
 pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
-    // Nothing is known of one that has ended: then everybody must be allowed to.
+    // Nothing is known of a process that has exited: then the file must be world-readable.
     let user = User::of(pid).unwrap_or(User { uid: u32::MAX, groups: Vec::new() });
     move |file| user.uid == 0 || barrier(&user, file, READ).is_none()
 }
 
-/// Finds what keeps a user from a file that is there: itself, or a folder on the way to it.
+/// Finds what denies a user access to an existing file: the file itself, or an ancestor directory.
 pub(crate) fn barrier(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> {
     let real = file.canonicalize().ok()?;
     let is_shut = |path: &Path, wanted| {

@@ -1,8 +1,8 @@
 //! A systemd scope for each node that we have started.
 //!
-//! Such a node lives in the host agent's service, which ends nobody but the host agent. At a reboot it would get its
-//! signal last of all, without a network and with 10 to 90 s to live. A node that somebody started over SSH has a scope,
-//! and is stopped in time. So ours are moved into one once they run: if that fails, they run all the same.
+//! Such a node lives in the host agent's service, which kills only the host agent. At a reboot it would get its signal
+//! last of all, without a network and with 10 to 90 s to live. A node that somebody started over SSH has a scope, and
+//! is stopped in time. So ours are moved into one once they run; if that fails, they keep running.
 
 use std::{
     fs,
@@ -19,30 +19,31 @@ use crate::process::{
     units::{RUNS, Systemctl},
 };
 
-/// How the names of the scopes begin. Port and process follow: an alias may contain `dolphindb`, and no argument may.
+/// The prefix of the scope names. Port and pid follow, not the alias: it may contain `dolphindb`, and no argument may.
 pub(super) const PREFIX: &str = "grayfin-node-";
 
-/// What stops after the nodes, beside each mount.
+/// The targets that stop after the nodes, in addition to every mount.
 const OUTLASTS: [&str; 4] =
     ["network.target", "network-online.target", "local-fs.target", "remote-fs.target"];
 
-/// For systemd to move the processes.
+/// Timeout for systemd to move the processes.
 const MOVED_MAX: Duration = Duration::from_secs(20);
 
-/// Makes scopes. Each one is stopped before those of earlier calls of [`Self::give`].
+/// Creates scopes. Each one is stopped before those of earlier calls of [`Self::give`].
 #[derive(Debug)]
 pub struct Scopes {
     systemctl: Systemctl,
     stop_limit: Duration,
     /// The host agent's own service.
     service: String,
-    /// Of the nodes so far.
+    /// The scope names and pids of the nodes handled so far.
     names: Vec<String>,
     pids: Vec<u32>,
 }
 
 impl Scopes {
-    /// None unless systemd runs the host agent as a service of Grayfin's: then nodes are where they would be without it.
+    /// `None` unless systemd runs the host agent as a Grayfin service; otherwise nodes are already where they would be
+    /// without Grayfin.
     pub fn new(systemctl: Systemctl, stop_limit: Duration) -> Option<Self> {
         let own = process::cgroups_of(std::process::id()).ok()?;
         let service = process::service_of(&own).filter(|name| name.contains("grayfin"))?.to_owned();
@@ -50,15 +51,15 @@ impl Scopes {
         Path::new(RUNS).is_dir().then_some(scopes)
     }
 
-    /// Gives each of these nodes its scope, unless it has a place of the site's.
+    /// Moves each of these nodes into its own scope, unless it is in a cgroup of the site's.
     pub async fn give(&mut self, nodes: &[(NodeSpec, ProcessIdentity)]) -> Result<(), Error> {
         let earlier = self.names.clone();
         for (spec, node) in nodes {
             let name = format!("{PREFIX}{}-{}.scope", spec.port, node.pid);
-            // One that has just ended needs none.
+            // A node that has just exited needs none.
             let Ok(groups) = process::cgroups_of(node.pid) else { continue };
             let group = process::systemds_group(&groups).unwrap_or_default();
-            // A data node begins in the scope of its DolphinDB agent.
+            // A data node starts in the scope of its DolphinDB agent.
             if process::service_of(&groups) != Some(&self.service) && !group.contains(PREFIX) {
                 continue;
             }
@@ -66,7 +67,7 @@ impl Scopes {
             pids.retain(|pid| !self.pids.contains(pid));
             if !group.ends_with(&name) {
                 self.make(&name, spec, &pids, &earlier).await?;
-                // With version 1 of control groups systemd takes it out of the site's own, too.
+                // With cgroup v1, systemd also moves it out of the site's own cgroups.
                 for file in process::joins(&groups) {
                     pids.iter().for_each(|pid| drop(fs::write(&file, pid.to_string())));
                 }
@@ -86,7 +87,7 @@ impl Scopes {
     ) -> Result<(), Error> {
         let mounts = self.systemctl.call(&["show", "--property=Id", "--", "*.mount"]).await?;
         write_addition(Path::new(RUNS), name, spec, &mounts)?;
-        // Systemd remembers its folders, and only reads them anew when it looks for the file of a unit.
+        // Systemd caches its unit directories, and rescans them only when it searches for a unit file.
         self.systemctl.call(&["show", "--property=Id", "--", "grayfin-none.service"]).await?;
         let known = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
         let known = self.systemctl.call(&known).await?;
@@ -109,15 +110,15 @@ impl Scopes {
     }
 }
 
-/// A process, and all that came of it.
+/// A process and all its descendants.
 fn family(pid: u32) -> Vec<u32> {
     let pids = process::pids().unwrap_or_default().into_iter();
     let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
     with_descendants(&all, vec![pid])
 }
 
-/// Writes what may have `dolphindb` in it into an addition to the scope, and removes that of the node's last process.
-/// It is stopped before every mount: only the node knows all its folders.
+/// Writes whatever may contain `dolphindb` into a drop-in of the scope, and removes the drop-in of the node's previous
+/// process. The scope is stopped before every mount: only the node knows all its directories.
 fn write_addition(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
     let of_node = format!("{PREFIX}{}-", spec.port);
     for old in fs::read_dir(units).into_iter().flatten().flatten() {
@@ -133,8 +134,8 @@ fn write_addition(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Re
     written.map_err(Error::at("write", folder))
 }
 
-/// Returns the arguments of `busctl`. `known` is what systemd shows of any scope: one that has no limit of tasks, or no
-/// policy for lack of memory, ends nothing for these reasons, and would refuse the property.
+/// Returns the `busctl` arguments that start the scope. `known` is what systemd shows for any scope: a systemd without
+/// `TasksMax` or `OOMPolicy` kills nothing for these reasons, and would reject the property.
 fn start_call(
     name: &str,
     pids: &[u32],

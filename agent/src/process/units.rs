@@ -1,12 +1,11 @@
-//! systemd units: found, kept from restarting, stopped, started again.
+//! systemd units: finding them, inhibiting their restart, stopping and starting them.
 //!
-//! A unit with `Restart=always` brings back what we end, after ten seconds in the vendor's own
-//! examples. It is therefore masked, which survives a reboot; its processes are then ended by
-//! identity like all others, and only then the unit is stopped, so that systemd has nothing left to
-//! kill after its own limit (90 s by default, with SIGKILL).
+//! A unit with `Restart=always` restarts what we stop, after ten seconds in the vendor's own examples. It is therefore
+//! masked, which survives a reboot. Its processes are then stopped by identity like all others, and only then is the
+//! unit stopped, so that systemd has nothing left to kill after its own timeout (90 s by default, with SIGKILL).
 //!
-//! The messages of `systemctl` differ between versions and distributions. They are shown to people; what decides is the
-//! state of the unit.
+//! The messages of `systemctl` differ between versions and distributions. They are only shown to people; decisions rest
+//! on the state of the unit.
 
 use std::{
     collections::BTreeMap,
@@ -27,23 +26,23 @@ use crate::process::{self, Error};
 pub(crate) const UNITS: [&str; 3] =
     ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// For one call of `systemctl`; starting a `Type=forking` unit waits for its fork.
+/// Timeout for one call of `systemctl`; starting a `Type=forking` unit waits for its fork.
 const CALL_LIMIT: Duration = Duration::from_secs(100);
 
-/// Where a site's own units lie, and where masking puts its link.
+/// Where a site's own units are stored, and where masking puts its symlink.
 const OWN_UNITS: &str = "/etc/systemd/system";
 
-/// It exists where systemd is the first process, and nowhere else.
+/// Exists if and only if systemd is pid 1.
 pub(super) const RUNS: &str = "/run/systemd/system";
 
-/// What runs the script of a unit, and waits for the node that the script has started.
+/// Programs that run a unit's script, and wait for the node that the script has started.
 const WRAPPERS: [&str; 10] =
     ["ash", "bash", "busybox", "dash", "ksh", "runuser", "sh", "su", "sudo", "zsh"];
 
-/// What is asked of a unit that may stop with another one; from the third on, the units that stop with it.
+/// The properties queried to follow stop dependencies; from the third on, they list the units that stop with this one.
 const TIES: &str = "--property=Id,ActiveState,RequiredBy,RequiredByOverridable,RequisiteOf,BoundBy,ConsistsOf,PropagatesStopTo";
 
-/// So many units are followed.
+/// Maximum number of units followed.
 const TIED_MAX: usize = 256;
 
 /// Reads a list of units. Newer versions put a name with an escape in quotes, and escape it once more.
@@ -60,7 +59,7 @@ pub struct Systemctl {
     program: String,
 }
 
-/// What a unit is like.
+/// The state of a unit, from `systemctl show`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitState {
     pub name: String,
@@ -87,25 +86,25 @@ pub enum InhibitMethod {
     WasMasked,
     /// We masked it.
     Masked,
-    /// It lies in `/etc/systemd/system`, where it cannot be masked: it was stopped and disabled.
+    /// It is in `/etc/systemd/system`, where it cannot be masked: it was stopped and disabled.
     Disabled,
     /// It cannot be masked, and disabling it would do no good, or harm.
     Left,
 }
 
 impl UnitState {
-    /// Its file says so first; `load` follows once systemd has reloaded.
+    /// `file` shows the mask first; `load` follows once systemd has reloaded.
     fn is_masked(&self) -> bool {
         self.load == "masked" || self.file == "masked"
     }
 
-    /// Tells whether disabling the unit keeps it from the next boot, and enabling it brings that back. Of a unit
-    /// that the site has linked into systemd's folder, disabling would remove the link, and with it the unit.
+    /// Whether disabling the unit keeps it from starting at the next boot, and enabling it reverts that. If the site
+    /// has linked the unit into systemd's directory, disabling would remove the symlink, and with it the unit.
     fn can_be_disabled(&self) -> bool {
         self.file == "enabled" && !is_link(Path::new(OWN_UNITS), &self.name)
     }
 
-    /// Tells whether the unit, which was like this, is kept down by what it is like `now`, as far as it can be.
+    /// Whether the unit, whose earlier state is `self`, is inhibited in its state `now`, as far as it can be.
     pub fn is_kept_down(&self, now: &Self) -> bool {
         now.load == "masked" || now.file != "enabled" || !self.can_be_disabled()
     }
@@ -123,7 +122,7 @@ fn with_wrappers(pid: u32) -> Vec<u32> {
     all
 }
 
-/// Finds a main process in what `systemctl show` says of many units, which stand in paragraphs of their own.
+/// Finds the unit with this main pid in the output of `systemctl show`, which has one paragraph per unit.
 fn name_of_main(units: &str, pid: u32) -> Option<String> {
     let main = format!("MainPID={pid}");
     let unit = units.split("\n\n").find(|unit| unit.lines().any(|line| line == main))?;
@@ -136,22 +135,22 @@ fn is_wrapper(pid: u32) -> bool {
     name.is_some_and(|name| WRAPPERS.contains(&name))
 }
 
-/// People leave `.service` out.
+/// Also tries the name with `.service`, which people omit.
 fn is_link(folder: &Path, unit: &str) -> bool {
     folder.join(unit).is_symlink() || folder.join(format!("{unit}.service")).is_symlink()
 }
 
 impl Systemctl {
-    /// Uses this program.
+    /// Uses this executable.
     pub fn new(program: &str) -> Self {
         Self { program: program.to_owned() }
     }
 
-    /// Finds the unit whose main process this is, or a script that waits for it; none if it does not run under one.
+    /// Finds the unit whose main process is this one, or a wrapper that waits for it; `None` if it does not run under
+    /// one.
     pub async fn unit_of(&self, process: &ProcessIdentity) -> Result<Option<String>, Error> {
         let text = |pid| process::cgroups_of(pid).unwrap_or_default();
-        // `su` opens a login session, and leaves the unit's control group with all that it starts. What has called it
-        // stays there.
+        // `su` opens a login session, and leaves the unit's cgroup with all that it starts. Its caller stays there.
         let run_by = with_wrappers(process.pid);
         let groups: Vec<String> = run_by.iter().map(|pid| text(*pid)).collect();
         let Some(name) = groups.iter().find_map(|group| process::service_of(group)) else {
@@ -170,7 +169,7 @@ impl Systemctl {
         Ok(run_by.contains(&unit.main_pid).then_some(unit.name))
     }
 
-    /// Finds the unit that has started `su` itself, of which its control group knows nothing any more.
+    /// Finds the unit that started `su` directly, which the cgroup no longer shows.
     async fn unit_with_main(&self, pid: u32) -> Result<Option<String>, Error> {
         if !Path::new(RUNS).is_dir() {
             return Ok(None);
@@ -179,7 +178,7 @@ impl Systemctl {
         Ok(name_of_main(&all, pid))
     }
 
-    /// Asks what a unit is like.
+    /// Queries a unit's state.
     pub async fn show(&self, unit: &str) -> Result<UnitState, Error> {
         let properties =
             "--property=Id,LoadState,ActiveState,UnitFileState,MainPID,KillMode,ControlGroup";
@@ -201,9 +200,9 @@ impl Systemctl {
         })
     }
 
-    /// Proves that `others` go on when `first` ends. A unit whose main process has ended ends what is left
-    /// in its control group too, after 90 s by SIGKILL, unless its `KillMode` spares them. `configured` is
-    /// the unit that `first` is said to have, or empty. Says what stands against it, or is unknown.
+    /// Verifies that `others` keep running when `first` exits. Once its main process has exited, a unit kills the rest
+    /// of its cgroup too, after 90 s with SIGKILL, unless its `KillMode` spares them. `configured` is the unit
+    /// configured for `first`, or empty. The error says what would be killed, or what is unknown.
     pub async fn spares(
         &self,
         first: &ProcessIdentity,
@@ -215,7 +214,7 @@ impl Systemctl {
                 .map_err(|e| format!("the control group of process {pid} is unknown: {e}"))
         };
         let (theirs, own) = (group(first.pid)?, group(std::process::id())?);
-        // Our own unit does not end with a node that was started in it.
+        // Our own unit does not stop with a node that was started in it.
         let ours = process::service_of(&own);
         let lives_in = process::service_of(&theirs).filter(|unit| ours != Some(*unit));
         let unit = lives_in.unwrap_or(configured);
@@ -239,7 +238,7 @@ impl Systemctl {
         Ok(())
     }
 
-    /// Returns the files that a unit is made of; none if there is no such unit.
+    /// Returns a unit's file and its drop-ins; empty if there is no such unit.
     pub async fn fragment(&self, unit: &str) -> Result<Vec<PathBuf>, Error> {
         let text = self.call(&["show", "--property=FragmentPath,DropInPaths", "--", unit]).await?;
         let of_files =
@@ -252,7 +251,7 @@ impl Systemctl {
             .collect())
     }
 
-    /// Keeps a unit from being started by anybody, over reboots. `before` is what it was like.
+    /// Keeps anybody from starting a unit, across reboots. `before` is its earlier state.
     pub async fn mask(&self, before: &UnitState) -> Result<InhibitMethod, Error> {
         if before.load == "masked" {
             return Ok(InhibitMethod::WasMasked);
@@ -268,14 +267,15 @@ impl Systemctl {
             self.change("disable", unit, |now| now.file == "disabled").await?;
             return Ok(InhibitMethod::Disabled);
         }
-        // Harmless, and needs the right that stopping needs: with the nodes down it would be too late to miss that.
+        // Harmless, and needs the same permission as stopping: once the nodes are down it is too late to find that
+        // missing.
         self.call(&["reset-failed", "--", unit]).await.map(|_| InhibitMethod::Left)
     }
 
-    /// Tells whether a unit is known to lie elsewhere than where the link of its mask goes.
+    /// Whether a unit's file is known to be elsewhere than where the mask's symlink goes.
     async fn can_be_masked(&self, unit: &str) -> Result<bool, Error> {
         let (own, files) = (Path::new(OWN_UNITS), self.fragment(unit).await?);
-        // A drop-in has a folder of its own.
+        // A drop-in has its own directory.
         let mut files = files.iter().filter(|file| file.extension().is_some_and(|it| it != "conf"));
         Ok(files.next().is_some_and(|file| file.parent() != Some(own)) && !is_link(own, unit))
     }
@@ -297,8 +297,8 @@ impl Systemctl {
         }
     }
 
-    /// Takes [`Self::mask`] back, by what the unit was like before and is like now; also after a
-    /// crash in the middle of it, and twice.
+    /// Undoes [`Self::mask`], by the unit's earlier and current state. Idempotent, and safe after a crash in the middle
+    /// of masking.
     pub async fn unmask(&self, before: &UnitState) -> Result<(), Error> {
         let now = self.show(&before.name).await?;
         if !before.is_masked() && now.is_masked() {
@@ -316,7 +316,7 @@ impl Systemctl {
         self.change("stop", unit, |now| matches!(now.active.as_str(), "inactive" | "failed")).await
     }
 
-    /// Lists the other units that run, and that systemd stops when these stop; each before those that need it.
+    /// Lists the other active units that systemd stops when these stop; each before those that need it.
     pub async fn stopped_with(&self, units: &[String]) -> Result<Vec<String>, Error> {
         let (mut asked, mut found) = (units.to_vec(), Vec::new());
         let (mut own, mut at) = (Vec::new(), 0);
@@ -325,7 +325,7 @@ impl Systemctl {
             let mut lines = text.lines().filter_map(|line| line.split_once('='));
             let runs = lines.clone().any(|line| line == ("ActiveState", "active"));
             if at < units.len() {
-                // People leave `.service` out.
+                // Use the full id: people omit `.service`.
                 own.extend(
                     lines.clone().find(|(key, _)| *key == "Id").map(|(_, id)| id.to_owned()),
                 );
@@ -347,7 +347,8 @@ impl Systemctl {
         Ok(found)
     }
 
-    /// Starts one of those. A target would also start what did not run.
+    /// Starts a unit that was stopped as a dependent. A target is started without its dependencies, or it would also
+    /// start units that were not running.
     pub async fn restart(&self, unit: &str) -> Result<(), Error> {
         if unit.ends_with(".target") {
             return self.call(&["start", "--ignore-dependencies", "--", unit]).await.map(drop);
@@ -391,10 +392,10 @@ impl Systemctl {
     }
 }
 
-/// How a file with variables is called: by systemd 219, and by later versions.
+/// The property for environment files: in systemd 219, and in later versions.
 const WITH_VARIABLES: [&str; 2] = ["EnvironmentFile", "EnvironmentFiles"];
 
-/// What is asked.
+/// The properties that are queried for a unit's definition.
 const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,EnvironmentFiles,NeedDaemonReload,ExecStart,\
     WorkingDirectory,User,Environment,LimitNOFILE";
 
@@ -403,28 +404,28 @@ const PROPERTIES: &str = "--property=LoadState,FragmentPath,DropInPaths,Environm
 pub struct UnitDefinition {
     /// The unit.
     pub name: String,
-    /// What it is made of: its own file, additions to it, and files with variables.
+    /// Its unit file, drop-ins and environment files.
     pub files: Vec<PathBuf>,
     /// One of them was changed, and systemd has not read it since.
     pub is_outdated: bool,
     pub command: Vec<String>,
-    /// Where the command works.
+    /// The command's working directory.
     pub folder: Option<PathBuf>,
-    /// As whom.
+    /// The user that it runs as.
     pub user: Option<String>,
-    /// Variables that it sets, but for those whose values would need quotes.
+    /// Variables that it sets, except those whose values would need quotes.
     pub environment: Vec<(String, String)>,
-    /// Files with further variables, the last of which counts.
+    /// Its environment files; later ones override earlier ones.
     pub environment_files: Vec<PathBuf>,
     /// How many files its processes may open; none for no limit.
     pub open_files: Option<u64>,
 }
 
-/// A file with variables is smaller.
+/// The size limit of an environment file.
 const VARIABLES_MAX: u64 = 1 << 20;
 
 impl UnitDefinition {
-    /// Returns the variables that its processes would get, but for those that only systemd can work out. Reads
+    /// Returns the environment that its processes would get, except for variables that only systemd can resolve. Reads
     /// files.
     pub fn variables(&self) -> BTreeMap<String, String> {
         let mut all: BTreeMap<_, _> = self.environment.iter().cloned().collect();
@@ -446,8 +447,8 @@ impl UnitDefinition {
     }
 }
 
-/// Reads a line of a file with variables; no value where it has quotes or escapes inside. Systemd passes over names
-/// with spaces, such as in `export TZ=UTC`.
+/// Parses a line of an environment file; no value if it has quotes or escapes inside. Systemd ignores names with
+/// spaces, such as in `export TZ=UTC`.
 fn variable(line: &str) -> Option<(&str, Option<&str>)> {
     let (name, value) = line.trim().split_once('=')?;
     let name = name.trim_end();
@@ -461,7 +462,7 @@ fn variable(line: &str) -> Option<(&str, Option<&str>)> {
 }
 
 impl Systemctl {
-    /// Asks what a unit starts; none where that is not told.
+    /// Queries what a unit starts; `None` if the query fails.
     pub async fn definition(&self, unit: &str) -> Option<UnitDefinition> {
         let text = self.call(&["show", PROPERTIES, "--", unit]).await.ok()?;
         Some(UnitDefinition { name: unit.to_owned(), ..read(&text) })
@@ -474,7 +475,7 @@ fn read(text: &str) -> UnitDefinition {
     };
     let value = |name| values(name).next().map(str::trim).filter(|value| !value.is_empty());
     if value("LoadState") == Some("masked") {
-        // Then systemd knows nothing of its own file.
+        // Systemd knows nothing of a masked unit's own file.
         return UnitDefinition::default();
     }
     let paths = |name| {

@@ -1,32 +1,33 @@
-//! Shell scripts of a site, read without running them.
+//! Parses a site's shell scripts without running them.
 //!
 //! A script is split into commands and words as a shell does it: quotes, comments, continued lines, pipelines,
-//! substitutions. What only a shell knows stays unknown in its word. Where not even the commands can be told apart, the
-//! script says so in `unclear`: whoever must be sure refuses it then, and whoever only gives a hint goes on.
+//! substitutions. What only a shell can expand stays unknown in its word. If not even the commands can be told apart,
+//! the script records that in `unclear`: a caller that must be sure rejects it then, and one that only gives a hint
+//! continues.
 
 mod reader;
 
 pub(crate) use reader::read;
 
-/// Words of the shell's own grammar that stand before a command.
+/// Reserved words of the shell that precede a command.
 const GRAMMAR: [&str; 13] =
     ["if", "then", "else", "elif", "fi", "while", "until", "do", "done", "{", "}", "!", "time"];
 
-/// What only runs another command, as it is.
+/// Wrappers that only run another command, unchanged.
 const RUNNERS: [&str; 5] = ["exec", "nohup", "setsid", "command", "builtin"];
 
-/// What reads commands that it is given with `-c`.
+/// Programs that run the commands given with `-c`.
 const SHELLS: [&str; 8] = ["sh", "bash", "dash", "ksh", "zsh", "su", "runuser", "sudo"];
 
-/// What the word of a sum begins with that is a command of its own.
+/// The prefix of the word for a standalone arithmetic command.
 pub(crate) const SUM: &str = "((";
 
 /// The commands of a script.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Script {
-    /// In the order in which they end: what a substitution runs comes before the command that uses it.
+    /// In the order in which they end: a substitution's commands come before the command that uses it.
     pub(crate) commands: Vec<ShellCommand>,
-    /// The first thing that was not understood.
+    /// The first unsupported construct.
     pub(crate) unclear: Option<UnsupportedSyntax>,
     /// The names of its functions.
     pub(crate) functions: Vec<String>,
@@ -42,11 +43,11 @@ pub(crate) struct UnsupportedSyntax {
 /// A simple command with its arguments, without redirections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShellCommand {
-    /// The line in which it begins, from 1 on.
+    /// The line in which it begins, 1-based.
     pub(crate) line: usize,
     /// The same for all commands of one pipeline.
     pub(crate) pipeline: usize,
-    /// It stands in a here-document, or in what another shell is given with `-c`: perhaps nobody runs it.
+    /// It is in a here-document, or in another shell's `-c` argument: it may never run.
     pub(crate) is_quoted: bool,
     pub(crate) words: Vec<Word>,
 }
@@ -61,19 +62,19 @@ pub(crate) enum WordPart {
     Text(String),
     /// The value of a variable, or of a parameter such as `1`.
     Variable(String),
-    /// What these pipelines print.
+    /// The output of these pipelines.
     Output(Vec<usize>),
-    /// What only a shell can work out.
+    /// An expansion that only a shell can evaluate.
     Unknown,
 }
 
 impl Word {
-    /// Its text, if no shell is needed to know it.
+    /// Its text, if it needs no expansion.
     pub(crate) fn text(&self) -> Option<String> {
         self.with(|_| None)
     }
 
-    /// Its text, with the values of variables.
+    /// Its text, with variables expanded by `value`.
     pub(crate) fn with(&self, value: impl Fn(&str) -> Option<String>) -> Option<String> {
         let text = |part: &WordPart| match part {
             WordPart::Text(text) => Some(text.clone()),
@@ -83,7 +84,7 @@ impl Word {
         self.0.iter().map(text).collect()
     }
 
-    /// As somebody could write it. What only a shell knows has a `$`.
+    /// Its text in shell notation. Unexpanded parts have a `$`.
     pub(crate) fn shown(&self) -> String {
         let text = |part: &WordPart| match part {
             WordPart::Text(text) => text.clone(),
@@ -93,12 +94,12 @@ impl Word {
         self.0.iter().map(text).collect()
     }
 
-    /// Tells whether it is exactly this.
+    /// Whether it is exactly this literal.
     pub(crate) fn is(&self, text: &str) -> bool {
         matches!(self.0.as_slice(), [WordPart::Text(own)] if own == text)
     }
 
-    /// Its text up to the first part that only a shell knows.
+    /// Its text up to the first expansion.
     pub(crate) fn beginning(&self) -> &str {
         match self.0.first() {
             Some(WordPart::Text(text)) => text,
@@ -106,7 +107,7 @@ impl Word {
         }
     }
 
-    /// The variable that it sets.
+    /// The variable that it sets, if it is an assignment.
     pub(crate) fn assigns(&self) -> Option<&str> {
         let (name, _) = self.beginning().split_once('=')?;
         let name = name.strip_suffix('+').unwrap_or(name);
@@ -115,7 +116,7 @@ impl Word {
 }
 
 impl ShellCommand {
-    /// The program with its arguments: without the shell's grammar, variables that are set for it, and what only runs it.
+    /// The program with its arguments, without leading reserved words, variable assignments and wrappers.
     pub(crate) fn program(&self) -> &[Word] {
         let stands_before = |word: &Word| {
             let is_one_of = |names: &[&str]| names.iter().any(|name| word.is(name));
@@ -125,13 +126,13 @@ impl ShellCommand {
         at.and_then(|at| self.words.get(at..)).unwrap_or_default()
     }
 
-    /// The program's name without its folder; none if only a shell knows it, or if there is none.
+    /// The program's basename; `None` if it needs expansion, or if there is none.
     pub(crate) fn name(&self) -> Option<String> {
         let program = self.program().first()?.text()?;
         program.rsplit('/').next().map(str::to_owned)
     }
 
-    /// The commands that it gives to another shell.
+    /// The script that it passes to another shell with `-c`.
     fn given(&self) -> Option<String> {
         self.name().filter(|name| SHELLS.contains(&&**name))?;
         let is_option = |word: &Word| {
@@ -143,7 +144,7 @@ impl ShellCommand {
         self.words.get(at + 1).map(Word::shown)
     }
 
-    /// Tells whether the script goes on in another way if it fails.
+    /// Whether it is the condition of an `if`, `elif`, `while` or `until`.
     pub(crate) fn is_condition(&self) -> bool {
         let words = ["if", "elif", "while", "until"];
         self.words.first().is_some_and(|first| words.iter().any(|word| first.is(word)))

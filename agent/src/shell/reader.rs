@@ -1,15 +1,16 @@
-//! The reader itself. It goes through a script once and calls nothing of itself: accounts other than root can write these
-//! files, and one with a million brackets must not end the host agent.
+//! The shell parser. It makes one pass and does not recurse: accounts other than root can write these files, and one
+//! with a million brackets must not crash the host agent.
 
 use crate::shell::{SUM, Script, ShellCommand, UnsupportedSyntax, Word, WordPart, is_name};
 
-/// So much of a script is read. No start script is larger; words take much more room than their letters.
+/// Maximum bytes of a script that are parsed. No start script is larger; parsed words take much more memory than their
+/// text.
 const BYTES_MAX: usize = 256 << 10;
 
-/// What may be open at one time.
+/// Maximum nesting depth.
 const LEVELS_MAX: usize = 50;
 
-/// Reads a script. Every text is one.
+/// Parses a script. Never fails, whatever the text.
 pub(crate) fn read(text: &str) -> Script {
     let known = text.get(..text.floor_char_boundary(BYTES_MAX)).unwrap_or_default();
     let mut reader = ShellParser::new(known, 1);
@@ -20,7 +21,7 @@ pub(crate) fn read(text: &str) -> Script {
     let mut quoted = std::mem::take(&mut reader.documents);
     let given = reader.script.commands.iter();
     quoted.extend(given.filter_map(|command| Some((command.line, command.given()?))));
-    // One level: no text is read more than twice.
+    // One level only: no text is parsed more than twice.
     for (line, text) in quoted {
         let mut inner = ShellParser::new(&text, line);
         inner.pipelines = reader.pipelines;
@@ -41,7 +42,7 @@ enum Nesting {
     Brackets,
     /// `` `…` ``
     Backquotes,
-    /// `$((…))`, with the brackets that are open
+    /// `$((…))`, with the number of open parentheses
     Sum(usize),
 }
 
@@ -51,9 +52,9 @@ struct ParserFrame {
     within: Nesting,
     /// Between double quotes.
     quoted: bool,
-    /// Brackets around commands that are open.
+    /// The number of open subshell parentheses.
     groups: usize,
-    /// Between the brackets of `name=(…)`.
+    /// Inside the parentheses of `name=(…)`.
     list: bool,
     line: usize,
     pipeline: usize,
@@ -68,7 +69,7 @@ struct ParserFrame {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RedirectTarget {
     File,
-    /// The end of a here-document, and whether tabs may stand before it.
+    /// The delimiter of a here-document, and whether tabs may precede it.
     Document(bool),
 }
 
@@ -80,9 +81,9 @@ struct ShellParser {
     line: usize,
     pipelines: usize,
     levels: Vec<ParserFrame>,
-    /// Here-documents that begin with the next line: their ends.
+    /// The delimiters of the here-documents that begin on the next line.
     expected: Vec<(String, bool)>,
-    /// Those that were read, with their first lines.
+    /// The here-documents read so far, with their first line numbers.
     documents: Vec<(usize, String)>,
     script: Script,
 }
@@ -124,7 +125,7 @@ impl ShellParser {
 
     fn next(&mut self) -> Option<char> {
         let letter = self.text.get(self.at).copied()?;
-        // The end of a line still belongs to it.
+        // A newline belongs to the line that it ends.
         let begins_line = self.at.checked_sub(1).and_then(|at| self.text.get(at)) == Some(&'\n');
         self.line += usize::from(begins_line);
         self.at += 1;
@@ -135,7 +136,7 @@ impl ShellParser {
         self.text.get(self.at).copied()
     }
 
-    /// Passes over the next letter if it is this one.
+    /// Consumes the next character if it is this one.
     fn passes(&mut self, letter: char) -> bool {
         let is_next = self.peek() == Some(letter);
         if is_next {
@@ -177,7 +178,7 @@ impl ShellParser {
         });
     }
 
-    /// Ends what stands in a word, and puts its output there.
+    /// Ends a substitution, and adds its output to the enclosing word.
     fn close(&mut self) {
         if matches!(self.level().within, Nesting::Sum(_)) {
             self.level().words.clear();
@@ -193,7 +194,7 @@ impl ShellParser {
         }
     }
 
-    /// The word that is being read.
+    /// The word that is being parsed; starts one if there is none.
     fn word(&mut self) -> &mut Word {
         let line = self.line;
         let level = self.level();
@@ -241,7 +242,7 @@ impl ShellParser {
         }
     }
 
-    /// Ends a command. The next one is in the same pipeline only if it reads what this one prints.
+    /// Ends a command. The next one is in the same pipeline only if `pipe` is set.
     fn end_command(&mut self, pipe: bool) {
         self.end_word();
         let next = self.pipelines + 1;
@@ -263,7 +264,7 @@ impl ShellParser {
         self.script.commands.push(command);
     }
 
-    /// Passes over the here-documents that begin here.
+    /// Consumes the here-documents that begin here.
     fn documents(&mut self) {
         for (end, tabs) in std::mem::take(&mut self.expected) {
             let (first, mut body, mut ends) = (self.line + 1, String::new(), false);
@@ -289,7 +290,6 @@ impl ShellParser {
 }
 
 impl ShellParser {
-    /// Outside of quotes.
     fn plain(&mut self, letter: char) {
         let in_list = self.level().list;
         match letter {
@@ -352,7 +352,7 @@ impl ShellParser {
     /// A backslash outside of quotes.
     fn escaped(&mut self) {
         match self.next() {
-            // The line goes on.
+            // A line continuation.
             Some('\n') | None => {}
             Some('\r') if self.passes('\n') => {}
             Some('`') if self.level().within == Nesting::Backquotes => {
@@ -406,7 +406,7 @@ impl ShellParser {
                 self.part(WordPart::Unknown);
                 self.unclear("a quote of the form `$'…'`");
             }
-            // A text that may be translated.
+            // A locale-translated string, `$"…"`.
             Some('"') if !is_quoted => {}
             Some(letter) if letter.is_ascii_alphabetic() || letter == '_' => {
                 let mut name = String::new();
@@ -426,7 +426,7 @@ impl ShellParser {
         }
     }
 
-    /// `${NAME}`, or one of its many forms, which only a shell works out.
+    /// `${NAME}`, or another parameter expansion, which only a shell can evaluate.
     fn braces(&mut self) {
         let (mut inside, mut open) = (String::new(), 1);
         while let Some(letter) = self.next() {
@@ -449,13 +449,13 @@ impl ShellParser {
         self.unclear("a quote or bracket that does not end");
     }
 
-    /// Numbers and variables that a shell adds up.
+    /// A character inside an arithmetic expansion.
     fn in_sum(&mut self, letter: char, open: usize) {
         match letter {
             '(' => self.level().within = Nesting::Sum(open + 1),
             ')' if open > 1 => {
                 self.level().within = Nesting::Sum(open - 1);
-                // Otherwise these are commands in two pairs of brackets.
+                // Otherwise these are commands in two pairs of parentheses.
                 if open == 2 && self.peek() != Some(')') {
                     self.unclear("a sum that does not end with `))`");
                 }
@@ -467,7 +467,7 @@ impl ShellParser {
         }
     }
 
-    /// Where output goes to, or input comes from: no argument.
+    /// A redirection and its target are not arguments.
     fn redirection(&mut self, sign: char) {
         if self.peek() == Some('(') {
             self.next();
@@ -475,7 +475,7 @@ impl ShellParser {
             return self.open(Nesting::Brackets);
         }
         let level = self.level();
-        // `2>` has the number of what is sent elsewhere.
+        // In `2>` the number is a file descriptor.
         let is_number = |word: &Word| {
             word.text().is_some_and(|text| text.chars().all(|letter| letter.is_ascii_digit()))
         };
@@ -505,7 +505,7 @@ impl ShellParser {
             let words = std::mem::take(&mut self.level().words);
             self.script.functions.extend(words.first().and_then(Word::text));
         } else if self.passes('(') {
-            // `((count += 1))` runs nothing: its word begins so.
+            // `((count += 1))` runs nothing: its word gets this prefix.
             SUM.chars().for_each(|letter| self.letter(letter));
             self.open(Nesting::Sum(2));
         } else {
@@ -524,7 +524,7 @@ impl ShellParser {
         } else if level.within == Nesting::Brackets {
             self.close();
         } else {
-            // `start | restart)`: what `case` compares with.
+            // `start | restart)`: a `case` pattern.
             level.words.clear();
             level.word = None;
             let pipeline = level.pipeline;

@@ -1,8 +1,8 @@
-//! As whom the site's scripts run, and nodes that were down.
+//! The account that runs the site's scripts, and nodes that were down.
 //!
-//! Whoever can write below an installation could choose an account by putting another file there. So it
-//! is the one that `agent.toml` names, or that the installation's running processes have. And what others
-//! than root can change never runs as root.
+//! Anyone who can write under an installation could choose an account by putting another file there. So it is the one
+//! that `agent.toml` names, or that the installation's running processes have. A file that non-root users can change
+//! never runs as root.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ pub(super) fn script_account(ctx: &Context, command: &[String]) -> Result<Owner,
     Ok(owner)
 }
 
-/// One of the site's commands as that account, with what a login would give it.
+/// One of the site's commands, run as that account with a login environment.
 pub(super) fn site_program(
     installation: &Installation,
     owner: Owner,
@@ -37,7 +37,7 @@ pub(super) fn site_program(
     Program { owner: Some(owner), ..program }
 }
 
-/// The configured account; else that of a node, best of one that ran and not root's; else the executable's
+/// The configured account; else that of a node, preferably one that was running and not as root; else the executable's
 /// owner.
 pub(super) fn account_of(
     installation: &Installation,
@@ -54,8 +54,8 @@ pub(super) fn account_of(
     }
 }
 
-/// Refuses root where nothing says so but the executable's owner. Whoever unpacks software is often not whom it runs
-/// as, and what root starts leaves files that the right account cannot use.
+/// Refuses root if the only evidence for it is the executable's owner. Software is often unpacked by another user than
+/// it runs as, and a node started as root leaves files that the right account cannot use.
 pub(super) fn not_guessed(
     owner: &Owner,
     installation: &Installation,

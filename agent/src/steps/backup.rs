@@ -1,5 +1,4 @@
-//! Step `backup`: the interlock goes on, then everything that could be needed for the way back is
-//! copied and proven.
+//! Step `backup`: engages the interlock, then copies and verifies everything that a rollback could need.
 
 use std::{
     io::{self, Read},
@@ -42,10 +41,10 @@ use crate::{
     },
 };
 
-/// Less than this is moved at once: two seconds' work for such a disk.
+/// The burst that is copied without rate limiting: two seconds' work for such a disk.
 const UNPACED: u64 = 256 << 20;
 
-/// Bytes of a manifest that is kept beside the ledger, at most: half of the room that is kept free there.
+/// The size limit of a manifest copy stored next to the ledger: half of the disk space reserved there.
 const KEPT_MAX: u64 = 8 << 20;
 
 /// The journal's key for the name that was chosen.
@@ -69,7 +68,7 @@ impl HostStep for BackupStep {
         let this = host.clone();
         ctx.blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            // Also in the life after one that this volume has held up.
+            // Also after a host agent restart that followed a hang on this volume.
             volume_answers(ctx)?;
             let lock = interlock_of(ctx);
             Ok(match lock.state() {
@@ -106,7 +105,7 @@ impl HostStep for BackupStep {
             };
             let BackupProof { name, digest, .. } = backup_proof(ctx)?.ok_or_else(missing)?;
             let store = BackupStore { disk: &*this.disk, folder: &ctx.installation().backup_dir };
-            // Its manifest names everything in it, and was written when all of that was proven.
+            // Its manifest names everything in it, and was written after all of that was verified.
             let is_there = store.has_manifest(&name, &digest, &control(ctx));
             if !is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
                 return Err(missing());
@@ -131,7 +130,7 @@ impl HostStep for BackupStep {
             for name in names {
                 let partial = partial_name(&ctx.input().host, &name);
                 let partial = ctx.installation().backup_dir.join(partial);
-                // What is wrong with that volume may be why the backup failed: the nodes start without it.
+                // A fault of that volume may be why the backup failed: the nodes start without it.
                 if let Err(error) = remove_tree(&*this.disk, &partial) {
                     let error = error_chain(&error);
                     tracing::warn!(error, "an unfinished backup stays until the next tidying up");
@@ -143,16 +142,15 @@ impl HostStep for BackupStep {
     }
 }
 
-/// Copies what it can of the backup while the nodes still run: with them down, only what has changed
-/// since has to be copied. Where that cannot be written, a backup could not either, and nothing is
-/// stopped for it.
+/// Copies what it can of the backup while the nodes still run, so that only later changes are copied during the
+/// downtime. If that cannot be written, neither could a backup, and nothing is stopped.
 pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let here = host.local_nodes(ctx, |_| true).await?;
     let accepted = ctx.plan().down.as_deref().unwrap_or_default();
     let runs = |node: &&LocalNode| node.process.is_some();
     let is_up = |node: &LocalNode| runs(&node) || accepted.contains(&node.spec.alias);
     if here.iter().filter(runs).count() == 0 || !here.iter().all(is_up) {
-        // Time counts already, and what was copied before is still there.
+        // The downtime has begun already, and what was copied before is still there.
         return Ok(String::new());
     }
     let parts = select_parts(host, ctx).await?;
@@ -186,12 +184,12 @@ pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, S
     });
     let done = copied.await?;
     fail_point("step.quiesce.copied");
-    // That may have taken an hour, and the guard's look is as old.
+    // That may have taken an hour, and the guard's probe is as old.
     check_host(host, ctx).await?;
     Ok(format!("{} files, {} copied before", done.files, bytes(done.bytes)))
 }
 
-/// Removes what was copied early for a backup that is not made.
+/// Removes the precopy of a backup that will not be taken.
 pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
     let this = host.clone();
     let dropped = ctx.blocking(move |ctx| {
@@ -205,7 +203,7 @@ pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
     }
 }
 
-/// Tells whether this sequence has a backup that lacks nothing, so that it takes no other one.
+/// Whether this sequence has a complete, current backup, so that it takes no other one.
 pub(super) fn has_backup(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(false) };
     Ok(interlock_of(ctx).state() == InterlockState::On && !is_outdated(host, ctx, &proven)?)
@@ -216,11 +214,11 @@ pub(super) fn engage_interlock(host: &HostSteps, ctx: &Context) -> Result<(), St
     ensure_nothing_runs(ctx)?;
     interlock_of(ctx).turn_on(&*host.disk)?;
     fail_point("step.backup.locked");
-    // Whoever was quicker than the interlock is seen now; nobody can come after it.
+    // A process that started before the interlock is seen now; none can start after it.
     ensure_nothing_runs(ctx)
 }
 
-/// Copies parts into a backup of their own and proves it. The ledger has the proof under `key`.
+/// Copies parts into a new backup and verifies it. The ledger gets the proof under `key`.
 async fn back_up_parts(
     host: &HostSteps,
     ctx: &Context,
@@ -268,7 +266,7 @@ async fn copy_all(
     .await
 }
 
-/// Reads this host and writes to the volume of the backups, and does nothing else: it may go on alone.
+/// Only reads this host and writes to the backup volume, so it is safe to leave running detached.
 fn take_backup(
     host: &HostSteps,
     ctx: &Context,
@@ -306,7 +304,7 @@ fn take_backup(
     Ok(taken)
 }
 
-/// The name of this sequence's backup: chosen once, and free.
+/// The name of this sequence's backup: chosen once, and unused.
 fn backup_name(ctx: &Context) -> Result<String, StepError> {
     let folder = &ctx.installation().backup_dir;
     let known: Vec<String> = ctx.journalled(ctx.step(), &NAME)?;
@@ -330,12 +328,12 @@ fn backup_proof(ctx: &Context) -> Result<Option<BackupProof>, StepError> {
     Ok(ctx.journalled(Step::Backup, &PROOF)?.pop())
 }
 
-/// Tells whether this sequence has proven a backup, without a look at it: its volume may not answer.
+/// Whether this sequence has verified a backup. Does not access it: its volume may hang.
 pub(super) fn is_backed_up(ctx: &Context) -> Result<bool, StepError> {
     Ok(backup_proof(ctx)?.is_some())
 }
 
-/// Opens the backup that this sequence proved; none if there is none, or if it is another one.
+/// Opens the backup that this sequence verified; `None` if there is none, or if its digest differs.
 pub(super) fn open_backup(host: &HostSteps, ctx: &Context) -> Result<Option<Backup>, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
     volume_answers(ctx)?;
@@ -345,8 +343,8 @@ pub(super) fn open_backup(host: &HostSteps, ctx: &Context) -> Result<Option<Back
     Ok((backup.digest == proven.digest).then_some(backup))
 }
 
-/// The same for comparing only: what it names, without its files. Its own volume may be gone by now, and a host
-/// whose software is whole has to start without it.
+/// The same for comparing only: the manifest, without the files. The backup volume may be gone by now, and a host whose
+/// software is intact has to start without it.
 pub(super) fn open_manifest(host: &HostSteps, ctx: &Context) -> Result<Option<Backup>, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
     let folder = manifests(ctx);
@@ -357,12 +355,12 @@ pub(super) fn open_manifest(host: &HostSteps, ctx: &Context) -> Result<Option<Ba
     }
 }
 
-/// Where copies of the backups' manifests are, in folders with their names.
+/// The directory with copies of the backups' manifests, in one subdirectory per backup.
 fn manifests(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("manifests")
 }
 
-/// Keeps a copy of a backup's manifest with the ledger. It needs not be durable: the ledger knows its digest, and
+/// Stores a copy of a backup's manifest next to the ledger. It need not be durable: the ledger has its digest, and
 /// without it the backup's own is read.
 fn keep_manifest(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
     let from = taken.path.join(MANIFEST);
@@ -380,9 +378,8 @@ fn keep_manifest(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
     Ok(())
 }
 
-/// Runs work that blocks a thread. Once the returned future is dropped nobody waits for the work, and what it was given
-/// has no owner any more: that tells it to stop. A thread that writes to a silent volume cannot be ended, not even with
-/// this process.
+/// Runs blocking work that is abandoned when the returned future is dropped. Its `Weak` then has no owner, which tells
+/// it to stop. A thread that writes to a hung volume cannot be killed, not even with this process.
 async fn while_wanted<T: Send + 'static>(
     work: impl FnOnce(Weak<()>) -> Result<T, StepError> + Send + 'static,
 ) -> Result<T, StepError> {
@@ -396,7 +393,7 @@ async fn while_wanted<T: Send + 'static>(
     })
 }
 
-/// A control that reports progress, and what it is measured by: how many bytes there are to be moved.
+/// A control that reports progress, and the counter for its expected total in bytes.
 fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
     let expected = Arc::new(AtomicU64::new(0));
     let (told, total) = (ctx.clone(), Arc::clone(&expected));
@@ -409,19 +406,18 @@ fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
 
 // Metadata that have changed since the backup (S6).
 //
-// If undoing fails, somebody may start the old version by hand before an operator retries. The first start of the new
-// one then rewrites metadata that no backup has. So they get a backup of their own first. Undoing goes on to compare
-// with the one before: what has changed since may be in a form that the old version cannot read (S12).
+// If the undo fails, somebody may start the old version by hand before an operator retries. The first start of the new
+// one then rewrites metadata that no backup has. So they get a second backup first. The undo still compares with the
+// first one: later changes may be in a format that the old version cannot read (S12).
 
-/// The key under which the step `upgrade` notes such a backup.
+/// The key under which the step `upgrade` records such a backup.
 const SECOND_BACKUP: Key<BackupProof> = Key::new("backed-up-again");
 
-/// The key under which the step `guard` notes the name of a backup that an operator was told is missing.
+/// The key under which the step `guard` records the name of a backup that it reported as missing.
 const REPORTED_MISSING: Key<Vec<String>> = Key::new("told-missing");
 
-/// Fails if the backup that this sequence has proven is not there any more. Before there is one, none is missed.
-/// Its volume may be lost for good: whoever retries after having been told goes on without it, and
-/// [`Self::back_up_again`] backs up what is there now.
+/// Fails if the backup that this sequence verified is gone. Passes if there is none yet. Its volume may be lost for
+/// good: a retry after the report continues without it, and [`Self::back_up_again`] backs up what is there now.
 pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, &PROOF)?;
     let Some(BackupProof { name, digest, .. }) = backups.pop() else { return Ok(()) };
@@ -444,7 +440,8 @@ pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<()
     Err(StepError::new(Code::BackupIncomplete, text))
 }
 
-/// Backs up what has changed, and says so. Somebody may also have put the executable back: it is locked again.
+/// Backs up what has changed, and returns a summary. If somebody has put the executable back, the interlock is engaged
+/// again.
 pub(super) async fn back_up_again(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let this = host.clone();
     let parts = ctx.blocking(move |ctx| {
@@ -479,8 +476,8 @@ pub(super) fn changed_metadata(
     Ok(parts)
 }
 
-/// Tells whether a backup lacks what nodes have written since, or is gone. Only after a failed undoing can that be:
-/// otherwise nothing has run, and nobody waits for this.
+/// Whether a backup lacks what nodes have written since, or is gone. That can only be after a failed undo: otherwise
+/// nothing has run, and the comparison is skipped.
 fn is_outdated(host: &HostSteps, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
     if !ctx.backup_may_be_old() {
         return Ok(false);

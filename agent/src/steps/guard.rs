@@ -26,12 +26,12 @@ use crate::{
     },
 };
 
-/// The gate with which an operator accepts that nodes are down.
+/// The check that an operator overrides to accept that nodes are down.
 const NODES_GATE: &str = "nodes-up";
-/// If a check says no, it is repeated for this long. DolphinDB takes 8 s by default to notice that a node
-/// is back; the host itself may be down for longer than that.
+/// A failed check is retried for this long. DolphinDB takes 8 s by default to notice that a node is back; the host
+/// itself may be down for longer than that.
 const NO_PATIENCE: Duration = Duration::from_secs(10);
-/// Pause between two checks, for each permission that is denied is an event in the log.
+/// The delay between retries: each denied permit is an event in the log.
 const NO_PAUSE: Duration = Duration::from_secs(1);
 
 /// The step `guard`. Checks that this host may go down and can come back.
@@ -45,14 +45,14 @@ impl HostStep for GuardStep {
                 return Ok(None);
             }
             match interlock_of(ctx).state() {
-                // The steps that would stop it are done already; undoing proves what runs.
+                // The steps that would stop it are done already; the undo verifies what runs.
                 InterlockState::Off if ctx.left_down().is_some() && is_backed_up(ctx)? => {
                     let text = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
                         first starts all of them with the old version; retry when they run";
                     Err(StepError::new(Code::ProcessAppeared, text))
                 }
-                // Nothing is stopped before the package is there (S5); whether it is still whole is looked
-                // at by `stage`, which the runner verifies first.
+                // Nothing is stopped before the package is there (S5). `stage`, which the runner verifies first, checks
+                // that it is still intact.
                 InterlockState::Off if this.staged(ctx)?.is_none() => {
                     let text = "somebody has removed the unpacked package from this host: retry unpacks it again";
                     Err(StepError::new(Code::PackageMissing, text))
@@ -73,14 +73,13 @@ impl HostStep for GuardStep {
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         check_host(host, ctx).await?;
-        // This asks for permission already, so that a rollout that may not go on ends before anything is
-        // prepared.
+        // Requests a permit this early so that a rollout that may not continue fails before anything is prepared.
         let (_go, seen) = acquire_permit(host, ctx, &all_nodes(ctx)).await?;
         Ok(seen)
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        // If there is one, it was proven when the nodes were stopped, perhaps days ago. Once the new version has
+        // If there is a backup, it was verified when the nodes were stopped, perhaps days ago. Once the new version has
         // started, nothing else has the old metadata (S6).
         let this = host.clone();
         ctx.blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
@@ -90,26 +89,26 @@ impl HostStep for GuardStep {
     }
 }
 
-/// This lock has stopped the host, undoing that has failed, and nothing runs here. So there is nothing that a guard
-/// could keep from being stopped, and no other host may go down meanwhile. An operator who retries then wants the
-/// host up: forward, for it may be that only the new version can read the metadata.
+/// This lock has stopped the host, the undo has failed, and nothing runs here. So there is nothing left to guard, and
+/// no other host may go down meanwhile. An operator who retries then wants the host up. It rolls forward, because
+/// perhaps only the new version can read the metadata.
 async fn precheck_stopped_host(ctx: &Context) -> Result<Precheck, StepError> {
     interlock_of(ctx).ensure_no_partial_restore()?;
-    // Before anything is given up that leads back: what differs may only be a volume that is not mounted.
+    // Before any means of rollback is given up: a difference may only be an unmounted volume.
     wait_for_volumes(ctx).await?;
     Ok(Precheck::AlreadyDone)
 }
 
-/// Looks at the host itself: all that is to be stopped runs, and could start again.
+/// Checks the host itself: every node to be stopped is running, and could start again.
 pub(super) async fn check_host(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     ensure_all_running(host, ctx).await?;
     ensure_restartable(host, ctx).await?;
     ensure_no_drift(host, ctx).await
 }
 
-/// Asks for a permit to take `nodes` down, and judges from here as if all of this host were gone. A
-/// node may be silent for a moment, a chunk between two versions: a no is asked again, the permit
-/// with it, before it counts. So is one that was said while the chunks were still being counted.
+/// Requests a permit to take `nodes` down, and checks from here as if this whole host were down. A node may be
+/// unresponsive for a moment, or a chunk between two versions, so a refusal is retried, with a new permit, before it
+/// counts. So is one that came while the chunks were still being scanned.
 pub(super) async fn acquire_permit(
     host: &HostSteps,
     ctx: &Context,
@@ -145,8 +144,8 @@ async fn try_acquire_permit(
     Ok((renewed(ctx, nodes, permit, began).await?, seen))
 }
 
-/// A node that has ended since the rollout was planned may be unable to start again. Nothing else is
-/// stopped beside it, unless an operator accepted that it is down.
+/// A node that has exited since the rollout was planned may be unable to start again. No other node is stopped, unless
+/// an operator accepted that it is down.
 pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let plan = ctx.plan();
     let any = plan.down.is_none() && plan.overrides.iter().any(|it| it.gate == NODES_GATE);
@@ -171,8 +170,8 @@ pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Resul
     Err(StepError::new(Code::NodeDown, text))
 }
 
-/// S14: what is stopped must be able to come back. Asked before the first node goes down, for much may
-/// have changed since the rollout began.
+/// S14: what is stopped must be able to restart. Checked before the first node goes down, because much may have changed
+/// since the rollout began.
 pub(super) async fn ensure_restartable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let until = ctx.now() + NO_PATIENCE;
     let found = loop {
@@ -197,8 +196,8 @@ pub(super) fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
     ctx.host_plan().nodes.iter().map(|node| node.alias.clone()).collect()
 }
 
-/// Asks again for a permit that has grown old during the look that `began` then: slow controllers would otherwise
-/// keep a host from ever going down. The look may be as old as any other fact.
+/// Renews a permit that has aged during the probe that started at `began`: otherwise slow controllers would keep a host
+/// from ever going down. The probe has the same maximum age as any other fact.
 async fn renewed(
     ctx: &Context,
     nodes: &[NodeAlias],

@@ -1,12 +1,11 @@
 //! The interlock: while nothing may run, the executable is not where anybody would start it.
 //!
-//! It is moved into a folder `.grayfin-held` in the installation, with a note for people. That keeps a
-//! reboot, systemd, cron and a colleague from starting an old or half-copied tree, without a daemon
-//! of ours having to run. It is one rename, so it is on or off after any crash, and what is on disk
-//! says which.
+//! It is moved into a directory `.grayfin-held` in the installation, with a README. That keeps a reboot, systemd, cron
+//! and a colleague from starting an old or half-copied tree, without a daemon of ours having to run. It is one atomic
+//! rename, so it is on or off after any crash, and the disk shows which.
 //!
-//! A restore in place works behind it, too. Its note lies in the same folder: while it is there, nothing is
-//! started or changed, and the interlock stays on, until that restore has been done again.
+//! An in-place restore runs under it too. Its marker file is in the same directory: while that exists, nothing is
+//! started or changed, and the interlock stays on, until that restore has been repeated.
 
 mod restore;
 
@@ -41,17 +40,17 @@ Do not move it back while a rollout holds this host: `grayfin lock show` and `gr
 where it stands and what to do.
 ";
 
-/// The note of a restore in place.
+/// The marker file of an in-place restore.
 const RESTORE: &str = "RESTORE.json";
 
-/// Bytes of such a note, at most: names of some thousand parts.
+/// The size limit of that marker: names of some thousand parts.
 const RESTORE_MAX: u64 = 1 << 20;
 
-/// A restore in place that has begun.
+/// The marker of an in-place restore that has begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Restore {
     pub(super) backup: String,
-    /// What is put back.
+    /// The parts that are restored.
     parts: Vec<String>,
     /// The interlock was on before, and stays on.
     held_before: bool,
@@ -71,7 +70,7 @@ pub(crate) struct Interlock {
 pub(super) enum InterlockState {
     /// Where it belongs.
     Off,
-    /// In the interlock's folder, where nothing can start it.
+    /// In the interlock's directory, where nothing can start it.
     On,
     /// In both places: somebody put one back.
     Both,
@@ -87,7 +86,7 @@ impl Interlock {
         }
     }
 
-    /// Looks where the executable is.
+    /// Checks where the executable is.
     pub(super) fn state(&self) -> InterlockState {
         let there = |path: &Path| path.is_there();
         match (there(&self.open), there(&self.held)) {
@@ -98,7 +97,7 @@ impl Interlock {
         }
     }
 
-    /// Turns it on; on already is fine.
+    /// Turns it on. Idempotent.
     pub(super) fn turn_on(&self, disk: &dyn Disk) -> Result<(), StepError> {
         let failed = |e: FilesError| {
             let code = if e.is_no_space() { Code::DiskTooSmall } else { Code::BackupIncomplete };
@@ -106,7 +105,7 @@ impl Interlock {
         };
         match self.state() {
             InterlockState::Off if mutant_active("interlock-on") => return Ok(()),
-            // By a life that may have ended before it was durable.
+            // An earlier run may have crashed before the rename was durable.
             InterlockState::On => {
                 return sync_rename(disk, &self.open, &self.held).map_err(failed);
             }
@@ -117,10 +116,10 @@ impl Interlock {
         self.close(disk).map_err(failed)
     }
 
-    /// Locks the executable.
+    /// Moves the executable into the interlock's directory.
     fn close(&self, disk: &dyn Disk) -> Result<(), FilesError> {
         create_dir_durably(disk, self.folder(), 0o755)?;
-        // Whoever finds the folder after a power loss needs the note. Without it the interlock works as well.
+        // The README is for whoever finds the directory after a power loss. The interlock works without it.
         let note = self.folder().join(NOTE_NAME);
         if !note.is_there() {
             drop(write_durably(disk, &note, NOTE.as_bytes(), 0o644));
@@ -128,7 +127,7 @@ impl Interlock {
         rename_durably(disk, &self.open, &self.held)
     }
 
-    /// Turns it off; off already is fine. Refused after a restore that was interrupted.
+    /// Turns it off. Idempotent. Refused after an interrupted restore.
     pub(super) fn turn_off(&self, disk: &dyn Disk) -> Result<(), StepError> {
         self.ensure_no_partial_restore()?;
         self.release(disk)
@@ -144,18 +143,18 @@ impl Interlock {
             InterlockState::Both => return Err(self.both()),
             InterlockState::Neither => return Err(self.neither()),
         }
-        // Durably: back again, the folder would say what is not true.
+        // Durably: if the directory reappeared after a crash, it would be misleading.
         remove_tree(disk, self.folder())
             .and_then(|()| sync_rename(disk, self.folder(), self.folder()))
             .map_err(failed)
     }
 
-    /// Reads the note of a restore that was interrupted.
+    /// Reads the marker of an interrupted restore.
     fn interrupted(&self) -> Result<Option<Restore>, StepError> {
         Ok(self.read_note()?.map(|(restore, _)| restore))
     }
 
-    /// The same, and whether it belongs to us. The folder is DolphinDB's, whose account could write one, too.
+    /// The same, and whether our user owns it. The directory is DolphinDB's, whose account could write one too.
     fn read_note(&self) -> Result<Option<(Restore, bool)>, StepError> {
         let path = self.note();
         let read = || -> io::Result<_> {
@@ -173,8 +172,8 @@ impl Interlock {
         }
     }
 
-    /// Fails after a restore in place that was interrupted, with the command that completes it. An operator types that as
-    /// root, so it has only names that we can have written.
+    /// Fails after an interrupted in-place restore, with the command that completes it. An operator types that as root,
+    /// so it contains only names that we can have written.
     pub(super) fn ensure_no_partial_restore(&self) -> Result<(), StepError> {
         let Some((restore, is_ours)) = self.read_note()? else { return Ok(()) };
         let text = if is_ours
@@ -198,7 +197,7 @@ impl Interlock {
         Err(StepError::new(Code::RestoreUnfinished, text))
     }
 
-    /// Turns it on for a restore; what is to be done is durable before.
+    /// Turns it on for a restore, after the marker is durable.
     fn begin_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
         let failed = |e: FilesError| {
             StepError::new(
@@ -218,7 +217,7 @@ impl Interlock {
         sync_rename(disk, &self.open, &self.held).map_err(failed)
     }
 
-    /// Everything is in its place: the interlock is as it was before.
+    /// Returns the interlock to its earlier state, once everything is restored.
     fn end_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
         if !what.held_before {
             return self.release(disk);
@@ -236,7 +235,7 @@ impl Interlock {
         self.held.parent().unwrap_or(&self.held)
     }
 
-    /// Says that somebody put a second executable there.
+    /// The error for a second executable that somebody put in place.
     pub(super) fn both(&self) -> StepError {
         let (open, held) = (self.open.display(), self.held.display());
         StepError::new(
@@ -247,7 +246,7 @@ impl Interlock {
         )
     }
 
-    /// Says that there is no executable at all.
+    /// The error for no executable at all.
     pub(super) fn neither(&self) -> StepError {
         let (open, held) = (self.open.display(), self.held.display());
         let text = format!(
@@ -259,7 +258,7 @@ impl Interlock {
     }
 }
 
-/// Tells whether a backup or a part can have this name: no shell takes it for more than one word, or for an option.
+/// Whether a backup or a part can have this name: no shell takes it for more than one word, or for an option.
 fn is_plain(name: &str) -> bool {
     let is_plain =
         |letter: char| letter.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&letter);

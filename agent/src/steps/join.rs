@@ -1,5 +1,5 @@
-//! Step `join`: every node of the host is proven to run the new version and to be ready, and nothing
-//! that lived only in memory is missing without having been accepted.
+//! Step `join`: verifies that every node of the host runs the new version and is ready, and that no memory-only object
+//! is missing unless its loss was accepted.
 
 pub(super) mod hooks;
 
@@ -31,21 +31,21 @@ use crate::{
     },
 };
 
-/// How long nodes are asked again what they hold in memory if they do not tell it at once: a busy one may be late.
+/// How long the query for a node's memory objects is retried: a busy node may be late.
 const TELLS_MEMORY: Duration = Duration::from_secs(30);
 
-/// How long what a startup script makes again is waited for, unless the node's log says that one runs: a node is ready
-/// before it has run it.
+/// How long to wait for what a startup script recreates, unless the node's log shows that one still runs: a node is
+/// ready before it has run the script.
 const STARTUP_SCRIPT: Duration = Duration::from_secs(30);
 
-/// How long nodes are asked again whose version cannot be read. More time does not change their words, and an operator is
+/// How long nodes with an unreadable version are retried. More time does not change their response, and an operator is
 /// needed.
 const UNREADABLE_VERSION: Duration = Duration::from_secs(10);
 
-/// Between two looks at the memory of nodes that still run one: they are busy.
+/// The poll interval for the memory objects of nodes that still run a startup script: they are busy.
 const SCRIPT_PAUSE: Duration = Duration::from_secs(5);
 
-/// What an operator was told that is lost.
+/// The losses that were reported to an operator.
 const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
 
 /// Missing objects named in a message; the rest is counted.
@@ -106,7 +106,7 @@ impl HostStep for JoinStep {
             }
         }
         ensure_same_nodes(host, ctx).await?;
-        // Both may start what makes shared tables and subscriptions again.
+        // Both may start something that recreates shared tables and subscriptions.
         let tied = start_dependent_units(ctx).await?;
         let in_service = put_into_service(host, ctx).await?;
         ensure_nothing_lost(host, ctx).await?;
@@ -129,7 +129,7 @@ impl HostStep for JoinStep {
     }
 }
 
-/// Says what is still missing of a node, none if nothing is; fails where waiting cannot help.
+/// Returns why a node has not joined yet, `None` if it has; fails if waiting cannot help.
 async fn check_node(
     host: &HostSteps,
     ctx: &Context,
@@ -182,9 +182,9 @@ async fn check_node(
     Ok(None)
 }
 
-/// Tells whether a data or compute node that answers has not run its startup script yet: then its start marker is
-/// not in its log. Not every version may write one. So it is not waited for long unless the log says that a script
-/// runs, and never until the step has to end.
+/// Whether a responding data or compute node has not run its startup script yet: then its start marker is not in its
+/// log. Not every version may write one, so the wait is short unless the log shows that a script runs, and never lasts
+/// until the step's deadline.
 async fn is_loading(
     host: &HostSteps,
     ctx: &Context,
@@ -205,7 +205,7 @@ async fn is_loading(
     Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT)
 }
 
-/// What the nodes of this host hold only in memory; none if that is unknown, and an operator lets it pass.
+/// What the nodes of this host hold only in memory; `None` if that is unknown, and an operator accepts that.
 pub(super) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
@@ -228,7 +228,7 @@ pub(super) async fn memory_objects(
     }
 }
 
-/// S13: what was only in memory is there again, or its loss was accepted by name, or by a retry after it was named.
+/// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it was reported.
 async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let before = memory_before(ctx)?;
     if before.is_empty() {
@@ -251,7 +251,7 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
             if !(has_time && (ran || script_runs)) {
                 return report_lost(ctx, lost?, script_runs);
             }
-            // What it makes last, and the next script, may come a moment after its end.
+            // Its last objects, and the next script, may appear a moment after it ends.
             deadline = soon();
         }
         if script_runs {
@@ -262,7 +262,7 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
     }
 }
 
-/// Fails with what is lost, unless an operator was told before, and retries.
+/// Fails with what is lost, unless that was reported before and an operator retries.
 fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<(), StepError> {
     if ignores_memory(ctx) {
         tracing::warn!(?lost, "these were in memory; the check is overridden");
@@ -287,8 +287,7 @@ fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<()
     Err(StepError::new(Code::MemoryLoss, text))
 }
 
-/// Tells whether a startup script still runs. Some take half an hour, and before their end a node has no scheduled
-/// jobs.
+/// Whether a startup script still runs. Some take half an hour, and until they finish a node has no scheduled jobs.
 async fn is_script_running(
     host: &HostSteps,
     ctx: &Context,
@@ -309,7 +308,7 @@ fn ignores_memory(ctx: &Context) -> bool {
     ctx.plan().overrides.iter().any(|it| it.gate == VouchedFact::Memory.name())
 }
 
-/// Returns what is missing of a node, unless an operator vouches for it. That never counts for a silent node.
+/// Returns `missing`, unless an operator vouches for the fact. Vouching never counts for a node that does not respond.
 fn unless_vouched(
     ctx: &Context,
     look: &NodeSelfReport,

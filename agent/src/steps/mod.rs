@@ -89,14 +89,14 @@ use crate::{
 pub use guard::config_drift::snapshot_settings;
 pub use interlock::{RestoreContext, restore_in_place};
 
-/// What a look before a step found.
+/// The result of a step's precheck.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Precheck {
-    /// The step's whole effect is there already and proven.
+    /// The step's entire effect is there already, and verified.
     AlreadyDone,
-    /// It can begin, or go on where it stopped.
+    /// It can begin, or resume where it stopped.
     Ready,
-    /// It must not begin. Also when the look itself failed: unknown blocks (S9).
+    /// It must not begin. Also when the check itself failed: unknown blocks (S9).
     Refused(StepError),
 }
 
@@ -106,18 +106,18 @@ impl From<StepError> for Precheck {
     }
 }
 
-/// Carries out steps. See the module's rules.
+/// Executes steps. See the module's rules.
 pub trait Executor: Send + Sync + 'static {
-    /// Ends what scripts of an earlier life of this host agent may still be doing for this
-    /// installation. DolphinDB's own processes are never touched. Called before each look at a step, before each
-    /// undoing, and before an operator's readmission is taken in (S8).
+    /// Kills the scripts that an earlier run of this host agent may have left running for this installation.
+    /// DolphinDB's own processes are never touched. Called before each precheck, before each undo, and before an
+    /// operator's readmission is accepted (S8).
     fn settle(
         &self,
         state_dir: &Path,
         installation: &Installation,
     ) -> impl Future<Output = Result<(), StepError>> + Send;
 
-    /// Looks whether `step` is done, can be done, or must not be done. Changes nothing.
+    /// Checks whether `step` is done, can be done, or must not be done. Changes nothing.
     fn precheck(&self, step: Step, ctx: &Context) -> impl Future<Output = Precheck> + Send;
 
     /// Does `step`, or completes it.
@@ -127,15 +127,15 @@ pub trait Executor: Send + Sync + 'static {
         ctx: &Context,
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
-    /// Proves that `step` is done, from what is true on the host.
+    /// Verifies that `step` is done, from the host's actual state.
     fn verify(
         &self,
         step: Step,
         ctx: &Context,
     ) -> impl Future<Output = Result<StepSummary, StepError>> + Send;
 
-    /// Takes back what `step` did. Called in [`Step::rollback_order`],
-    /// only before the first-start intent, or after `undo` of `Start` has proven that nothing came of it.
+    /// Undoes what `step` did. Called in [`Step::rollback_order`], only before the first-start intent, or after `undo`
+    /// of `Start` has proven that the start changed nothing.
     fn undo(
         &self,
         step: Step,
@@ -181,16 +181,16 @@ macro_rules! dispatch {
     };
 }
 
-/// How long it may stay unclear which process is which node. A process that is just being started looks
-/// like its parent, for milliseconds, or for longer if the machine has no free memory.
+/// How long it may stay unclear which process is which node. A process that was just forked looks like its parent, for
+/// milliseconds, or for longer if the machine has no free memory.
 const UNCLEAR_MAX: Duration = Duration::from_secs(2);
 
-/// The same once nodes were stopped: giving up could keep the host down. A second process of a node, which a watchdog of
-/// the site has started beside ours, ends by itself; so does a script that is run with the server's executable.
+/// The same once nodes were stopped: giving up could keep the host down. A duplicate process of a node, started by a
+/// site's watchdog, exits on its own; so does a script that is run with the server's executable.
 const UNCLEAR_DOWN_MAX: Duration = Duration::from_secs(60);
 
-/// Places inside steps at which a test can end the process, besides those that the runner and the
-/// ledger have: one before and after each kind of effect.
+/// Fail points inside steps, at which a test can kill the process, besides those of the runner and the ledger: one
+/// before and after each kind of effect.
 pub const FAIL_POINTS: [&str; 21] = [
     "step.quiesce.copied",
     "step.quiesce.kept_down",
@@ -215,7 +215,7 @@ pub const FAIL_POINTS: [&str; 21] = [
     "restore.swapped",
 ];
 
-/// Ends the process if a test wants it to end here; see [`FAIL_POINTS`].
+/// Kills the process if a test has enabled this fail point; see [`FAIL_POINTS`].
 fn fail_point(name: &'static str) {
     debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
     grayfin_proto::failpoint::pass_fail_point(&[name]);
@@ -227,7 +227,7 @@ pub struct HostSteps {
     nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>,
     disk: Arc<dyn Disk>,
     launcher: Launcher,
-    /// The staged package that was read through last; see [`VerifiedStage`].
+    /// The staged package that was verified last; see [`VerifiedStage`].
     proven: Arc<Mutex<Option<VerifiedStage>>>,
     hashed: Arc<upgrade::Hashed>,
 }
@@ -249,7 +249,7 @@ impl std::fmt::Debug for HostSteps {
 }
 
 impl HostSteps {
-    /// Makes them for the nodes of every installation.
+    /// Takes the node control of every installation.
     pub fn new(nodes: BTreeMap<ClusterId, Arc<dyn NodeControl>>) -> Self {
         Self {
             nodes,
@@ -272,7 +272,7 @@ impl HostSteps {
         Self { launcher, ..self }
     }
 
-    /// The same with a disk on which nothing changes once this call is over.
+    /// A copy whose disk rejects changes once this call is over.
     fn for_call(&self, ctx: &Context) -> Self {
         let (work, installation) = (ctx.files().clone(), Arc::clone(ctx.installation()));
         let disk = Arc::new(TrackedDisk { disk: Arc::clone(&self.disk), work, installation });
@@ -299,8 +299,8 @@ impl HostSteps {
         Ok(staged.filter(|staged| staged.sha256.eq_ignore_ascii_case(wanted)))
     }
 
-    /// The nodes of this host, those for which `wanted` says yes. A process that is just being made
-    /// looks like nobody, or like its parent: only what stays unclear counts.
+    /// The nodes of this host whose role matches `wanted`. A process that was just forked matches no node, or looks
+    /// like its parent, so only a lasting ambiguity is an error.
     async fn local_nodes(
         &self,
         ctx: &Context,
@@ -323,13 +323,13 @@ impl HostSteps {
         }
     }
 
-    /// Makes pauses that end when a node of this host writes to its log.
+    /// A poller that wakes when a node of this host writes to its log.
     async fn log_poller(&self, ctx: &Context) -> Result<Poller, StepError> {
         let here = self.local_nodes(ctx, |_| true).await?;
         Ok(Poller::woken_by_logs(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
-    /// Those of them that have a process.
+    /// The matching nodes of this host that have a process.
     async fn running_nodes(
         &self,
         ctx: &Context,
@@ -419,19 +419,19 @@ fn stage_dir(ctx: &Context) -> PathBuf {
     packages::staging_dir(&installation.server_dir, state_dir, cluster, sha256)
 }
 
-/// A control for work that blocks: it stops when the step has to.
+/// A control for blocking work, cancelled when the step has to stop.
 fn control(ctx: &Context) -> IoControl {
     let ctx = ctx.clone();
     IoControl::default().with_cancel(move || ctx.check().is_err())
 }
 
-/// The same, and it reports bytes of `total`.
+/// The same, and it reports progress in bytes out of `total`.
 fn watched(ctx: &Context, total: u64) -> IoControl {
     let watched = ctx.clone();
     control(ctx).with_progress(move |done| watched.progress(done, total, "bytes"))
 }
 
-/// Says why work with files failed; a stop on request says who asked.
+/// Converts a file error; for a cancellation, gives its reason.
 fn file_error(ctx: &Context, code: Code, error: &files::Error) -> StepError {
     if matches!(error, files::Error::Stopped) {
         return stopped(ctx);
@@ -460,7 +460,7 @@ fn stopped(ctx: &Context) -> StepError {
     })
 }
 
-/// Names nodes for people.
+/// Formats node aliases for a message.
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeAlias>) -> String {
     nodes.into_iter().map(|alias| format!("`{alias}`")).collect::<Vec<_>>().join(", ")
 }

@@ -1,9 +1,9 @@
-//! Whether a node that was started is the one that was stopped: the same name, address, home, data and Raft
-//! groups. One that came up on another folder answers like any other, and is new and empty. Scheduled jobs are
-//! compared with what else a node lists ([`crate::steps::join`]).
+//! Checks that a restarted node is the one that was stopped: the same name, address, home, data and Raft groups. One
+//! that came up on another directory responds like any other, but is new and empty. Scheduled jobs are compared with a
+//! node's other objects ([`crate::steps::join`]).
 //!
-//! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell that from a volume
-//! that is not mounted, so an operator says so with an empty file ([`is_meant`]).
+//! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell that from an
+//! unmounted volume, so an operator confirms it with an empty file ([`is_meant`]).
 
 use std::{
     collections::BTreeMap,
@@ -26,18 +26,18 @@ use crate::{
     steps::{HostSteps, backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
 };
 
-/// What the nodes were like before they were stopped.
+/// The nodes' identities before they were stopped.
 const IDENTITIES: Key<IdentitySnapshot> = Key::new("same");
 
-/// What an operator was told that may be meant so.
+/// Changes that were reported to an operator, and may be intentional.
 const REPORTED_CHANGES: Key<Vec<String>> = Key::new("told-groups");
 
-/// Partitions are dropped at any time, and the cluster's checks look at each chunk that is left. A node with less
-/// than one in so many of its chunks has lost them.
+/// Partitions are dropped at any time, and the cluster's checks cover each chunk that is left. A node has lost its
+/// chunks if it has fewer than its earlier count divided by this.
 const KEPT: u64 = 2;
 
-/// How long a leader is waited for that tells the Raft groups, and a volume that is not mounted: at most this part
-/// of the step's time.
+/// The wait for a leader that reports the Raft groups, or for an unmounted volume, is at most the step's remaining time
+/// divided by this.
 const SHARE: u32 = 4;
 
 /// Alias, address, home and volumes: they must be the same after a restart.
@@ -46,30 +46,30 @@ struct NodeIdentity {
     alias: NodeAlias,
     /// Address and port.
     site: String,
-    /// Its home folder, encoded.
+    /// Its home directory, encoded.
     home: String,
-    /// Where it keeps chunks.
+    /// Where it stores chunks.
     volumes: Vec<Volume>,
 }
 
 /// A volume of a data node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Volume {
-    /// The volume's folder, encoded as text: paths need not be UTF-8.
+    /// The volume's directory, encoded as text: paths need not be UTF-8.
     path: String,
-    /// The folder that holds the chunks. Whoever drops all databases leaves it; on a volume that is not mounted
-    /// a node makes a new one.
+    /// The inode of the chunk directory. Dropping all databases leaves that directory; on an unmounted volume a node
+    /// creates a new one.
     inode: Option<u64>,
-    /// When this folder was made, where that is known: new file systems number their folders alike, and give numbers
-    /// away again.
+    /// The creation time of that directory, if known: new file systems assign the same inode numbers, and numbers are
+    /// reused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     made_ms: Option<u64>,
-    /// There are some.
+    /// The chunk directory is not empty.
     has_chunks: bool,
 }
 
 impl Volume {
-    /// Tells whether this is still the folder that holds the chunks.
+    /// Whether this inode and creation time are those of the recorded chunk directory.
     fn is_still(&self, (inode, made_ms): (Option<u64>, Option<u64>)) -> bool {
         let differs = self.made_ms.zip(made_ms).is_some_and(|(then, now)| then != now);
         self.inode == inode && !differs
@@ -80,18 +80,18 @@ impl Volume {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct IdentitySnapshot {
     nodes: Vec<NodeIdentity>,
-    /// None where this host may not know them: then there is nothing to compare.
+    /// `None` if this host could not query them: then there is nothing to compare.
     groups: Option<Vec<RaftGroup>>,
     /// How many chunks data nodes had.
     #[serde(default)]
     chunks: BTreeMap<NodeAlias, u64>,
-    /// Who stopped them also writes down when data and compute nodes are told to start ([`crate::steps::start`]). Older
-    /// host agents did not.
+    /// The host agent that stopped them also records when data and compute nodes are told to start
+    /// ([`crate::steps::start`]). Older host agents did not.
     #[serde(default)]
     notes_start: bool,
 }
 
-/// Remembers what the nodes are like.
+/// Records the nodes' identities, once per lock.
 pub(super) async fn capture_identities(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&IDENTITIES)?.is_none() {
         let nodes = read_identities(host, ctx).await?;
@@ -103,7 +103,7 @@ pub(super) async fn capture_identities(host: &HostSteps, ctx: &Context) -> Resul
     Ok(())
 }
 
-/// Tells whether it is written down in this lock when data and compute nodes are told to start.
+/// Whether this lock records when data and compute nodes are told to start.
 pub(super) fn records_start_intent(ctx: &Context) -> Result<bool, StepError> {
     Ok(ctx.captured(&IDENTITIES)?.is_some_and(|before| before.notes_start))
 }
@@ -137,7 +137,7 @@ pub(super) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
 
 /// Fails with everything that is not as it was.
 pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    // A version that stopped them may have remembered nothing but where their metadata lay.
+    // The host agent version that stopped them may have recorded only the paths of their metadata.
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
     let token = ctx.token();
     let mut differ = differences(&before.nodes, &read_identities(host, ctx).await?, token);
@@ -151,7 +151,7 @@ pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result
         )
     };
     let mut meant = fewer(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunks(ctx)).await?);
-    // Meanwhile others have taken its place, if they were allowed to.
+    // Other nodes have re-replicated its chunks meanwhile, if recovery was allowed.
     if !meant.is_empty()
         && ctx.plan().policy.recovery == RecoveryPolicy::Allow
         && ctx.with_deadline(host.nodes(ctx).copies_chunks(ctx)).await?
@@ -173,9 +173,9 @@ pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result
     Err(StepError::new(Code::JoinFailed, text))
 }
 
-/// Returns what no operator was told of yet. Groups and data are changed by people, perhaps just now, and a job
-/// that was running is gone for good: whoever retries after having been told means it. `about` is the key in the
-/// step's journal.
+/// Returns the findings unless an operator has acknowledged them. Groups and data are changed by people, perhaps just
+/// now, and a job that was running is gone for good: an ordered retry after the report accepts them. `about` is the key
+/// in the step's journal.
 pub(super) fn unacknowledged(
     ctx: &Context,
     about: &Key<Vec<String>>,
@@ -205,7 +205,7 @@ async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIden
     ctx.blocking(move |_| Ok(sources.iter().map(node).collect())).await
 }
 
-/// They were known before, so they must be known again.
+/// The groups were known before, so they must be known again.
 async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGroup>, StepError> {
     let until = ctx.now() + ctx.remaining() / SHARE;
     let mut poller = Poller::default();
@@ -244,25 +244,26 @@ fn node(source: &NodeSource) -> NodeIdentity {
     }
 }
 
-/// Number of a folder, and when it was made.
+/// A directory's inode and creation time.
 fn identity(folder: &Path) -> (Option<u64>, Option<u64>) {
     let Ok(found) = folder.look_behind() else { return (None, None) };
     let made = found.created().ok().and_then(|made| made.duration_since(UNIX_EPOCH).ok());
     (Some(found.ino()), made.map(millis))
 }
 
-/// The empty file with which an operator says that a folder is meant to be another one. It counts for one lock.
+/// The name of the empty file with which an operator confirms that a directory has changed on purpose. It is valid for
+/// one lock.
 fn mark(token: Token) -> String {
     format!(".grayfin-meant-{token}")
 }
 
-/// Tells whether an operator has put that file into a folder, or into one above it.
+/// Whether an operator has put that file into a directory, or into an ancestor.
 fn is_meant(path: &Path, token: Token) -> bool {
     let mark = mark(token);
     path.ancestors().any(|folder| folder.join(&mark).is_there())
 }
 
-/// Says what leads on if data that [`absent`] misses are lost for good.
+/// The remedy if the data that [`absent`] reports are lost for good.
 fn if_lost(gone: &Path, token: Token) -> String {
     if gone.ends_with(CHUNKS) {
         let mark = mark(token);
@@ -276,8 +277,8 @@ fn if_lost(gone: &Path, token: Token) -> String {
     text.to_owned()
 }
 
-/// Finds a folder with data whose volume has gone since it was looked at. Somebody may have dropped the last database,
-/// or moved a controller's damaged metadata away, as the manual advises: it gets them from the leader.
+/// Finds a data directory whose volume has gone since it was recorded. It is no loss if somebody has dropped the last
+/// database, or moved a controller's damaged metadata away, as the manual advises: it gets them from the leader.
 fn absent(nodes: &[NodeIdentity], parts: &[BackupSource], token: Token) -> Option<PathBuf> {
     let is_empty =
         |folder: &Path| folder.names().map_or(true, |mut entries| entries.next().is_none());
@@ -296,7 +297,7 @@ fn real(path: &Path) -> PathBuf {
     path.real().unwrap_or_else(|_| path.to_path_buf())
 }
 
-/// Says how nodes differ from what they were.
+/// Describes how nodes differ from their recorded identities.
 fn differences(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
     let shown = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
     let meant = |path: &str| decode_path(path).is_some_and(|path| is_meant(&path, token));
@@ -334,7 +335,7 @@ fn differences(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> V
     all
 }
 
-/// Nodes whose metadata lie elsewhere now.
+/// Describes the metadata that are stored elsewhere now.
 fn moved(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<String> {
     let same_part = |old: &BackupSource| now.iter().find(|new| new.id == old.id);
     let needed = before.iter().filter(|part| part.required && part.is_metadata());
@@ -355,14 +356,14 @@ fn moved(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<Str
         .collect()
 }
 
-/// Says which data nodes have lost their chunks.
+/// Describes the data nodes that have lost their chunks.
 fn fewer(before: &BTreeMap<NodeAlias, u64>, now: &BTreeMap<NodeAlias, u64>) -> Vec<String> {
     let both = before.iter().filter_map(|(alias, had)| Some((alias, had, now.get(alias)?)));
     let lost = both.filter(|(_, had, has)| **has < had.div_ceil(KEPT));
     lost.map(|(alias, had, has)| format!("`{alias}` has {has} chunks now, and had {had}")).collect()
 }
 
-/// Says which groups own nodes are not in any more.
+/// Describes the Raft groups that local nodes are no longer in.
 fn left(own: &[&NodeAlias], before: &[RaftGroup], now: &[RaftGroup]) -> Vec<String> {
     let mut all = Vec::new();
     for old in before {

@@ -1,5 +1,5 @@
-//! Step `quiesce`: remember how everything runs, keep it from being restarted behind our back, and
-//! take the DolphinDB agent and the nodes that it starts down.
+//! Step `quiesce`: captures how everything runs, inhibits automatic restarts, and stops the DolphinDB agent and the
+//! nodes that it starts.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ use crate::{
 
 /// How the nodes ran before anything was touched.
 const LAUNCH_SPECS: Key<Vec<LaunchSpec>> = Key::new("how-run");
-/// What the units were like.
+/// The units' original states.
 const UNITS: Key<Vec<UnitState>> = Key::new("units");
 /// What a backup consists of, by the configuration that ran.
 const BACKUP_SOURCES: Key<Vec<BackupSource>> = Key::new("backup-parts");
@@ -80,11 +80,11 @@ impl HostStep for QuiesceStep {
         Ok(Precheck::Ready)
     }
 
-    /// The vendor stops data nodes before their DolphinDB agent. That order is safe only where no controller starts them
-    /// again. Elsewhere the agent goes first, unless it would take them along.
+    /// The vendor stops data nodes before their DolphinDB agent. That order is safe only if no controller restarts
+    /// them. Otherwise the agent is stopped first, unless that would kill them too.
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.captured(&DOWN)?.is_none() {
-            // One may have ended since the guard looked: the host agent may have been away meanwhile.
+            // A node may have exited since the guard's probe: the host agent may have been down meanwhile.
             ensure_all_running(host, ctx).await?;
         }
         let mut seen = vec![precopy(host, ctx).await?];
@@ -146,7 +146,7 @@ impl HostStep for QuiesceStep {
     }
 }
 
-/// Any controller may lead by the time that a node has ended, so all are asked.
+/// Any controller may be the leader by the time a node has exited, so all are queried.
 async fn restarts_are_off(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let nodes = ctx.plan().hosts.iter().flat_map(|host| &host.nodes);
     let controllers: Vec<NodeSpec> =
@@ -154,7 +154,8 @@ async fn restarts_are_off(host: &HostSteps, ctx: &Context) -> Result<bool, StepE
     ctx.with_deadline(host.nodes(ctx).restarts_are_off(&controllers)).await
 }
 
-/// Takes down what has come back: a watchdog of the site looks every minute, and data nodes may take longer to end.
+/// Stops nodes that were restarted: a site's watchdog checks every minute, and data nodes may take longer than that to
+/// exit.
 async fn take_down_again(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let mut seen = Vec::new();
     for _ in 0..ROUNDS_MAX {
@@ -173,9 +174,8 @@ async fn take_down_again(host: &HostSteps, ctx: &Context) -> Result<String, Step
     Ok(joined(seen).0)
 }
 
-/// Takes data and compute nodes down and, while they end, a controller that does not lead: they have no
-/// use for it, and the host is back sooner. It has a permit and a guard of its own. One that may not go yet is
-/// left to step `stop`, which asks again.
+/// Stops data and compute nodes and, while they exit, a follower controller: they do not need it, and the host is back
+/// sooner. It gets its own permit and guard. If it may not stop yet, it is left to step `stop`, which asks again.
 async fn take_down_with_follower(
     host: &HostSteps,
     ctx: &Context,
@@ -194,15 +194,15 @@ async fn take_down_with_follower(
         follower = asking => follower,
     };
     let Some((permit, follower)) = follower else { return ending.await };
-    // Both are waited for, whatever becomes of one of them.
+    // Both are awaited, even if one of them fails.
     let (ended, with_them) = tokio::join!(ending, stop_follower(ctx, permit, follower));
     Ok(joined([ended?, with_them?]).0)
 }
 
-/// Finds a controller of this host that follows another one, and that may go down now.
+/// Finds a follower controller of this host that may go down now.
 async fn stoppable_follower(host: &HostSteps, ctx: &Context) -> Option<(StopPermit, LocalNode)> {
     if matches!(ctx.installation().stop, StopMethod::Script(_)) {
-        // It ends all that is left.
+        // The stop script stops all that is left.
         return None;
     }
     for controller in host.running_nodes(ctx, |role| role == NodeRole::Controller).await.ok()? {
@@ -217,7 +217,7 @@ async fn stoppable_follower(host: &HostSteps, ctx: &Context) -> Option<(StopPerm
     None
 }
 
-/// Ends it, and has systemd know that, as with a DolphinDB agent.
+/// Stops it, and stops its systemd unit, as with a DolphinDB agent.
 async fn stop_follower(
     ctx: &Context,
     permit: StopPermit,
@@ -233,8 +233,8 @@ async fn stop_follower(
     Ok(ended)
 }
 
-/// Looks whether data and compute nodes are proven to go on when their DolphinDB agent ends; says why
-/// not.
+/// Checks that data and compute nodes keep running when their DolphinDB agent exits. The inner error says why that is
+/// not certain.
 async fn survive_agent_stop(
     ctx: &Context,
     agents: &[LocalNode],
@@ -255,8 +255,8 @@ async fn survive_agent_stop(
     Ok(Ok(()))
 }
 
-/// Takes the DolphinDB agent down, and has systemd know that: a unit that cannot be masked would
-/// restart it while its nodes still write out what they hold.
+/// Stops the DolphinDB agent, and its systemd unit: a unit that cannot be masked would restart it while its nodes are
+/// still flushing.
 async fn take_agents_down(
     host: &HostSteps,
     ctx: &Context,
@@ -311,7 +311,7 @@ pub(super) async fn is_untouched(host: &HostSteps, ctx: &Context) -> Result<bool
     Ok(host.local_nodes(ctx, |_| true).await?.iter().all(|node| node.process.is_some()))
 }
 
-/// Everything that cannot be found out any more once the nodes are down (S10).
+/// Captures everything that cannot be determined once the nodes are down (S10).
 async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&LAUNCH_SPECS)?.is_none() {
         let how = read_launch_specs(host, ctx).await?;
@@ -328,7 +328,7 @@ async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Waits for nodes that load: the machine may have been restarted since the guard looked.
+/// Waits for nodes that are still loading: the machine may have rebooted since the guard's probe.
 async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let limit = Duration::from_millis(ctx.plan().policy.start_timeout_ms);
     let (begun, mut poller) = (ctx.now(), Poller::default());
@@ -466,13 +466,13 @@ pub(super) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
     Ok(())
 }
 
-/// What was seen, in one sentence.
+/// Joins the non-empty summaries into one.
 pub(super) fn joined(seen: impl IntoIterator<Item = String>) -> StepSummary {
     let seen: Vec<String> = seen.into_iter().filter(|words| !words.is_empty()).collect();
     seen.join("; ").into()
 }
 
-/// The units of the nodes, each once.
+/// The nodes' units, deduplicated.
 pub(super) fn units_of(how: &[LaunchSpec]) -> Vec<String> {
     let mut units: Vec<String> =
         how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();

@@ -1,4 +1,4 @@
-//! Step `stage`: the package on the host, proven and unpacked, and room for everything that follows,
+//! Step `stage`: verifies and unpacks the package on the host, and checks that there is disk space for all later steps,
 //! before anything is disturbed (S5).
 
 use std::{
@@ -33,22 +33,21 @@ use crate::{
     },
 };
 
-/// Bytes per second that unpacking may write beside nodes that serve: a disk of the slowest kind
-/// that databases run on does twice that.
+/// Rate limit for unpacking while nodes are serving, in bytes per second. The slowest kind of disk that databases run
+/// on does twice that.
 const UNPACK_PACE: u64 = 64 << 20;
 
-/// Room for the ledger and the small files of a sequence. A sequence writes some hundred lines of a
-/// kilobyte; this is a thousand times that.
+/// Disk space for the ledger and the small files of a sequence. A sequence writes some hundred lines of a kilobyte;
+/// this is a thousand times that.
 const LEDGER_BYTES: u64 = 16 << 20;
 
-/// How old the precheck's proof may be for the verification that follows it: one entry of the ledger
-/// lies between the two.
+/// How long `verify` may reuse the precheck's result. Only one ledger entry is written between the two.
 const PROVEN_MAX: Duration = Duration::from_secs(5);
 
-/// The override that leaves out parts of class *should*.
+/// The override that omits backup parts of class *should*.
 const WITHOUT_SHOULD: &str = "backup-should";
 
-/// The override of what stands against a start.
+/// The override for the checks that predict a failed start.
 const CHECKS: &str = "host-checks";
 
 /// The step `stage`. Verifies and unpacks the package, and checks disk space.
@@ -63,7 +62,7 @@ impl HostStep for StageStep {
                 let Ok(compared) = staged.verify(&*this.disk, &control(ctx)) else {
                     return Ok(false);
                 };
-                // By a life that may have ended before its name was durable.
+                // An earlier run of the host agent may have staged it and exited before the rename was durable.
                 let place = stage_dir(ctx);
                 sync_rename(&*this.disk, &place, &place)
                     .map_err(|e| file_error(ctx, Code::PackageCorrupt, &e))?;
@@ -71,7 +70,7 @@ impl HostStep for StageStep {
                 Ok(true)
             })
             .await?;
-        // Whether there is room for what follows is verified next.
+        // Disk space is checked next, in `verify`.
         Ok(if staged { Precheck::AlreadyDone } else { Precheck::Ready })
     }
 
@@ -134,7 +133,7 @@ fn cache_verification(host: &HostSteps, ctx: &Context, files: u64) {
     *last = Some(VerifiedStage { place, token, files, at });
 }
 
-/// Files that the precheck of this very sequence has just read through; once.
+/// Takes the number of files that the precheck of this same sequence has just verified. It can be taken only once.
 fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
     let mut last = host.proven.lock();
     let proven = last.take()?;
@@ -188,7 +187,7 @@ fn inspect_package(host: &HostSteps, ctx: &Context, path: &Path) -> Result<Inspe
     let failed = |e: crate::packages::Error| package_error(ctx, &e);
     let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
     let known = host.nodes(ctx).inspected(path, target);
-    // A preflight has read it through. If it has the same SHA-256 now, that would show the same again.
+    // A preflight has already inspected the package. If the SHA-256 is unchanged, so is the result.
     let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
         Some(known) => {
             let hashed = files::hash_file(&*host.disk, path, &control);
@@ -211,7 +210,7 @@ fn unpack_package(
     total: u64,
 ) -> Result<StagedPackage, StepError> {
     let Interlock { open, held } = interlock_of(ctx);
-    // If an earlier life ended while it changed executables, the only one may be in the old tree.
+    // If the host agent exited while swapping executables, the only one may be in the old tree.
     let kept = old_tree(ctx).join(&ctx.installation().executable);
     let executable = [held, kept].into_iter().find(|path| path.is_plain_file()).unwrap_or(open);
     let owner = Owner::of_file(&executable)
@@ -223,7 +222,7 @@ fn unpack_package(
         .map_err(|e| package_error(ctx, &e))
 }
 
-/// Everything that a backup of this host would have, from the running configuration.
+/// Selects the parts of this host's backup from the running configuration.
 pub(super) async fn select_parts(
     host: &HostSteps,
     ctx: &Context,
@@ -262,7 +261,7 @@ async fn check_disk_space(
     ctx.blocking(move |ctx| {
         volume_answers(ctx)?;
         let installation = ctx.installation();
-        // On a host that an earlier attempt has left down, there may be one that stays.
+        // A host that an earlier attempt left down may already have a backup, which is reused.
         let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
         let mut needs = vec![space_requirement(&ctx.input().state_dir, "ledger", LEDGER_BYTES)];
         needs.extend(
@@ -306,7 +305,7 @@ fn ensure_space(
     Err(StepError::new(Code::DiskTooSmall, text.join("; ")))
 }
 
-/// When a host is up: unpacked packages, old trees and old backups go.
+/// Removes unpacked packages, old trees and old backups once the host is up.
 pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let this = host.clone();
     ctx.blocking(move |ctx| {
@@ -342,13 +341,12 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
     .await
 }
 
-/// Makes the folder of backups.
 pub(super) fn create_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
     make_folder(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
 }
 
-/// S14: after the first start of the new version it would be too late to find out.
+/// S14: fails if this system is too old for the new version. After its first start it would be too late to find out.
 fn can_be_loaded(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
     let aside = ctx.plan().overrides.iter().any(|aside| aside.gate == CHECKS);
     let Some(why) = crate::packages::too_old_for(staged).filter(|_| !aside) else { return Ok(()) };
@@ -359,8 +357,8 @@ fn can_be_loaded(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError>
     Err(StepError::new(Code::MayNotRestart, text))
 }
 
-/// The room that a backup of these parts takes. What cannot be looked through cannot be copied either: with the nodes
-/// down it would be too late to find that out.
+/// The disk space that a backup of these parts needs. A part that cannot be measured cannot be copied either, so this
+/// fails while the nodes are still up.
 fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     let parts = measure_sizes(parts);
     let unknown = parts.iter().find_map(|part| Some((&part.path, part.bytes.why_unknown()?)));
@@ -371,7 +369,7 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     Err(StepError::new(Code::BackupIncomplete, text))
 }
 
-/// S5: with the nodes down it would be too late to find out that nobody may move the executable away.
+/// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to find out.
 fn can_be_replaced(installation: &Installation) -> Result<(), StepError> {
     let server = &installation.server_dir;
     let mounted = rustix::fs::statvfs(server);
@@ -402,7 +400,7 @@ fn can_be_replaced(installation: &Installation) -> Result<(), StepError> {
     }
 }
 
-/// Tells whether a name is the old tree of an earlier lock on this installation.
+/// Whether `name` is the old tree of an earlier lock on this installation.
 fn is_older_tree(ctx: &Context, name: &str) -> bool {
     let own = ctx.installation().server_dir.file_name().unwrap_or_default().to_string_lossy();
     name.strip_prefix(OLD_PREFIX)
@@ -416,17 +414,17 @@ fn names_in(folder: &Path) -> Vec<String> {
     all.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-/// Bytes per second that an early copy may move beside nodes that serve; each is written and read back. A
-/// disk of the slowest kind that databases run on does as much.
+/// Rate limit for an early copy while nodes are serving, in bytes per second; each byte is written and read back. The
+/// slowest kind of disk that databases run on does as much.
 pub(super) const COPY_PACE: u64 = 128 << 20;
 
-/// How long the volume of the backups may take to answer.
+/// Timeout for a probe of the backup volume.
 const SILENT: Duration = Duration::from_secs(30);
-/// How often in a row it may fail to, while nodes are down. A server that restarts is back by then, and no host stays
-/// down for hours because of its backup.
+/// How many consecutive probes may time out while nodes are down. A restarting file server is back by then, and no host
+/// stays down for hours because of its backup.
 const SILENT_TIMES: u64 = 4;
 
-/// Fails if the volume of the backups does not answer: whoever touches it would hang.
+/// Fails if the backup volume is unresponsive, since any access to it would block.
 pub(super) fn volume_answers(ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
     let _looking = ctx.files().begin_read(folder);
@@ -442,8 +440,8 @@ pub(super) fn silent(ctx: &Context) -> StepError {
     StepError::new(Code::BackupIncomplete, text)
 }
 
-/// Tells whether a backup would not be ready in time with the nodes down either: not half of it was copied in as long,
-/// and its volume, not our pace, was what held it up.
+/// Whether a backup would also time out with the nodes down: less than half was copied within `limit`, and the volume
+/// was the bottleneck, not the rate limit.
 pub(super) const fn is_too_slow(copied: u64, total: u64, limit: Duration) -> bool {
     let moved = copied.saturating_mul(2);
     moved < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && moved < total
@@ -462,7 +460,7 @@ pub(super) fn too_slow(ctx: &Context, copied: u64, total: u64) -> StepError {
     StepError::new(Code::BackupIncomplete, text)
 }
 
-/// Waits until a volume has not answered several times in a row.
+/// Waits until several consecutive probes of a volume have failed.
 pub(super) async fn until_silent(answers: &(dyn Fn() -> Boxed<'static, bool> + Sync)) {
     let mut missed = 0;
     while missed < SILENT_TIMES {

@@ -1,4 +1,4 @@
-//! Step `stop`: the controllers go, until no process of the installation is left.
+//! Step `stop`: stops the controllers, until no process of the installation is left.
 
 use std::time::Duration;
 
@@ -31,22 +31,22 @@ use crate::{
     },
 };
 
-/// Something was stopped in this lock.
+/// Something was stopped under this lock.
 pub(super) const DOWN: Key<bool> = Key::new("down");
 
-/// Roles that are not data's or computation's.
+/// Whether the role is neither data node nor compute node.
 pub(super) fn controls(role: NodeRole) -> bool {
     !works_on_data(role)
 }
 
-/// How often processes may appear anew while everything is being stopped before it counts as failed:
-/// a controller's own restart of a data node takes one round; three mean that somebody fights us.
+/// How often processes may reappear during the stop before it fails. A controller's own restart of a data node takes
+/// one round; three mean that something keeps restarting them.
 pub(super) const ROUNDS_MAX: u32 = 4;
 
-/// How often a permit may be too old by the time at which it is to be used.
+/// How often a permit may expire before it is used.
 const TOO_OLD_MAX: u32 = 3;
 
-/// For the site's stop script itself: it only sends signals and does not wait.
+/// Timeout for the site's stop script itself, which only sends signals and does not wait.
 const SCRIPT_LIMIT: Duration = Duration::from_secs(60);
 
 /// The step `stop`. Stops the controllers.
@@ -54,8 +54,8 @@ pub(super) struct StopStep;
 
 impl HostStep for StopStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        // Who runs must be known before anything more goes. Where nobody does, because `quiesce` ended the
-        // controller too, systemd is told all the same.
+        // The running nodes must be known before anything more is stopped. If none runs, because `quiesce` stopped the
+        // controller too, the systemd units are still stopped.
         host.local_nodes(ctx, |_| true).await?;
         Ok(Precheck::Ready)
     }
@@ -79,7 +79,7 @@ impl HostStep for StopStep {
                 StopMethod::Signal => stop_by_signal(host, ctx, &running).await?,
                 StopMethod::Script(script) => stop_by_script(host, ctx, script, &running).await?,
             }
-            // Whoever was quicker is seen in the next round.
+            // A process that started before the interlock engaged is found in the next round.
             hold_executable(host, ctx).await?;
         }
         let text = "processes of the installation keep coming back while they are stopped: find out \
@@ -92,7 +92,7 @@ impl HostStep for StopStep {
         Ok("no process of the installation runs".into())
     }
 
-    /// Controllers up again, and the DolphinDB agent.
+    /// Restarts the controllers and the DolphinDB agent.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         unmask_units(ctx).await?;
         if is_untouched(host, ctx).await? {
@@ -108,8 +108,8 @@ impl HostStep for StopStep {
     }
 }
 
-/// Turns the interlock on before the backup does: some sites have a supervisor that starts a node again at once.
-/// Nodes that run have to be looked for again: they are told apart by the path of their executable, too.
+/// Engages the interlock before the backup does: some sites have a supervisor that restarts a node immediately. Running
+/// nodes must be listed again afterwards, because they are also identified by the path of their executable.
 pub(super) async fn hold_executable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let this = host.clone();
     ctx.blocking(move |ctx| interlock_of(ctx).turn_on(&*this.disk)).await
@@ -122,7 +122,7 @@ pub(super) async fn put_executable_back(host: &HostSteps, ctx: &Context) -> Resu
     ctx.blocking(move |ctx| interlock_of(ctx).turn_off(&*this.disk)).await
 }
 
-/// After a reboot the volume of the software may be mounted late.
+/// After a reboot the volume with the server's files may be mounted late.
 pub(super) async fn wait_for_software(ctx: &Context) -> Result<(), StepError> {
     if interlock_of(ctx).state() == InterlockState::Neither {
         wait_for_volumes(ctx).await?;
@@ -130,9 +130,9 @@ pub(super) async fn wait_for_software(ctx: &Context) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Each controller goes on its own; a DolphinDB agent that runs again, or still (an older host agent
-/// stopped it here), with the first one. Data nodes that came back go first, with a permit and a guard of their
-/// own: the host agent may have been away since, and chunks may need them by now.
+/// Stops controllers one at a time. A DolphinDB agent that runs again, or still (an older host agent stopped it in this
+/// step), is stopped with the first one. Data nodes that came back are stopped first, with their own permit and guard:
+/// the host agent may have been down since, and chunks may depend on them by now.
 async fn stop_by_signal(
     host: &HostSteps,
     ctx: &Context,
@@ -152,7 +152,7 @@ async fn stop_by_signal(
     Ok(())
 }
 
-/// One down action: permit, guard, intent, and at once the act. Nothing to do for no nodes.
+/// One down action: permit, guard, intent, and immediately the signal. Does nothing if `nodes` is empty.
 pub(super) async fn take_down(
     host: &HostSteps,
     ctx: &Context,
@@ -161,7 +161,7 @@ pub(super) async fn take_down(
     if nodes.is_empty() {
         return Ok(String::new());
     }
-    // The guard may have looked long ago: a host agent that died since goes on here.
+    // The guard's result may be stale: a host agent that crashed since resumes here.
     if ctx.captured(&DOWN)?.is_none() {
         ensure_restartable(host, ctx).await?;
     }
@@ -170,7 +170,8 @@ pub(super) async fn take_down(
     wait_for_exit(ctx, nodes).await
 }
 
-/// Permit, guard and intent; again if the disk was so slow that the permit is too old by then. Act at once.
+/// Gets a permit, runs the guard and records the intent; retries if the disk was so slow that the permit expired. The
+/// caller must act immediately.
 pub(super) async fn record_stop_intent(
     host: &HostSteps,
     ctx: &Context,
@@ -186,7 +187,7 @@ pub(super) async fn record_stop_intent(
     }
 }
 
-/// Waits until nodes that were told to end are gone. SIGKILL only where the policy allows it.
+/// Waits until the signalled nodes have exited. Sends SIGKILL only if the policy allows it.
 pub(super) async fn wait_for_exit(ctx: &Context, nodes: &[LocalNode]) -> Result<String, StepError> {
     let ended = end(ctx, &endings(nodes)).await;
     if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
@@ -220,15 +221,14 @@ async fn stop_by_script(
     let helper = host.helper(ctx);
     let ran = ctx.with_deadline(helper.run(&program, "", SCRIPT_LIMIT)).await?;
     ran.map_err(|e| process_error(&e, "run the stop script"))?;
-    // Its exit code says nothing (123 when there was nothing to do), so what it was to end is
-    // waited for, and asked once more by identity.
+    // The script's exit code is meaningless (123 when there was nothing to do), so its targets are signalled again by
+    // identity, and waited for.
     let what = endings(running);
     signal_all(&what)?;
     end(ctx, &what).await.map(drop)
 }
 
-/// With their processes gone, units are told to be down; otherwise systemd would still think of
-/// restarting them.
+/// Stops the units once their processes are gone; otherwise systemd might still restart them.
 pub(super) async fn settle_units(
     ctx: &Context,
     wanted: impl Fn(&str) -> bool,
@@ -240,7 +240,7 @@ pub(super) async fn settle_units(
     Ok(())
 }
 
-/// The act that follows [`going_down`].
+/// Sends the stop signal. Follows [`going_down`].
 pub(super) fn signal_to_stop(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     let is_first = ctx.step() == Step::Quiesce;
     fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
@@ -248,12 +248,11 @@ pub(super) fn signal_to_stop(ctx: &Context, nodes: &[LocalNode]) -> Result<(), S
     signal_all(&endings(nodes))
 }
 
-/// The names of nodes.
 pub(super) fn aliases(nodes: &[LocalNode]) -> Vec<NodeAlias> {
     nodes.iter().map(|node| node.spec.alias.clone()).collect()
 }
 
-/// Those that have a process.
+/// Nodes without a process are skipped.
 fn endings(nodes: &[LocalNode]) -> Vec<StopTarget> {
     let one = |node: &LocalNode| {
         let identity = node.process.clone()?;
@@ -262,25 +261,25 @@ fn endings(nodes: &[LocalNode]) -> Vec<StopTarget> {
     nodes.iter().filter_map(one).collect()
 }
 
-/// What is left of the step's limit for SIGKILL to take effect and for looking again.
+/// Time reserved from the step's timeout for SIGKILL to take effect and for a re-probe.
 const KILL_MARGIN: Duration = Duration::from_secs(30);
 
-/// Between two words about a process that is still on its way down.
+/// Interval between progress reports on a process that is still shutting down.
 const STILL: Duration = Duration::from_secs(10);
 
-/// A controller that is known not to end gets this part of the time: it needs none to write out data.
+/// Divides the timeout for a controller that is known not to exit: it has no data to flush.
 const DEAF_SHARE: u32 = 10;
 
 /// A process to signal.
 #[derive(Debug, Clone)]
 struct StopTarget {
-    /// Whose it is.
+    /// The node that the process belongs to.
     pub(super) node: NodeAlias,
-    /// Tells this process from any other one that gets its number later.
+    /// Distinguishes this process from a later one that reuses its PID.
     pub(crate) identity: ProcessIdentity,
 }
 
-/// Tells each to end, with SIGTERM. Who was told is durable before (`told`): undoing waits for them.
+/// Sends SIGTERM to each process. The targets are persisted beforehand (`told`), so that an undo waits for them.
 fn signal_all(processes: &[StopTarget]) -> Result<(), StepError> {
     for one in processes {
         process::send_signal(&one.identity, process::StopSignal::Terminate)
@@ -289,13 +288,13 @@ fn signal_all(processes: &[StopTarget]) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Waits until all that were told are gone, at most `stop_timeout_ms`; then SIGKILL where the plan allows
-/// it, else fails with the names of those that remain.
+/// Waits up to `stop_timeout_ms` for the signalled processes to exit. Then sends SIGKILL where the plan allows it, or
+/// fails with the names of those that remain.
 async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepError> {
     let begun = ctx.now();
     let failed = |e: process::Error| process_error(&e, "end a process");
     let policy = &ctx.plan().policy;
-    // Those that are known not to end, and that an operator gave up by name.
+    // Nodes that are known not to exit, and that an operator allowed by name to be killed.
     let deaf = |one: &StopTarget| ctx.host_plan().may_kill.contains(&one.node);
     let limit = Duration::from_millis(policy.stop_timeout_ms);
     let limit = if processes.iter().all(deaf) { limit / DEAF_SHARE } else { limit };
@@ -331,7 +330,7 @@ async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepErro
     Err(StepError::new(Code::StopFailed, text))
 }
 
-/// Waits for each, and says now and then who still runs; returns those that remain.
+/// Waits for each process to exit, periodically reporting which still run. Returns those that remain.
 async fn wait_gone(
     ctx: &Context,
     processes: &[StopTarget],
@@ -367,36 +366,36 @@ fn names(processes: &[StopTarget]) -> String {
     names.join(", ")
 }
 
-// Nodes that were told to end and may still be on their way down (S4).
+// Nodes that were signalled and may still be shutting down (S4).
 //
-// A node that has its signal goes on answering until it has written out what it holds, for minutes on a
-// loaded host. Who undoes a step meanwhile would find it up, say so, and see it go a moment later. So
-// it is durable who was told, by process and not by name, and undoing waits for them.
+// A signalled node keeps responding until it has flushed its data, for minutes on a loaded host. An undo during that
+// time would report it as up, and the node would exit a moment later. So the signalled processes are persisted, by
+// identity and not by name, and an undo waits for them.
 
 const SIGNALLED: Key<bool> = Key::new("told-to-end");
-/// Was not told after all.
+/// The process was not signalled after all.
 const NOT_SIGNALLED: Key<bool> = Key::new("spared");
-/// Told to end, and did not for as long as the policy waits.
+/// The process was signalled, but did not exit within the policy's timeout.
 const TIMED_OUT: Key<bool> = Key::new("outlived-its-end");
 
 /// The nodes that a rollback waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum UndoWait {
-    /// Those for whom nobody has waited to the end. While others of the host are still down, no time is
-    /// spent on one that hears no signal.
+    /// Only nodes whose stop has not already timed out. While other nodes of the host are still down, no time is spent
+    /// on one that ignores signals.
     Unwatched,
-    /// Everybody who was told.
+    /// Every signalled node.
     All,
 }
 
-/// Captured values belong to one lock; a process of a later boot is told apart well enough by the time
-/// of its start, and is waited for in vain at worst.
+/// Captured values belong to one lock. A process of a later boot is distinguished well enough by its start time; at
+/// worst it is waited for in vain.
 fn key(what: &Key<bool>, process: &ProcessIdentity) -> Key<bool> {
     what.with_suffix(&format!("/{}/{}", process.pid, process.start_ticks))
 }
 
-/// Returns the keys that say whether a process is told to end, and that it was not after all. The first value that is
-/// captured counts, so each time that it was spared there are new ones.
+/// Returns the keys that mark a process as signalled, and as not signalled after all. The first captured value wins, so
+/// new keys are derived each time that the signal was not sent.
 fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(Key<bool>, Key<bool>), StepError> {
     let (mut told, mut spared) = (key(&SIGNALLED, process), key(&NOT_SIGNALLED, process));
     while ctx.captured(&spared)?.is_some() {
@@ -405,8 +404,8 @@ fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(Key<bool>, Key<bool
     Ok((told, spared))
 }
 
-/// Makes durable, with one entry, that these nodes are told to end now. The inner error says that the permit is too old
-/// for that: then they are not.
+/// Persists, in one entry, that these nodes are about to be signalled. The inner error means that the permit has
+/// expired: then they are not signalled.
 pub(super) fn going_down(
     ctx: &Context,
     permit: StopPermit,
@@ -432,7 +431,7 @@ pub(super) fn going_down(
     }
 }
 
-/// Makes durable that some of these nodes did not end for as long as the policy waits.
+/// Persists that some of these nodes did not exit within the policy's timeout.
 fn outlived(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
         ctx.capture(&key(&TIMED_OUT, process), &true)?;
@@ -440,8 +439,8 @@ fn outlived(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Waits until what was told to end has ended, as long as a stop may take. Returns whether any did:
-/// it is to be started again. One that still runs then hears no signal, and counts as up.
+/// Waits up to the stop timeout for signalled nodes to exit. Returns whether any did, and so must be restarted. A node
+/// that still runs then ignores signals, and counts as up.
 pub(super) async fn wait_for_signalled(
     host: &HostSteps,
     ctx: &Context,

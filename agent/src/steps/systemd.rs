@@ -1,6 +1,6 @@
-//! What systemd does beside the steps: it stops other units together with a node, and stops the nodes at a reboot.
+//! Handles systemd's side effects: it stops dependent units together with a node, and stops the nodes at a reboot.
 //!
-//! Neither is a reason to keep a host down. What does not work here is said, and the step goes on.
+//! Neither is a reason to keep a host down. Failures here are reported, and the step continues.
 
 use std::time::Duration;
 
@@ -18,15 +18,15 @@ use crate::{
     },
 };
 
-/// The units that ran, and that systemd stops together with a node.
+/// The units that were running and that systemd stops together with a node.
 const DEPENDENT_UNITS: Key<Vec<String>> = Key::new("tied-units");
 
 const FAILED_UNITS: Key<Vec<String>> = Key::new(UNITS_DOWN);
 
-/// A unit that cannot work has failed after so long, though its start went well.
+/// A broken unit has failed within this time, even if its start succeeded.
 const FAILS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Before anything is stopped.
+/// Call before anything is stopped.
 pub(super) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepError> {
     let own = units_of(&launch_specs(ctx)?);
     if own.is_empty() || ctx.captured(&DEPENDENT_UNITS)?.is_some() {
@@ -40,7 +40,7 @@ pub(super) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepErr
     Ok(())
 }
 
-/// Starts them again, once the nodes are ready.
+/// Restarts the dependent units, once the nodes are ready.
 pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepError> {
     let Some(tied) = ctx.captured(&DEPENDENT_UNITS)? else { return Ok(String::new()) };
     let systemctl = systemctl_of(ctx);
@@ -59,7 +59,7 @@ pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepE
             ctx.with_deadline(systemctl.show(&unit)).await?.is_ok_and(|it| it.active == "active");
         if runs { &mut up } else { &mut down }.push(unit);
     }
-    // Nothing depends on it.
+    // Best effort: nothing depends on this entry.
     ctx.journal(&FAILED_UNITS, &down).ok();
     let said = [("started again", up), ("did not start again", down)].into_iter();
     let said = said.filter(|(_, units)| !units.is_empty());
@@ -69,8 +69,8 @@ pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepE
         .join("; "))
 }
 
-/// Gives each node that lives in the host agent's own service a scope. A reboot then stops them as step `quiesce` and
-/// step `stop` do: the DolphinDB agent, its nodes, the controller.
+/// Moves each node that runs in the host agent's own service into a scope. A reboot then stops them in the order of
+/// steps `quiesce` and `stop`: the DolphinDB agent, its nodes, the controller.
 pub(super) async fn move_into_scopes(host: &HostSteps, ctx: &Context) -> String {
     let stop_limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
     let Some(mut scopes) = Scopes::new(systemctl_of(ctx), stop_limit) else {

@@ -1,4 +1,4 @@
-//! The steps of a turn that another tool takes. They only look: the host agent runs nothing of that tool, and starts no
+//! The steps of a turn taken by another tool. They only probe: the host agent runs nothing of that tool, and starts no
 //! node after it.
 
 use grayfin_types::{Code, NodeAlias, reason::Observed, step::Step};
@@ -26,7 +26,7 @@ pub(super) async fn execute_step(
     }
     let mut poller = Poller::default();
     loop {
-        // After a reboot volumes and names may come late.
+        // After a reboot, volumes and name resolution may become available late.
         let why = match ensure_all_up(host, ctx).await {
             Ok(seen) => return Ok(seen),
             Err(error) => error.message,

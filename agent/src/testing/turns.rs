@@ -10,11 +10,11 @@ use grayfin_types::{Incarnation, Term, Token, host_sequence::SequenceState, plan
 
 use crate::ledger::{Error, LOCK_ROOM, Ledger};
 
-/// Writes what a host agent does when each host of a plan has one turn for another tool: promises for the others, and
-/// its own lock from the order to the close.
+/// Writes the entries that a host agent would if each host of a plan took one turn for another tool: promises for the
+/// other hosts, and its own lock from the order to the close.
 ///
 /// # Errors
-/// If the ledger takes no more.
+/// If the ledger rejects a write.
 pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     const BOOT_ID: &str = "0c1d6f0e-5b0a-4c58-9d53-1f6f3a9f7b21";
     let first = Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) };

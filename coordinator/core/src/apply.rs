@@ -1,7 +1,7 @@
 //! The one place where the state changes: deterministic and total.
 //!
-//! No command is trusted to fit: it was decided on an older state, or comes twice. What no longer
-//! fits is answered [`Response::Ignored`] and changes nothing.
+//! No command is assumed to be applicable: it may have been decided on an older state, or be a duplicate. A command
+//! that no longer applies gets [`Response::Ignored`] and changes nothing.
 
 mod invariants;
 
@@ -22,16 +22,15 @@ use crate::{
     },
 };
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer.
     pub response: Response,
     /// Events to append to the logs of their rollouts, in the same transaction as the state.
     pub events: Vec<Event>,
-    /// Rollouts that were forgotten: their events may be deleted.
+    /// Rollouts that were evicted: their events may be deleted.
     pub forgotten: Vec<RolloutId>,
-    /// Invariants that no longer hold: a fault of ours. The driver reports them and stops.
+    /// Invariants that no longer hold, which is a bug. The driver reports them and stops.
     pub violations: Vec<Violation>,
 }
 
@@ -44,7 +43,7 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
     })
 }
 
-/// Changes the state, numbers and chains what is emitted, and checks what must hold afterwards.
+/// Changes the state, numbers and hash-chains the emitted events, and checks the invariants afterwards.
 fn change(
     state: &mut State,
     at_ms: u64,
@@ -68,11 +67,11 @@ fn change(
     Applied { response, events, forgotten, violations }
 }
 
-/// A command on its way into the state.
+/// The context in which one command is applied to the state.
 pub(crate) struct Applier<'a> {
     pub(crate) state: &'a mut State,
     pub(crate) at_ms: u64,
-    /// Serial number of the certificate of the person who wishes it.
+    /// Serial number of the requester's certificate.
     pub(crate) signed_with: String,
     /// See [`StampedCmd::request_digest`].
     pub(crate) request_digest: String,
@@ -146,19 +145,18 @@ impl Applier<'_> {
         }
     }
 
-    /// Emits an operator's act in the log of every rollout that is not final.
+    /// Appends an operator's action to the log of every unfinished rollout.
     pub(crate) fn emit_act_everywhere(&mut self, by: &str, body: &EventBody) {
         for rollout in self.active() {
             self.emit_act(&rollout, by, body.clone());
         }
     }
 
-    /// Returns the rollouts that are not final.
     pub(crate) fn active(&self) -> Vec<RolloutId> {
         self.state.unfinished().map(|rollout| rollout.id.clone()).collect()
     }
 
-    /// Appends what the person who wishes this command has done, with the certificate that was used.
+    /// Appends the requester's action to a rollout's log, with the certificate that was used.
     pub(crate) fn emit_act(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
         self.append(rollout, by, self.signed_with.clone(), body);
     }
@@ -168,7 +166,7 @@ impl Applier<'_> {
         self.append(rollout, by, String::new(), body);
     }
 
-    /// Nothing follows the final state.
+    /// No event is appended after the final state.
     fn append(&mut self, rollout: &RolloutId, by: &str, signed_with: String, body: EventBody) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         if entry.ended_ms.is_some() {
@@ -190,14 +188,14 @@ impl Applier<'_> {
         self.events.push(next);
     }
 
-    /// Changes a rollout's state, tells it, and cleans up when nothing follows.
+    /// Changes a rollout's state, emits an event, and cleans up if the state is final.
     pub(crate) fn set_state(&mut self, rollout: &RolloutId, to: RolloutState) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         if entry.state == to || entry.state.is_final() {
             return;
         }
         entry.state = to;
-        // One that failed, or left hosts out, keeps saying why.
+        // A failed or incomplete rollout retains its reason.
         if !matches!(to, RolloutState::Halted | RolloutState::Failed | RolloutState::Incomplete) {
             entry.halted = None;
         }
@@ -215,7 +213,7 @@ impl Applier<'_> {
         self.emit_campaign_event(rollout, to);
     }
 
-    /// Halts: the lock stays and a person decides.
+    /// Halts the rollout: the lock stays and an operator decides.
     pub(crate) fn halt(&mut self, rollout: &RolloutId, reason: Reason) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         if entry.state.is_final() {
@@ -227,7 +225,7 @@ impl Applier<'_> {
         self.set_state(rollout, RolloutState::Halted);
     }
 
-    /// Records what a rollout waits for, and tells it if it changed.
+    /// Records what a rollout waits for, and emits an event if that changed.
     pub(crate) fn set_waiting(&mut self, rollout: &RolloutId, reasons: Vec<Reason>) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         if entry.waiting == reasons {
@@ -238,7 +236,7 @@ impl Applier<'_> {
         self.emit(rollout, "coordinator", EventBody::Waiting { reasons });
     }
 
-    /// Drops orders that nobody needs once a rollout is final, and stops a canary that still runs.
+    /// Drops obsolete orders once a rollout is final, and stops a canary that still runs.
     fn clean_up(&mut self, rollout: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         entry.waiting.clear();
@@ -274,14 +272,14 @@ impl Applier<'_> {
     }
 }
 
-/// Computes an event's hash; the event's own `hash` field does not count, nor do the facts of its reasons.
+/// Computes an event's hash, excluding its own `hash` field and the facts of its reasons.
 pub fn hash(event: &Event, hasher: Hasher<'_>) -> String {
     let mut bare = Event { hash: String::new(), ..event.clone() };
     bare.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
     hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
 }
 
-/// Why a sequence of events is no log.
+/// Why a sequence of events is not a valid log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("event {found} follows event {before}: the log has a gap or a repeat")]
@@ -293,13 +291,13 @@ pub enum Error {
     },
     #[error("event {seq} does not fit the one before: the log was changed")]
     Chain {
-        /// The first event that does not fit.
+        /// The first event that breaks the hash chain.
         seq: u64,
     },
 }
 
-/// Checks a run of events that follows an event with number `before` and hash `previous` (0 and
-/// the empty text for the beginning).
+/// Verifies a run of events that follows the event with number `before` and hash `previous` (0 and the empty string at
+/// the start of the log).
 pub fn verify(
     mut before: u64,
     mut previous: String,
@@ -320,20 +318,19 @@ pub fn verify(
     Ok(())
 }
 
-// A state that is older than what has happened: it was restored from a backup, or is what one
-// coordinator has left of a group's.
+// Recovery from a stale state: one restored from a backup, or the copy of a group's one surviving coordinator.
 
-/// More tokens than a group allots in its life: one for each host of a rollout.
+/// More fencing tokens than a group allocates in its lifetime, at one per host of a rollout.
 pub const TOKEN_LEAP: u64 = 1_000_000;
 
-/// Makes an older state safe to go on with. Not a command: it is done to the files of a coordinator
-/// that does not run, under an incarnation that an operator raised (S2).
+/// Makes a stale state safe to resume from. Not a command: it is applied to the files of a stopped coordinator, under
+/// an incarnation that an operator raised (S2).
 ///
-/// - Tokens leap over every one that may have been allotted since.
-/// - Rollouts that were under way are ended: hosts may be further than what is written here, and a lock may have
-///   been closed since, and another host held. Nothing goes down any more under one that was in force; its host
-///   comes up (S2, S3). The next rollout skips hosts that are done.
-/// - What DolphinDB's controllers have set may be newer than these settings: host agents say so (S10).
+/// - Fencing tokens skip every one that may have been allocated since.
+/// - Rollouts in progress are aborted: hosts may be further along than recorded here, and a lock may have been closed
+///   since, and another host held. Nothing more goes down under a lock that was in force; its host comes up (S2, S3).
+///   The next rollout skips hosts that are done.
+/// - The settings on DolphinDB's controllers may be newer than these: host agents report that (S10).
 pub fn restore(
     state: &mut State,
     incarnation: Incarnation,

@@ -33,8 +33,8 @@ fn other_line(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
     })
 }
 
-/// Below level 4 the vendor does not promise that old and new nodes work together, and below level 3
-/// the old version reads the files only after a stop in good order.
+/// Below level 4 the vendor does not promise that old and new nodes work together, and below level 3 the old version
+/// can read the files only after a graceful stop.
 fn levels(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> {
     let (mut unproven, mut way_back) = (Vec::new(), Vec::new());
     let (mut others, mut proven) = (BTreeMap::new(), false);
@@ -118,13 +118,13 @@ fn hosts(versions: &Versions, concerned: impl Fn(&DdbVersion) -> bool) -> Vec<Ev
     versions.flat_map(|(from, hosts)| runs(from, hosts)).collect()
 }
 
-/// What the gates about the software say already: an older target, another build variant, the licence.
+/// Risks that the software checks already find: an older target, another build variant, the licence.
 fn gates(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for gate in [Gate::Downgrade, Gate::Variant, Gate::Licence] {
         for why in gate.evaluate(input).reasons() {
             let unknown = why.code == Code::FactUnknown;
-            // Whose agent is away, or whose version is unknown, is said once for all.
+            // A missing host agent or an unknown version is reported once, not per check.
             let said = matches!(why.code, Code::AgentMissing | Code::FactStale);
             if said || (unknown && gate != Gate::Licence) {
                 continue;
@@ -150,7 +150,7 @@ fn gates(input: &GateInput<'_>) -> Vec<Risk> {
     risks
 }
 
-/// What follows from a note, and what helps.
+/// The effect and the remedy for a note's code.
 fn consequence(of: Code) -> (&'static str, &'static str) {
     if of == Code::MountForgotten {
         (
@@ -181,12 +181,12 @@ fn consequence(of: Code) -> (&'static str, &'static str) {
     }
 }
 
-/// What host agents found worth knowing before nodes are started again. It stands against nothing.
+/// Risks that host agents noted for the next start of the nodes. None of them blocks a rollout.
 fn next_start(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
-        // The plan names those: they are the same for every version.
+        // The plan lists the dependent units: they are the same for every version.
         for note in facts.notes.iter().filter(|note| note.code != Code::UnitsStopToo) {
             let (subject, value) = (note.subject.clone(), note.detail.clone());
             let seen = Evidence { host: Some(host.clone()), subject, value };
@@ -271,7 +271,7 @@ fn plugin(host: &HostId, name: &str, value: &str) -> Evidence {
     Evidence { host: Some(host.clone()), subject: name.to_owned(), value: value.to_owned() }
 }
 
-/// Assesses the path from what the input's hosts run to its target.
+/// Assesses the upgrade path from the versions that the input's hosts run to its target.
 pub fn assess(input: &GateInput<'_>) -> Assessment {
     let (versions, unknown) = versions(input);
     let from: Vec<DdbVersion> = versions.keys().cloned().collect();
@@ -285,7 +285,7 @@ pub fn assess(input: &GateInput<'_>) -> Assessment {
     risks.extend(plugins(input));
     risks.extend(gates(input));
     risks.extend(next_start(input));
-    // Stable: what the file names first stays first.
+    // A stable sort retains the file's order within a severity.
     risks.sort_by_key(|risk| risk.severity);
     let complete = risks.iter().all(|risk| risk.severity != Severity::Unknown);
     Assessment {

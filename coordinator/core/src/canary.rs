@@ -1,7 +1,7 @@
 //! The canary: one writer at a time, never on the held host; every writer reads its own rows back.
 //!
-//! It writes at its full rate only around hosts. While the rollout is paused, halted or postponed, the same writer goes
-//! on at an idle rate. Before the first host it does not write at all then.
+//! It writes at full rate only around the upgrade of a host. While the rollout is paused, halted or postponed, the same
+//! writer continues at an idle rate; before the first host it then does not write at all.
 
 use grayfin_types::{
     HostId, OrderNumber, RolloutId, Token,
@@ -23,7 +23,7 @@ use crate::{
 };
 
 impl Rollout {
-    /// Adds the canary's figures up. `live` is what the present writer said last.
+    /// Sums the canary's counters. `live` is the current writer's latest report.
     pub(crate) fn canary_status(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
         let mut status = self.canary.total(live);
         let waits = self.state == RolloutState::Paused || is_postponed(&self.waiting);
@@ -101,7 +101,7 @@ impl Applier<'_> {
         let stopping = matches!(entry.canary.phase, CanaryPhase::Stopping { .. });
         entry.canary.phase = CanaryPhase::Idle;
         if !stopping && let Some(enrolment) = self.state.hosts.get_mut(&host) {
-            // When it comes back it must not go on beside the next writer.
+            // When the host agent reconnects, its writer must not run concurrently with the next one.
             let body = entry.canary_order();
             enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
         }
@@ -118,7 +118,7 @@ impl Applier<'_> {
         purpose.clone_into(&mut entry.canary.purpose);
         for host in entry.canary.wrote.clone() {
             let Some(enrolment) = self.state.hosts.get_mut(&host) else { continue };
-            // An older question would only be answered in vain.
+            // The response to an older check would be ignored.
             enrolment.drop_orders(&entry.cluster, |order| {
                 &order.rollout == id && order.kind == OrderKind::CanaryCheck
             });
@@ -169,13 +169,13 @@ impl Applier<'_> {
                 entry.canary.phase = CanaryPhase::Idle;
             }
         } else if report.order != OrderNumber(0) {
-            // Said again in a new session. What was read back is the sum of a host's writers, not one.
+            // Resent in a new session. A read-back result is the sum of a host's writers, not the status of one.
             return Response::ignored("this answer was heard before");
         }
         let writers = &mut entry.canary.writers;
         let known = writers.iter_mut().find(|w| w.epoch == report.epoch && w.host == report.host);
         match known {
-            // A passing report that was overtaken, by the answer to a stop for example.
+            // A transient report that was overtaken, for example by the response to a stop.
             Some(writer) if report.status.sent < writer.status.sent => {
                 return Response::ignored("a newer report of this writer is known");
             }
@@ -204,7 +204,8 @@ impl RolloutDecider<'_> {
         self.keep_writer(avoid, false);
     }
 
-    /// No host will begin soon: the writer slows down. Before the first host it stops, for there is nothing to prove.
+    /// Slows the writer down while no host will begin soon. Before the first host it stops the writer, since there is
+    /// nothing to prove.
     pub(crate) fn canary_waits(&mut self, avoid: Option<&HostId>) {
         if self.rollout.has_begun() {
             self.keep_writer(avoid, true);
@@ -218,7 +219,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// No next host can be chosen just now. That is no reason to wake the canary, but windows still count.
+    /// For when no next host can be chosen. That is no reason to wake the canary, but maintenance windows still apply.
     pub(crate) fn canary_without_next_host(&mut self) {
         let canary = &self.rollout.canary;
         let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_begun();
@@ -231,7 +232,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Changes the rate of a writer that runs. Starts none, and moves none.
+    /// Changes the rate of a running writer. Never starts or moves one.
     pub(crate) fn canary_rate(&mut self, idle: bool) {
         if let CanaryPhase::Writing { host } = &self.rollout.canary.phase
             && self.rollout.canary.idle != idle
@@ -269,7 +270,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Brings the canary to its end. True when no writer runs any more.
+    /// Drives the canary towards its end. Returns true once no writer runs.
     pub(crate) fn canary_ended(&mut self) -> bool {
         let rollout = self.rollout.id.clone();
         match &self.rollout.canary.phase {
@@ -288,8 +289,7 @@ impl RolloutDecider<'_> {
         false
     }
 
-    /// Chooses a writer: a host that is done first, for it need not move again; else the one whose
-    /// turn comes last.
+    /// Prefers a host that is done, since the writer need not move again; otherwise the host that is upgraded last.
     fn writer(&self, avoid: Option<&HostId>) -> Option<HostId> {
         let fit = |host: &HostId| {
             Some(host) != avoid
@@ -308,9 +308,9 @@ impl RolloutDecider<'_> {
             .cloned()
     }
 
-    /// Tells whether a writer was not heard of for so long that another one must take over: its
-    /// host agent is away, is there and says nothing, or will never be told: one with a stale ledger gets no
-    /// orders, and one that enrolled anew has none of those that were given before.
+    /// Whether a writer has been silent for so long that another must take over. Its host agent is disconnected, is
+    /// connected but silent, or will never get the order: one with a stale ledger gets no orders, and one that
+    /// re-enrolled has lost the earlier ones.
     fn lost(&self, host: &HostId) -> bool {
         let patience_ms = self.rollout.plan.policy.fact_age_max_ms.saturating_mul(2);
         let phase = self.view.canary_phases.get(&self.rollout.id);
@@ -323,7 +323,7 @@ impl RolloutDecider<'_> {
             .map_or(since, |seen| seen.at_ms.max(since));
         let enrolment = self.state.hosts.get(host);
         let stale_ledger = enrolment.is_none_or(|e| e.stale_ledger.is_some());
-        // What one with a stale ledger still says of its writing does not mean that it can be told to stop.
+        // A host agent with a stale ledger may still report its writes, but cannot be ordered to stop.
         let heard = if stale_ledger { since } else { heard };
         let away = self.view.hosts.get(host).is_none_or(|h| h.connection.is_none());
         let awaits = |kind| {

@@ -1,4 +1,4 @@
-//! What operators' commands do to a rollout.
+//! Applies operators' commands to a rollout.
 
 use grayfin_types::{
     Code, HostId, RolloutId, Token,
@@ -90,7 +90,7 @@ impl Applier<'_> {
         self.emit_act(&control.rollout, &control.by, body);
     }
 
-    /// The vouch comes first: the host agent has it before it tries again.
+    /// The vouches are ordered first, so that the host agent has them before it retries.
     fn vouch_and_go_on(
         &mut self,
         control: &Control,
@@ -157,10 +157,10 @@ impl Applier<'_> {
         }
     }
 
-    /// Goes back to work after a pause or a halt.
+    /// Continues after a pause or a halt.
     pub(crate) fn go_on(&mut self, id: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
-        // A loss from an earlier release stands only in the checks.
+        // An earlier release recorded a loss only in the checks, which are cleared below.
         entry.loss = entry.data_loss();
         entry.canary.refused.clear();
         entry.canary.checks.clear();
@@ -189,7 +189,7 @@ impl Applier<'_> {
         let cluster = entry.cluster.clone();
         let held = self.state.locks.get(&cluster).filter(|h| h.stage == LockStage::Held);
         if held.is_some_and(|held| held.restored_since) {
-            // The rollout was ended then: what is tried again is bringing this host up.
+            // The restore aborted the rollout, so the retry only brings this host up.
             return self.end(id, &ControlAction::Retry);
         }
         let held = held.map(|h| (h.host.clone(), h.token));
@@ -218,7 +218,7 @@ impl Applier<'_> {
         self.end(id, &ControlAction::Abort)
     }
 
-    /// Ends a rollout, once its locked host is up.
+    /// Starts aborting a rollout. It ends once its locked host is up.
     fn end(&mut self, id: &RolloutId, action: &ControlAction) -> Response {
         if self.state_of(id) == Some(RolloutState::Aborting) {
             return Response::Done;
@@ -242,8 +242,8 @@ impl Applier<'_> {
                 | SequenceState::Undone { .. }
                 | SequenceState::Closed,
             ) if !untrusted => self.order_close(id, &host, CloseAs::Aborted),
-            // What an untrusted agent said last does not count: this waits until it may be told again, and
-            // its answer says where it stands then.
+            // An untrusted host agent's last report does not count. The order waits until it may receive orders again,
+            // and its response gives its state then.
             None | Some(_) => {
                 let (kind, body) = order_up(run, action);
                 run.ordered(failed_step(run.sequence()));
@@ -331,7 +331,7 @@ impl Applier<'_> {
             enrolment.drop_orders(&cluster, |o| &o.rollout == id && o.kind == OrderKind::Stage);
         }
         self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
-        // What else halted it is not over because a host is left out.
+        // Skipping a host does not clear a halt with another cause.
         if halted && was_why && !others_failed && self.state.lock_of(id).is_none() {
             self.go_on(id);
         }
@@ -389,7 +389,7 @@ impl Applier<'_> {
         self.state.rollouts.get(id).map(|r| r.state)
     }
 
-    /// The held host's sequence; none where no lock is in force.
+    /// The held host's sequence state; `None` if no lock is in force.
     fn held_sequence(&self, id: &RolloutId) -> Option<Option<SequenceState>> {
         let held = self.state.lock_of(id).filter(|h| h.stage != LockStage::Asking)?;
         let run = self.state.rollouts.get(id)?.host(&held.host)?;
@@ -409,8 +409,8 @@ fn word(state: Option<RolloutState>) -> String {
     state.map_or_else(|| "gone".to_owned(), |s| s.to_string())
 }
 
-/// Returns the order that brings a host up whose rollout ends, or has ended. An abort goes back where the new version
-/// was not started, also after a person has opened that way again. Only a retry goes on without it.
+/// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the new version was not
+/// started, even after an operator has made rollback possible again. Only a retry continues without a rollback.
 pub(crate) fn order_up(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
     if matches!(action, ControlAction::Retry) && operator_actions::is_left_down(run) {
         (OrderKind::Retry, OrderBody::Plan)

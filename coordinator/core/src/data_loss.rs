@@ -1,6 +1,6 @@
-//! Lost rows outlast their rollout (S11): no host of the cluster goes down until an operator has acknowledged them.
+//! Data loss outlives its rollout (S11): no host of the cluster goes down until an operator has acknowledged it.
 //!
-//! A loss is stored with the rollout that found it. That rollout, with its events, is kept until then.
+//! A loss is stored with the rollout that found it. That rollout, with its events, is retained until then.
 
 use grayfin_types::{
     ClusterId, Code, RolloutId,
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Takes in what the canary has just read back. Only a complete round that finds every row ends a loss.
+/// Records the result of the canary's latest read-back. Only a complete round that finds every row clears a loss.
 pub(crate) fn record(rollout: &mut Rollout) {
     let canary = &rollout.canary;
     match canary.loss() {
@@ -34,17 +34,17 @@ pub(crate) fn record(rollout: &mut Rollout) {
     }
 }
 
-/// Says how many rows were lost.
+/// A label with the number of lost rows.
 pub fn summary(loss: &DataLoss) -> String {
     format!("ROWS LOST: {}", count(loss.rows))
 }
 
-/// Returns the command that acknowledges the loss of a rollout.
+/// The CLI command that acknowledges a rollout's data loss.
 pub fn command(id: &RolloutId) -> String {
     format!("grayfin rollout acknowledge-loss {id} --reason REASON")
 }
 
-/// Says which rows a rollout that has ended has lost, unless an operator has acknowledged that.
+/// Describes the rows that a finished rollout lost, unless an operator has acknowledged the loss.
 pub fn unacknowledged(rollout: &Rollout) -> Option<Reason> {
     let loss = rollout.data_loss().filter(|loss| loss.acknowledged.is_none())?;
     rollout.state.is_final().then(|| {
@@ -71,9 +71,9 @@ pub fn of_cluster<'a>(state: &'a State, cluster: &'a ClusterId) -> impl Iterator
     own.filter_map(unacknowledged)
 }
 
-/// Tells whether a host is on the new version, but its check has failed.
+/// Whether a host is on the new version, but its check has failed.
 pub(crate) fn check_failed(rollout: &Rollout, run: &HostRun) -> bool {
-    // An earlier release has only noted after which host the rows were read back.
+    // An earlier release recorded only the host after which the rows were read back.
     let checked = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
     run.check_failed() || checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
 }

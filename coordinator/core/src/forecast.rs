@@ -1,5 +1,5 @@
-//! How long hosts take: measured in this rollout, else in an earlier one, else estimated from what has to be
-//! copied and waited for.
+//! Estimates how long hosts take: from this rollout's measurements, else from an earlier rollout's, else from backup
+//! sizes and waits.
 
 use grayfin_types::{
     ClusterId, RolloutId,
@@ -12,7 +12,7 @@ use grayfin_types::{
 
 use crate::state::{HostRun, Rollout, State};
 
-/// What stopping and starting a host takes beside its backup; generous, for a loaded node flushes.
+/// The time to stop and start a host, excluding its backup; generous, since a loaded node flushes.
 const DOWN_BASE_MS: u64 = 30_000;
 
 /// Bytes a millisecond that a backup copies and verifies: 100 MB a second, a plain disk.
@@ -25,7 +25,7 @@ enum EstimateSource {
     Others(usize),
     /// The same host, in an earlier rollout.
     Before(RolloutId),
-    /// What has to be copied and waited for.
+    /// Backup sizes and waits.
     Sizes,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    /// Looks at what is known before a rollout starts, or while it runs.
+    /// Collects the measurements available before a rollout starts, or while it runs.
     pub(crate) fn new(state: &'a State, plan: &'a Plan, rollout: Option<&Rollout>) -> Self {
         let own = rollout.map(|rollout| &rollout.id);
         let runs = rollout.map(|rollout| rollout.hosts.as_slice()).unwrap_or_default();
@@ -58,7 +58,7 @@ impl<'a> Forecast<'a> {
         self.of(host).0
     }
 
-    /// Adds up what hosts take, less what has passed of it already.
+    /// Sums the hosts' durations, minus the time that has already passed.
     pub(crate) fn sum<'h>(
         &self,
         hosts: impl IntoIterator<Item = &'h HostPlan>,
@@ -114,7 +114,7 @@ pub(crate) fn down_ms(backup: &[BackupPart]) -> u64 {
     DOWN_BASE_MS.saturating_add(bytes / BACKUP_BYTES_PER_MS)
 }
 
-/// Returns how long a host took that was upgraded. One that was tried again waited for a person meanwhile.
+/// How long a host's upgrade took. `None` for a retried host, whose time includes waiting for an operator.
 fn took_ms(run: &HostRun) -> Option<u64> {
     let smoothly = run.phase() == HostPhase::Done && run.attempt == 0;
     smoothly.then(|| Some(run.ended_ms?.saturating_sub(run.started_ms?))).flatten()

@@ -1,4 +1,4 @@
-//! What it does to the state when a host agent says hello, or answers an order.
+//! State changes for a host agent's hello, and for its response to an order.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ impl Applier<'_> {
         }
         self.take_witness(hello);
         let known = self.state.hosts.get(&hello.host);
-        // Every host's floor is looked at, which is for those alone that begin anew.
+        // This scans every host's floor, so it is done only for a new enrolment.
         let anew = known.is_none_or(|known| hello.generation > known.generation);
         let floor = if anew { self.highest_floor(&hello.host) } else { Token(0) };
         let witness = self.state.witnessed.get(&hello.host).cloned();
@@ -76,7 +76,7 @@ impl Applier<'_> {
                 outboxes.iter().map(|(cluster, sent)| (cluster.clone(), sent.last)).collect();
             *entry = Enrolment { outboxes, allotted, own, ..fresh(hello, floor, given) };
             for outbox in entry.outboxes.values_mut() {
-                // They were meant for the ledger that is gone.
+                // The pending orders were meant for the old ledger.
                 outbox.pending.clear();
             }
         }
@@ -87,7 +87,7 @@ impl Applier<'_> {
         let Some(entry) = self.state.hosts.get_mut(&hello.host) else {
             return Response::ignored("the host is not enrolled");
         };
-        // Not what an earlier copy of its ledger knew.
+        // Take the current ledger's value, not that of an earlier copy.
         entry.own = hello.ledger.as_ref().map_or(entry.own, |said| said.own);
         entry.stale_ledger = amnesia(entry, hello).or_else(|| unaccounted(entry, witness.as_ref()));
         if entry.stale_ledger.is_none() {
@@ -95,7 +95,7 @@ impl Applier<'_> {
             entry.floor = hello.ledger.as_ref().map_or(entry.floor, |said| said.floor);
             hello.agent_version.clone_into(&mut entry.agent_version);
             for (cluster, last) in &hello.last_orders {
-                // Restored coordinators' state may be behind: a number is never used twice.
+                // A restored coordinator state may be behind; an order number is never reused.
                 let outbox = entry.outboxes.entry(cluster.clone()).or_default();
                 outbox.last = outbox.last.max(*last);
             }
@@ -110,8 +110,8 @@ impl Applier<'_> {
         answer
     }
 
-    /// Marks the locks of a host that was enrolled anew meanwhile: its new ledger does not know them, so that only an
-    /// operator can end them.
+    /// Marks the locks of a host that was re-enrolled meanwhile: its new ledger does not know them, so only an operator
+    /// can end them.
     fn forgotten_lock(&mut self, hello: &Enrol) {
         let open = hello.ledger.as_ref().and_then(|said| said.open_lock);
         for held in self.state.locks.values_mut().filter(|held| held.host == hello.host) {
@@ -119,8 +119,8 @@ impl Applier<'_> {
         }
     }
 
-    /// Takes what a host agent has promised away for others, and looks again at those hosts. What an
-    /// old ledger promised was promised all the same.
+    /// Records the fencing tokens that a host agent has promised for other hosts, and rechecks those hosts. Promises
+    /// from a stale ledger count too.
     fn take_witness(&mut self, hello: &Enrol) {
         let Some(said) = &hello.ledger else { return };
         for (host, token) in said.promised_for.iter().filter(|(host, _)| **host != hello.host) {
@@ -186,7 +186,7 @@ impl Applier<'_> {
         self.state.in_force(host).is_some() || self.state.broken.iter().any(|b| &b.host == host)
     }
 
-    /// Brings locks that are still being asked for in line with who is enrolled.
+    /// Updates the locks that are still being requested to match the enrolled hosts.
     pub(crate) fn refresh_promises(&mut self) {
         let mut wanted: BTreeMap<ClusterId, _> = BTreeMap::new();
         let asking = self.state.locks.iter().filter(|(_, held)| held.stage == LockStage::Asking);
@@ -204,8 +204,8 @@ impl Applier<'_> {
     }
 }
 
-/// A host that is enrolled. One that comes with a new ledger takes the floor of the others first, and the
-/// numbers up to which it was `given` orders: those of an earlier life may still be on their way.
+/// Creates a host's enrolment. A host with a new ledger first adopts the token floor of the others, and the order
+/// numbers that it was `given`: orders for its previous ledger may still be in flight.
 fn fresh(hello: &Enrol, floor: Token, given: BTreeMap<ClusterId, OrderNumber>) -> Enrolment {
     let known = |cluster| hello.last_orders.get(cluster).copied().unwrap_or_default();
     let behind = given.iter().any(|(cluster, last)| known(cluster) < *last);
@@ -242,8 +242,8 @@ fn ledger_hash(hello: &Enrol) -> &str {
     hello.ledger.as_ref().map_or("", |said| &said.chain)
 }
 
-/// Says what stands against a host that was to be held under a token of which neither these
-/// coordinators nor its own ledger know (S8): one of them was restored, and the host may be disturbed.
+/// Explains why a host is untrusted that was to be held under a fencing token unknown to both these coordinators and
+/// its own ledger (S8): one of them was restored, and the host may be disturbed.
 fn unaccounted(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
     let witness = witness.filter(|w| w.token > known.allotted.max(known.own))?;
     (!mutant_active("witnesses-heard")).then(|| {
@@ -287,8 +287,8 @@ fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
     if let Some(why) = hello.ledger.as_ref().and_then(|said| said.lost.as_ref()) {
         return Some(format!("its host agent says: {why}"));
     }
-    // A whole ledger with a lock open that nobody here knows: its host agent brings the host to its end
-    // first, and closes the lock then.
+    // An intact ledger with an open lock that the coordinators do not know: its host agent first finishes the host's
+    // sequence, and then closes the lock.
     let pending = known.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.proven());
     pending.map(|_| "its ledger has not taken the token floor yet".to_owned())
 }
@@ -332,8 +332,8 @@ impl Applier<'_> {
         }
         if answer.accepted {
             match &answer.state {
-                // A repeated answer may be older than what was reported since: only what ends a
-                // sequence counts here, and only as long as the order was not answered.
+                // A repeated response may be older than later reports. Only a state that ends a sequence counts here,
+                // and only while the order is unanswered.
                 Some(
                     SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed,
                 )
@@ -353,7 +353,7 @@ impl Applier<'_> {
             let entry = self.state.rollouts.get(&order.rollout);
             if entry.and_then(|r| r.host(&answer.host)).is_some_and(|run| run.sequence().is_some())
             {
-                // It took it up before this state was restored; its reports say where it stands.
+                // The host agent accepted the order before this state was restored; its reports give its progress.
                 return;
             }
             let state = SequenceState::Refused { step: Step::Guard, code, message };
@@ -362,7 +362,7 @@ impl Applier<'_> {
         }
         let retried = order.kind == OrderKind::Retry && code == Code::TokenStale;
         if retried && self.never_began(&order.rollout, &answer.host) {
-            // There is nothing to try again under this lock. The host's turn comes again, with another one.
+            // There is nothing to retry under this lock. The host will be granted a new one.
             self.order_close(&order.rollout, &answer.host, None);
             return;
         }
@@ -375,7 +375,7 @@ impl Applier<'_> {
         self.halt(&order.rollout, halted);
     }
 
-    /// Tells whether a host that is tried again was refused before, by the word of an agent that counts.
+    /// Whether a host that is being retried was refused before, according to a trusted host agent.
     fn never_began(&self, rollout: &RolloutId, host: &HostId) -> bool {
         let run = self.state.rollouts.get(rollout).and_then(|entry| entry.host(host));
         let refused = run.is_some_and(|run| {
@@ -392,7 +392,7 @@ impl Applier<'_> {
             return;
         }
         if answer.accepted {
-            // It said that it would, but not that it did: its report of `closed` settles it.
+            // Accepted but not done yet: its `closed` report settles it.
             return;
         }
         if !self.works_under(&order.rollout, &answer.host, order.token) {
@@ -421,7 +421,7 @@ impl Applier<'_> {
                 canary.refused.insert(answer.host.clone(), answer.why.clone());
                 canary.phase = CanaryPhase::Idle;
             }
-            // The answer to a change of rate may come when the writer is being stopped.
+            // The response to a rate change may arrive while the writer is being stopped.
             OrderKind::CanaryStart
                 if here && matches!(canary.phase, CanaryPhase::Starting { .. }) =>
             {
@@ -430,7 +430,7 @@ impl Applier<'_> {
             OrderKind::CanaryStop
                 if here && matches!(canary.phase, CanaryPhase::Stopping { .. }) =>
             {
-                // Also when it is refused: then no writer runs there.
+                // Even if the stop is refused: then no writer runs there.
                 canary.phase = CanaryPhase::Idle;
             }
             OrderKind::CanaryCheck if !answer.accepted && !entry.state.is_final() => {
@@ -439,7 +439,7 @@ impl Applier<'_> {
                 let code = answer.code.unwrap_or(Code::CanaryDown);
                 let remedy = format!("fix it, then `grayfin rollout resume {}`", order.rollout);
                 let why = Reason::new(code, answer.host.to_string(), why, remedy);
-                // An abort goes on without them, and what halted a rollout before is what is to be cleared.
+                // An abort continues without the rows, and an earlier halt reason takes precedence.
                 self.halt_by_decision(&order.rollout, &why);
             }
             OrderKind::CanaryStart
@@ -455,14 +455,14 @@ impl Applier<'_> {
         }
     }
 
-    /// Tells whether a lock of this rollout with this token is in force on this host.
+    /// Whether this rollout's lock with this fencing token is in force on this host.
     pub(crate) fn works_under(&self, rollout: &RolloutId, host: &HostId, token: Token) -> bool {
         self.state.lock_of(rollout).is_some_and(|held| {
             held.token == token && &held.host == host && held.stage != LockStage::Asking
         })
     }
 
-    /// Makes the reason for a halt over a held host, with the commands that lead on.
+    /// Builds the reason for a halt on a held host, with the commands to proceed.
     pub(crate) fn held_reason(
         &self,
         rollout: &RolloutId,

@@ -1,7 +1,7 @@
-//! Tokens, who joins with them, and who leaves.
+//! Join tokens, and how hosts join and leave.
 //!
-//! A token is used up in the same moment in which its host gets its generation, so that of two who try at
-//! once only one joins.
+//! A token is consumed atomically with the assignment of its host's generation, so only one of two concurrent joins
+//! succeeds.
 
 use grayfin_types::{Code, Generation, HostId, events::EventBody};
 
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// The words for a token that is not known, and for a secret that is wrong: nobody learns which.
+/// The message for both an unknown token and a wrong secret, so that the caller cannot tell which it was.
 const UNKNOWN: &str = "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one";
 
 fn refused(why: impl Into<String>) -> Response {
@@ -131,8 +131,8 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Whoever used a token may have lost the answer, and asks again with the same key: for the same place, within
-    /// the token's time, and until another machine has taken that place.
+    /// A joiner that lost the response retries with the same key. That is accepted for the same place, before the token
+    /// expires, and until another machine has taken that place.
     fn asks_again(&self, token: &JoinToken, used: &TokenUse, join: &Join) -> bool {
         let same = match &join.party {
             Joiner::Host { name, .. } => used.by == name.as_str(),
@@ -143,7 +143,7 @@ impl Applier<'_> {
         same && used.key == join.key && self.at_ms < token.until_ms && !replaced
     }
 
-    /// The generation that a host gets, unless another one has its name or its machine.
+    /// Returns the generation that a host gets, unless another host has its name or its machine id.
     fn next_generation(
         &self,
         name: &HostId,
@@ -172,11 +172,11 @@ impl Applier<'_> {
         Ok(known.next())
     }
 
-    /// Takes a host out. Nobody waits for its promise any more, so nothing that it has begun may be open.
+    /// Removes a host. Its promise is no longer required afterwards, so nothing that it began may still be open.
     fn leave(&mut self, host: &HostId, reason: &str, by: &str) -> Response {
         let Some(known) = self.state.hosts.get(host) else {
             if let Some(joined) = self.state.joining.hosts.get_mut(host) {
-                // It joined, and its agent never came.
+                // The host joined, but its agent never connected.
                 joined.left = true;
                 return Response::Done;
             }
@@ -253,7 +253,8 @@ impl Applier<'_> {
             GroupAction::Revoke => {
                 let both = [&wish.certificate, &wish.holder];
                 group.revoked.extend(both.into_iter().filter(|it| !it.is_empty()).cloned());
-                // What a thief said of others' ledgers proves nothing. The host's own agent says it again.
+                // What a stolen certificate's holder reported about other ledgers proves nothing. The host's real agent
+                // reports it again.
                 let host = host_of(&wish.holder);
                 self.state.witnessed.retain(|_, word| Some(word.by.as_str()) != host);
             }
@@ -284,7 +285,7 @@ impl Applier<'_> {
     }
 }
 
-/// Returns whose host agent the holder of a certificate is.
+/// Returns the host whose agent is the holder of a certificate.
 fn host_of(holder: &str) -> Option<&str> {
     let (host, _generation) = holder.strip_prefix("urn:grayfin:agent:")?.split_once(':')?;
     Some(host)

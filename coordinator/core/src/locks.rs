@@ -35,9 +35,8 @@ pub fn covers(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<Clu
     covers
 }
 
-/// Returns who must promise before a lock over `covers` takes effect on `host`: every other
-/// enrolled host of each of those clusters, once per cluster. Those that were declared dead do
-/// not count; they must enrol anew.
+/// Returns who must promise before a lock over `covers` takes effect on `host`: every other enrolled host of each of
+/// those clusters, once per cluster. Hosts that were declared dead do not count; they must enrol again.
 pub fn required(
     state: &State,
     host: &HostId,
@@ -52,7 +51,7 @@ pub fn required(
     required
 }
 
-/// Finds a lock that stands against one over `covers` for a rollout of `cluster`.
+/// Finds a lock that conflicts with one over `covers` for a rollout of `cluster`.
 pub fn conflict<'a>(
     state: &'a State,
     cluster: &ClusterId,
@@ -66,7 +65,7 @@ pub fn conflict<'a>(
         .find(|lock| !lock.covers.is_disjoint(covers))
 }
 
-/// Returns whose promises are missing: of those asked, and of those that enrolled since.
+/// Returns the hosts whose promises are missing, including hosts that enrolled after the promises were requested.
 pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
     if mutant_active("every-promise-needed") {
         return Vec::new();
@@ -83,8 +82,8 @@ pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
         .collect()
 }
 
-/// Says why nothing may be stopped under a lock that counts as in force here. It may have been closed
-/// since, if these coordinators' state was restored or copied after the grant.
+/// Returns why nothing may be stopped under a lock that this state holds to be in force. The lock may have been closed
+/// since, if the coordinators' state was restored or copied after the grant.
 pub fn outdated(state: &State, lock: &HostLock) -> Option<String> {
     if lock.restored_since {
         return Some("the coordinators' state was restored after this lock was granted: it may have been closed since".to_owned());
@@ -92,7 +91,7 @@ pub fn outdated(state: &State, lock: &HostLock) -> Option<String> {
     // Nobody promises a later token before the earlier one is closed, so a later promise proves the close.
     let unknown = |of: &HostId, token: Token| {
         let known = state.hosts.get(of).map(|known| known.allotted);
-        // Another cluster's host may have been held meanwhile, and have left since.
+        // Another cluster's host may have been locked meanwhile, and have left since.
         let left = || state.joining.hosts.get(of).map(|known| known.allotted);
         token > lock.token && token > known.or_else(left).unwrap_or_default()
     };
@@ -103,7 +102,7 @@ pub fn outdated(state: &State, lock: &HostLock) -> Option<String> {
     ))
 }
 
-/// Brings the list of promises in line with who is enrolled.
+/// Syncs the list of promises with the enrolled hosts.
 pub(crate) fn refresh(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
     if lock.stage != LockStage::Asking {
         return;
@@ -178,7 +177,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Gives a token up that no order ever carried; it is never used again.
+    /// Abandons a fencing token that no order ever carried. It is never reused.
     pub(crate) fn drop_pending(&mut self, rollout: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
         let asking = self.state.locks.get(&entry.cluster);
@@ -190,7 +189,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The same for every token that was asked for to take a host down.
+    /// Abandons every pending fencing token that was requested to take this host down.
     pub(crate) fn drop_all_pending(&mut self, host: &HostId) {
         let held = self.state.locks.values().filter(|held| &held.host == host);
         let rollouts: Vec<RolloutId> = held.map(|held| held.rollout.clone()).collect();
@@ -249,7 +248,7 @@ impl Applier<'_> {
         if !runs {
             return Response::ignored("the rollout does not run");
         }
-        // Something may have been seen in another cluster since this was decided.
+        // A problem may have been observed in another cluster since this was decided.
         if windows::held(self.state, entry).is_some() {
             return Response::ignored("its campaign is held");
         }
@@ -365,8 +364,8 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Orders the host's agent to close the token durably.
-    /// What it was closed as is said in `close_as`; without it the host's turn comes again.
+    /// Orders the host's agent to close the token durably. `close_as` gives the outcome; without one the host is queued
+    /// again.
     pub(crate) fn order_close(
         &mut self,
         rollout: &RolloutId,
@@ -403,7 +402,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// A broken lock's token is closed: an abort that was still to be sent under it goes as well.
+    /// Removes a broken lock whose token is closed, along with any abort still to be sent under it.
     pub(crate) fn forget_broken(&mut self, token: Token) {
         let hosts = &mut self.state.hosts;
         self.state.broken.retain(|broken| {
@@ -416,7 +415,7 @@ impl Applier<'_> {
         });
     }
 
-    /// The host's agent has durably closed the token: the lock ends (S3).
+    /// Releases the lock once the host's agent has durably closed the token (S3).
     pub(crate) fn released(&mut self, rollout: &RolloutId, host: &HostId, token: Token) {
         self.forget_broken(token);
         if !self.works_under(rollout, host, token) {
@@ -440,7 +439,7 @@ impl Applier<'_> {
         self.pause_after(rollout, host);
     }
 
-    /// What S3 forbids: a lock that ends because time has passed.
+    /// What S3 forbids: releasing a lock on a timeout.
     pub(crate) fn release_overdue(&mut self, rollout: &RolloutId) {
         let Some(held) = self.state.lock_of(rollout) else { return };
         let (host, token) = (held.host.clone(), held.token);
@@ -449,7 +448,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Pauses as planned, after a host that is done. One that was left out, or has its turn again, does not count.
+    /// Pauses as planned after a host is done. A host that was skipped or is queued again does not count.
     fn pause_after(&mut self, rollout: &RolloutId, host: &HostId) {
         let Some(entry) = self.state.rollouts.get(rollout) else { return };
         if entry.host(host).is_none_or(|run| run.phase() != HostPhase::Done) {
@@ -467,15 +466,14 @@ impl Applier<'_> {
     }
 }
 
-/// Tells whether a host's ledger is stale: then it is told nothing, and nothing is decided on what it
-/// said before (S8).
+/// Returns whether a host's ledger is stale: then it gets no orders, and no decision rests on its earlier reports (S8).
 fn is_read_only(hosts: &Hosts, host: &HostId) -> bool {
     hosts.get(host).is_some_and(|e| e.stale_ledger.is_some())
         && !mutant_active("old-ledger-decides-nothing")
 }
 
-/// Tells whether what a host's agent says of a lock in force there counts for nothing (S8): it is
-/// read-only, or was enrolled anew since.
+/// Returns whether an agent's reports about a lock in force on its host must be ignored (S8): it is read-only, or has
+/// re-enrolled since.
 pub(crate) fn is_untrusted(state: &State, host: &HostId) -> bool {
     is_read_only(&state.hosts, host)
         || state.locks.values().any(|held| &held.host == host && held.forgotten)

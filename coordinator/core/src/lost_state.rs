@@ -1,4 +1,4 @@
-//! The ways out when state is lost: dead hosts, broken locks, and ledgers that are gone or old (S8).
+//! Recovery from lost state: dead hosts, broken locks, and missing or stale ledgers (S8).
 
 use std::collections::BTreeMap;
 
@@ -27,9 +27,8 @@ use crate::{
     view::View,
 };
 
-/// Judges whether a host can be readmitted now. Returns the operator's act, to be proposed, or what stands
-/// against it. The host agent itself makes sure that nothing it began still runs, before it takes the act
-/// in.
+/// Checks whether a host can be readmitted now. Returns the operator action to propose, or the reasons against it.
+/// Before it applies the action, the host agent itself verifies that nothing it began is still running.
 pub fn prove(
     state: &State,
     view: &View,
@@ -74,7 +73,6 @@ pub fn prove(
     Ok(ControlAction::Readmit { host, ledger, floor, closes })
 }
 
-/// Says why a host is not readmitted.
 pub fn refusal(host: &HostId, against: &[Reason]) -> Response {
     let code = against.first().map_or(Code::FactUnknown, |why| why.code);
     let words: Vec<String> = against
@@ -99,7 +97,7 @@ fn floor_of(view: &View, of: &Enrolment) -> Option<Token> {
     said.max()
 }
 
-/// Says what is not proven of a host's nodes of one cluster.
+/// Returns the reasons why a host's nodes in one cluster are not proven to be up.
 fn unproven(view: &View, enrolment: &Enrolment, cluster: &ClusterId, now_ms: u64) -> Vec<Reason> {
     let host = &enrolment.host;
     let limit_ms = Policy::default().fact_age_max_ms;
@@ -153,8 +151,8 @@ fn not_connected(state: &State, host: &HostId, what: &str) -> Reason {
 }
 
 impl Applier<'_> {
-    /// Takes an operator's word that a host's state is proven. Its agent takes it in at its next
-    /// hello, and goes on when it has said so.
+    /// Records an operator's attestation that a host's state is proven. The host's agent applies it at its next hello,
+    /// and resumes once it has confirmed that.
     pub(crate) fn readmit(
         &mut self,
         control: &Control,
@@ -184,7 +182,7 @@ impl Applier<'_> {
         if !stale_ledger && !foreign {
             return wrong(format!("`{host}` needs no readmission: its ledger is the newest"));
         }
-        // It will refuse a token that was only asked for until now.
+        // The agent will refuse a token that is still pending.
         self.drop_all_pending(host);
         self.state.broken.retain(|broken| &broken.host != host);
         let floor = floor.max(self.highest_floor(host));
@@ -222,7 +220,7 @@ impl Applier<'_> {
         self.emit_act_everywhere(&control.by, &EventBody::Operator { action, reason });
     }
 
-    /// The host agent says hello: if it has taken its readmission in, it is whole from here on.
+    /// Handles a host agent's hello: if the agent has applied its readmission, it is trusted again from here on.
     pub(crate) fn accept_readmission(&mut self, hello: &Enrol) {
         let Some(entry) = self.state.hosts.get_mut(&hello.host) else { return };
         let Some(said) = &hello.ledger else { return };
@@ -244,8 +242,8 @@ impl Applier<'_> {
         self.stage_again(&hello.host);
     }
 
-    /// What an old ledger said of staging, or would have said, does not count; nor does an order that was meant
-    /// for it.
+    /// What a stale ledger reported about staging, or would have reported, does not count; nor does an order that was
+    /// meant for it.
     pub(crate) fn stage_again(&mut self, host: &HostId) {
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         for rollout in self.state.rollouts.values().filter(|r| !r.state.is_final()) {
@@ -333,8 +331,8 @@ impl Applier<'_> {
         self.state.broken.push(BrokenLock { token, host, cluster, rollout, settled });
     }
 
-    /// A broken lock's host that failed does nothing without an order: this one lets it undo, or come
-    /// up where there is no way back. It takes nothing down.
+    /// The failed host of a broken lock does nothing without an order. This order lets it undo, or come up where
+    /// rollback is impossible. It takes nothing down.
     pub(crate) fn bring_up_broken(
         &mut self,
         id: &RolloutId,
@@ -344,7 +342,7 @@ impl Applier<'_> {
         let (kind, body) = order_up(self.state.rollouts.get(id)?.host(&broken.host)?, action);
         let enrolment = self.state.hosts.get_mut(&broken.host)?;
         if !enrolment.awaits(&broken.cluster, id, kind) {
-            // The operator's last word counts.
+            // The operator's latest command wins.
             enrolment.drop_orders(&broken.cluster, |order| {
                 order.token == broken.token
                     && matches!(order.kind, OrderKind::Abort | OrderKind::Retry)
@@ -354,16 +352,16 @@ impl Applier<'_> {
         Some(Response::Done)
     }
 
-    /// A broken lock's host agent that does not have the token open was never told to run, and has
-    /// nothing to bring up: the token may be closed. The host agent checks that once more.
+    /// If the agent of a broken lock's host does not have the token open, it was never ordered to run and has nothing
+    /// to bring up: the token may be closed. The host agent verifies that again.
     pub(crate) fn never_opened(&mut self, token: Token) {
         if let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) {
             broken.settled = true;
         }
     }
 
-    /// Takes an operator's word that a host is switched off for good. Nobody waits for its promise any more,
-    /// and its agent must enrol anew, with a certificate of a higher generation.
+    /// Records an operator's attestation that a host is permanently powered off. Its promise is no longer required, and
+    /// its agent must re-enrol with a certificate of a higher generation.
     pub(crate) fn declare_dead(
         &mut self,
         control: &Control,
@@ -409,7 +407,7 @@ impl Applier<'_> {
     }
 
     fn take_for_gone(&mut self, host: &HostId, control: &Control) {
-        // A token that was only asked for on this host is not going to be used.
+        // A pending token for this host will never be used.
         self.drop_all_pending(host);
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         let (by, reason) = (control.by.clone(), control.reason.clone());
@@ -453,7 +451,7 @@ impl Applier<'_> {
     }
 }
 
-/// These acts are never without a reason.
+/// Refuses an operator action that comes without a reason.
 fn without_reason(control: &Control) -> Option<Response> {
     let lacks = control.reason.trim().is_empty();
     lacks.then(|| Response::refused(Code::BadRequest, "this needs a reason: `--reason TEXT`"))

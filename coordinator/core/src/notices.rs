@@ -1,4 +1,4 @@
-//! The texts of notices, and when a wait is worth one.
+//! Notification texts, and when a wait warrants a notification.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Tells whether a wait for this ends by itself, also after a long time.
+/// Returns whether a wait with this code resolves automatically, however long it takes.
 const fn ends_by_itself(code: Code) -> bool {
     matches!(
         code,
@@ -32,26 +32,26 @@ const fn ends_by_itself(code: Code) -> bool {
     )
 }
 
-/// Tells whether this stays until a person does something.
+/// Returns whether the reason persists until an operator acts.
 fn needs_person(reason: &Reason) -> bool {
     reason.code.who() != Responsible::Itself
 }
 
-/// Since when each rollout has needed a person, as far as the leader has seen.
+/// Tracks since when each rollout has needed an operator, as observed by the leader.
 ///
-/// The state only says since when a rollout has waited for exactly these reasons. Some of them come and go, such as
-/// facts that are too old for a moment, while the host that somebody has to start stays down.
+/// The state only records since when a rollout has waited for exactly the current reasons. Some reasons flap, such as
+/// briefly stale facts, while a host that somebody has to start stays down.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WaitTracker {
     since_ms: BTreeMap<RolloutId, u64>,
-    /// The id of the notice of what the campaign needs a person for, and since when it does.
+    /// The id of the notification that the fleet rollout needs an operator, and since when it has needed one.
     campaign: Option<(String, u64)>,
 }
 
 impl WaitTracker {
-    /// Returns the waits that have lasted for `after_ms` and were not told yet. What a rollout waits for afterwards is
-    /// told once it has lasted as long. Call it again and again while this coordinator leads; `now_ms` is the wall
-    /// clock, as in the state.
+    /// Returns the waits that have lasted for `after_ms` and were not yet notified. A later wait of the same rollout is
+    /// notified once it has lasted as long. Call it periodically while this coordinator is the leader; `now_ms` is
+    /// wall-clock time, as in the state.
     pub fn overdue(&mut self, state: &State, now_ms: u64, after_ms: u64) -> Vec<NoticeAction> {
         let mut needed = BTreeMap::new();
         let mut late = Vec::new();
@@ -76,8 +76,8 @@ impl WaitTracker {
         late
     }
 
-    /// Returns the notice of a campaign that has needed a person for `after_ms`, for as long as it does. It is not
-    /// stored: whoever leads next tells it again, with the same id.
+    /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for as long as it does.
+    /// It is not persisted: the next leader sends it again, with the same id.
     pub fn of_campaign(&mut self, state: &State, now_ms: u64, after_ms: u64) -> Option<Notice> {
         let known = self.campaign.take();
         let notice = state.fleet.active().and_then(of_campaign)?;
@@ -89,7 +89,7 @@ impl WaitTracker {
     }
 }
 
-/// Makes the notice of what a campaign needs a person for. After each act of an operator it is another one.
+/// Builds the notification of why a fleet rollout needs an operator. Its id changes with each operator action.
 fn of_campaign(campaign: &Campaign) -> Option<Notice> {
     let lacks_package = |it: &CampaignMember| {
         it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied
@@ -132,22 +132,23 @@ fn of_campaign(campaign: &Campaign) -> Option<Notice> {
     })
 }
 
-/// Returns since when a rollout has waited for the same reasons; none if it goes on, or will by itself.
+/// Returns since when a rollout has waited for the same reasons; `None` if it is progressing or will resume
+/// automatically.
 fn stands_since(rollout: &Rollout) -> Option<u64> {
-    // A halt was told when it came.
+    // A halt was notified when it happened.
     let counts = !rollout.state.is_final() && rollout.state != RolloutState::Halted;
     let stands = rollout.waiting.iter().any(|reason| !ends_by_itself(reason.code));
     rollout.waiting_since_ms.filter(|_| counts && stands)
 }
 
-/// Makes the notice of what has just happened to a rollout.
+/// Builds the notification for what has just happened to a rollout.
 fn of(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
     let loss = crate::data_loss::unacknowledged(rollout);
     let reason = loss.as_ref().or_else(|| reason(rollout, event));
     let host = rollout.host_in_turn().map(|run| run.host.clone());
     Notice {
         form: NOTICE_FORM,
-        // The event log's number is unique and grows; a wait is told between two events.
+        // The event log's sequence number is unique and increasing; a wait is notified between two events.
         id: match event {
             NoticeKind::Waiting => format!("{}-{}-waiting", rollout.id, rollout.last_seq),
             NoticeKind::Halted | NoticeKind::Ended | NoticeKind::Test => {
@@ -167,7 +168,7 @@ fn of(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
     }
 }
 
-/// What stands against the rollout: for a wait the first thing that needs a person, if there is one.
+/// Returns what blocks the rollout. For a wait, that is the first reason that needs an operator, if any.
 fn reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
     match event {
         NoticeKind::Halted | NoticeKind::Ended => rollout.halted.as_ref(),
@@ -180,7 +181,7 @@ fn reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
     }
 }
 
-/// Names the units that went down with nodes and did not start again, as the end of a sentence.
+/// Names the units that went down with nodes and did not restart, as a sentence suffix.
 pub(crate) fn units_down<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a [String])>) -> String {
     let hosts = hosts.filter(|(_, units)| !units.is_empty());
     let down: Vec<String> =
@@ -192,7 +193,7 @@ pub(crate) fn units_down<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a [Strin
     }
 }
 
-/// Names the hosts on which an operator vouched for what Grayfin could not verify, as the end of a sentence.
+/// Names the hosts on which an operator vouched for what Grayfin could not verify, as a sentence suffix.
 pub(crate) fn vouched<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
     let hosts: Vec<&str> = hosts.map(HostId::as_str).collect();
     if hosts.is_empty() {
@@ -256,7 +257,7 @@ impl Applier<'_> {
         }
     }
 
-    /// A rollout has just come to a state; some are worth a notice.
+    /// Queues a notification if the state that a rollout has just entered warrants one.
     pub(crate) fn note_state(&mut self, rollout: &RolloutId, to: RolloutState) {
         if to == RolloutState::Halted {
             self.tell_site(rollout, NoticeKind::Halted);

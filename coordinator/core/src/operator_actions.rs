@@ -1,4 +1,4 @@
-//! What an operator can do: which commands are accepted in which state, and what remains where there is no way back.
+//! What an operator can do: which commands are accepted in which state, and what remains when rollback is impossible.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::{
     state::{HostLock, HostRun, Rollout, StagingProgress, State},
 };
 
-/// Says with which commands an operator goes on after a halt.
+/// Describes the commands with which an operator continues after a halt.
 pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     match sequence {
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
@@ -40,14 +40,14 @@ pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> Str
     }
 }
 
-/// Returns the command that declares a host dead. It names the token, so that nobody types it by heart.
+/// Returns the command that declares a host dead. It includes the fencing token, so that nobody types it from memory.
 pub(crate) fn declare_dead(state: &State, host: &HostId) -> String {
     let token = tokens_of(state, host).pop_first().unwrap_or(state.last_token);
     format!("grayfin host declare-dead {host} --token {token}")
 }
 
-/// Returns the tokens that an operator may have seen for a host: of the lock that stands on each of
-/// its clusters, of those that were broken, or the last one allotted where there is none.
+/// Returns the fencing tokens that an operator may have seen for a host. For each of its clusters: those of the current
+/// lock and of broken locks, or the last one allotted if there is neither.
 pub fn tokens_of(state: &State, host: &HostId) -> BTreeSet<Token> {
     let mut tokens = BTreeSet::new();
     let clusters = state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
@@ -66,7 +66,7 @@ pub fn tokens_of(state: &State, host: &HostId) -> BTreeSet<Token> {
 /// What an operator can do about a rollout as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RolloutAction {
-    /// `grayfin rollout watch`: it goes on by itself.
+    /// `grayfin rollout watch`: the rollout continues automatically.
     Watch,
     /// `grayfin rollout pause`.
     Pause,
@@ -83,7 +83,7 @@ pub enum RolloutAction {
 }
 
 impl RolloutAction {
-    /// Returns the word on the command line.
+    /// Returns the subcommand's name.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Watch => "watch",
@@ -97,7 +97,7 @@ impl RolloutAction {
     }
 }
 
-/// Returns what is accepted now, the most likely first.
+/// Returns the actions that are accepted now, the most likely first.
 pub fn possible(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     match rollout.state {
         RolloutState::Staging | RolloutState::Running => {
@@ -105,12 +105,12 @@ pub fn possible(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
         }
         RolloutState::Paused => vec![RolloutAction::Resume, RolloutAction::Abort],
         RolloutState::Aborting => vec![RolloutAction::Watch],
-        // Rows of the canary that are gone with a dead host are read for ever.
+        // Canary rows that were lost with a dead host are re-read forever.
         RolloutState::Verifying => vec![RolloutAction::Watch, RolloutAction::Abort],
         RolloutState::Succeeded | RolloutState::Incomplete | RolloutState::Aborted => Vec::new(),
         RolloutState::Failed => {
             let mut open = state.broken.iter().filter(|b| b.rollout == rollout.id && !b.settled);
-            // The host whose lock was broken is told to come up; then its lock is closed.
+            // The host whose lock was broken is ordered to come up; then its lock is closed.
             match open.next().map(|broken| rollout.host(&broken.host)) {
                 None => Vec::new(),
                 Some(run) if run.is_some_and(cannot_go_back) => {
@@ -144,7 +144,7 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
             Some(SequenceState::Failed { .. }) => {
                 vec![RolloutAction::Retry, RolloutAction::Abort]
             }
-            // Leaving it out closes its lock: not on the word of an agent that is read-only (S8).
+            // Skipping the host closes its lock, which must not rest on the report of a read-only agent (S8).
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
                 if why_read_only(state, &rollout.cluster, &run.host, true).is_some() =>
             {
@@ -165,17 +165,17 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     }
 }
 
-/// Tells whether the host's agent works on an order: its outcome decides what is possible next.
+/// Returns whether the host's agent is executing an order, whose outcome decides what is possible next.
 pub fn is_busy(run: &HostRun) -> bool {
     matches!(run.phase(), HostPhase::Working { .. } | HostPhase::Closing)
 }
 
-/// Tells whether a host runs the old version, or what it did is undone.
+/// Returns whether a host runs the old version, or its changes were undone.
 pub(crate) const fn is_as_before(run: &HostRun) -> bool {
     matches!(run.sequence(), Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }))
 }
 
-/// Tells whether a host is down and cannot be brought back, because its metadata differs from its backup: an operator's
+/// Returns whether a host is down and cannot be rolled back because its metadata differs from its backup. An operator's
 /// retry finishes the upgrade there.
 pub(crate) const fn cannot_go_back(run: &HostRun) -> bool {
     matches!(
@@ -184,17 +184,17 @@ pub(crate) const fn cannot_go_back(run: &HostRun) -> bool {
     )
 }
 
-/// Tells whether a host failed before its first start and could not be brought back: an operator may have that tried
-/// again, or have the upgrade finished.
+/// Returns whether a host failed before its first start and could not be rolled back. An operator may retry the
+/// rollback, or have the upgrade finished.
 pub(crate) const fn is_left_down(run: &HostRun) -> bool {
     matches!(run.sequence(), Some(SequenceState::Failed { first_start: false, .. }))
 }
 
-/// Writes what is possible as commands.
+/// Renders the possible actions as command lines.
 pub fn commands(state: &State, rollout: &Rollout) -> Vec<String> {
     let id = &rollout.id;
     if let Some(held) = state.lock_of(id).filter(|held| held.forgotten) {
-        // The verbs are orders to a host agent that knows nothing of this lock.
+        // The rollout actions would be orders to a host agent that knows nothing of this lock.
         return vec![break_of(&rollout.cluster, held)];
     }
     if let Some(lent) = rollout.hosts.iter().find(|run| run.is_lent()) {
@@ -218,7 +218,7 @@ pub(crate) fn end_turn(host: &HostId) -> String {
     format!("grayfin turn {host} --end")
 }
 
-/// Says how a host comes back whose agent has a lock open that nobody knows (S8).
+/// Describes how to recover a host whose agent has an unknown lock open (S8).
 pub fn unknown_lock(cluster: &ClusterId, host: &HostId) -> String {
     format!(
         "wait: the agent of `{host}` finishes or undoes its work by itself, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
@@ -235,8 +235,8 @@ fn break_of(cluster: &ClusterId, held: &HostLock) -> String {
     format!("grayfin lock break {cluster} --token {}", held.token)
 }
 
-/// Says why a host's agent is read-only, and how the host comes back (S8); none where it may work. `held` says that
-/// the host is locked: one that joined again since may work, but not under that lock.
+/// Returns why a host's agent is read-only, and how to recover the host (S8); `None` if it may work. `held` means that
+/// the host is locked: a host that has rejoined since may work, but not under that lock.
 pub(crate) fn why_read_only(
     state: &State,
     cluster: &ClusterId,
@@ -272,8 +272,8 @@ pub(crate) fn why_read_only(
     ))
 }
 
-/// Tells whether the new version may have been started on a host: then there is no way back (S12). A ledger that
-/// was restored may not know of the start; rewritten metadata does.
+/// Returns whether the new version may have been started on a host, which rules out a rollback (S12). A restored ledger
+/// may not know of the start, but rewritten metadata shows it.
 pub fn started_new(run: &HostRun) -> bool {
     matches!(
         run.sequence(),
@@ -285,13 +285,13 @@ pub fn started_new(run: &HostRun) -> bool {
     ) || matches!(run.sequence(), Some(SequenceState::Running { step }) if step.is_past_first_start())
 }
 
-/// Says what remains possible after the first start, node by node (S12).
+/// Describes what remains possible after the first start, node by node (S12).
 pub fn forward(rollout: &Rollout, run: &HostRun) -> Vec<String> {
     repair(rollout, run, &|_, _| true)
 }
 
-/// The same for nodes that are down and do not come up by themselves: whoever asks while all is well must not fear for
-/// the others.
+/// Describes how to fix forward only the nodes that are down and will not come up automatically, so that healthy nodes
+/// raise no alarm.
 pub fn repair(
     rollout: &Rollout,
     run: &HostRun,
@@ -330,14 +330,14 @@ const fn of_role(role: NodeRole) -> &'static str {
     }
 }
 
-/// Says how a host agent comes back that is not connected.
+/// Describes how to bring back a disconnected host agent.
 pub(crate) fn start_agent(host: &HostId) -> String {
     format!(
         "`systemctl start grayfin-agent` on {host}; if it ends again or is not let in, `sudo grayfin-agent check-config` there says why"
     )
 }
 
-/// Says where to look when a host agent does not look.
+/// Describes where to look when a host agent stops probing.
 pub(crate) fn reprobes(host: Option<&HostId>) -> String {
     let place = host.map_or_else(
         || "`grayfin hosts`".to_owned(),

@@ -1,4 +1,4 @@
-//! Packages that were added: which host needs which, and how far they are.
+//! Added packages: which host needs which, and the progress of their transfer.
 
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -28,7 +28,7 @@ pub struct PackageOffer {
     /// File name.
     pub file: String,
     pub package: PackageRecord,
-    /// The installation may be upgraded to it: it is to be fetched.
+    /// The installation may be upgraded to this package, so it is to be fetched.
     pub needed: bool,
 }
 
@@ -46,7 +46,7 @@ pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
     all
 }
 
-/// Lists every package with how far it is at each host. The coordinators' own copies are not known here.
+/// Lists every package with its transfer state on each host. The coordinators' own copies are not known here.
 pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
     let line = |(file, package): (&String, &PackageRecord)| {
         let (_, version) = parse_name(file)?;
@@ -85,7 +85,7 @@ pub(crate) fn coming(input: &GateInput<'_>) -> Option<Package> {
     Some(Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes })
 }
 
-/// Packages that are there at the same time: a handful are needed.
+/// The maximum number of packages stored at a time. Only a handful are needed.
 const ADDED_MAX: usize = 50;
 
 impl Applier<'_> {

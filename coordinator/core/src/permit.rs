@@ -1,4 +1,4 @@
-//! The answer to a host agent that wants to take nodes down (Commitment).
+//! The response to a host agent that wants to take nodes down (Commitment).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +23,9 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub cluster: ClusterId,
-    /// Who asks, as its certificate names it.
+    /// The requesting host, as its certificate names it.
     pub host: HostId,
-    /// The lock's token.
+    /// The lock's fencing token.
     pub token: Token,
     /// The request's number.
     pub request: u64,
@@ -33,22 +33,22 @@ pub struct Request {
     pub nodes: Vec<NodeAlias>,
 }
 
-/// The answer.
+/// The response to a permit request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permit {
     /// True if the nodes may be stopped now.
     pub allowed: bool,
-    /// Why not.
+    /// The reasons for a denial.
     pub reasons: Vec<Reason>,
-    /// The only thing against it is that something is unknown right now. Send no answer, and ask again
-    /// when more was seen. The host agent asks again by itself.
+    /// The only objection is that something is currently unknown. Send no response, and evaluate again after more
+    /// observations. The host agent retries automatically.
     pub wait: bool,
-    /// What to commit before the answer is sent: the answer to send is then the command's own
-    /// [`crate::Response::Go`]. None where there is no such lock: send the refusal as it is.
+    /// The command to commit before responding; the response is then the command's own [`crate::Response::Go`]. `None`
+    /// if there is no such lock: send the refusal as it is.
     pub record: Option<Cmd>,
 }
 
-/// Decides. The driver confirms that it leads (a linearizable read) before it calls this.
+/// Decides a permit request. The driver confirms its leadership (a linearizable read) before it calls this.
 pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit {
     let held = state.locks.get(&ask.cluster).filter(|held| {
         held.token == ask.token && held.host == ask.host && held.stage == LockStage::Held
@@ -75,8 +75,8 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
         allowed: reasons.is_empty(),
         reasons: reasons.clone(),
     });
-    // After a failover, in an election, or when another host agent becomes the observer, facts are missing
-    // for seconds, and windows are not worked out yet. A denial would make the host agent undo what it has stopped.
+    // After a failover, during an election, or when another host agent becomes the observer, facts are missing for
+    // seconds and windows are not computed yet. A denial would make the host agent undo what it has stopped.
     let windows_known = view.fleet.openings.contains_key(&ask.cluster);
     let passing = |reason: &Reason| {
         let unseen = matches!(
@@ -94,7 +94,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
     Permit { allowed: reasons.is_empty(), reasons, wait, record: Some(record) }
 }
 
-/// Says what stands against it under a lock that is in force.
+/// Returns the reasons against a request under a lock that is in force.
 fn evaluate(
     state: &State,
     view: &View,
@@ -137,9 +137,9 @@ fn evaluate(
         let remedy = "see the host agent's configuration";
         return vec![Reason::new(Code::BadRequest, ask.host.to_string(), evidence, remedy)];
     }
-    // Before the first node that serves clients goes down, nothing else in the cluster may be down.
-    // Afterwards only S4 counts, for turning back disturbs clients as well. The DolphinDB agent, which is
-    // stopped first, serves no client.
+    // Before the first node that serves clients goes down, nothing else in the cluster may be down. Afterwards only S4
+    // counts, because a rollback disturbs clients as well. The DolphinDB agent, which is stopped first, serves no
+    // client.
     let nodes = input.nodes().unwrap_or_default();
     let serves = |alias: &&NodeAlias| {
         !nodes.iter().any(|n| n.spec.alias == **alias && n.spec.role == NodeRole::DdbAgent)
@@ -158,8 +158,8 @@ fn evaluate(
     if begins && !mutant_active("promise-gone-with-ledger") {
         against.extend(lost_promises(state, held));
     }
-    // Since the grant a controller may have been restarted, or the settings given up because the host was left
-    // alone and is tried again.
+    // Since the grant, a controller may have restarted, or the settings may have been dropped because the host was left
+    // alone and is being retried.
     let again = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
     if (begins || again) && !mutant_active("settings-before-stop") {
         against.extend(unprotected(state, view, rollout, held.token, now_ms));
@@ -167,8 +167,8 @@ fn evaluate(
     against
 }
 
-/// Tells whether these are controllers of a host whose data and compute nodes are told to end before them. The last
-/// look may still have seen those up.
+/// Returns whether the requested nodes are controllers of a host whose data and compute nodes are stopped before them.
+/// The last probe may still have seen those nodes up.
 fn follows_data_nodes(
     nodes: &[ClusterNode],
     own: &BTreeSet<NodeAlias>,
@@ -206,7 +206,7 @@ fn no_go(ask: &Request, evidence: &str) -> Reason {
     )
 }
 
-/// Says in words what would go down: `data node node43`, `controller HActl43`.
+/// Describes what would go down: `data node node43`, `controller HActl43`.
 fn action(rollout: &Rollout, ask: &Request) -> String {
     let planned = rollout.plan.host(&ask.host);
     let roles: BTreeMap<&NodeAlias, NodeRole> =

@@ -1,4 +1,4 @@
-//! Making a plan: what stands against it, which host when, what stays alive meanwhile.
+//! Building a plan: what blocks it, the order of the hosts, and what stays up meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,11 +30,10 @@ use crate::{
     view::View,
 };
 
-/// The step after which there is no way back by itself (S12).
+/// The step after which there is no automatic rollback (S12).
 pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it every step is undone by itself, after it a host only goes forward";
 
-/// Makes a plan, or says what stands against it. `policy` is the cluster's, from the
-/// configuration; what the request says goes before it.
+/// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the request overrides it.
 pub fn build(
     state: &State,
     view: &View,
@@ -89,7 +88,7 @@ pub fn build(
     PlanResponse { preflight: Some(preflight), ..answer }
 }
 
-/// Returns the version that is asked for; for a turn, the one that its host runs.
+/// Returns the requested version; for a turn, the version that its host runs.
 pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<DdbVersion, Reason> {
     let Some(MaintenanceTurn { host, .. }) = &request.turn else {
         return request.target.parse::<DdbVersion>().map_err(|error| {
@@ -108,9 +107,8 @@ pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<Dd
     version_of(host, &seen?.value)
 }
 
-/// Computes a plan's hash. Left out are the hash itself, how many bytes each part of a backup has, and
-/// folders that are named because they are not copied: they change while the cluster is used, and are no
-/// decision.
+/// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and directories that are
+/// listed only because they are not copied: these change while the cluster is in use, and are not decisions.
 pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
     let mut bare = Plan { hash: String::new(), ..plan.clone() };
     for host in &mut bare.hosts {
@@ -132,8 +130,8 @@ fn merged(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
     } else if let Some(recovery) = request.recovery {
         policy.recovery = recovery;
     } else if policy.recovery == RecoveryPolicy::Allow {
-        // In the configuration it only means that nobody chose: every shipped `coordinator.toml` has it. Copies need
-        // `--recovery allow`. Where DolphinDB makes none, there is nothing to suspend.
+        // In the configuration, `allow` only means that nobody chose: every shipped `coordinator.toml` has it. Copying
+        // chunks needs `--recovery allow`. Where DolphinDB copies none, there is nothing to suspend.
         let facts = view.clusters.get(&request.cluster).and_then(|cluster| cluster.facts.as_ref());
         let off = facts.is_some_and(|seen| seen.value.recovery_wait_ms == Observed::Known(0));
         policy.recovery = if off { RecoveryPolicy::Allow } else { RecoveryPolicy::Suspend };
@@ -142,7 +140,7 @@ fn merged(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
     policy
 }
 
-/// Says which version could be meant: the newest one that a host has a package of.
+/// Suggests a version: the newest one for which a host has a package.
 fn name_a_version(state: &State, view: &View, request: &PlanRequest) -> String {
     let hosts = state.hosts_of(&request.cluster);
     let packages = hosts.flat_map(|enrolment| {
@@ -156,7 +154,7 @@ fn name_a_version(state: &State, view: &View, request: &PlanRequest) -> String {
     }
 }
 
-/// Answers for a cluster that nobody knows. One reason is enough: all else is unknown because of it.
+/// Builds the response for an unknown cluster. One reason is enough: everything else is unknown because of it.
 fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
     let known: BTreeSet<String> =
         state.hosts.values().flat_map(|e| &e.clusters).map(|c| format!("`{c}`")).collect();
@@ -184,7 +182,7 @@ fn blocks(gate: &str, reason: Reason) -> Finding {
     }
 }
 
-/// Answers that there is no plan, for one reason.
+/// Builds a response with no plan and a single blocking reason.
 fn stopped(gate: &str, reason: Reason) -> PlanResponse {
     let findings = vec![blocks(gate, reason)];
     let answer =
@@ -192,8 +190,8 @@ fn stopped(gate: &str, reason: Reason) -> PlanResponse {
     PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer }
 }
 
-/// An override must name a gate that can be set aside. Otherwise an operator would believe that a rule no
-/// longer counts.
+/// An override must name a check that can be overridden. Otherwise an operator would believe that a rule no longer
+/// applies.
 fn wrong_overrides(request: &PlanRequest) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, why) in &request.overrides {
@@ -227,7 +225,7 @@ fn split(
     state.hosts_of(&request.cluster).map(|e| e.host.clone()).partition(done)
 }
 
-/// Tells whether a host needs nothing: every node answers with the target, and so says the disk.
+/// Returns whether a host needs no upgrade: every node reports the target version, and the installation on disk agrees.
 fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
     let answers =
         |probe: &Observed<DdbVersion>| probe.known().is_some_and(|v| is_target(v, target));
@@ -370,7 +368,7 @@ fn host_plan(
     })
 }
 
-/// Says why a host comes first that is upgraded as it is, and what is at stake there.
+/// Explains why a host that is upgraded as it is comes first, and what is at stake there.
 fn first(input: &GateInput<'_>, host: &HostId) -> String {
     if input.has_ended_data_nodes(host) && gates::copies_are_down(input) {
         format!("{}. {}", next_host::DOWN, gates::at_stake(input, host))
@@ -379,7 +377,7 @@ fn first(input: &GateInput<'_>, host: &HostId) -> String {
     }
 }
 
-/// Counts what stays alive while a host is down; 0 where it is not known.
+/// Counts what stays up while a host is down; 0 where that is unknown.
 fn stays(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     let nodes = input.nodes().unwrap_or_default();
     let alive = input.alive().unwrap_or_default();
@@ -409,15 +407,15 @@ fn stays(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     }
 }
 
-// What people of the site notice while a host is down, although every check passes. A plan says it, so that nobody
-// learns it from a program that has stopped.
+// The impact that users notice while a host is down, even though every check passes. A plan states it, so that nobody
+// finds out from a client that has stopped.
 
 const CLIENTS: &str = "programs that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
 
-/// The vendor's page on zones names them: they need all replicas, or all data nodes.
+/// The vendor's page on zones lists these operations: they need all replicas, or all data nodes.
 const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
 
-/// Says it, one sentence for each thing.
+/// Describes the impact on users, one sentence per item.
 fn noticed_meanwhile(input: &GateInput<'_>) -> Vec<String> {
     let mut notes = vec![CLIENTS.to_owned()];
     notes.extend(tied_units(input));
@@ -451,7 +449,8 @@ fn tied_units(input: &GateInput<'_>) -> Vec<String> {
     hosts.into_iter().filter(|(units, _)| !units.is_empty()).map(words).collect()
 }
 
-/// Compute groups that have nodes on one host alone. A query runs on the nodes of one group, and users may be bound to it.
+/// Compute groups whose nodes are all on one host. A query runs on the nodes of one group, and users may be bound to
+/// it.
 fn compute_groups(input: &GateInput<'_>) -> Vec<String> {
     let owners = input.hosts_of_nodes();
     let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
@@ -470,7 +469,7 @@ fn compute_groups(input: &GateInput<'_>) -> Vec<String> {
     alone.collect()
 }
 
-/// Raft groups of which nobody can tell whether a member has caught up after its restart.
+/// Raft groups for which it cannot be observed whether a member has caught up after its restart.
 fn unseen_members(facts: &ClusterFacts) -> Vec<String> {
     let groups = facts.raft_groups.known().map_or(0, Vec::len);
     let Some(progress) = &facts.group_progress else {

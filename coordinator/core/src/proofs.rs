@@ -22,13 +22,13 @@ use crate::{
 };
 
 impl Applier<'_> {
-    /// A rollout begins: it may rely on a proof, and may become one.
+    /// Handles the start of a rollout, which may rely on a proof and may become one.
     pub(crate) fn begin_trial(&mut self, plan: &Plan, rollout: &RolloutId) {
         let clusters = self.state.clusters();
         let proofs = &mut self.state.proofs;
         let kind = plan.compatibility.evidence.as_ref().map(|evidence| evidence.kind);
         if kind == Some(EvidenceKind::Site) {
-            // The gate lets nobody begin so without an operator's yes.
+            // The check lets such a rollout start only with an operator's consent.
             for from in plan.hosts.iter().filter_map(|host| host.from.as_ref()) {
                 let pair = VersionPair::new(from, &plan.target);
                 if !proofs.agreed.contains(&pair) && proofs.proven.iter().any(|it| it.pair == pair)
@@ -49,7 +49,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Notes that a trial proves nothing, and after how much of its day.
+    /// Records that a trial proves nothing, and how much of its day of observation had passed.
     pub(crate) fn void(&mut self, cluster: &ClusterId, why: &str) {
         let Some(trial) = self.state.proofs.trials.get_mut(cluster) else { return };
         let why = match trial.stage {
@@ -62,7 +62,7 @@ impl Applier<'_> {
         trial.processes.clear();
     }
 
-    /// A rollout has just come to a state: that may end its trial, or begin its day.
+    /// Handles a rollout's state change, which may end its trial or begin its day of observation.
     pub(crate) fn emit_trial_event(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
         match to {
@@ -138,14 +138,14 @@ impl Applier<'_> {
     }
 }
 
-/// Takes the processes that run after the upgrade. Where some are named again, their machine was rebooted, and the day
-/// begins anew.
+/// Records the processes that run after the upgrade. If some are reported again, their machine was rebooted, and the
+/// day of observation restarts.
 fn run(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
     trial.watched_ms = 0;
     trial.processes.extend(processes.clone());
 }
 
-/// Returns what was in use at each look.
+/// Returns the features that were in use at every probe.
 fn all_along(before: Option<FeaturesInUse>, now: &FeaturesInUse) -> FeaturesInUse {
     let Some(before) = before else { return now.clone() };
     FeaturesInUse {

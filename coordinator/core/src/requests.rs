@@ -1,4 +1,5 @@
-//! Idempotent requests: an ID stands for one request. A repeat gets the first answer, and another request is refused.
+//! Idempotent requests: an ID identifies one request. A retry gets the first response, and a different request is
+//! refused.
 
 use grayfin_types::{Code, plan::PlanRequest};
 use serde::Serialize;
@@ -13,7 +14,7 @@ use crate::{
     },
 };
 
-/// Why a request is refused whose ID belongs to another one.
+/// The message for a request whose ID belongs to a different request.
 pub const ID_REUSED: &str =
     "this request ID was used for something else before: choose another one";
 
@@ -21,8 +22,9 @@ fn digest_of(request: impl Serialize, hasher: Hasher<'_>) -> String {
     hasher(&serde_json::to_vec(&request).expect("plain data types always serialise"))
 }
 
-/// Returns the digest of what an operator asks for with a command; empty if it has no request ID. It leaves out what the
-/// leader has filled in, which may differ in a repeat. A start has [`start_digest`]: its command holds only the plan.
+/// Returns the digest of the operator's request in a command; empty if the command has no request ID. It excludes what
+/// the leader has filled in, which may differ in a retry. A start uses [`start_digest`]: its command holds only the
+/// plan.
 pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
     if let Cmd::Control(control) = command {
         let asked = (control.action.label(), &control.reason, &control.by);
@@ -55,17 +57,17 @@ pub fn transfer_digest(hasher: Hasher<'_>) -> String {
     digest_of(GroupAction::TransferLead, hasher)
 }
 
-/// Returns the digest of a request to start a rollout, whoever sends it.
+/// Returns the digest of a request to start a rollout, regardless of its sender.
 pub fn start_digest(request: &PlanRequest, hasher: Hasher<'_>) -> String {
     digest_of(PlanRequest { by: String::new(), ..request.clone() }, hasher)
 }
 
-/// Tells whether a request ID belongs to another request than this start.
+/// Returns whether a request ID belongs to a request other than this start.
 pub fn is_other_start(state: &State, id: &str, request: &PlanRequest, hasher: Hasher<'_>) -> bool {
     if let Some(first) = state.request_digests.get(id) {
         return *first != start_digest(request, hasher);
     }
-    // An earlier release recorded no digest: its rollout has to tell.
+    // An earlier release recorded no digest: compare with its rollout instead.
     let Some(Response::Started { rollout }) = state.remembered(id) else { return false };
     let target = request.target.parse().ok();
     state.rollouts.get(rollout).is_none_or(|first| {
@@ -76,7 +78,7 @@ pub fn is_other_start(state: &State, id: &str, request: &PlanRequest, hasher: Ha
 }
 
 impl Applier<'_> {
-    /// Runs an operator's request once; a repeat gets the same answer.
+    /// Runs an operator's request once; a retry gets the same response.
     pub(crate) fn idempotent(
         &mut self,
         id: &str,
@@ -89,7 +91,8 @@ impl Applier<'_> {
                 Some(first) if *first == self.request_digest => {
                     return answer.clone();
                 }
-                // Nobody knows what an earlier release did under this ID. Saying "done" could be false, so it runs.
+                // What an earlier release did under this ID is unknown. Replying "done" could be false, so the request
+                // runs.
                 None if !matches!(answer, Response::Started { .. }) => {
                     self.state.request_order.retain(|other| other != id);
                 }

@@ -1,4 +1,4 @@
-//! A rollout's beginning, its waits and its end, and what its hosts report.
+//! A rollout's start, waits and end, and its hosts' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,8 +111,9 @@ impl Applier<'_> {
         self.state.rollouts.insert(start.rollout.clone(), rollout);
     }
 
-    /// Forgets the oldest finished rollouts beyond the limits, so that the state stays bounded. Turns have a limit of
-    /// their own: there may be some each night. Those of older builds share that of upgrades, and go first.
+    /// Evicts the oldest finished rollouts beyond the limits, so that the state stays bounded. Turns have their own
+    /// limit: there may be several each night. Turns of older builds share the limit of upgrades, and are evicted
+    /// first.
     fn forget_old(&mut self) {
         let pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
@@ -287,7 +288,7 @@ impl Applier<'_> {
     }
 }
 
-/// So many units of a host that did not start again are kept by name.
+/// The maximum number of unit names stored per host for units that did not restart.
 const UNITS_MAX: usize = 16;
 
 impl Applier<'_> {
@@ -318,8 +319,8 @@ impl Applier<'_> {
         Response::Committed { position }
     }
 
-    /// Finds the rollout that a report is about. A token names one; staging has none, and belongs
-    /// to the rollout of its cluster that ordered it.
+    /// Finds the rollout that a report is about. A fencing token identifies one; staging has no token, and belongs to
+    /// the rollout of its cluster that ordered it.
     fn rollout_of(&self, report: &Report) -> Option<RolloutId> {
         let about = |r: &&Rollout| {
             r.host(&report.host).is_some_and(|run| {
@@ -378,7 +379,6 @@ impl Applier<'_> {
         }
     }
 
-    /// Takes a sequence's new state.
     pub(crate) fn sequence(
         &mut self,
         rollout: &RolloutId,
@@ -406,7 +406,7 @@ impl Applier<'_> {
             .is_some_and(|held| held.stage == LockStage::Closing);
         let Some(run) = entry.host_mut(host) else { return };
         if closing {
-            // The close was ordered on what was known; its answer decides.
+            // The close was ordered on what was known then; the response to it decides.
             run.noted(state);
             return;
         }
@@ -441,7 +441,7 @@ impl Applier<'_> {
         }
     }
 
-    /// A broken lock's host is up, undone or untouched: its token may be closed.
+    /// Once a broken lock's host is up, undone or untouched, its token may be closed.
     fn settle_broken(&mut self, token: Token, state: &SequenceState) {
         if *state == SequenceState::Closed {
             self.forget_broken(token);
@@ -457,7 +457,7 @@ impl Applier<'_> {
             | SequenceState::Failed { .. }
             | SequenceState::Closed => false,
         };
-        // What an operator can do about the host depends on it, also after the rollout has ended.
+        // The operator's options for the host depend on this state, even after the rollout has ended.
         let (rollout, host) = (broken.rollout.clone(), broken.host.clone());
         if let Some(run) = self.run_mut(&rollout, &host).filter(|run| run.token == Some(token)) {
             run.noted(state);

@@ -1,4 +1,4 @@
-//! Preparing hosts: ordered, reported, and halted where that disturbs nodes (S15).
+//! Staging hosts: orders, reports, and the halt when staging disturbs nodes (S15).
 
 use std::collections::BTreeMap;
 
@@ -71,14 +71,14 @@ impl Applier<'_> {
 
     pub(crate) fn stage_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         if answer.accepted {
-            // Its reports say how it goes on.
+            // The agent's reports show how staging continues.
             return;
         }
         let code = answer.code.unwrap_or(Code::PackageMissing);
         self.staging_failed(&order.rollout, &answer.host, code, &answer.why);
     }
 
-    /// A host could not be staged: nothing is disturbed, a person decides.
+    /// Records that a host could not be staged. Nothing is disturbed; an operator decides.
     fn staging_failed(&mut self, rollout: &RolloutId, host: &HostId, code: Code, message: &str) {
         let Some(run) = self.run_mut(rollout, host) else { return };
         if run.ended() || matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded)
@@ -87,7 +87,7 @@ impl Applier<'_> {
         }
         run.staging = StagingProgress::Failed { code, message: message.to_owned() };
         if self.state_of(rollout) == Some(RolloutState::Aborting) {
-            // It ends without that host.
+            // The rollout ends without that host.
             return;
         }
         let remedy = format!(
@@ -133,7 +133,7 @@ impl Applier<'_> {
         self.staging_over(rollout);
     }
 
-    /// Goes on to the hosts when the last one is staged.
+    /// Moves the rollout on to upgrading hosts once the last one is staged.
     pub(crate) fn staging_over(&mut self, rollout: &RolloutId) {
         let Some(entry) = self.state.rollouts.get(rollout) else { return };
         if entry.state == RolloutState::Staging && entry.all_staged() {
@@ -143,8 +143,8 @@ impl Applier<'_> {
     }
 }
 
-// Preparing hosts, so that it disturbs nobody (S15): first the baseline is taken, then one host is prepared
-// and its nodes are watched, and only then the others are.
+// Staging that disturbs nobody (S15): first the baseline is taken, then one host is staged and its nodes are watched,
+// and only then are the others staged.
 
 impl RolloutDecider<'_> {
     pub(crate) fn staging(&mut self) {
@@ -186,7 +186,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Has one host prepared, with its nodes watched, or all that are left if that went well.
+    /// Stages one host with its nodes watched, or all remaining hosts if that went well.
     fn prepare(&mut self, left: &[&HostRun]) {
         let before =
             self.rollout.watched.as_ref().filter(|watched| self.is_prepared(&watched.host));
@@ -215,8 +215,8 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Tells whether an earlier rollout may have unpacked this package there: then nothing is written now, and
-    /// nothing is learnt from it.
+    /// Returns whether an earlier rollout may have unpacked this package on the host: then staging writes nothing, and
+    /// watching it shows nothing.
     fn was_prepared_before(&self, host: &HostId) -> bool {
         let (own, package) = (&self.rollout.id, &self.rollout.plan.package.sha256);
         let earlier = self.state.rollouts.values().filter(|other| {
@@ -230,7 +230,7 @@ impl RolloutDecider<'_> {
         })
     }
 
-    /// Tells whether no node of a host is seen to run: then nobody would see that one was disturbed.
+    /// Returns whether no node of a host is observed running: then a disturbance could not be detected.
     fn runs_nothing(&self, host: &HostId) -> bool {
         let facts = self.input(GatePhase::Grant, None).host_facts(host);
         facts.is_ok_and(|facts| processes(facts).is_empty())
@@ -241,10 +241,10 @@ impl RolloutDecider<'_> {
         run.is_some_and(|run| !run.ended() && run.staging == StagingProgress::Done)
     }
 
-    /// Says what is still to be seen of the host that was prepared alone.
+    /// Fails while the host that was staged alone still has to be watched.
     fn watched_for_long_enough(&self) -> Result<(), Reason> {
         let Some(watched) = &self.rollout.watched else { return Ok(()) };
-        // Its nodes may be down for a moment, though an operator has left the host out since.
+        // Its nodes may be down for a moment, even though an operator has skipped the host since.
         let left_out = self.rollout.host(&watched.host).is_some_and(|run| {
             run.ended() && matches!(run.staging, StagingProgress::Ordered | StagingProgress::Done)
         });
@@ -274,7 +274,7 @@ impl RolloutDecider<'_> {
         ))
     }
 
-    /// Fails if it is not seen whether the nodes of a watched host are the same processes.
+    /// Fails if it is unknown whether the nodes of a watched host are still the same processes.
     fn processes_are_known(&self, watched: &StagingWatch) -> Result<(), Reason> {
         let facts = self.input(GatePhase::Grant, None).host_facts(&watched.host)?;
         for alias in watched.processes.keys() {
@@ -290,7 +290,7 @@ impl RolloutDecider<'_> {
         Ok(())
     }
 
-    /// Halts if nodes of the host that is being prepared alone, or was, are not the same processes any more.
+    /// Halts if nodes of the host that is or was staged alone are no longer the same processes.
     fn was_disturbed(&mut self) -> bool {
         let Some(watched) = &self.rollout.watched else { return false };
         let (host, id) = (&watched.host, &self.rollout.id);
@@ -336,7 +336,7 @@ impl RolloutDecider<'_> {
     }
 }
 
-/// Names the processes of a host's nodes, where its agent sees them.
+/// Identifies the processes of a host's nodes, where its agent sees them.
 fn processes(facts: &HostFacts) -> BTreeMap<NodeAlias, String> {
     let running = |node: &grayfin_types::host::NodeFacts| match &node.process {
         ProcessState::Running(id) => {

@@ -20,16 +20,16 @@ use crate::{
     view::{OBSERVER_SILENT_MS, View},
 };
 
-/// What cancels copies that nobody needs. Grayfin cancels none: it cannot tell them from repairs.
+/// How to cancel copies that nobody needs. Grayfin cancels none: it cannot tell them from repairs.
 pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinDB controller lists the copies, and `cancelRecoveryTask(TaskId)` cancels one that is not needed";
 
-/// Returns what must be changed for the time in which a host of a rollout is down.
+/// Returns the settings that must be changed while a host of a rollout is down.
 pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<TemporarySetting> {
     if mutant_active("settings-before-lock") || rollout.plan.turn.is_some() {
         return Vec::new();
     }
     let suspends = rollout.plan.policy.recovery == RecoveryPolicy::Suspend;
-    // Else a controller starts what is stopped, in the middle of its host's turn. Where the interval cannot be
+    // Otherwise a controller restarts stopped nodes in the middle of their host's upgrade. Where the interval cannot be
     // read, the interlock alone keeps nodes from starting (S6).
     let interval_s = |host: &Enrolment| {
         let facts = view.facts(&host.host, &rollout.cluster)?;
@@ -41,7 +41,7 @@ pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<Tempo
     suspends.then_some(TemporarySetting::SuspendedRecovery).into_iter().chain(interval).collect()
 }
 
-/// Says what a lock lacks before its host may go down; nothing where every controller has its settings.
+/// Returns what a lock lacks before its host may go down; empty if every controller has its settings.
 pub(crate) fn unprotected(
     state: &State,
     view: &View,
@@ -56,7 +56,7 @@ pub(crate) fn unprotected(
     open(state, view, &rollout.cluster, Some(token), now_ms)
 }
 
-/// Says which controllers of a cluster do not have the settings of a lock yet or, without one, are not restored.
+/// Returns which controllers of a cluster do not have a lock's settings yet or, without a lock, are not restored.
 pub(crate) fn open(
     state: &State,
     view: &View,
@@ -93,8 +93,8 @@ pub(crate) fn open(
     reasons
 }
 
-/// Lists the settings that a host agent has confirmed without making them: its controller lacks the function, or has it
-/// only as the leader.
+/// Lists the settings that a host agent has confirmed without applying them: its controller lacks the function, or has
+/// it only as the leader.
 pub(crate) fn skipped(
     state: &State,
     view: &View,
@@ -113,8 +113,8 @@ pub(crate) fn skipped(
     skipped
 }
 
-/// A host agent with an older copy of its ledger may have made settings again that were restored since. It restores
-/// them when its host is readmitted: until then nobody listens to it.
+/// A host agent with an older copy of its ledger may have reapplied settings that were restored since. It restores them
+/// when its host is readmitted; until then its reports are ignored.
 fn made_again(
     state: &State,
     view: &View,
@@ -158,7 +158,7 @@ fn missing(
         nodes.extend(planned.into_iter().flat_map(|host| &host.nodes));
     }
     let controller = nodes.iter().find(|node| node.role == NodeRole::Controller);
-    // A host agent may miss its controller for a while, and still know what it has changed there.
+    // A host agent may lose sight of its controller for a while, and still know what it has changed there.
     let last_said = seen.and_then(|seen| seen.value.temporary.as_ref());
     let has_changed = last_said.is_some_and(|said| !said.changed.is_empty());
     let none_there = controller.is_none() && !nodes.is_empty() && !has_changed;
@@ -198,7 +198,7 @@ fn is_down(facts: &HostFacts) -> bool {
     own.peek().is_some() && own.all(|node| node.process == ProcessState::Absent)
 }
 
-/// Tells whether every node of a host runs, as its agent has just seen it.
+/// Returns whether every node of a host runs, according to its agent's fresh facts.
 pub(crate) fn is_up(view: &View, cluster: &ClusterId, host: &HostId, now_ms: u64) -> bool {
     let seen = view.facts(host, cluster);
     let fresh = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= OBSERVER_SILENT_MS);
@@ -206,8 +206,8 @@ pub(crate) fn is_up(view: &View, cluster: &ClusterId, host: &HostId, now_ms: u64
     fresh.is_some_and(|seen| !seen.value.nodes.is_empty() && seen.value.nodes.iter().all(runs))
 }
 
-/// Counts the copies to nodes of other hosts that wait or run. DolphinDB may have made them while a host was away, and
-/// its manual does not say whether it drops them when the host is back.
+/// Counts the pending or running copies to nodes of other hosts. DolphinDB may have created them while a host was down,
+/// and its manual does not say whether it drops them when the host is back.
 pub(crate) fn copies_elsewhere(view: &View, cluster: &ClusterId, host: &HostId) -> u64 {
     let own = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
     let own: BTreeSet<&NodeAlias> = own.map(|node| &node.spec.alias).collect();
@@ -217,8 +217,8 @@ pub(crate) fn copies_elsewhere(view: &View, cluster: &ClusterId, host: &HostId) 
     elsewhere.map(|(_, count)| *count).fold(0, u64::saturating_add)
 }
 
-/// Tells whether the other hosts are known to have no room for a host's replicas: DolphinDB would copy them until
-/// those volumes are full and their data nodes end.
+/// Returns whether the other hosts are known to lack the disk space for a host's replicas: DolphinDB would copy them
+/// until those volumes are full and their data nodes exit.
 pub(crate) fn fills_others(state: &State, view: &View, cluster: &ClusterId, host: &HostId) -> bool {
     let volumes = |host: &HostId| {
         let volumes = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.volumes);
@@ -231,7 +231,7 @@ pub(crate) fn fills_others(state: &State, view: &View, cluster: &ClusterId, host
 }
 
 impl Applier<'_> {
-    /// Takes other settings for a cluster's controllers.
+    /// Replaces the desired settings of a cluster's controllers.
     pub(crate) fn set_temporary(
         &mut self,
         cluster: &ClusterId,

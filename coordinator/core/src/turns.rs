@@ -1,16 +1,18 @@
-//! The turn of a host that another tool takes (`grayfin turn`).
+//! The turn that another tool takes on a host (`grayfin turn`).
 //!
-//! It is a rollout of one host, with the same promises, lock and checks, in which nothing is prepared or upgraded: its
-//! plan has a [`MaintenanceTurn`]. When the host agent has its permit it *lends* the host. Grayfin changes no setting meanwhile: a
-//! controller that may not restart nodes would keep them down, and a tool that is gone keeps its turn for days.
+//! It is a rollout of one host, with the same promises, lock and checks, in which nothing is staged or upgraded: its
+//! plan has a [`MaintenanceTurn`]. When the host agent has its permit it *lends* the host. Grayfin changes no setting
+//! meanwhile: a controller that may not restart nodes would keep them down, and a tool that is gone keeps its turn for
+//! days.
 //!
 //! - A host is lent only while the client renews its request. Without renewals the request is withdrawn.
-//! - A lent host is given back only on proof that the tool has ended, or on an operator's word; never by time (S3).
-//! - A host agent does not know where the tool runs, and goes on by itself after each reboot. So the coordinators keep
-//!   the host lent, whatever the agent reports. That works with host agents of any version.
-//! - Afterwards the nodes come up and the cluster soaks, also in an abort. No timeout halts that: it only observes.
+//! - A lent host is given back only on proof that the tool has exited, or on an operator's command; never on a timeout
+//!   (S3).
+//! - A host agent does not know where the tool runs, and resumes automatically after each reboot. So the coordinators
+//!   keep the host lent, whatever the agent reports. That works with host agents of any version.
+//! - Afterwards the nodes come up and the cluster soaks, even in an abort. No timeout halts that: it only observes.
 //!
-//! The tool takes the whole machine. So each other cluster that it serves is looked at and checked as well.
+//! The tool takes the whole machine, so every other cluster that the machine serves is probed and checked as well.
 
 use grayfin_types::{
     Code, RolloutId, Token,
@@ -40,7 +42,7 @@ pub const RENEWAL_FRESH_MS: u64 = 2_000;
 /// A client that is silent for this long counts as gone. It outlasts a failover of the coordinators.
 pub const RENEWAL_TIMEOUT_MS: u64 = 30_000;
 
-/// How the process of a tool ended, as its parent saw it.
+/// How a tool's process exited, as its parent saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ToolExit {
     /// It exited with this code, and no signal came.
@@ -50,11 +52,11 @@ pub enum ToolExit {
 }
 
 impl ToolExit {
-    /// Tells whether this proves that the tool's work is over. What it began elsewhere outlives a signal or a lost
-    /// connection.
+    /// Returns whether this exit proves that the tool's work is over. What the tool began elsewhere outlives a signal
+    /// or a lost connection.
     pub fn is_proof(self, tool: &str) -> bool {
         let by_itself = match self {
-            // `timeout` and shells report a signal so, and `ssh` a lost connection with 255.
+            // `timeout` and shells report a signal with these codes, and `ssh` a lost connection with 255.
             Self::Signalled | Self::Code(124 | 129..) => false,
             // Ansible's code for a host that has become unreachable.
             Self::Code(4) => !tool.starts_with("ansible"),
@@ -91,8 +93,8 @@ impl Applier<'_> {
         if change == TurnChange::Withdraw { self.abort(id) } else { self.give_back(id) }
     }
 
-    /// The tool has ended. Also for a lock that was broken meanwhile: nothing else lets its host agent go on. A turn
-    /// that has halted since it was lent goes on.
+    /// Gives the host back after the tool has exited. Also for a lock that was broken meanwhile: nothing else lets its
+    /// host agent continue. A turn that has halted since the host was lent resumes.
     pub(crate) fn give_back(&mut self, id: &RolloutId) -> Response {
         let halted = self.state_of(id) == Some(RolloutState::Halted);
         let locked = self.state.lock_of(id).is_some();
@@ -115,7 +117,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Takes what a host agent reports in a turn. True if nothing else follows from it.
+    /// Handles a host agent's report in a turn. Returns true if nothing else follows from it.
     pub(crate) fn turn_reported(
         &mut self,
         id: &RolloutId,
@@ -130,7 +132,7 @@ impl Applier<'_> {
         if run.phase() == HostPhase::Closing || *state == SequenceState::Closed {
             return false;
         }
-        // The answer to an order may overtake the report of the loan.
+        // The response to an order may overtake the report of the loan.
         let follows_loan =
             matches!(state, SequenceState::Lent | SequenceState::Up | SequenceState::Failed { .. });
         if run.awaits_tool() && (run.is_lent() || follows_loan) {
@@ -156,7 +158,7 @@ impl Applier<'_> {
         true
     }
 
-    /// Has the host agent wait for its nodes. One that does so already refuses, which does no harm.
+    /// Orders the host agent to wait for its nodes. One that is already waiting refuses, which is harmless.
     fn order_join(&mut self, id: &RolloutId) {
         let Some(entry) = self.state.rollouts.get(id) else { return };
         let Some((run, token)) = entry.hosts.first().and_then(|run| Some((run, run.token?))) else {
@@ -176,7 +178,7 @@ impl Applier<'_> {
     }
 }
 
-/// Returns a turn as its plan keeps it. Cloned machines and containers can share a boot ID, which then proves nothing.
+/// Returns a turn as its plan stores it. Cloned machines and containers can share a boot ID, which then proves nothing.
 pub(crate) fn planned(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
     let is_local = |boot_id: &String| {
         view.hosts.keys().filter(|host| view.boot_id(host) == Some(boot_id)).eq([&asked.host])
@@ -184,12 +186,12 @@ pub(crate) fn planned(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
     MaintenanceTurn { boot_id: asked.boot_id.clone().filter(is_local), ..asked.clone() }
 }
 
-/// Tells whether the host of a turn is still to be lent.
+/// Returns whether the host of a turn is still to be lent.
 const fn is_requested(run: &HostRun) -> bool {
     !run.disturbed() && !run.ended()
 }
 
-/// Returns what the coordinators do about a turn before anything else.
+/// Returns the command that the coordinators issue about a turn before anything else.
 pub(crate) fn change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd> {
     let (turn, run) = (rollout.plan.turn.as_ref()?, rollout.hosts.first()?);
     let boots = turn.boot_id.as_deref().zip(view.boot_id(&turn.host));
@@ -207,13 +209,14 @@ pub(crate) fn change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd>
     Some(Cmd::Turn { rollout: rollout.id.clone(), change })
 }
 
-/// Returns for how long the client of a turn has been silent. A new leader counts from its first look.
+/// Returns how long the client of a turn has been silent. A new leader counts from when it first saw the turn.
 fn silence_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
     let first_look = view.stages.get(&rollout.id).map(|seen| seen.at_ms);
     now_ms.saturating_sub(view.renewals.get(&rollout.id).copied().or(first_look).unwrap_or(now_ms))
 }
 
-/// Says that no client has asked for a turn just now, and since its token was allotted. None for an upgrade.
+/// Returns a reason if no client has renewed a turn both recently and since its token was allotted. `None` for an
+/// upgrade.
 pub(crate) fn not_renewed(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Reason> {
     let turn = rollout.plan.turn.as_ref()?;
     let allotted_ms = view.held.get(&rollout.id).map_or(0, |seen| seen.at_ms);
@@ -229,13 +232,13 @@ pub(crate) fn not_renewed(view: &View, rollout: &Rollout, now_ms: u64) -> Option
     })
 }
 
-/// Returns the turn that has a lent host under this token, also if its lock was broken.
+/// Returns the turn whose host is lent under this token, even if its lock was broken.
 pub(crate) fn lent_under(state: &State, token: Token) -> Option<&Rollout> {
     let lent = |run: &HostRun| run.is_lent() && run.token == Some(token);
     state.rollouts.values().find(|rollout| rollout.hosts.iter().any(lent))
 }
 
-/// Says who has the turn, where it stands, and what ends it. Nothing for an upgrade.
+/// Describes who has the turn, its state, and what ends it. Empty for an upgrade.
 pub(crate) fn taken(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> {
     let (Some(turn), Some(run)) = (&rollout.plan.turn, rollout.hosts.first()) else {
         return Vec::new();
@@ -263,7 +266,7 @@ pub(crate) fn taken(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> 
     reasons
 }
 
-/// Says what happens now.
+/// Describes what is happening now.
 pub(crate) fn headline(
     state: RolloutState,
     phase: HostPhase,
@@ -283,7 +286,7 @@ pub(crate) fn headline(
     }
 }
 
-/// Says where its host stands.
+/// Describes the state of a turn's host.
 pub(crate) const fn step(phase: HostPhase, sequence: Option<&SequenceState>) -> &'static str {
     match (phase, sequence) {
         (_, Some(SequenceState::Lent)) => "the tool has the host",

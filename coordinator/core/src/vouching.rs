@@ -23,7 +23,7 @@ use crate::{
     view::View,
 };
 
-/// What an operator has typed.
+/// An operator's request to vouch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// The host; none for the locked one.
@@ -32,12 +32,12 @@ pub struct Request {
     pub overrides: BTreeMap<String, String>,
     /// The command was `resume`.
     pub resume: bool,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
 }
 
-/// Makes the action for a request, or its refusal. Only what is unknown now can be vouched for: so the operator has seen
-/// the answer, and the event log gets it.
+/// Builds the action for a request, or its refusal. Only what is currently unknown can be vouched for, so that the
+/// operator has seen the nodes' response, and the event log records it.
 pub fn review(
     state: &State,
     view: &View,
@@ -75,7 +75,7 @@ pub fn review(
         if reason.trim().is_empty() {
             return Err(bad("it needs a reason: `--override CHECK=REASON`".to_owned()));
         }
-        // A request that is sent again finds the host at work, and its nodes perhaps down.
+        // A retried request finds the host at work, and its nodes perhaps down.
         let earlier = || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
         let unseen = || mutant_active("vouch-needs-unknown").then(String::new);
         let Some(answer) = input.unreadable(host, fact).or_else(earlier).or_else(unseen) else {
@@ -89,7 +89,7 @@ pub fn review(
     Ok(ControlAction::Vouch { host: host.clone(), vouches, resume: request.resume })
 }
 
-/// Lists the unknown facts of the locked host that nobody has vouched for yet, each with what its nodes said.
+/// Lists the unknown facts of the locked host that nobody has vouched for yet, each with its nodes' response.
 pub(crate) fn open(
     state: &State,
     view: &View,
@@ -107,8 +107,8 @@ pub(crate) fn open(
     open.filter_map(|fact| Some((fact, input.unreadable(host, fact)?))).collect()
 }
 
-/// Says which answers keep a host from joining. Its agent asks for many minutes before it gives up, and an operator need not
-/// wait for that.
+/// Reports the unknown facts that keep a host from joining. Its agent retries for many minutes before it gives up, and
+/// an operator need not wait for that.
 pub(crate) fn awaited(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> {
     let joins = |run: &&HostRun| run.phase() == HostPhase::Working { step: Step::Join };
     let Some(HostRun { host, .. }) = rollout.host_in_turn().filter(joins) else {
@@ -124,7 +124,7 @@ pub(crate) fn awaited(state: &State, view: &View, rollout: &Rollout, now_ms: u64
 }
 
 impl Applier<'_> {
-    /// Records a vouch, and tells the host's agent if it has its lock already.
+    /// Records a vouch, and sends it to the host's agent if the host is locked already.
     pub(crate) fn vouch(&mut self, id: &RolloutId, host: &HostId, vouch: &Vouch) {
         let Some(run) = self.run_mut(id, host) else { return };
         run.vouches.retain(|earlier| earlier.fact != vouch.fact);
@@ -137,7 +137,7 @@ impl Applier<'_> {
         self.order_vouch(id, host, vouch);
     }
 
-    /// Tells a host that has just been locked what was vouched for before.
+    /// Sends earlier vouches to a host that has just been locked.
     pub(crate) fn order_vouches(&mut self, id: &RolloutId, host: &HostId) {
         let run = self.state.rollouts.get(id).and_then(|rollout| rollout.host(host));
         for vouch in run.map(|run| run.vouches.clone()).unwrap_or_default() {

@@ -11,14 +11,14 @@ use crate::{
     view::View,
 };
 
-/// Says why the campaign that a rollout belongs to keeps its next host from beginning.
+/// Returns why the fleet rollout that a rollout belongs to holds back its next host.
 pub(crate) fn held(state: &State, rollout: &Rollout) -> Option<Reason> {
     let campaign = state.fleet.active()?;
     let member = campaign.members.get(&rollout.cluster)?;
     if member.rollout.as_ref() == Some(&rollout.id) { held_all(campaign) } else { None }
 }
 
-/// Says why no host of any cluster begins, those of rollouts that are under way as well.
+/// Returns why no host of any cluster may begin, including those of rollouts in progress.
 pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
     if let Some(against) = &campaign.against {
         let evidence = format!(
@@ -35,7 +35,7 @@ pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
     campaign.paused.then(|| Reason::new(Code::CampaignHeld, "", text, "`grayfin fleet resume`"))
 }
 
-/// Says which clusters failed, if a wave tolerates fewer.
+/// Reports which clusters failed, if that is more than a wave tolerates.
 pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
     let now = campaign.wave()?;
     let wave = (0..=now).find(|wave| campaign.too_many_failed(*wave))?;
@@ -44,7 +44,7 @@ pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
     let (first, member) = failed.first()?;
     let names: Vec<&str> = failed.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
     let tolerated = campaign.planned(wave).map_or(0, |planned| planned.tolerate);
-    // A cluster with a rollout that has not ended cannot be left out.
+    // A cluster with an unfinished rollout cannot be skipped.
     let rollout = member.rollout.as_ref().filter(|_| member.is_under_way());
     let abort =
         rollout.map_or_else(String::new, |id| format!("`grayfin rollout abort {id}`, then "));
@@ -58,14 +58,14 @@ pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
     ))
 }
 
-/// Returns a wave's name, for people.
+/// Returns a wave's display name.
 pub(crate) fn wave_name(campaign: &Campaign, wave: usize) -> String {
     campaign
         .planned(wave)
         .map_or_else(|| wave.saturating_add(1).to_string(), |planned| planned.name.clone())
 }
 
-/// Says that a partner is being upgraded, or that a host of it may be down since its lock was broken.
+/// Reports that a partner is being upgraded, or that one of its hosts may be down since its lock was broken.
 pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &ClusterId) -> Reason {
     let broken = state.left_broken(partner).filter(|_| state.active(partner).is_none());
     if let Some(broken) = broken {
@@ -87,13 +87,13 @@ pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &Cluster
     )
 }
 
-/// Returns the command that shows how far the rollout of a cluster is.
+/// Returns the command that shows the progress of a cluster's rollout.
 pub(crate) fn shown_by(state: &State, cluster: &ClusterId) -> String {
     let list = || "grayfin rollout list".to_owned();
     state.active(cluster).map_or_else(list, |it| format!("grayfin rollout status {}", it.id))
 }
 
-/// Says when a host may be taken down that takes so long. None where the windows of its cluster are not known yet.
+/// Returns when a host that takes `host_ms` may be taken down. `None` if the windows of its cluster are not known yet.
 pub(crate) fn opens(
     state: &State,
     view: &View,
@@ -107,8 +107,7 @@ pub(crate) fn opens(
     Some(fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
 }
 
-/// Says why no host of a cluster may be taken down now that takes so long, and until when that is so. None
-/// if it may.
+/// Returns why a host that takes `host_ms` may not be taken down now, and until when. `None` if it may.
 pub(crate) fn closed(
     state: &State,
     view: &View,
@@ -159,7 +158,7 @@ pub(crate) fn closed(
     Some((Reason { remedy, ..why(format!("{none}, and {text}")) }, None))
 }
 
-/// Says why not every host of a cluster finds a maintenance window, as far as they are known.
+/// Explains that the known maintenance windows do not suffice for every host of a cluster.
 pub(crate) fn never(state: &State, cluster: &ClusterId) -> Reason {
     let few = "its maintenance windows of the next two months do not suffice";
     let (evidence, remedy) = match needed(&state.fleet, cluster) {
@@ -176,8 +175,7 @@ fn frozen<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a 
     state.fleet.freezes_of(cluster).find(|it| it.from_ms <= now_ms && now_ms < it.until_ms)
 }
 
-/// Tells whether a reason only says that a host's turn is not now. That may last for days, and the turn comes again by
-/// itself.
+/// Returns whether a code only postpones a host. That may last for days, and the host is queued again automatically.
 pub(crate) const fn is_for_later(code: Code) -> bool {
     matches!(
         code,
@@ -189,12 +187,12 @@ pub(crate) const fn is_for_later(code: Code) -> bool {
     )
 }
 
-/// Tells whether a rollout that waits for these reasons may wait for days.
+/// Returns whether a rollout that waits for these reasons may wait for days.
 pub(crate) fn is_postponed(reasons: &[Reason]) -> bool {
     reasons.iter().any(|why| is_for_later(why.code))
 }
 
-/// Beyond what is predicted, so much of it is kept free: a fourth.
+/// The safety margin on a predicted time, as a divisor: a quarter.
 const MARGIN_PART: u64 = 4;
 
 /// When a duration next fits into the maintenance windows.
@@ -216,7 +214,7 @@ pub const fn with_margin(predicted_ms: u64) -> u64 {
 pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> WindowFit {
     for span in spans {
         let from_ms = span.from_ms.max(now_ms);
-        // At its very end nothing begins, however short it is.
+        // Nothing begins at a span's very end, however short it is.
         if from_ms < span.until_ms && from_ms.saturating_add(needs_ms) <= span.until_ms {
             return if from_ms == now_ms { WindowFit::Now } else { WindowFit::From(from_ms) };
         }
@@ -227,11 +225,11 @@ pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) ->
 /// How far a trading calendar reaches, or why there is none.
 struct CalendarCoverage {
     text: String,
-    /// What leads on from there.
+    /// What the operator can do about it.
     pub(crate) remedy: String,
 }
 
-/// Says what is known of the market's calendar that a cluster's own DolphinDB tells; none where it is to tell none.
+/// Describes the market calendar that a cluster's own DolphinDB supplies; `None` if it is not meant to supply one.
 fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let market = fleet.market(cluster)?;
     let Some(MarketCalendar { problem, trading_days, .. }) = fleet.market_calendar(cluster) else {
@@ -263,7 +261,7 @@ fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     })
 }
 
-/// The same in one text. What leads on is said where something is wrong.
+/// Describes a cluster's market calendar in one text, with the remedy if something is wrong.
 pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
     let is_well = fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
     match of_market(fleet, cluster) {
@@ -273,10 +271,10 @@ pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
     }
 }
 
-/// What helps where DolphinDB does not.
+/// The remedy when DolphinDB supplies no calendar.
 const LISTED: &str = "fix that, or list the trading days in a `[calendar]` of the settings";
 
-/// Says how far the calendar goes that a cluster's windows depend on; none where they depend on none.
+/// Describes how far the calendar that a cluster's windows depend on reaches; `None` if they depend on none.
 fn needed(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let settings = fleet.settings()?;
     let declared = settings.clusters.get(cluster)?;

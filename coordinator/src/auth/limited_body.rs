@@ -1,5 +1,5 @@
-//! Large messages on their way in. Each takes up to 64 MiB of memory until it is there: however many calls somebody
-//! has, only a few of them bring one at the same time.
+//! Limits incoming large messages. Each takes up to 64 MiB of memory while it arrives, so however many calls a caller
+//! has, only a few may carry one concurrently.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -14,14 +14,14 @@ use tonic::{
 /// A message with more bytes is a large one.
 pub(super) const LARGE: usize = 1 << 20;
 
-/// So many of one sender. A host agent brings one at a time; those of its sessions that broke off are gone within
-/// seconds.
+/// The limit on one sender's concurrent large messages. A host agent sends one at a time; those of its broken sessions
+/// are gone within seconds.
 pub(super) const AT_ONCE: usize = 4;
 
-/// In front of each message: whether it is compressed, and its length.
+/// The length of the gRPC message header: the compression flag and the message's length.
 const HEAD: usize = 5;
 
-/// So much fits into the buffer that a stream begins with.
+/// This many bytes fit into a stream's initial buffer.
 const SHORT: usize = 128;
 
 /// A request body that counts large messages against the caller's limit.
@@ -29,12 +29,12 @@ pub(crate) struct LimitedBody {
     pub(super) body: Body,
     pub(super) who: String,
     pub(super) large: Arc<ConcurrencyLimits>,
-    /// What has come of the next message's head.
+    /// The bytes of the next message's header received so far.
     head: Vec<u8>,
-    /// What is still to come of this message.
+    /// The bytes of this message that are still to come.
     left: usize,
     place: Option<CallSlot>,
-    /// What came behind a head that was handed on alone.
+    /// The data that followed a header which was passed on alone.
     held: Bytes,
 }
 
@@ -45,7 +45,8 @@ impl LimitedBody {
         Self { body, who, large, head: Vec::new(), left: 0, place: None, held: Bytes::new() }
     }
 
-    /// Reads where messages begin. False if a large one begins, and its sender brings too many already.
+    /// Tracks message boundaries in the data. Returns false if a large message begins and its sender is at the limit
+    /// already.
     pub(super) fn takes(&mut self, mut data: &[u8]) -> bool {
         while !data.is_empty() {
             let wanted = if self.left == 0 { HEAD - self.head.len() } else { self.left };
@@ -59,7 +60,7 @@ impl LimitedBody {
             let &[_, a, b, c, d] = self.head.as_slice() else { continue };
             self.head.clear();
             self.left = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-            // Nobody asks for more before the last message was read.
+            // No more data is polled before the last message was read.
             self.place = None;
             if self.left > LARGE {
                 self.place = self.large.take(&self.who, AT_ONCE);
@@ -93,7 +94,8 @@ impl Frames for LimitedBody {
                     format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
                 return Poll::Ready(Some(Err(Status::unavailable(why))));
             }
-            // Tonic makes room for a whole message behind what it has of it, and keeps that for as long as the session.
+            // Tonic reserves capacity for a whole message after what it already has of it, and keeps that buffer for
+            // the whole session.
             if begins && data.len() > SHORT {
                 self.held = data.split_off(HEAD);
             }

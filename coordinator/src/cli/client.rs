@@ -1,5 +1,5 @@
-//! Talking to the coordinators: whoever leads is found, and a request that may have been lost is
-//! sent again with the same id.
+//! The CLI's client for the coordinators: it finds the leader, and retries a request that may have been lost under the
+//! same id.
 
 mod config;
 
@@ -70,29 +70,29 @@ pub(super) const SERVICE: Service = Service {
     shipped: include_str!("../../../deploy/systemd/grayfin-coordinator.service"),
 };
 
-/// Says how the coordinator of this machine is started, if there is one and it does not run.
+/// Describes how to start this machine's coordinator, if there is one and it is not running.
 fn how_to_start() -> Option<String> {
     let service = SERVICE.here().filter(|_| Path::new("/etc/grayfin/coordinator.toml").exists())?;
     (!service.is_active()).then(|| service.how_to_start())
 }
 
-/// A failover takes 1 to 3 s with the default timing; five of them are enough patience.
+/// The overall retry deadline. A failover takes 1 to 3 s with the default timing; this allows for five.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The answer needs nobody else and comes at once, but the first DNS server may be silent: the next one is asked after
-/// 5 s.
+/// The response needs no other coordinator and comes immediately, but the first DNS server may be silent: the next one
+/// is queried after 5 s.
 const GREETING_MAX: Duration = Duration::from_secs(8);
 
-/// Between two rounds over all coordinators.
+/// The backoff between two rounds over all coordinators.
 const ROUND: Duration = Duration::from_millis(300);
 
-/// Whoever waits for so long wants to know for what.
+/// After this long, the user is told what the command is waiting for.
 const TOLD_AFTER: Duration = Duration::from_millis(500);
 
-/// Coordinators tell of each other; a group of more is none of ours.
+/// The maximum number of coordinators learned from other coordinators; no group of ours is larger.
 const LEARNED_MAX: usize = 16;
 
-/// What helps whoever has a certificate that ends.
+/// The hint for a certificate that expires.
 const RENEW: &str =
     "make a new one: `sudo grayfin setup` on the coordinator's machine, or `grayfin pki issue`";
 
@@ -103,33 +103,33 @@ pub(crate) type Operator = OperatorClient<Channel>;
 #[derive(Debug)]
 pub(crate) struct Client {
     files: certificate_files::TlsFiles,
-    /// What they had when the command began: a view that runs for hours does not change its mind with them.
+    /// The files' contents when the command began: a view that runs for hours is not affected by changes to them.
     caller: Connector,
     own: Identity,
     addresses: Vec<String>,
-    /// What coordinators told of each other.
+    /// Addresses learned from coordinators.
     learned: Mutex<Vec<String>>,
-    /// Who answered last, or was named as the leader.
+    /// The coordinator that responded last, or was named as the leader.
     preferred: Mutex<String>,
     revoked: Option<RevocationFile>,
-    /// Somebody has answered: addresses and certificate are right, and what goes wrong now may pass.
+    /// A coordinator has responded: the addresses and certificate are right, and later errors may be transient.
     worked: AtomicBool,
     /// Something is drawn on the terminal that a note would shift.
     silent: AtomicBool,
-    /// Where it says that it still tries.
+    /// Where retry messages are printed.
     output: Output,
 }
 
-/// What an attempt came to.
+/// The outcome of one attempt.
 enum Attempt<T> {
     Answer(T),
-    /// An answer that may be old: another coordinator may know more.
+    /// A possibly stale response: another coordinator may know more.
     Old(T),
-    /// Another coordinator leads; perhaps it is known where.
+    /// Another coordinator is the leader; its address may be known.
     Elsewhere(Option<String>),
-    /// No answer: the outcome is unknown, and may be asked for again.
+    /// No response: the outcome is unknown, and the request may be retried.
     Lost(NoResponse),
-    /// An answer that stays the same.
+    /// A refusal that a retry would not change.
     Refused(Error),
 }
 
@@ -137,7 +137,7 @@ enum Attempt<T> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct NoResponse {
     why: String,
-    /// Waiting does not help.
+    /// The error is permanent: retrying does not help.
     lasts: bool,
     /// A coordinator does not accept the caller's certificate, and neither will the others.
     refused: bool,
@@ -145,12 +145,12 @@ struct NoResponse {
 }
 
 impl Client {
-    /// Checks what the command line, the environment and the caller's own folder say.
+    /// Creates a client from the command line, the environment and the caller's own configuration directory.
     pub(crate) fn new(common: &ConnectionArgs) -> Result<Self, Error> {
         Self::with(ClientConfig::of(common)?, Output::new(common.json, common.quiet))
     }
 
-    /// The same for an access that is known.
+    /// Creates a client from a known configuration.
     pub(crate) fn with(access: ClientConfig, output: Output) -> Result<Self, Error> {
         let ClientConfig { addresses, files } = access;
         files.check().map_err(|e| misfit(&e))?;
@@ -176,17 +176,17 @@ impl Client {
         })
     }
 
-    /// Tells whether the caller's certificate has this name: rollouts name whoever started them.
+    /// Returns whether the caller's certificate has this name: rollouts record who started them.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         matches!(&self.own, Identity::Operator(own) if own == name)
     }
 
-    /// Says no more that it still tries: a live view says so itself.
+    /// Suppresses retry messages: a live view shows that itself.
     pub(crate) fn quiet(&self) {
         self.silent.store(true, Ordering::Relaxed);
     }
 
-    /// Says that the caller's own certificate expires soon, or has expired.
+    /// Returns a warning if the caller's own certificate expires soon, or has expired.
     pub(crate) fn ending(&self) -> Option<String> {
         let (life, now_ms) = (self.files.lifetime().ok()?, system_ms());
         let how = if life.until_ms <= now_ms {
@@ -199,7 +199,7 @@ impl Client {
         life.is_late(now_ms).then_some(text)
     }
 
-    /// Calls whoever leads, each attempt with a limit, until an answer is there.
+    /// Calls the leader, with a timeout for each attempt, and retries until there is a response.
     pub(crate) async fn call<T>(
         &self,
         limit: Duration,
@@ -208,7 +208,7 @@ impl Client {
         let began = Instant::now();
         let ends = began + PATIENCE.max(limit);
         let mut lost: Vec<(String, NoResponse)> = Vec::new();
-        // Whoever reads this in a log learns it from the error.
+        // In a log, the final error says the same.
         let mut told = !self.output.is_interactive();
         loop {
             let mut queue = self.in_order();
@@ -263,7 +263,7 @@ impl Client {
         }
     }
 
-    /// Calls and reads the document that comes back.
+    /// Calls the leader and parses the document that comes back.
     pub(crate) async fn document<T: DeserializeOwned>(
         &self,
         what: &'static str,
@@ -274,7 +274,7 @@ impl Client {
         documents::read(what, Some(&answer)).map_err(|e| Error::from_chain(Exit::Internal, &e))
     }
 
-    /// Asks one coordinator whether it is there, once.
+    /// Checks once whether one coordinator is reachable.
     pub(crate) async fn handshake(&self, address: &str) -> Result<Greeting, String> {
         let channel = self.channel(address).map_err(|e| e.message)?;
         let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
@@ -284,7 +284,7 @@ impl Client {
         }
     }
 
-    /// Tells whether a coordinator refuses the caller's certificate because it was revoked.
+    /// Returns whether a coordinator refuses the caller's certificate because it was revoked.
     pub(crate) async fn is_revoked(&self, address: &str) -> bool {
         let Ok(channel) = self.channel(address) else { return false };
         let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
@@ -317,12 +317,12 @@ impl Client {
         }
     }
 
-    /// Makes a client for one coordinator.
+    /// Creates a gRPC client for one coordinator.
     pub(crate) fn to(&self, address: &str) -> Result<Operator, Error> {
         self.channel(address).map(operator)
     }
 
-    /// Makes a channel to one coordinator.
+    /// Creates a channel to one coordinator.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Error> {
         let revoked = self.revoked.as_ref().map(RevocationFile::names).transpose();
         let revoked = revoked.map_err(|e| Error::from_chain(Exit::Usage, &e))?;
@@ -330,7 +330,7 @@ impl Client {
         channel.map_err(|e| Error::from_chain(Exit::Usage, &e))
     }
 
-    /// Learns which certificates were revoked, if that is due.
+    /// Refreshes the list of revoked certificates, if that is due.
     pub(crate) async fn refresh(&self) {
         if let Some(revoked) = &self.revoked {
             refresh(self, revoked).await;
@@ -368,17 +368,17 @@ impl Client {
     }
 }
 
-/// Makes the id of a request: what is lost on the way is sent again under the same one.
+/// Generates a request id: a request that is lost is retried under the same one.
 pub(crate) fn new_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Makes the operators' service out of a channel.
+/// Creates a client of the operators' service on a channel.
 pub(crate) fn operator(channel: Channel) -> Operator {
     OperatorClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
-/// Sorts a status that is no answer.
+/// Classifies an error status.
 fn evaluate<T>(address: &str, status: &Status) -> Attempt<T> {
     if let Some(trouble) = ConnectError::find(status) {
         return Attempt::Lost(NoResponse::of(trouble));
@@ -424,7 +424,7 @@ pub(crate) fn code_of(status: &Status) -> Option<Code> {
     status.metadata().get(CODE).and_then(|v| v.to_str().ok()).and_then(Code::from_text)
 }
 
-/// Returns a status's words without the code in front, which is printed anyway.
+/// Returns a status's message without the leading code, which is printed anyway.
 fn describe_status(status: &Status) -> String {
     let text = status.message();
     match text.split_once(": ") {
@@ -433,7 +433,7 @@ fn describe_status(status: &Status) -> String {
     }
 }
 
-/// Returns a status's words with their causes: a refused connection hides behind "transport error".
+/// Returns a status's message with its causes: a refused connection hides behind "transport error".
 pub(crate) fn status_chain(status: &Status) -> String {
     if let Some(trouble) = ConnectError::find(status) {
         return trouble.to_string();
@@ -451,7 +451,7 @@ pub(crate) fn status_chain(status: &Status) -> String {
     text
 }
 
-/// Names a coordinator in front of its words, unless they do so already.
+/// Prefixes a message with the coordinator's address, unless it names it already.
 pub(crate) fn named(address: &str, why: &str) -> String {
     let name = format!("`{address}`");
     if why.contains(&name) { why.to_owned() } else { format!("{name}: {why}") }
@@ -498,7 +498,7 @@ fn misfit(misfit: &CertMismatch) -> Error {
 }
 
 fn unreachable(lost: &[(String, NoResponse)]) -> Error {
-    // One that is the matter by itself is what is wrong.
+    // A failure that is decisive on its own is reported as the error.
     let only = match lost {
         [(_, only)] if only.lasts => Some(only),
         _ => lost.iter().map(|(_, loss)| loss).find(|loss| loss.refused),
@@ -525,7 +525,7 @@ fn unreachable(lost: &[(String, NoResponse)]) -> Error {
         .hint(start())
 }
 
-/// Says how a coordinator is started that does not run.
+/// Describes how to start a coordinator that is not running.
 pub(crate) fn start() -> String {
     how_to_start().map_or_else(
         || {

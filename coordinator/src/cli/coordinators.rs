@@ -23,7 +23,7 @@ use crate::{
     raft::is_restored,
 };
 
-/// A newcomer learns the log for a minute at most.
+/// A new learner has a minute at most to catch up with the log.
 const CHANGE_MAX: Duration = Duration::from_secs(95);
 
 #[derive(Debug, Subcommand)]
@@ -77,7 +77,7 @@ pub(crate) struct GroupChangeArgs {
     pub(crate) request_id: Option<String>,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(
     client: &Client,
     verb: &CoordinatorCommand,
@@ -115,7 +115,7 @@ pub(crate) async fn run(
     Ok(Exit::Done)
 }
 
-/// Has the group changed.
+/// Requests a change to the group.
 pub(crate) async fn change(client: &Client, request: &CoordinatorsRequest) -> Result<(), Error> {
     let answer = client
         .call(CHANGE_MAX, async |channel| {
@@ -126,7 +126,7 @@ pub(crate) async fn change(client: &Client, request: &CoordinatorsRequest) -> Re
         .map_err(|error| error.hint("`grayfin coordinator status` shows the group"))
 }
 
-/// `coordinator repair`. Diverged coordinators pass the request on, so it comes to one that has the restored state.
+/// `coordinator repair`. Diverged coordinators forward the request, so it reaches one that has the restored state.
 async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
     let before = best(client).await?.0;
     let diverged: Vec<_> = before.coordinators.iter().filter(|one| one.diverged).collect();
@@ -164,8 +164,8 @@ fn has_diverged(answer: &CoordinatorsAnswer) -> bool {
     answer.coordinators.iter().any(|one| one.diverged)
 }
 
-/// Reads which certificate is meant: a file, or a serial number as any tool prints it. A file tells whether it
-/// is a host agent's as well, and whose.
+/// Resolves a certificate argument: a file, or a serial number as any tool prints it. A file also shows whether it is a
+/// host agent's, and whose.
 fn meant(certificate: &str) -> Result<(String, String), Error> {
     let file = Path::new(certificate);
     if !file.exists() {
@@ -182,14 +182,14 @@ fn meant(certificate: &str) -> Result<(String, String), Error> {
     Ok((certificate_files::serial_of(file).map_err(unreadable)?, holder))
 }
 
-/// `coordinators`: asks each one, for those that do not answer are what is looked for.
+/// `coordinators`: queries each one, because the point is to find those that do not respond.
 pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
     let (best, silent) = best(client).await?;
     output.view(&document(&best, &silent), |width| draw_list(&best, &silent, width))?;
     Ok(if best.leader == 0 { Exit::Held } else { Exit::Done })
 }
 
-/// `coordinator status`: the same with who reaches whom, how far behind, and what was done.
+/// `coordinator status`: the list, plus reachability, replication lag and the history of changes.
 async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
     let (best, silent) = best(client).await?;
     output.view(&document(&best, &silent), |width| {
@@ -198,7 +198,7 @@ async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
     Ok(if best.confirmed && !has_diverged(&best) { Exit::Done } else { Exit::Held })
 }
 
-/// The answer of the one that knows best, and those that gave none.
+/// Queries every coordinator. Returns the most authoritative response, and the coordinators that gave none.
 async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, String)>), Error> {
     let mut best: Option<CoordinatorsAnswer> = None;
     let mut silent = Vec::new();
@@ -210,7 +210,7 @@ async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, Strin
                 let rank = |a: &CoordinatorsAnswer| {
                     let is_sound =
                         a.coordinators.iter().all(|c| c.id != a.answering || !c.diverged);
-                    // A diverged leader of an older build reports that all is well.
+                    // A diverged leader of an older build reports that it is healthy.
                     (is_sound, has_diverged(a), a.confirmed, a.leader != 0, a.term)
                 };
                 client.learn(answer.coordinators.iter().map(|c| c.address.clone()));
@@ -274,7 +274,7 @@ fn role(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
     }
 }
 
-/// Lists the coordinators, and below them who gave no answer to this program, and why.
+/// Lists the coordinators, and below them those that did not respond to this client, and why.
 fn draw_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
     let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
     for one in &answer.coordinators {
@@ -288,7 +288,7 @@ fn draw_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: us
     out
 }
 
-/// Lists them with who answers, and what was done to the group.
+/// Lists the coordinators with their reachability, and the group's history.
 fn draw_status(
     answer: &CoordinatorsAnswer,
     silent: &[(String, String)],

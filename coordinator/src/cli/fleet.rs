@@ -29,7 +29,7 @@ use crate::cli::{
 };
 use crate::event_text::cluster_label;
 
-/// Runs a verb of `fleet`.
+/// Runs a subcommand of `fleet`.
 pub(crate) async fn run(
     client: &Client,
     verb: &FleetCommand,
@@ -137,7 +137,6 @@ pub(crate) struct FleetPlanArgs {
 }
 
 impl FleetPlanArgs {
-    /// Makes the request.
     fn request(&self) -> FleetRequest {
         FleetRequest {
             target: self.to.clone(),
@@ -147,7 +146,7 @@ impl FleetPlanArgs {
     }
 }
 
-/// Every host of every cluster reads its package through, some clusters at a time.
+/// The timeout of a plan: every host of every cluster reads its whole package, a few clusters at a time.
 const PLAN_MAX: Duration = Duration::from_mins(15);
 
 /// `fleet plan`.
@@ -163,7 +162,7 @@ async fn fetch_plan(
     request: &FleetRequest,
     output: Output,
 ) -> Result<FleetPlan, Error> {
-    // Coordinators that are not there are not waited for as long as a plan may take.
+    // Fail fast on unreachable coordinators, instead of waiting for as long as a plan may take.
     windows::fetch_overview(client).await?;
     output.note(
         "Looking at every cluster and reading packages through. With many clusters this takes minutes.",
@@ -177,7 +176,7 @@ fn readiness(plan: &FleetPlan) -> impl Iterator<Item = Readiness> {
     plan.waves.iter().flat_map(|wave| &wave.clusters).map(|cluster| cluster.readiness)
 }
 
-/// `fleet start`: shows the plan, asks, starts, and watches if wanted.
+/// `fleet start`: shows the plan, prompts, starts, and watches if requested.
 async fn start(
     client: &Client,
     asked: &FleetPlanArgs,
@@ -193,7 +192,7 @@ async fn start(
         Error::refused(code, format!("no campaign to {} was started", asked.to)).cause(why)
     };
     if !how.yes {
-        // Whoever can be asked need not know the option.
+        // A user who can be prompted need not know the option.
         let given = std::mem::replace(&mut request.terms.accept_proof, true);
         let plan = fetch_plan(client, &request, output).await?;
         let text = plans::plan(&plan, &TimeZone::system(), output.width());
@@ -205,7 +204,7 @@ async fn start(
         if readiness(&plan).all(|it| it == Readiness::Done) {
             return Ok(Exit::Done);
         }
-        // It is asked now, and not when the first of these clusters has its turn.
+        // Prompt now, rather than when the first of these clusters is due.
         if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !given)
             && !output.may_start(&proven_on(cluster.as_str()))?
         {
@@ -234,7 +233,7 @@ async fn start(
     Ok(Exit::Done)
 }
 
-/// Returns where a campaign stands; the newest if none is named.
+/// Fetches the status of a fleet rollout; the newest if none is named.
 async fn ask(client: &Client, id: Option<&CampaignId>) -> Result<CampaignStatus, Error> {
     let name = CampaignName { id: id.map(ToString::to_string).unwrap_or_default() };
     client
@@ -266,7 +265,7 @@ async fn report(client: &Client, which: &CampaignArg, output: Output) -> Result<
     Ok(Exit::Done)
 }
 
-/// Steers the campaign that is under way.
+/// Sends an action to the fleet rollout in progress.
 async fn steer(
     client: &Client,
     action: CampaignAction,
@@ -302,7 +301,7 @@ async fn steer(
     Ok(Exit::Done)
 }
 
-/// Returns the verb, and what happens now.
+/// Returns the action's name, and what happens next.
 fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, String) {
     let (word, outcome) = match action {
         CampaignAction::Unspecified => ("nothing", "stays as it is."),
@@ -321,12 +320,12 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
     (word, outcome.to_owned())
 }
 
-/// Between two questions where no terminal is.
+/// The polling interval when there is no terminal.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Watches until the campaign ends or halts.
+/// Watches until the fleet rollout ends or halts.
 async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Result<Exit, Error> {
-    // The one that is the newest now: another one may start when it has ended.
+    // Pin the one that is newest now: another may start when it has ended.
     let id = match id {
         Some(id) => id.clone(),
         None => ask(client, None).await?.id,
@@ -366,7 +365,7 @@ impl WatchTarget for CampaignStatus {
             later_ms: millis(silent),
             zone: TimeZone::system(),
         };
-        // The more there is to be seen, the fewer have a row of their own.
+        // The more there is to show, the fewer clusters get a row of their own.
         let mut drawn = (1..=view::ROWS_EACH).rev().map(|each| view::campaign(self, &frame(each)));
         let fits = |text: &Text| self.end().is_some() || text.height() <= size.rows;
         drawn.find(fits).unwrap_or_else(|| view::campaign(self, &frame(1)))
@@ -394,7 +393,7 @@ impl WatchTarget for CampaignStatus {
 struct FleetWatchState {
     text: String,
     clusters: BTreeMap<ClusterId, (ClusterState, usize)>,
-    /// That nobody answers.
+    /// The notice that no coordinator responds was printed.
     silence: bool,
 }
 
@@ -419,7 +418,7 @@ impl FleetWatchState {
                         return Ok(exit);
                     }
                 }
-                // It is asked again: nothing ends because nobody answers here.
+                // Retry: the watch does not end just because no coordinator responds.
                 Err(error) if error.is_transient() => {
                     if !std::mem::replace(&mut self.silence, true) {
                         output.note(SILENCE);
@@ -431,7 +430,7 @@ impl FleetWatchState {
         }
     }
 
-    /// Writes a line for each thing that has changed.
+    /// Renders a line for each change.
     fn news(&mut self, status: &CampaignStatus, zone: &TimeZone) -> String {
         let at = clock(status.at_ms, zone);
         let mut out = String::new();

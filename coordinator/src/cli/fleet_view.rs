@@ -1,4 +1,4 @@
-//! Renders a campaign's plan and status on a terminal.
+//! Renders a fleet rollout's plan and status on a terminal.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,13 @@ use crate::cli::{
 };
 use crate::event_text::{cluster_label, rank, wave_label};
 
-/// So many clusters have a row each; of more, those that are alike share one.
+/// Up to this many clusters get a row each; beyond that, similar ones share a row.
 const ROWS_MAX: usize = 12;
 
-/// So many names are written out.
+/// The maximum number of names listed.
 const NAMES_MAX: usize = 6;
 
-/// Writes names, and how many more there are.
+/// Lists names, and how many more there are.
 pub(super) fn names(clusters: &[&ClusterId]) -> String {
     let shown = if clusters.len() > NAMES_MAX { NAMES_MAX - 1 } else { clusters.len() };
     let mut out: Vec<String> = clusters.iter().take(shown).map(ToString::to_string).collect();
@@ -43,7 +43,7 @@ struct ClusterGroup<'a, K> {
     clusters: Vec<&'a ClusterId>,
 }
 
-/// Puts clusters together that have the same key, in the order in which the first of each came.
+/// Groups clusters by key, in order of first appearance.
 fn alike<'a, K: PartialEq>(
     clusters: impl Iterator<Item = (&'a ClusterId, K)>,
 ) -> Vec<ClusterGroup<'a, K>> {
@@ -58,7 +58,7 @@ fn alike<'a, K: PartialEq>(
 }
 
 impl<K> ClusterGroup<'_, K> {
-    /// What stands in the first column.
+    /// The text of the first column.
     fn label(&self) -> String {
         match self.clusters.as_slice() {
             [one] => one.to_string(),
@@ -66,7 +66,7 @@ impl<K> ClusterGroup<'_, K> {
         }
     }
 
-    /// Puts the names before what is said of several.
+    /// Prefixes a text with the clusters' names, if there are several.
     fn named(&self, text: &str) -> String {
         if self.clusters.len() < 2 {
             text.to_owned()
@@ -76,19 +76,19 @@ impl<K> ClusterGroup<'_, K> {
     }
 }
 
-/// Writes a text with its code.
+/// Appends the code to a text.
 fn coded(text: &str, code: Option<Code>) -> String {
     code.map_or_else(|| text.to_owned(), |code| format!("{text} ({code})"))
 }
 
-/// Makes the row below, which says who clears something and how; `before` columns stay empty.
+/// Builds the row that says who clears a problem and how; the first `before` columns stay empty.
 fn remedy(before: usize, who: Responsible, remedy: &str) -> Option<TableRow> {
     let mut cells = vec![String::new(); before];
     cells.push(format!("{}: {remedy}", who.describe()));
     (who != Responsible::Itself && !remedy.is_empty()).then(|| TableRow::of(Tone::Plain, cells))
 }
 
-/// Draws a plan: wave by wave, each with its clusters.
+/// Renders a plan: wave by wave, each with its clusters.
 pub(crate) fn plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     let tone = if plan.ready { Tone::Title } else { Tone::Bad };
@@ -116,7 +116,7 @@ pub(crate) fn plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
     out
 }
 
-/// Says how a wave is done.
+/// Describes a wave's parameters.
 fn terms(wave: &WavePlan) -> String {
     let mut text = format!("wave {}: {}", wave.name, some(wave.clusters.len(), "cluster"));
     if wave.clusters.len() > 1 {
@@ -143,7 +143,7 @@ struct PlanRow<'a> {
     code: Option<Code>,
     who: Option<Responsible>,
     remedy: &'a str,
-    /// Only where each cluster has a row.
+    /// Set only when each cluster gets its own row.
     own: Option<&'a ClusterId>,
 }
 
@@ -163,7 +163,7 @@ impl<'a> PlanRow<'a> {
 fn clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usize) {
     let apart = wave.clusters.len() <= ROWS_MAX;
     let mut groups = alike(wave.clusters.iter().map(|it| (&it.cluster, PlanRow::of(it, apart))));
-    // Whoever has to do something reads it first, where there is much to read.
+    // In a long list, clusters that need action come first.
     groups.sort_by_key(|group| !apart && group.key.readiness != Readiness::Blocked);
     let hidden = groups.split_off(groups.len().min(ROWS_MAX));
     let plans: BTreeMap<&ClusterId, &ClusterPlan> =
@@ -210,7 +210,7 @@ const fn readiness_tone(readiness: Readiness) -> Tone {
     }
 }
 
-/// Names what cannot be done before a freeze.
+/// Lists the clusters that cannot finish before a freeze.
 fn frozen(out: &mut Text, plan: &FleetPlan, width: usize) {
     let all = plan.waves.iter().flat_map(|wave| &wave.clusters);
     let late = all.filter_map(|it| Some((&it.cluster, it.not_before_freeze?)));
@@ -221,7 +221,6 @@ fn frozen(out: &mut Text, plan: &FleetPlan, width: usize) {
     }
 }
 
-/// Draws a report.
 pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     let title = format!("campaign {} to {}: {}", status.id, status.target, status.text);
@@ -267,7 +266,7 @@ const fn is_well(cluster: &ClusterStatus) -> bool {
     matches!(cluster.state, ClusterState::Succeeded | ClusterState::Soaking)
 }
 
-/// Holds what was predicted against what it took, where both are known.
+/// Compares predicted with actual durations, where both are known.
 fn prediction<'a>(out: &mut Text, clusters: impl Iterator<Item = &'a ClusterStatus>, width: usize) {
     let done = clusters.filter(|it| is_well(it));
     let both: Vec<(u64, u64)> =
@@ -303,21 +302,21 @@ fn acts(out: &mut Text, status: &CampaignStatus, zone: &TimeZone, width: usize) 
 pub(crate) struct FleetLayout {
     /// Columns of the terminal.
     pub(crate) width: usize,
-    /// So many rows for clusters in the same state; the others share one.
+    /// The maximum number of rows for clusters in the same state; the rest share one.
     pub(crate) rows_each: usize,
-    /// How long ago the answer came.
+    /// How long ago the response arrived.
     pub(crate) later_ms: u64,
-    /// Of the times shown.
+    /// The time zone of the times shown.
     pub(crate) zone: TimeZone,
 }
 
-/// Where there are many clusters, so many in the same state have a row of their own.
+/// With many clusters, this many in the same state get a row of their own.
 pub(crate) const ROWS_EACH: usize = 4;
 
-/// Stands for what is said in the first line.
+/// Replaces a text that repeats the first line.
 const SAME: &str = "for the same reason";
 
-/// Draws a campaign: first what happens now or why nothing does, then each wave.
+/// Renders a fleet rollout: first what is happening or why nothing is, then each wave.
 pub(crate) fn campaign(status: &CampaignStatus, frame: &FleetLayout) -> Text {
     let (mut out, width) = (Text::default(), frame.width.min(WIDTH));
     out.paragraph(campaign_tone(status.state), "", &coded(&status.text, status.code), width);
@@ -344,7 +343,7 @@ pub(crate) fn campaign(status: &CampaignStatus, frame: &FleetLayout) -> Text {
         rows.push(TableRow::new(Tone::Title, [&wave.name, "", word, &wave.text]));
         let clusters = wave.clusters.iter().map(|it| (&it.cluster, StatusRow::of(it, status)));
         let groups = if all > ROWS_MAX {
-            // How many are done stands beside the wave.
+            // The number of finished clusters is shown next to the wave.
             let left = clusters.filter(|(_, key)| key.state != ClusterState::Succeeded);
             together(alike(left), frame.rows_each)
         } else {
@@ -370,7 +369,7 @@ struct StatusRow<'a> {
 impl<'a> StatusRow<'a> {
     fn of(cluster: &'a ClusterStatus, status: &CampaignStatus) -> Self {
         let failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
-        // What keeps all of them is said once, above.
+        // A reason that holds back all clusters is shown once, above.
         let own = failed || cluster.code != status.code;
         let needs = match cluster.who.filter(|_| own) {
             Some(Responsible::Itself) if failed => Some(Responsible::You),
@@ -388,7 +387,7 @@ impl<'a> StatusRow<'a> {
     }
 }
 
-/// Puts clusters together that are alike; what needs somebody comes first.
+/// Merges similar groups; those that need somebody come first.
 fn together<'a>(
     mut groups: Vec<ClusterGroup<'a, StatusRow<'a>>>,
     rows_each: usize,
@@ -400,7 +399,7 @@ fn together<'a>(
         let same = |other: &ClusterGroup<'_, StatusRow<'_>>| kind(other) == kind(&group);
         let rows = out.iter().filter(|other| same(other)).count();
         match out.iter_mut().rfind(|other| same(other)) {
-            // They have in common that there was no room for each.
+            // These clusters share a row only for lack of space.
             Some(last) if rows >= rows_each => {
                 last.clusters.extend(group.clusters);
                 (last.key.text, last.key.remedy) = ("", "");

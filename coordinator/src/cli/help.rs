@@ -1,4 +1,4 @@
-//! `help CODE` and `help PAGE`: the manual is in the program, for servers have no `docs`.
+//! `help CODE` and `help PAGE`: the manual is embedded in the binary, because servers have no `docs`.
 
 mod markdown;
 
@@ -44,7 +44,7 @@ const PAGES: &[(&str, &str)] = &[
     ("when-it-holds", include_str!("../../../docs/operate/when-it-waits.md")),
 ];
 
-/// Those of them that there are in Chinese.
+/// The pages that are translated into Chinese.
 const CHINESE: &[(&str, &str)] = &[
     ("glossary", include_str!("../../../docs/zh/glossary.md")),
     ("halted", include_str!("../../../docs/zh/operate/halted.md")),
@@ -63,7 +63,7 @@ struct HelpRequest {
     words: Vec<String>,
 }
 
-/// Returns what `help` is asked for, if that is no command: those are explained by the parser.
+/// Returns the topic of a `help` invocation, unless it is a command: the parser explains those.
 pub(crate) fn asked(args: &[OsString]) -> Option<(String, LanguageOption)> {
     let HelpRequest { wish, words, .. } = HelpRequest::try_parse_from(args).ok()?;
     let topic = match words.as_slice() {
@@ -78,7 +78,7 @@ pub(crate) fn asked(args: &[OsString]) -> Option<(String, LanguageOption)> {
     (is_code || is_page).then(|| (topic.to_owned(), wish))
 }
 
-/// Tells whether there is a page for what `help` was [`asked`] for.
+/// Returns whether there is a page for a topic from [`asked`].
 pub(crate) fn has_page(topic: &str) -> bool {
     let name = topic.strip_suffix(".md").unwrap_or(topic);
     Code::from_text(&topic.to_ascii_uppercase()).is_some()
@@ -100,7 +100,7 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
     if is_chinese && chinese.is_none() {
         output.note("This page is not translated.");
     }
-    // A page is drawn as it is written.
+    // A page is rendered as written, without translation.
     Language::English.with_language(|| output.view(&document, |width| page(text, width)))?;
     Ok(Exit::Done)
 }

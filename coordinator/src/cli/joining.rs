@@ -18,7 +18,7 @@ use crate::{
     config,
 };
 
-/// Tokens that one command makes.
+/// The maximum number of tokens that one command creates.
 const COUNT_MAX: i64 = 100;
 
 #[derive(Debug, Subcommand)]
@@ -86,7 +86,6 @@ pub(crate) async fn run(
     Ok(Exit::Done)
 }
 
-/// Makes one token.
 pub(crate) async fn create(
     client: &Client,
     host: &str,
@@ -141,7 +140,7 @@ fn document(made: &TokenAnswer, host: &str) -> Value {
     })
 }
 
-/// The line to type on a server.
+/// The command to run on a server.
 pub(crate) fn line(made: &TokenAnswer, coordinator: bool) -> String {
     let address = made.coordinators.first().map(String::as_str).unwrap_or_default();
     if coordinator {

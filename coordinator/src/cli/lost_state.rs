@@ -1,4 +1,5 @@
-//! What nobody should do by mistake: `lock break`, `host declare-dead`, `host readmit`, and restoring a coordinator.
+//! Dangerous commands that need confirmation: `lock break`, `host declare-dead`, `host readmit`, and restoring a
+//! coordinator.
 
 mod state_commands;
 
@@ -84,8 +85,8 @@ pub(crate) struct ConfirmationArgs {
     confirm: Option<HostId>,
 }
 
-/// Breaks a lock: shows what is known of the host and what the checks say, and wants a reason and the
-/// host's name.
+/// Breaks a lock: shows what is known of the host and the results of the checks, and requires a reason and the host's
+/// name.
 pub(crate) async fn break_lock(
     client: &Client,
     cluster: &ClusterId,
@@ -128,8 +129,7 @@ pub(crate) async fn break_lock(
     send(client, request, sure, "break its lock", output).await
 }
 
-/// Declares that a host does not come back: shows what is known of it, warns, and wants a reason and the
-/// host's name.
+/// Declares a host dead: shows what is known of it, warns, and requires a reason and the host's name.
 pub(crate) async fn declare_dead(
     client: &Client,
     DeclareDeadArgs { host, token, sure }: &DeclareDeadArgs,
@@ -148,8 +148,8 @@ pub(crate) async fn declare_dead(
     send(client, request, sure, "declare it dead", output).await
 }
 
-/// Readmits a host: shows what is known of it, says what happens, and wants a reason and the host's
-/// name. The coordinator checks again that its nodes run and answer.
+/// Readmits a host: shows what is known of it, explains the effect, and requires a reason and the host's name. The
+/// coordinator checks again that its nodes run and respond.
 pub(crate) async fn readmit(
     client: &Client,
     place: &ClusterHost,

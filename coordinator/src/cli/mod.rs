@@ -1,4 +1,4 @@
-//! The operator's command line. Most commands ask the coordinators.
+//! The operator's CLI. Most commands call the coordinators.
 
 mod certificates;
 mod client;
@@ -80,7 +80,7 @@ pub fn definition() -> clap::Command {
     Cli::command()
 }
 
-/// Reads arguments as [`main`] does, and runs nothing.
+/// Parses arguments as [`main`] does, and runs nothing.
 pub fn check_syntax(args: impl IntoIterator<Item = OsString>) -> Result<(), clap::Error> {
     let args = join_canary(args);
     if help::asked(&args).is_some_and(|(topic, _)| help::has_page(&topic)) {
@@ -89,7 +89,7 @@ pub fn check_syntax(args: impl IntoIterator<Item = OsString>) -> Result<(), clap
     Cli::try_parse_from(args).map(drop)
 }
 
-/// Tells what went wrong, and returns the exit code.
+/// Prints the error, if any, and returns the exit code.
 fn ended(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
     let exit = outcome.unwrap_or_else(|error| {
         if error.exit != Exit::Done {
@@ -100,10 +100,10 @@ fn ended(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
     exit.into()
 }
 
-/// Commands of the host agent's own program.
+/// Commands of the host agent's binary.
 const OF_AGENT: [&str; 6] = ["backup", "canary", "check-config", "doctor", "join", "leave"];
 
-/// Returns what somebody means who types a command that there is not.
+/// Suggests the command that a user who types an unknown one probably means.
 fn meant(verb: &str) -> Option<String> {
     let all = Cli::command();
     let of_rollout = all.find_subcommand("rollout").and_then(|it| it.find_subcommand(verb));
@@ -113,9 +113,9 @@ fn meant(verb: &str) -> Option<String> {
     OF_AGENT.contains(&verb).then(|| format!("grayfin-agent {verb}"))
 }
 
-/// Where a command is missing the parser lists all, those for developers too; and it does not know that somebody who
-/// types `pause` means `rollout pause`, that `join` is a command of `grayfin-agent`, and that chat programs make one long
-/// dash of two.
+/// Improves clap's errors. For a missing command clap lists all, including those for developers. It also does not know
+/// that `pause` means `rollout pause`, that `join` is a command of `grayfin-agent`, or that chat clients turn two
+/// hyphens into one long dash.
 fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
     use clap::error::{ContextKind, ContextValue};
     let typed = refused.get(ContextKind::InvalidSubcommand).cloned();
@@ -129,7 +129,7 @@ fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
         verbs.retain(|verb| !["fail-points", "relied"].contains(&verb.as_str()));
         refused.insert(ContextKind::ValidSubcommand, ContextValue::Strings(verbs));
     }
-    // A reason in Chinese has such letters by right.
+    // A reason in Chinese legitimately has such characters.
     let typed = args.iter().filter_map(|arg| arg.to_str());
     let misleading = typed
         .filter(|arg| grayfin_types::text::plain(arg).is_ascii())
@@ -140,7 +140,7 @@ fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
     refused
 }
 
-/// Makes an error that is printed as a document: what is wrong, and what may be meant. The rest is for people.
+/// Converts a clap error for JSON output: what is wrong, and the suggestions. The rest is only for people.
 fn for_programs(refused: &clap::Error) -> Error {
     if refused.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return Error::usage("a command is missing").hint("`--help` lists the commands");
@@ -212,14 +212,14 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
                 client.refresh().await;
                 Ok(done)
             });
-            // A name server that is silent keeps a thread for half a minute. The answer does not wait for it.
+            // A silent DNS server blocks a thread for half a minute. The command does not wait for it.
             runtime.shutdown_background();
             done
         }
     }
 }
 
-/// The runtime of a command that waits for answers.
+/// Builds the runtime of a command that waits for responses.
 fn runtime() -> Result<tokio::runtime::Runtime, Error> {
     let made = tokio::runtime::Builder::new_current_thread().enable_all().build();
     made.map_err(|e| no_runtime(&e))

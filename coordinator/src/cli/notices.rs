@@ -1,4 +1,4 @@
-//! `notify test`: any coordinator may lead when it matters, so each of them tries.
+//! `notify test`: any coordinator may be the leader when it matters, so each of them is tested.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::cli::{
     show::READ_MAX,
 };
 
-/// The longest limit that can be configured, and some seconds.
+/// The longest timeout that can be configured, plus a few seconds.
 const TEST_MAX: Duration = Duration::from_secs(310);
 
 #[derive(Debug, Subcommand)]
@@ -22,7 +22,7 @@ pub(crate) enum NotifyCommand {
     Test,
 }
 
-/// Has each coordinator try.
+/// Has each coordinator send a test notification.
 pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error> {
     let known =
         client.call(READ_MAX, async |channel| operator(channel).coordinators(Empty {}).await);
@@ -53,7 +53,7 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
     Err(hints(&tried).into_iter().fold(refused, Error::hint))
 }
 
-/// What helps, for each kind of trouble that there is.
+/// Returns a hint for each kind of error that occurred.
 fn hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> {
     let answers = || tried.iter().filter_map(|(_, one)| one.as_ref().ok());
     let failed = |is_command: bool| {
@@ -83,7 +83,7 @@ fn hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> 
     all.into_iter().filter(|(applies, _)| *applies).map(|(_, hint)| hint).collect()
 }
 
-/// Tells whether the site heard it in every way.
+/// Returns whether the notification was delivered on every channel.
 fn works(tried: &NoticesTried) -> bool {
     !tried.ways.is_empty() && tried.ways.iter().all(|way| way.problem.is_empty())
 }

@@ -1,4 +1,4 @@
-//! What goes where: results to stdout, everything else to stderr.
+//! Output routing: results to stdout, everything else to stderr.
 
 mod value_parsers;
 
@@ -17,10 +17,10 @@ use serde_json::json;
 pub(crate) use self::value_parsers::{CanaryChoice, ClusterHost, Override, version};
 use crate::cli::text::Text;
 
-/// The widest that text gets, in characters.
+/// The maximum width of text, in characters.
 pub(crate) const WIDTH: usize = 100;
 
-/// The two ways out, and how they look.
+/// How stdout and stderr are written to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     /// Results are JSON.
@@ -34,32 +34,32 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Looks at the process's surroundings.
+    /// Detects terminal and colour support from the environment.
     pub(crate) fn new(json: bool, quiet: bool) -> Self {
         let terminal = io::stdout().is_terminal();
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
         Self { json, quiet, terminal, colour }
     }
 
-    /// Prints a result, in the reader's language. A terminal obeys nothing in it.
+    /// Prints a result in the user's language, with control characters sanitized.
     pub(crate) fn result(self, text: &str) -> Result<(), Error> {
         self.drawn(&command_line::sanitize(&translate(text)))
     }
 
-    /// Prints what was drawn for a terminal: it has colours and moves the cursor. What hosts and people have said came
-    /// into it by way of [`Text`].
+    /// Prints text rendered for a terminal, with its colours and cursor movements. Text from hosts and people has
+    /// entered it through [`Text`].
     pub(crate) fn drawn(self, text: &str) -> Result<(), Error> {
         write(&mut io::stdout().lock(), text)
     }
 
-    /// Prints one document on one line.
+    /// Prints one JSON document on one line.
     pub(crate) fn document<T: Serialize>(self, document: &T) -> Result<(), Error> {
         let line =
             serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
         self.drawn(&format!("{}\n", command_line::sanitize_json(&line)))
     }
 
-    /// Prints a result, as a document or for people.
+    /// Prints a result, as JSON or as text.
     pub(crate) fn either<T: Serialize>(
         self,
         document: &T,
@@ -68,7 +68,7 @@ impl Output {
         if self.json { self.document(document) } else { self.result(&text()) }
     }
 
-    /// Prints a result, as a document or drawn to fit.
+    /// Prints a result, as JSON or rendered to fit the terminal.
     pub(crate) fn view<T: Serialize>(
         self,
         document: &T,
@@ -80,10 +80,10 @@ impl Output {
         self.drawn(&draw(self.width()).paint(self.colour))
     }
 
-    /// Prints something that is no result: on stderr, unless it is to be quiet.
+    /// Prints a message that is not a result: to stderr, unless quiet.
     pub(crate) fn note(self, text: &str) {
         if !self.quiet {
-            // Nobody can be told that stderr is gone.
+            // There is nowhere to report that stderr is gone.
             drop(writeln!(io::stderr().lock(), "{}", command_line::for_stderr(text)));
         }
     }
@@ -94,12 +94,12 @@ impl Output {
         command_line::columns(io::stdout()).unwrap_or(WIDTH).min(WIDTH)
     }
 
-    /// Tells whether a person can be asked.
+    /// Returns whether the user can be prompted.
     pub(crate) fn is_interactive(self) -> bool {
         io::stdin().is_terminal() && io::stderr().is_terminal()
     }
 
-    /// Asks whether something may start, and says so if nothing does.
+    /// Prompts for whether something may start, and says so if nothing does.
     pub(crate) fn may_start(self, question: &str) -> Result<bool, Error> {
         let may = self.confirm(question)?;
         if !may {
@@ -108,27 +108,27 @@ impl Output {
         Ok(may)
     }
 
-    /// Asks a question, and tells whether the answer is yes.
+    /// Asks a yes/no question, and returns whether the answer is yes.
     pub(crate) fn confirm(self, question: &str) -> Result<bool, Error> {
         let answer = self.ask(&format!("{} [y/N] ", translate(question)))?;
         Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Asks and returns the answer without its end of line.
+    /// Prompts, and returns the answer without its line ending.
     pub(crate) fn ask(self, question: &str) -> Result<String, Error> {
         let failed = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
         write!(stderr, "{}", command_line::sanitize(&translate(question)))
             .and_then(|()| stderr.flush())
             .map_err(failed)?;
-        // A terminal may have another encoding, or leave half a letter behind when one is deleted.
+        // A terminal may use another encoding, or leave part of a character behind when one is deleted.
         let mut answer = Vec::new();
         io::stdin().lock().read_until(b'\n', &mut answer).map_err(failed)?;
         Ok(String::from_utf8_lossy(&answer).trim().to_owned())
     }
 }
 
-/// Prints an error: for people, or as a document for programs.
+/// Prints an error, as text or as JSON.
 pub(crate) fn error(error: &Error, json: bool) {
     let text = if json {
         format!("{}\n", error.document())
@@ -141,7 +141,7 @@ pub(crate) fn error(error: &Error, json: bool) {
 fn write(out: &mut impl Write, text: &str) -> Result<(), Error> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        // Whoever reads has seen enough (`| head`): an end like any other, without a word.
+        // The reader has closed the pipe (`| head`): exit normally and silently.
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => {
             Err(Error { exit: Exit::Done, ..Error::usage("") })
         }
@@ -160,15 +160,15 @@ pub(crate) enum Exit {
     Usage,
     /// It waits, nothing is wrong.
     Held,
-    /// This coordinator was removed from its group: starting it again is of no use.
+    /// This coordinator was removed from its group: restarting it is pointless.
     Removed,
     /// The rollout that was watched halted: a person has to decide.
     Halted,
-    /// A fault of ours.
+    /// A fault in Grayfin.
     Internal,
-    /// Somebody pressed CTRL-C; the number that shells give.
+    /// The user pressed CTRL-C; the code that shells use.
     Interrupted,
-    /// That of a command which was run in a turn.
+    /// The exit code of a command that was run in a turn.
     OfCommand(u8),
 }
 
@@ -210,7 +210,7 @@ pub(crate) struct Error {
 }
 
 impl Error {
-    /// Makes an error that the operator can act on.
+    /// Creates an error that the operator can act on.
     pub(crate) fn refused(code: Code, message: impl Into<String>) -> Self {
         let exit = if code == Code::Internal { Exit::Internal } else { Exit::Refused };
         Self {
@@ -222,7 +222,7 @@ impl Error {
         }
     }
 
-    /// Makes an error about the command line or a file that it names.
+    /// Creates an error about the command line or a file that it names.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self {
             exit: Exit::Usage,
@@ -233,12 +233,12 @@ impl Error {
         }
     }
 
-    /// Makes the error of a question that nobody can answer.
+    /// Creates the error for a prompt without a terminal.
     pub(crate) fn no_terminal(hint: impl Into<String>) -> Self {
         Self::usage("cannot ask you: this is not a terminal").hint(hint)
     }
 
-    /// Makes an error from a source with its chain of causes.
+    /// Creates an error from a source with its chain of causes.
     pub(crate) fn from_chain(exit: Exit, error: &dyn std::error::Error) -> Self {
         let mut causes = Vec::new();
         let mut source = error.source();
@@ -249,11 +249,11 @@ impl Error {
         Self { exit, code: None, message: error.to_string(), causes, hints: Vec::new() }
     }
 
-    /// Makes an error from the reasons of checks: their evidence is the cause, their remedies the hints.
+    /// Creates an error from the reasons of checks: their evidence becomes the causes, their remedies the hints.
     pub(crate) fn from_reasons(message: impl Into<String>, reasons: &[Reason]) -> Self {
         let code = reasons.first().map_or(Code::WrongState, |first| first.code);
         let mut error = Self::refused(code, message);
-        // What is the same on many hosts is said once.
+        // Deduplicate what is the same on many hosts.
         for (at, reason) in reasons.iter().enumerate() {
             let alike =
                 |other: &&Reason| other.code == reason.code && other.evidence == reason.evidence;
@@ -271,7 +271,7 @@ impl Error {
         error
     }
 
-    /// Tells whether it may pass by itself: another coordinator is about to lead.
+    /// Returns whether the error may clear automatically: another coordinator is about to become the leader.
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(self.code, Some(Code::Unreachable | Code::NoQuorum))
     }
@@ -288,7 +288,7 @@ impl Error {
         self
     }
 
-    /// Writes it as a person sees it.
+    /// Renders the error for people.
     pub(crate) fn render(&self) -> String {
         let mut text = String::from("error");
         let mut line = |args: std::fmt::Arguments<'_>| text.push_str(&args.to_string());
@@ -308,7 +308,6 @@ impl Error {
         text
     }
 
-    /// Makes a document of it, for programs.
     pub(crate) fn document(&self) -> serde_json::Value {
         json!({
             "error": {
@@ -322,7 +321,7 @@ impl Error {
     }
 }
 
-/// Returns an error if an answer refuses what was asked for; `otherwise` says what did not happen.
+/// Returns an error if a response refuses the request; `otherwise` says what did not happen.
 pub(crate) fn accepted(answer: ControlAnswer, otherwise: impl Into<String>) -> Result<(), Error> {
     if answer.accepted {
         return Ok(());

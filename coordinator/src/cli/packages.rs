@@ -39,16 +39,16 @@ use crate::cli::{
     text::{TableRow, Text, Tone},
 };
 
-/// The coordinator reads the whole package once more, from a disk that others use too.
+/// The coordinator re-reads the whole package, from a shared disk.
 const ADD_MAX: Duration = Duration::from_mins(10);
 
-/// Between two looks at how far the hosts are.
+/// The poll interval for transfer progress.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Once no copy has grown for so long, the command ends. One piece may take half a minute.
+/// The command exits once no transfer has progressed for this long. One chunk may take half a minute.
 const STALLED_AFTER: Duration = Duration::from_mins(2);
 
-/// A host agent that has not asked for a package so long after the last copy grew never will.
+/// A host agent that has not requested a package this long after the last transfer progress never will.
 const ASKED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Subcommand)]
@@ -112,7 +112,7 @@ async fn add(
     wait: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    // All are looked at first: a slip in the last name should not cost an hour.
+    // Validate all files first: a typo in the last name should not cost an hour.
     let uploads: Vec<Upload> =
         files.iter().map(|file| Upload::open(file, output)).collect::<Result<_, _>>()?;
     for upload in &uploads {
@@ -137,8 +137,8 @@ async fn add(
     })
 }
 
-/// Waits until every coordinator has them: the one that took them in may be gone a moment later. With `hosts`, it also
-/// waits for every connected host that needs them. It ends early for copies that cannot come or no longer grow.
+/// Waits until every coordinator has the packages: the one that received them may fail a moment later. With `hosts`,
+/// also waits for every connected host that needs them. Returns early if transfers are stuck or stalled.
 async fn arrive(
     client: &Client,
     names: &[&str],
@@ -149,7 +149,7 @@ async fn arrive(
     let (mut before, mut changed) = (Vec::<u64>::new(), Instant::now());
     loop {
         let mut lines = list(client).await?;
-        // Packages are fetched one after the other: another one may have to come first.
+        // Packages are fetched sequentially, so progress on any other package counts too.
         let now: Vec<u64> = lines.iter().flat_map(|line| sizes(line, hosts)).collect();
         if now != before {
             (before, changed) = (now, Instant::now());
@@ -169,7 +169,7 @@ async fn arrive(
     }
 }
 
-/// Returns how much of a package is at each coordinator, and with `hosts` at each host.
+/// Returns how many bytes of a package each coordinator has, and with `hosts` each host.
 fn sizes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
     let at_hosts = line.hosts.iter().filter(move |_| hosts).map(move |host| match host.arrival {
         TransferState::There => line.bytes,
@@ -182,7 +182,7 @@ fn sizes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
     line.coordinators.iter().map(|copy| copy.bytes.unwrap_or_default()).chain(at_hosts)
 }
 
-/// Says what is still to come, if anything is. No copy has grown for as long as `still`.
+/// Describes the pending transfers, if any. `still` is the time since the last progress.
 fn awaited(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String> {
     let comes = |line: &PackageLine| {
         let mut copies = line.coordinators.iter().filter(|copy| copy.why.is_empty());
@@ -206,7 +206,7 @@ fn awaited(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String
     (left > 0).then(|| format!("{there} of {all} hosts have it; CTRL-C ends only this view"))
 }
 
-/// Tells whether nothing more is to come.
+/// Whether the host has the package or does not need it.
 const fn is_settled(arrival: &TransferState) -> bool {
     matches!(
         arrival,
@@ -248,7 +248,7 @@ async fn remove(
     Ok(Exit::Done)
 }
 
-/// Has a package added or removed.
+/// Asks the coordinator to add or remove a package.
 async fn change(
     client: &Client,
     package: PackageFile,
@@ -268,25 +268,24 @@ async fn change(
     accepted(answer, message)
 }
 
-// An upload: the file is checked as far as it can be from here, then sent piece by piece to whoever leads. It
-// goes on where it stopped.
+// Upload: the file is validated locally as far as possible, then sent to the leader in chunks. Uploads are resumable.
 
-/// For one piece at the speed of a slow line.
+/// The timeout for one chunk over a slow link.
 const PIECE_MAX: Duration = Duration::from_secs(60);
 
-/// Rounds in a row without a single piece more before it is given up.
+/// Consecutive attempts without progress before the upload fails.
 const ROUNDS_MAX: u32 = 5;
 
-/// The end of a zip: its directory's record of 22 bytes, and a comment of 64 KiB at most.
+/// The maximum size of a zip's trailer: the 22-byte end-of-central-directory record and a comment of up to 64 KiB.
 const TAIL: u64 = 22 + 65_535;
 
-/// What helps whoever lost the connection.
+/// The hint after a lost connection.
 const GOES_ON: &str = "run the same command again; it goes on where it stopped";
 
-/// The longest time without a word, where nobody sees a line that changes.
+/// The interval between progress lines when stderr is not a terminal.
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
-/// A file to be sent.
+/// A package file to upload.
 #[derive(Debug)]
 pub(crate) struct Upload {
     file: File,
@@ -294,7 +293,7 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// Reads a file through for its digest, and validates it as a host agent will.
+    /// Hashes a file, and validates it as a host agent will.
     pub(crate) fn open(path: &Path, output: Output) -> Result<Self, Error> {
         let shown = path.display();
         let (platform, version) = claimed_by_name(path)?;
@@ -332,13 +331,13 @@ impl Upload {
         Ok(Self { file, package: PackageFile { file: name.to_owned(), sha256, bytes: done } })
     }
 
-    /// Sends what the leader does not have yet. Returns whether it was added before.
+    /// Sends what the leader does not have yet. Returns whether the package was already added.
     pub(crate) async fn send(&self, client: &Client, output: Output) -> Result<bool, Error> {
         let all = self.package.bytes;
         let mut progress = ProgressLine::new("sending", &self.package.file, all, output);
         let (mut there, mut rounds) = (0, 0);
         loop {
-            // Whoever leads now says where to go on; and refuses, if there is a reason.
+            // The current leader returns the offset to resume from, or refuses the upload.
             let asked = client.call(PIECE_MAX, async |channel| self.ask(channel).await).await;
             let (channel, received) = asked.map_err(|error| {
                 let lost = error.code == Some(Code::Unreachable) && there > 0;
@@ -348,7 +347,7 @@ impl Upload {
                 return Ok(received.added);
             }
             let (reached, why) = self.pieces(channel, received.bytes, &mut progress).await?;
-            // Another coordinator may lead now, and have less than the one before.
+            // After a failover, the new leader may have fewer bytes than the previous one.
             rounds = if reached > received.bytes { 0 } else { rounds + 1 };
             there = reached;
             if let Some(why) = why.filter(|_| rounds >= ROUNDS_MAX) {
@@ -364,7 +363,7 @@ impl Upload {
         Ok(answer.map(|received| (channel, received)))
     }
 
-    /// Sends pieces over one connection. Returns how much is there, and why there was no more.
+    /// Sends chunks over one connection. Returns the offset reached, and the error if it stopped early.
     async fn pieces(
         &self,
         channel: Channel,
@@ -387,7 +386,6 @@ impl Upload {
         Ok((offset, None))
     }
 
-    /// Reads what is sent next.
     fn piece(&self, offset: u64) -> io::Result<PackagePut> {
         let left = self.package.bytes.saturating_sub(offset);
         let mut data = vec![0; usize::try_from(left).unwrap_or(PIECE_SENT).min(PIECE_SENT)];
@@ -396,7 +394,7 @@ impl Upload {
     }
 }
 
-/// Reads platform and version from the name of a download.
+/// Parses platform and version from the file name of a download.
 fn claimed_by_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
     let shown = path.display();
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -433,7 +431,7 @@ fn validate(
     archive.inspect(platform, version, &mut advance).map(drop)
 }
 
-/// Tells whether a file begins and ends as a zip does: one that was cut off has no end.
+/// Whether a file has a zip's header and trailer: a truncated one lacks the trailer.
 fn is_whole_zip(file: &File, length: u64) -> io::Result<bool> {
     let mut head = [0; 4];
     if length < 22 || file.read_exact_at(&mut head, 0).is_err() || head != *b"PK\x03\x04" {
@@ -451,7 +449,7 @@ pub(crate) struct ProgressLine {
     what: String,
     total: u64,
     began: Instant,
-    /// Where it was when this began.
+    /// The first position reported.
     from: Option<u64>,
     said: Instant,
     line: bool,
@@ -466,7 +464,7 @@ impl ProgressLine {
         Self { what, total, began: now, from: None, said: now, line, quiet: output.quiet }
     }
 
-    /// So much is done.
+    /// Reports that `done` bytes are complete.
     pub(crate) fn at(&mut self, done: u64) {
         let from = *self.from.get_or_insert(done);
         let every = if self.line { Duration::from_millis(200) } else { SAY_EVERY };
@@ -485,7 +483,7 @@ impl ProgressLine {
         self.say(&text);
     }
 
-    /// Something else than bytes, in the same place.
+    /// Shows a message in place of the byte count.
     pub(crate) fn set_message(&mut self, text: &str) {
         let every = if self.line { Duration::ZERO } else { SAY_EVERY };
         if !self.quiet && self.said.elapsed() >= every {
@@ -497,7 +495,7 @@ impl ProgressLine {
     fn say(&self, text: &str) {
         let said = grayfin_language::translate(text);
         let (mut out, text) = (io::stderr().lock(), sanitize_line(&said));
-        // Nobody can be told that stderr is gone.
+        // A failed write to stderr cannot be reported.
         drop(if self.line {
             write!(out, "\r\x1b[2K{text}").and_then(|()| out.flush())
         } else {
@@ -514,7 +512,7 @@ impl Drop for ProgressLine {
     }
 }
 
-/// Writes packages: how many coordinators and hosts have each, and what keeps the others.
+/// Renders the packages: how many coordinators and hosts have each, and why the others do not.
 fn draw_list(lines: &[PackageLine], width: usize) -> Text {
     let mut out = Text::default();
     if lines.is_empty() {
@@ -569,7 +567,7 @@ fn so_far(there: u64, all: u64) -> String {
     format!("{} of {}", bytes(there), bytes(all))
 }
 
-/// What is to be said of a host; none if it has the package or does not need it.
+/// Describes the transfer to a host; `None` if it has the package or does not need it.
 fn state(host: &HostCopy, all: u64) -> Option<String> {
     match &host.arrival {
         TransferState::There | TransferState::NotNeeded | TransferState::OtherPlatform => None,

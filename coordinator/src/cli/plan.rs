@@ -1,4 +1,4 @@
-//! `preflight`, `plan`, `rollout start` and `assess`: what a rollout would do, and what speaks against it.
+//! `preflight`, `plan`, `rollout start` and `assess`: what a rollout would do, and what blocks it.
 
 mod assess;
 
@@ -38,10 +38,10 @@ use crate::{
     config,
 };
 
-/// The coordinator looks for up to 45 s (a package is hashed and read through) and then answers.
+/// The coordinator takes up to 45 s to reply (it hashes and scans a package).
 const PLAN_MAX: Duration = Duration::from_secs(75);
 
-/// Looks whether a rollout could start now.
+/// Checks whether a rollout could start now.
 pub(crate) async fn preflight(
     client: &Client,
     asked: &PlanArgs,
@@ -82,7 +82,7 @@ pub(crate) struct StartArgs {
     pub(crate) request_id: Option<String>,
 }
 
-/// Shows the plan, asks, starts, and watches if wanted.
+/// Shows the plan, asks for confirmation, starts the rollout, and optionally watches it.
 pub(crate) async fn start(
     client: &Client,
     asked: &PlanArgs,
@@ -97,7 +97,7 @@ pub(crate) async fn start(
     let mut request = asked.request(client, "rollout start").await?;
     let mut plan_hash = String::new();
     if !how.yes {
-        // Whoever can be asked need not know the option.
+        // An interactive user is prompted instead of having to know the option.
         let given = std::mem::replace(&mut request.accept_proof, true);
         let answer = fetch_plan(client, &request, output).await?;
         let said = status_view::preflight_of(&answer);
@@ -143,14 +143,14 @@ pub(crate) async fn start(
     Ok(Exit::Done)
 }
 
-/// Names what begins: the plan may have scrolled away, and with `--quiet` nobody has seen it.
+/// The prompt names the upgrade: the plan may have scrolled away, and `--quiet` hides it.
 fn question(plan: &Plan) -> String {
     let todo = plan.hosts.iter().filter(|host| !host.already_done).count();
     let hosts = some(todo, "host");
     format!("Upgrade {} to {} now, {hosts}, one at a time?", plan.cluster, plan.target)
 }
 
-/// Asks once whether to rely on what another cluster has proven.
+/// The prompt on whether to rely on what another cluster has proven.
 pub(crate) fn proven_on(cluster: &str) -> String {
     format!("These versions are proven on {cluster}. Go on?")
 }
@@ -165,7 +165,7 @@ pub(crate) async fn send(
     client.call(PLAN_MAX, async |channel| operator(channel).start(request.clone()).await).await
 }
 
-/// Has the coordinator look at the cluster closely and say what it makes of the request.
+/// Has the coordinator inspect the cluster and evaluate the request.
 async fn fetch_plan(
     client: &Client,
     request: &PlanRequest,
@@ -180,7 +180,7 @@ async fn fetch_plan(
         .await
 }
 
-/// Adds what is known about the versions, in short.
+/// Appends a summary of the known problems of the versions.
 fn known(text: &mut Text, answer: &PlanResponse, width: usize) {
     let nothing = status_view::preflight_of(answer).outcome == PreflightOutcome::NothingToDo;
     if let Some(known) = answer.assessment.as_ref().filter(|_| !nothing) {
@@ -209,8 +209,8 @@ fn verdict(answer: &PlanResponse) -> Exit {
     }
 }
 
-/// Makes the error of a rollout that was not started, from what speaks against it: first what a
-/// person must fix, then what may clear by itself.
+/// Builds the error for a rollout that was not started: from the findings that an operator must fix or, if there are
+/// none, from those that may clear automatically.
 pub(crate) fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
     let against = |stop: bool| {
         findings
@@ -315,7 +315,7 @@ enum PauseAfter {
 }
 
 impl PlanArgs {
-    /// Makes the request; `verb` is the command, for a person who has to say which cluster.
+    /// Builds the request. `verb` is the command, for the hint shown if the cluster must be named.
     pub(crate) async fn request(&self, client: &Client, verb: &str) -> Result<PlanRequest, Error> {
         let again = |cluster: &ClusterId| format!("grayfin {verb} {cluster} --to {}", self.to);
         let cluster = show::cluster(client, self.cluster.as_ref(), again).await?;
@@ -324,7 +324,6 @@ impl PlanArgs {
 }
 
 impl RolloutOptionArgs {
-    /// Returns them as requests have them.
     pub(crate) fn terms(&self) -> RolloutOptions {
         let rows_per_second = self.rate;
         RolloutOptions {
@@ -349,7 +348,6 @@ impl RolloutOptionArgs {
     }
 }
 
-/// Makes the request from the command line.
 fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
     let RolloutOptions {
         accept_compat_risk,
@@ -381,16 +379,16 @@ fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
             PauseAfter::First => plan::PauseAfter::First,
             PauseAfter::Each => plan::PauseAfter::Each,
         },
-        // The coordinator knows it from the certificate.
+        // The coordinator takes the caller's name from the certificate.
         by: String::new(),
         turn: None,
     }
 }
 
-/// When the way back ends.
+/// The point of no return.
 const NO_RETURN: &str = "After the new version has started on a host, this host cannot go back";
 
-/// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every folder.
+/// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every directory.
 pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
     let said = status_view::preflight_of(answer);
     let mut out = Text::default();
@@ -410,7 +408,7 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
                 folders(&mut out, host, width);
             }
             out.gap();
-            // What follows from it would not fit on a screen.
+            // The consequences are verbose-only: they would not fit on a screen.
             let more = plan.point_of_no_return.split_once(". ").map(|(_, more)| more);
             text.extend(more.map(|more| format!(". {more}")));
         }
@@ -482,7 +480,7 @@ fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     }
 }
 
-/// So many hosts have a row each; of more, those that are alike share one.
+/// Up to this many hosts get a row each; beyond that, identical rows are merged.
 const ROWS_MAX: usize = 12;
 
 fn names(hosts: &[&HostPlan]) -> String {
@@ -511,7 +509,7 @@ fn reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
     }
 }
 
-/// Draws what is the same for all hosts. Defaults are left out unless asked for.
+/// Draws the settings common to all hosts. Defaults are omitted unless `verbose` is set.
 fn terms(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     let mut line = |label: &str, text: &str| {
         out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
@@ -602,7 +600,7 @@ fn total(parts: &[BackupPart]) -> String {
     if unknown { format!("{} or more", bytes(sum)) } else { bytes(sum) }
 }
 
-/// Host agents never copy what is optional.
+/// Host agents never copy optional parts.
 fn is_copied(part: &BackupPart) -> bool {
     part.class != BackupClass::Optional
 }

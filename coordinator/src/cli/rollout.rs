@@ -1,4 +1,4 @@
-//! `grayfin rollout`: its commands.
+//! The `grayfin rollout` subcommands.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -160,10 +160,10 @@ pub(crate) async fn run(
     }
 }
 
-/// A command waits up to 5 s for a majority.
+/// A command waits up to 5 s for a quorum.
 pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
 
-/// Steers a rollout.
+/// Sends a control action to the named rollout, or to the only running one.
 async fn steer(
     client: &Client,
     request: ControlRequest,
@@ -180,7 +180,7 @@ async fn steer(
                 "The rollout of {}, started by {by}:",
                 crate::event_text::title(&one)
             ));
-            // There is no way back from an abort. A script is not asked.
+            // An abort cannot be undone. Scripts are not prompted.
             let asks = output.terminal && output.is_interactive();
             let question = format!("Abort the rollout of {cluster}, which {by} has started?");
             if action == ControlAction::Abort
@@ -203,12 +203,12 @@ async fn steer(
     send(client, request, output).await
 }
 
-/// Returns the rollout that is meant where none is named.
+/// Returns the default rollout for a command that names none.
 async fn the_one_that_runs(client: &Client, word: &str) -> Result<RolloutStatus, Error> {
     only(&show::rollouts(client).await?, &show::own_cluster(), word)
 }
 
-/// Chooses the only rollout that has not ended, of one cluster if that is named.
+/// Selects the only unfinished rollout, within `cluster` if one is given.
 fn only(all: &[RolloutStatus], cluster: &str, word: &str) -> Result<RolloutStatus, Error> {
     let here = |status: &&RolloutStatus| cluster.is_empty() || status.cluster.as_str() == cluster;
     let open: Vec<&RolloutStatus> =
@@ -226,7 +226,7 @@ fn only(all: &[RolloutStatus], cluster: &str, word: &str) -> Result<RolloutStatu
     }
 }
 
-/// Sends a request and tells what came of it.
+/// Sends a control request and prints the outcome.
 pub(crate) async fn send(
     client: &Client,
     request: ControlRequest,
@@ -254,7 +254,7 @@ pub(crate) async fn send(
     Ok(Exit::Done)
 }
 
-/// Says what happens now.
+/// Describes the effect of an accepted request.
 fn outcome(request: &ControlRequest) -> String {
     let (id, host) = (&request.rollout, &request.host);
     match request.action() {
@@ -291,7 +291,7 @@ fn outcome(request: &ControlRequest) -> String {
     }
 }
 
-/// Returns the command's words, and the name of the action in JSON, which stays as it was at first.
+/// Returns the command's name, and the action's name in JSON, which must stay stable.
 const fn describe_action(action: ControlAction) -> (&'static str, &'static str) {
     let word = match action {
         ControlAction::Unspecified => "nothing",

@@ -1,4 +1,4 @@
-//! Commands that only look.
+//! Read-only commands.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -25,7 +25,7 @@ use crate::cli::{
     text::{TableRow, Text, Tone, day},
 };
 
-/// A read is confirmed by a majority, which takes 2 s at most.
+/// A read is confirmed by a quorum, which takes 2 s at most.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(6);
 
 /// Returns a rollout by its id, or the newest one of the cluster that the environment names.
@@ -41,10 +41,10 @@ pub(crate) async fn rollout(
         .await
 }
 
-/// Says which other rollouts have halted. Whoever names none is shown the newest one, and an older one of another cluster
-/// may need somebody.
+/// Prints which other rollouts have halted. The newest rollout is shown by default, but an older one of another cluster
+/// may need attention.
 pub(crate) async fn print_halted(client: &Client, shown: &RolloutId, output: Output) {
-    // A cluster has one rollout at a time that has not ended.
+    // A cluster has at most one unfinished rollout.
     if own_cluster().is_empty()
         && let Ok(Ok(all)) = timeout(READ_MAX, rollouts(client)).await
     {
@@ -53,7 +53,7 @@ pub(crate) async fn print_halted(client: &Client, shown: &RolloutId, output: Out
     }
 }
 
-/// Says that a rollout has lost rows, unless an operator has acknowledged that.
+/// The warning that a rollout has lost rows, unless an operator has acknowledged the loss.
 fn lost(status: &RolloutStatus) -> Option<String> {
     let (rows, id) = (data_loss::summary(status.open_loss()?), &status.id);
     Some(format!("{rows}; see rollout {id} of {}: `grayfin explain {id}`.", status.cluster))
@@ -132,7 +132,7 @@ pub(crate) async fn host_lines(client: &Client) -> Result<Vec<HostLine>, Error> 
         .await
 }
 
-/// Returns the cluster that is named, or the only one that there is. `again` writes the command for one of several.
+/// Returns the named cluster, or the only one. `again` formats the command to suggest if there are several.
 pub(crate) async fn cluster(
     client: &Client,
     named: Option<&ClusterId>,
@@ -201,7 +201,7 @@ pub(crate) async fn explain(
     Ok(Exit::Done)
 }
 
-/// Returns why a rollout waits or halted; the coordinator runs its checks for it.
+/// Fetches why a rollout is waiting or has halted; the coordinator runs its checks for this.
 pub(crate) async fn explanation(
     client: &Client,
     id: Option<&RolloutId>,
@@ -218,7 +218,7 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
     let head = ["ID", "CLUSTER", "TARGET", "STATE", "HOSTS", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for status in all {
-        // One that succeeded left out only hosts that ran the new version before.
+        // A successful rollout skipped only hosts that already ran the new version.
         let skipped = status.state == RolloutState::Succeeded;
         let is_done = |host: &&HostStatus| {
             host.phase == HostPhase::Done || skipped && host.phase == HostPhase::Skipped
@@ -335,13 +335,13 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
     out
 }
 
-/// A host agent looks every 5 s by default: three looks are missing then.
+/// Three missed probes, at the host agent's default interval of 5 s.
 const OLD_MS: u64 = 15_000;
 
-/// So many hosts with the same problem are named.
+/// The maximum number of hosts listed by name for one problem.
 const NAMES_MAX: usize = 4;
 
-/// Draws hosts. What is the same everywhere, or as it should be, has no column.
+/// Draws the host table. Values that are uniform or normal get no column.
 pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     let mut out = Text::default();
     if hosts.is_empty() {
@@ -357,7 +357,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     let head = ["HOST", "AGENT", "NODE", "ROLE", "STATE", "VERSION"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for host in hosts {
-        // A host whose agent has never called may be part of any cluster.
+        // A host whose agent has never connected may belong to any cluster.
         let name = if apart && !host.clusters.is_empty() {
             format!("{} ({})", host.host, names(&host.clusters))
         } else {
@@ -387,7 +387,7 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     out
 }
 
-/// Says what to do about host agents that are away, where nothing more is known.
+/// Draws the remedy for disconnected host agents that have no known problem.
 fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
     let is_away = |host: &&HostLine| !host.connected && host.problems.is_empty();
     let mut away: Vec<&str> = hosts.iter().filter(is_away).map(|host| host.host.as_str()).collect();

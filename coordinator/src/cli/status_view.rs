@@ -20,10 +20,10 @@ use crate::cli::{
 };
 use crate::event_text::title;
 
-/// Room for most steps with their progress.
+/// Wide enough for most steps with their progress.
 const STEP_WIDTH: usize = 30;
 
-/// Whoever has watched a wait for so long wants to know how it ends.
+/// After a wait this long, the view also shows how it clears.
 const LONG_MS: u64 = 120_000;
 
 /// Width and level of detail of the status screen.
@@ -31,27 +31,26 @@ const LONG_MS: u64 = 120_000;
 pub(crate) struct StatusLayout {
     /// Columns of the terminal.
     pub(crate) width: usize,
-    /// So many hosts are shown; the others are counted.
+    /// The maximum number of hosts shown; the rest are counted.
     pub(crate) hosts_max: usize,
-    /// How long ago the answer came: what lasts has lasted longer since.
+    /// The age of the response, added to running durations.
     pub(crate) later_ms: u64,
-    /// Also how waits clear by themselves, and commands that nobody needs now.
+    /// Also show how waits clear automatically, and commands that are not needed now.
     pub(crate) full: bool,
 }
 
 impl StatusLayout {
-    /// Everything that there is, at the moment of the answer.
+    /// Full detail, as of the time of the response.
     pub(crate) const fn full(width: usize) -> Self {
         Self { width, hosts_max: usize::MAX, later_ms: 0, full: true }
     }
 }
 
-/// Returns what the coordinator says is going on, or as much as an older one tells.
+/// Returns the coordinator's status view, or a fallback derived from an older coordinator's response.
 pub(crate) fn of(status: &RolloutStatus) -> StatusView {
     status.situation.clone().unwrap_or_else(|| situation(status))
 }
 
-/// Draws a rollout.
 pub(crate) fn rollout(status: &RolloutStatus, frame: StatusLayout) -> Text {
     let now = &of(status);
     let frame = StatusLayout { width: frame.width.min(WIDTH), ..frame };
@@ -76,8 +75,8 @@ pub(crate) fn rollout(status: &RolloutStatus, frame: StatusLayout) -> Text {
     let is_halted = now.standing == RolloutHealth::Halted;
     let mut against = now.waits.clone();
     if is_halted {
-        // Nothing is drawn over this. Whoever is called at night reads its last lines: whether writes go on, what is wrong,
-        // and what to do first.
+        // This output is final. An on-call operator reads its last lines: whether writes continue, what is wrong, and
+        // what to do first.
         actions(&mut out, now, frame);
         out.gap();
         against.reverse();
@@ -108,7 +107,7 @@ fn tone(status: &RolloutStatus, now: &StatusView) -> Tone {
     }
 }
 
-/// Says how long what happens now has lasted, and how long it may.
+/// Describes how long the current activity has lasted, and its timeout.
 pub(super) fn lasts(now: &StatusView, now_ms: u64) -> Option<String> {
     let since_ms = now.since_ms.filter(|_| now.standing != RolloutHealth::Ended)?;
     let in_turn = now.hosts.iter().any(|host| host.group == HostGroup::InTurn);
@@ -126,7 +125,7 @@ pub(super) fn lasts(now: &StatusView, now_ms: u64) -> Option<String> {
 fn hosts(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
     let (shown, hidden) = chosen(&now.hosts, frame.hosts_max);
     let timed = shown.iter().any(|host| host.left_ms.is_some());
-    // Columns stand still while what is in them changes.
+    // Padding keeps the columns stable while their contents change.
     let step = format!("{:<STEP_WIDTH$}", "STEP");
     let mut rows = vec![host_row(Tone::Title, ["HOST", &step, "TIME  ", "LEFT"], timed)];
     rows.extend(shown.iter().map(|host| {
@@ -173,7 +172,7 @@ const fn host_tone(host: &HostSummary) -> Tone {
     }
 }
 
-/// Chooses the hosts around the one in turn where there is no room for all, and counts the others.
+/// Selects the hosts around the current one if not all fit, and summarizes the rest.
 fn chosen(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
     if hosts.len() <= max {
         return (hosts.iter().collect(), String::new());
@@ -202,12 +201,12 @@ fn chosen(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
     (order.into_iter().map(|(_, host)| host).collect(), others)
 }
 
-/// Says whose turn it is: without anybody's help, all that is to be done is to wait.
+/// Labels who must act; "wait" if the condition clears automatically.
 const fn whose(who: Responsible) -> &'static str {
     if matches!(who, Responsible::Itself) { "wait" } else { who.describe() }
 }
 
-/// Draws what stands in the way, and who can clear it.
+/// Draws what blocks progress, and who can clear it.
 pub(super) fn waits(out: &mut Text, waits: &[Wait], frame: StatusLayout) {
     if !waits.is_empty() {
         out.gap();
@@ -223,7 +222,7 @@ pub(super) fn waits(out: &mut Text, waits: &[Wait], frame: StatusLayout) {
     }
 }
 
-/// Draws which notices did not go out: somebody may rely on being told.
+/// Draws the notifications that failed: an operator may rely on them.
 pub(super) fn unsent(out: &mut Text, now: &StatusView, width: usize) {
     for why in &now.unsent {
         out.gap();
@@ -233,7 +232,7 @@ pub(super) fn unsent(out: &mut Text, now: &StatusView, width: usize) {
     }
 }
 
-/// Draws what may be done now. Whoever watches already needs no command for that.
+/// Draws the available actions. The live view omits the `watch` command.
 pub(super) fn actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
     let watches = |command: &str| !frame.full && command.starts_with("grayfin rollout watch ");
@@ -272,12 +271,12 @@ pub(crate) fn blockers(out: &mut Text, all: &[Check], width: usize) {
     out.line(Tone::Plain, format!("{} of {} checks pass", all.len() - open.len(), all.len()));
 }
 
-/// Draws gates that an explanation lists.
+/// Draws the checks listed in an explanation.
 pub(crate) fn gates(out: &mut Text, findings: &[Finding], width: usize) {
     blockers(out, &lists::checks(findings), width);
 }
 
-/// Returns what the coordinator made of it, or as much as an older one tells.
+/// Returns the coordinator's preflight result, or a fallback derived from an older coordinator's response.
 pub(crate) fn preflight_of(answer: &PlanResponse) -> Preflight {
     answer.preflight.clone().unwrap_or_else(|| preflight(answer))
 }
@@ -305,7 +304,7 @@ fn checks(out: &mut Text, checks: &[Check], width: usize) {
         let row = TableRow::new(tone, [&check.name, word, &format!("{}{code}", check.seen)]);
         let who = check.who.filter(|_| !check.remedy.is_empty());
         rows.push(match who {
-            // A command that is broken by a column cannot be copied.
+            // A command wrapped inside a column cannot be copied.
             Some(who) => row.with(&format!("  {}: ", whose(who)), &check.remedy),
             None => row,
         });
@@ -313,10 +312,9 @@ fn checks(out: &mut Text, checks: &[Check], width: usize) {
     out.table(&rows, 2, width);
 }
 
-// Answers of coordinators that are older than this program: they do not say what is going on in words, so as
-// much is made of them as they tell.
+// Fallbacks for coordinators older than this client: their responses lack the status text, so it is derived from the
+// fields they do send.
 
-/// What is going on with a rollout.
 fn situation(status: &RolloutStatus) -> StatusView {
     status_view::bare(status, system_ms())
 }
@@ -328,18 +326,17 @@ pub(super) fn explanation(explained: &Explanation) -> StatusView {
     status_view::of_reasons(explained.state, &explained.waiting, actions, system_ms())
 }
 
-/// What a preflight comes to.
 fn preflight(answer: &PlanResponse) -> Preflight {
     lists::bare_preflight(answer)
 }
 
-/// Says what is missing in such a view.
+/// The note on what a fallback view lacks.
 fn missing(rollout: &RolloutId) -> String {
     format!(
         "The coordinator is older than this program, so this view lacks progress and times. `grayfin explain {rollout}` names the commands."
     )
 }
 
-/// The same for a plan.
+/// The note on what an older coordinator's plan lacks.
 pub(super) const NO_TIMES: &str =
     "The coordinator is older than this program: it does not say how long a rollout takes.";

@@ -1,4 +1,4 @@
-//! Text in the reader's language, in lines that fit, with a tone for each line. Colours only repeat what the words say.
+//! Translated, wrapped text with a tone for each line. Colours never carry information that the text lacks.
 
 mod screen;
 
@@ -9,29 +9,29 @@ use grayfin_proto::command_line::{sanitize_line, wrap};
 use jiff::tz::TimeZone;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// A column of text that is narrower than this is no pleasure to read.
+/// The minimum readable width of a text column.
 const ROOM_MIN: usize = 20;
 
-/// So far in a text stands that has no room behind its label.
+/// The indent of a text that does not fit after its label.
 const INDENT: usize = 4;
 
-/// Below these heads stand names, which are never translated: a cluster may be called `backup`.
+/// Headers of columns that hold names, which are never translated: a cluster may be called `backup`.
 const NAMES: [&str; 9] = ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO"];
 
-/// What a line is about.
+/// The style of a line, by meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     /// Nothing special.
     Plain,
     /// A heading.
     Title,
-    /// It goes well.
+    /// Success.
     Good,
-    /// Something is waited for.
+    /// Waiting.
     Wait,
-    /// Something failed.
+    /// Failure.
     Bad,
-    /// Of little weight.
+    /// Secondary information.
     Faint,
 }
 
@@ -53,22 +53,21 @@ impl Tone {
 pub(crate) struct TableRow {
     tone: Tone,
     pub(crate) cells: Vec<String>,
-    /// What stands below it as a paragraph: its label and its text.
+    /// The label and text of a paragraph below the row.
     below: Option<(String, String)>,
 }
 
 impl TableRow {
-    /// Makes a row.
     pub(crate) fn new<const N: usize>(tone: Tone, cells: [&str; N]) -> Self {
         Self::of(tone, cells.map(str::to_owned).to_vec())
     }
 
-    /// Makes a row of any number of cells.
+    /// Creates a row from any number of cells.
     pub(crate) fn of(tone: Tone, cells: Vec<String>) -> Self {
         Self { tone, cells, below: None }
     }
 
-    /// Puts a label with a text below the row, over its whole width.
+    /// Adds a labelled, full-width paragraph below the row.
     pub(crate) fn with(self, label: &str, text: &str) -> Self {
         Self { below: Some((label.to_owned(), text.to_owned())), ..self }
     }
@@ -86,37 +85,37 @@ impl Text {
         self.push(tone, translate(text.as_ref()));
     }
 
-    /// Whatever is drawn passes here, and leaves behind what a terminal would obey.
+    /// All output passes through here, and is stripped of control characters.
     fn push(&mut self, tone: Tone, text: impl AsRef<str>) {
         self.lines.push((tone, sanitize_line(text.as_ref()).into_owned()));
     }
 
-    /// Adds an empty line, unless there is one or nothing yet.
+    /// Adds a blank line, unless the text is empty or already ends with one.
     pub(crate) fn gap(&mut self) {
         if self.lines.last().is_some_and(|(_, last)| !last.is_empty()) {
             self.push(Tone::Plain, "");
         }
     }
 
-    /// Adds a label with a text behind it, in lines of at most `width` columns.
+    /// Adds a label followed by a text, wrapped to `width` columns.
     pub(crate) fn paragraph(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         self.paragraph_of_names(tone, label, &translate(text), width);
     }
 
-    /// The same with names for its text, which stay as they are.
+    /// Like `paragraph`, but the text consists of names and is not translated.
     pub(crate) fn paragraph_of_names(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         let said = translate(label);
         let is_closed = said.ends_with('：');
         if said == label || is_closed && !label.ends_with("  ") {
             return self.fit(tone, &said, text, width);
         }
-        // Texts that stand below each other in English do so in any language.
+        // Texts that are aligned in English stay aligned in any language.
         let said = said.trim_end();
         let pad = label.width().saturating_sub(said.width()).max(usize::from(!is_closed));
         self.fit(tone, &format!("{said}{:pad$}", ""), text, width);
     }
 
-    /// The same with a name for its label.
+    /// Like `paragraph`, but the label is a name and is not translated.
     pub(crate) fn paragraph_behind_name(
         &mut self,
         tone: Tone,
@@ -127,7 +126,7 @@ impl Text {
         self.fit(tone, &format!("{name}: "), &translate(text), width);
     }
 
-    /// A long text stands below a label that takes more than half of the columns.
+    /// Wraps a text after its label. A long text goes below a label that takes more than half of the width.
     fn fit(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         let indent = label.width();
         let is_narrow = indent > width / 2 && indent.saturating_add(text.width()) > width;
@@ -143,9 +142,9 @@ impl Text {
         }
     }
 
-    /// Adds a table, the first row of which is its head. The column `flex` takes the room that the others
-    /// leave. Where that is too little, a long text stands below its row, and short cells become a list. The last cell
-    /// of a row that has fewer than the others runs on over the columns that it lacks.
+    /// Adds a table whose first row is the header. Column `flex` takes the remaining width. If that is too narrow, long
+    /// text goes below its row, and a table of short cells becomes a list. The last cell of a short row spans the
+    /// missing columns.
     pub(crate) fn table(&mut self, rows: &[TableRow], flex: usize, width: usize) {
         let rows = &said(rows);
         let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
@@ -161,7 +160,7 @@ impl Text {
             widths.iter().enumerate().filter(|(at, _)| *at != flex).map(|(_, w)| w + 2).sum();
         let wanted = widths.get(flex).copied().unwrap_or(0);
         let room = width.saturating_sub(others).min(wanted);
-        // A name is never broken.
+        // A name is never wrapped.
         let breaks = |cell: &String| cell.contains([' ', '，', '：', '；']);
         let is_text = rows.iter().any(|row| row.cells.get(flex).is_some_and(breaks));
         let beside = room >= if is_text { wanted.min(ROOM_MIN) } else { wanted };
@@ -198,8 +197,7 @@ impl Text {
         }
     }
 
-    /// Adds the rows of a table that is too wide: the first cell of each, and the others behind it in lines that
-    /// fit.
+    /// Adds a table that is too wide as a list: each row's first cell, followed by the others, wrapped.
     fn list(&mut self, rows: &[TableRow], width: usize) {
         let first = |row: &TableRow| row.cells.first().map_or(0, |cell| cell.trim_end().width());
         let longest = rows.iter().map(first).max().unwrap_or(0);
@@ -240,12 +238,12 @@ impl Text {
         self.lines.iter().map(|(_, line)| line.width()).max().unwrap_or(0)
     }
 
-    /// Drops what is below so many lines.
+    /// Keeps only the first `lines` lines.
     pub(crate) fn keep(&mut self, lines: usize) {
         self.lines.truncate(lines);
     }
 
-    /// Returns every line, cut to so many columns, in its colour if wanted.
+    /// Returns every line, truncated to `columns` and optionally coloured.
     pub(crate) fn cut(&self, columns: usize, colour: bool) -> impl Iterator<Item = String> {
         self.lines.iter().map(move |(tone, line)| {
             let line = cut(line, columns);
@@ -256,13 +254,12 @@ impl Text {
         })
     }
 
-    /// Writes all of it.
+    /// Renders all lines without truncation.
     pub(crate) fn paint(&self, colour: bool) -> String {
         self.cut(usize::MAX, colour).map(|line| line + "\n").collect()
     }
 }
 
-/// Returns a table in the reader's language.
 fn said(rows: &[TableRow]) -> Vec<TableRow> {
     let head = rows.first().map(|head| head.cells.as_slice()).unwrap_or_default();
     let is_name = |at: usize| head.get(at).is_some_and(|it| NAMES.contains(&it.as_str()));
@@ -276,8 +273,8 @@ fn said(rows: &[TableRow]) -> Vec<TableRow> {
     rows
 }
 
-/// Writes cells one after the other. An empty one between others has a dash, so that nobody takes one column for
-/// another; a row that `continues` the one before begins with what is new.
+/// Joins cells into one line. An empty cell between others becomes a dash, so that columns are not confused; a row that
+/// `continues` the previous one starts at its first non-empty cell.
 fn in_line(cells: &[String], continues: bool) -> String {
     let is_full = |cell: &String| !cell.trim().is_empty();
     let end = cells.iter().rposition(is_full).map_or(0, |last| last + 1);
@@ -288,7 +285,7 @@ fn in_line(cells: &[String], continues: bool) -> String {
     words.join("; ")
 }
 
-/// Puts cells side by side, two columns apart; nothing trails.
+/// Pads cells to their widths, two columns apart, without trailing whitespace.
 fn laid_out(cells: &[String], widths: &[usize], flex: usize, part: &str) -> String {
     let mut line = String::new();
     for (at, width) in widths.iter().enumerate() {
@@ -302,7 +299,7 @@ fn laid_out(cells: &[String], widths: &[usize], flex: usize, part: &str) -> Stri
     line.trim_end().to_owned()
 }
 
-/// Cuts a line to so many columns; a Chinese letter takes two.
+/// Truncates a line to a display width; a Chinese character takes two columns.
 fn cut(line: &str, columns: usize) -> String {
     let mut taken = 0;
     let fits = |letter: &char| {
@@ -312,17 +309,17 @@ fn cut(line: &str, columns: usize) -> String {
     line.chars().take_while(fits).collect()
 }
 
-/// Writes the time of day of a wall clock's milliseconds.
+/// Formats a wall-clock timestamp in milliseconds as the time of day.
 pub(crate) fn clock(ms: u64, zone: &TimeZone) -> String {
     formatted(ms, zone, "%H:%M:%S").unwrap_or_else(|| "--:--:--".to_owned())
 }
 
-/// Writes the day and the time of a wall clock's milliseconds.
+/// Formats a wall-clock timestamp in milliseconds as month, day and time.
 pub(crate) fn day(ms: u64, zone: &TimeZone) -> String {
     formatted(ms, zone, "%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
 }
 
-/// Writes the same with the year.
+/// Formats a wall-clock timestamp in milliseconds as year, month, day and time.
 pub(crate) fn date(ms: u64, zone: &TimeZone) -> String {
     formatted(ms, zone, "%Y-%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
 }

@@ -1,4 +1,4 @@
-//! `grayfin turn`: runs a command of whoever types it while a host is locked for that.
+//! `grayfin turn`: runs the user's command while a host is locked for it.
 
 mod process;
 
@@ -41,19 +41,19 @@ use crate::{
     config,
 };
 
-/// Between two questions whether the host is lent. Each one renews the request.
+/// The poll interval while waiting for the host to be lent. Each poll renews the request.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// Between two checks that the host is still lent, while the command runs.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Between two requests for a turn, at most: each has the cluster looked at closely.
+/// The maximum backoff between requests for a turn: each one triggers a full inspection of the cluster.
 const REQUEST_AGAIN_MAX: Duration = Duration::from_secs(30);
 
-/// For a turn that is given up to be over, or to be lent after all.
+/// How long to wait for an abandoned turn to end, or to be lent after all.
 const GIVE_UP_MAX: Duration = Duration::from_secs(60);
 
-/// For the coordinators to come back after the command, which may have rebooted them.
+/// How long to wait for the coordinators after the command, which may have rebooted them.
 const GIVE_BACK_MAX: Duration = Duration::from_mins(15);
 
 #[derive(Debug, Clone, Args)]
@@ -80,11 +80,11 @@ struct TurnContext<'a> {
     output: Output,
     turn: &'a MaintenanceTurn,
     until: Instant,
-    /// What was last said to be waited for.
+    /// The code of the last wait reason printed.
     said: Option<Code>,
 }
 
-/// Takes the turn, runs the command, and gives the turn back if the command has provably ended.
+/// Takes the turn, runs the command, and releases the turn if the command has provably finished.
 pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Result<Exit, Error> {
     let Some((program, arguments)) = asked.command.split_first() else {
         return end(client, &asked.host, output).await;
@@ -139,7 +139,7 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
     not_run
 }
 
-/// Says which machine runs the command. People expect it to be the host that they named.
+/// Prints which machine runs the command. Users expect it to be the host that they named.
 fn say_where(hosts: &[HostLine], turn: &MaintenanceTurn, output: Output) {
     let MaintenanceTurn { host, tool, boot_id, .. } = turn;
     let is_here = |line: &&HostLine| boot_id.is_some() && line.boot_id == *boot_id;
@@ -158,7 +158,7 @@ fn stays_taken(host: &HostId) -> String {
     format!("if the turn stays taken, `grayfin turn {host} --end` ends it")
 }
 
-/// Repeats a call while the coordinators cannot be reached.
+/// Retries a call on transient errors until the deadline.
 async fn patiently<T>(
     until: Instant,
     call: impl AsyncFn() -> Result<T, Error>,
@@ -172,7 +172,7 @@ async fn patiently<T>(
 }
 
 impl TurnContext<'_> {
-    /// Asks until the cluster is free and healthy. None after a signal.
+    /// Requests the turn, retrying until the cluster is free and healthy. `None` after a signal.
     async fn request(
         &mut self,
         request: &PlanRequest,
@@ -181,10 +181,10 @@ impl TurnContext<'_> {
         let (mut backoff, mut request_id) =
             (Backoff::starting_at(Duration::from_secs(1)), new_id());
         loop {
-            // A signal waits for the answer, so that a turn that has begun is withdrawn at once.
+            // A signal is handled only after the response, so that a turn that has begun is withdrawn immediately.
             let sent = plan::send(self.client, request, request_id.clone(), String::new()).await;
             let error = match sent {
-                // The same ID again: only the answer may be lost.
+                // Retry with the same ID: only the response may have been lost.
                 Err(error) if error.is_transient() => {
                     self.say_unreachable(&error);
                     error
@@ -244,7 +244,7 @@ impl TurnContext<'_> {
         })
     }
 
-    /// Waits until the host is lent, and the cluster can still spare it: the word of its agent may have come late.
+    /// Waits until the host is lent and the cluster can still spare it: its agent's report may have arrived late.
     async fn lent(&mut self, id: &RolloutId) -> Result<(), Error> {
         loop {
             let error = match self.obstacles(id).await {
@@ -266,7 +266,7 @@ impl TurnContext<'_> {
         }
     }
 
-    /// Returns what the command still waits for; none when it may run.
+    /// Returns what the command still waits for; `None` once it may run.
     async fn obstacles(&self, id: &RolloutId) -> Result<Option<Vec<Reason>>, Error> {
         let status = self.renew(id).await?;
         if status.stale {
@@ -295,14 +295,14 @@ impl TurnContext<'_> {
         self.client.document("RolloutStatus", READ_MAX, call).await
     }
 
-    /// Stays with the command to its end, whatever signals come.
+    /// Supervises the command until it exits, regardless of signals.
     async fn attend(
         &self,
         id: &RolloutId,
         process: Process,
         signals: &mut Signals,
     ) -> Result<Exit, Error> {
-        // The terminal is the command's now.
+        // The command owns the terminal from here on.
         self.client.quiet();
         let lost = Cell::new(false);
         let ended = tokio::select! {
@@ -312,7 +312,7 @@ impl TurnContext<'_> {
         let (exit, code) = ended.map_err(|e| {
             Error::from_chain(Exit::Internal, &e).hint(stays_taken(&self.turn.host))
         })?;
-        // Whoever reads only the exit code must not take these cases for a success.
+        // A caller that checks only the exit code must not mistake these cases for success.
         let failed = Exit::OfCommand(code.max(1));
         if !exit.is_proof(&self.turn.tool) && !lost.get() {
             return Err(Error { exit: failed, ..self.in_doubt(exit) });
@@ -328,13 +328,14 @@ impl TurnContext<'_> {
 
     async fn watch(&self, id: &RolloutId, lost: &Cell<bool>) -> Infallible {
         loop {
-            // Coordinators that are away change nothing: the host stays lent.
+            // Unreachable coordinators change nothing: the host stays lent.
             drop(self.check_held(id, lost).await);
             sleep(WATCH_INTERVAL).await;
         }
     }
 
-    /// Says once if the turn no longer protects the command. That runs on: ending it half-way may do more harm.
+    /// Reports once if the turn no longer protects the command. The command keeps running: killing it half-way may do
+    /// more harm.
     async fn check_held(&self, id: &RolloutId, lost: &Cell<bool>) -> Result<(), Error> {
         let held = match self.renew(id).await {
             Ok(status) => status.stale || is_lent(&status) && !status.state.is_final(),
@@ -420,8 +421,8 @@ fn has_had_turn(status: &RolloutStatus) -> bool {
     })
 }
 
-/// Gives a host back that is lent, and withdraws the request for one that is not. A turn that has halted after its
-/// command goes on.
+/// Returns a lent host, or withdraws the request if it is not lent yet. A turn that has halted after its command
+/// resumes.
 async fn release(client: &Client, id: &RolloutId) -> Result<(), Error> {
     let until = Instant::now() + GIVE_UP_MAX;
     loop {
@@ -461,7 +462,7 @@ async fn end(client: &Client, host: &HostId, output: Output) -> Result<Exit, Err
     };
     let mut open: Vec<RolloutStatus> = show::rollouts(client).await?;
     open.retain(is_open);
-    // One that is lent under a broken lock comes before one that waits behind it.
+    // A turn that is lent under a broken lock takes precedence over one queued behind it.
     let first = open.into_iter().max_by_key(|it| (is_lent(it), it.started_ms));
     let Some(RolloutStatus { id, state, .. }) = first else {
         return Err(Error::refused(Code::NoSuchObject, format!("nobody has the turn of `{host}`"))

@@ -1,5 +1,5 @@
-//! `rollout watch`: a live view on a terminal; elsewhere every event once and in order, across failures of
-//! coordinators, until the final one.
+//! `rollout watch`: a live view on a terminal; elsewhere every event exactly once and in order, across coordinator
+//! failovers, until the final one.
 
 use std::{pin::pin, time::Duration};
 
@@ -31,22 +31,22 @@ use crate::{
     event_text::{describe_event, joined},
 };
 
-/// A stream that does not open in this time is tried at the next coordinator.
+/// The timeout for opening a stream; then the next coordinator is tried.
 const OPEN_MAX: Duration = Duration::from_secs(6);
 
-/// Between two rounds over all coordinators.
+/// The delay between two passes over all coordinators.
 const NEXT_ROUND: Duration = Duration::from_millis(500);
 
-/// After this time without a coordinator a person is told, and then every time again.
+/// The user is warned at this interval while no coordinator is reachable.
 const TELL_AFTER: Duration = Duration::from_secs(5);
 
-/// After this time a line says what the rollout still waits for, whatever else was told.
+/// After this long, a line repeats what the rollout still waits for, regardless of other output.
 const LINE_AGE: Duration = Duration::from_mins(1);
 
-/// What people are told when nobody answers.
+/// The warning shown when no coordinator responds.
 pub(super) const SILENCE: &str = "No coordinator answers. A host that is being upgraded comes up by itself; no other host is stopped. `grayfin coordinators` says how to start one.";
 
-/// An answer that takes longer is done without: events matter more.
+/// The timeout for a status query between events, which matter more.
 const NEWS_MAX: Duration = Duration::from_secs(2);
 
 /// Watches until the rollout ends; with `until_halt`, and always in a live view, until it halts.
@@ -97,7 +97,7 @@ pub(crate) async fn run(
     Ok(exit(state))
 }
 
-/// Returns the exit code that says how a rollout stood when the watching ended.
+/// Maps the rollout's last observed state to an exit code.
 const fn exit(state: RolloutState) -> Exit {
     match state {
         RolloutState::Succeeded => Exit::Done,
@@ -113,15 +113,15 @@ const fn exit(state: RolloutState) -> Exit {
     }
 }
 
-/// Returns when somebody presses CTRL-C.
+/// Resolves on CTRL-C.
 pub(super) async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
-        // It cannot be noticed here: the process ends by itself then.
+        // No handler could be installed, so the signal terminates the process by default.
         std::future::pending::<()>().await;
     }
 }
 
-/// Says to somebody who pressed CTRL-C what became of the rollout: nothing.
+/// The message after CTRL-C: the rollout is unaffected.
 fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
     let stays = match state {
         Some(RolloutState::Paused) => "stays paused",
@@ -133,7 +133,7 @@ fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
     )
 }
 
-/// Tells whether a rollout is halted and nobody is at work on it any more.
+/// Whether a rollout is halted with no work still in progress.
 fn is_halted(status: &RolloutStatus) -> bool {
     let standing = status.situation.as_ref().map(|now| now.standing);
     status.state == RolloutState::Halted && standing.is_none_or(|it| it == RolloutHealth::Halted)
@@ -147,7 +147,7 @@ struct EventReader<'a> {
     alone_since: Option<Instant>,
     learned: bool,
     until_halt: bool,
-    /// What the last event about the state said; none before the first one that is read.
+    /// The state from the last state event; `None` until one is read.
     state: Option<RolloutState>,
     shown: EventFormat,
 }
@@ -171,7 +171,7 @@ impl EventReader<'_> {
         }
     }
 
-    /// Asks who else is there, once: the one that is watched may be gone a moment later.
+    /// Discovers the other coordinators, once: the current one may fail a moment later.
     async fn learn(&mut self, address: &str) {
         if self.learned {
             return;
@@ -184,7 +184,7 @@ impl EventReader<'_> {
         }
     }
 
-    /// Opens a stream. The inner error is one that another coordinator may not have.
+    /// Opens a stream. The inner error may be specific to this coordinator.
     async fn open(&self, address: &str) -> Result<Result<Streaming<Document>, String>, Error> {
         let mut operator = self.client.to(address)?;
         let request = WatchRequest { rollout: self.id.to_string(), from: self.next };
@@ -195,13 +195,14 @@ impl EventReader<'_> {
                 Some(code @ (Code::BadRequest | Code::NotAllowed)) => {
                     Err(Error::refused(code, status.message()))
                 }
-                // A coordinator that has just come back may not know it yet; the leader decides.
+                // A coordinator that has just restarted may not know the rollout yet; the leader decides.
                 Some(Code::NoSuchObject) => {
                     self.now().await?;
                     Ok(Err("does not know this rollout yet".to_owned()))
                 }
                 Some(_) | None => {
-                    // Waiting does not mend a wrong address or certificate. The usual question says what does.
+                    // Waiting does not fix a wrong address or certificate. A regular query returns the error with its
+                    // remedy.
                     let lasts = ConnectError::find(&status).is_some_and(ConnectError::lasts);
                     if lasts && !self.learned {
                         show::rollout(self.client, Some(&self.id)).await?;
@@ -212,7 +213,7 @@ impl EventReader<'_> {
         }
     }
 
-    /// Follows a stream to its end. None if it broke off before the final event.
+    /// Reads a stream to its end. `None` if it broke off before the final event.
     async fn follow(
         &mut self,
         mut stream: Streaming<Document>,
@@ -240,7 +241,7 @@ impl EventReader<'_> {
                 continue;
             }
             if event.seq.0 > self.next {
-                // A hole: the stream is not to be trusted, another one begins where we are.
+                // A gap in the sequence: drop this stream, and resume from `next` on a new one.
                 return Ok(None);
             }
             self.next = event.seq.next().0;
@@ -254,16 +255,16 @@ impl EventReader<'_> {
         }
     }
 
-    /// Says now and then what is still waited for. Returns whether the rollout is halted and that ends the
-    /// watching. What cannot be had now is asked for again later.
+    /// Periodically prints what the rollout still waits for. Returns whether it is halted and that ends the watch. A
+    /// failed query is retried later.
     async fn stands(&mut self) -> Result<bool, Error> {
-        // Whoever begins in the middle has not read that it halted before.
+        // A watcher that starts mid-stream has not seen an earlier halt event.
         let ends = self.until_halt && matches!(self.state, None | Some(RolloutState::Halted));
         if !ends && !self.shown.is_old() {
             return Ok(false);
         }
         let asked = timeout(NEWS_MAX, show::rollout(self.client, Some(&self.id))).await;
-        // One that knows of events which are still to be shown would mislead.
+        // A status that is ahead of the events shown so far would mislead.
         let status = asked.ok().and_then(Result::ok);
         let status = status.filter(|status| status.last_seq.next().0 == self.next && !status.stale);
         if ends && status.as_ref().is_some_and(is_halted) {
@@ -275,15 +276,15 @@ impl EventReader<'_> {
         Ok(false)
     }
 
-    /// A stream that ended without a final event: it had been seen before (`--from` beyond it), or
-    /// the coordinator stopped.
+    /// Handles a stream that ended without a final event: either `--from` is beyond that event, or the coordinator
+    /// stopped.
     async fn may_be_over(&self) -> Result<Option<RolloutState>, Error> {
         let status = self.now().await?;
         let over = status.filter(|it| it.state.is_final() && it.last_seq.0 < self.next);
         Ok(over.map(|status| status.state))
     }
 
-    /// Asks how the rollout stands. None if nobody can say that now: another coordinator is about to lead.
+    /// Fetches the rollout's status. `None` on a transient error, such as during a leader election.
     async fn now(&self) -> Result<Option<RolloutStatus>, Error> {
         match show::rollout(self.client, Some(&self.id)).await {
             Ok(status) => Ok(Some(status)),
@@ -305,9 +306,9 @@ impl EventReader<'_> {
 struct EventFormat {
     output: Output,
     zone: TimeZone,
-    /// When somebody was last told, or asked for, what is waited for.
+    /// When the wait reason was last printed or queried.
     told: Instant,
-    /// What was last said of the canary: some of what is recorded of it makes no difference to people.
+    /// The last canary text printed, to deduplicate events that read the same.
     canary: String,
 }
 
@@ -332,12 +333,12 @@ impl EventFormat {
         self.output.result(&format!("{}\n", event_line(event, &self.zone)))
     }
 
-    /// Tells whether it is time to ask how far the rollout is.
+    /// Whether it is time to query the rollout's progress.
     fn is_old(&self) -> bool {
         !self.output.json && !self.output.quiet && self.told.elapsed() >= LINE_AGE
     }
 
-    /// Says how far what is waited for is, if that is known.
+    /// Prints the progress of the current wait, if known.
     fn news(&mut self, status: Option<&RolloutStatus>) -> Result<(), Error> {
         self.told = Instant::now();
         let Some(status) = status else { return Ok(()) };
@@ -349,27 +350,27 @@ impl EventFormat {
     }
 }
 
-/// Between two questions, and between two drawings while an answer is awaited.
+/// The interval between polls, and between redraws while a response is pending.
 const NEXT_DRAWING: Duration = Duration::from_secs(1);
 
-/// So many hosts have a row at the end, however small the terminal is: it may scroll then.
+/// The final view has rows for at least this many hosts, even if the terminal then scrolls.
 const HOSTS_AT_END: usize = 10;
 
-/// A failover takes some seconds. After this time without an answer a person is told.
+/// A failover takes a few seconds. The user is warned after this long without a response.
 const SILENT: Duration = Duration::from_secs(5);
 
 /// A status that the live view can draw.
 pub(crate) trait WatchTarget {
-    /// What it is, for people.
+    /// Its display name.
     const NAME: &'static str;
 
-    /// Draws it for a terminal of this size; the answer came so long ago. What is said at its end is not cut.
+    /// Draws it for a terminal of this size; `silent` is the age of the response. The final view is not truncated.
     fn draw(&self, size: TerminalSize, silent: Duration) -> Text;
 
-    /// How the program ends, if there is nothing more to be seen.
+    /// The exit code, if there is nothing more to watch.
     fn end(&self) -> Option<Exit>;
 
-    /// What somebody is told who pressed CTRL-C.
+    /// The message shown after CTRL-C.
     fn parting(&self) -> String;
 }
 
@@ -383,7 +384,7 @@ async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exi
     follow(ask, output).await
 }
 
-/// Asks again and again, and draws each answer over the one before.
+/// Polls, and draws each response over the previous one.
 pub(crate) async fn follow<S: WatchTarget>(
     ask: impl AsyncFn() -> Result<S, Error>,
     output: Output,
@@ -423,14 +424,14 @@ pub(crate) async fn follow<S: WatchTarget>(
         };
         match answer {
             Ok(answer) => (seen, heard) = (answer, Instant::now()),
-            // It is asked again: nothing ends because nobody answers here.
+            // Retry: an unreachable coordinator does not end the view.
             Err(error) if error.is_transient() => {}
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Draws it with what whoever watches should know.
+/// Draws the target with the live view's footer.
 fn draw<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text {
     if seen.end().is_some() {
         // The prompt comes below.
@@ -442,7 +443,7 @@ fn draw<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text 
         foot.paragraph(Tone::Wait, "", SILENCE, size.columns.saturating_sub(1).min(WIDTH));
     }
     foot.line(Tone::Faint, format!("CTRL-C ends this view, not the {}.", S::NAME));
-    // The last line is the cursor's, and one stands between the two.
+    // Reserve one line for the cursor, and one between body and footer.
     let rows = size.rows.saturating_sub(foot.height() + 2);
     let mut text = seen.draw(TerminalSize { rows, ..size }, silent);
     text.keep(rows);
@@ -480,7 +481,7 @@ impl WatchTarget for RolloutStatus {
     }
 
     fn end(&self) -> Option<Exit> {
-        // A coordinator that does not lead may not know yet that somebody had it go on.
+        // A follower may not know yet that the rollout was resumed.
         let over = self.state.is_final() || is_halted(self) && !self.stale;
         over.then(|| exit(self.state))
     }
@@ -490,12 +491,12 @@ impl WatchTarget for RolloutStatus {
     }
 }
 
-/// Writes an event as one line without its end.
+/// Formats an event as one line, without a newline.
 pub(crate) fn event_line(event: &Event, zone: &TimeZone) -> String {
     format!("{} {:>4}  {}", clock(event.at_ms, zone), event.seq.0, describe_event(event))
 }
 
-/// Writes what a rollout still waits for, or why it is still halted, as a line between events.
+/// Formats what a rollout still waits for, or why it is still halted, as a line between events.
 pub(crate) fn still(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -> String {
     let is_halted = now.standing == RolloutHealth::Halted;
     let since_ms = status.waiting_since_ms;
@@ -514,7 +515,7 @@ pub(crate) fn still(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -
     format!("{} {:>4}  {stands}: {}{help}", clock(now.at_ms, zone), "", joined(&now.waits))
 }
 
-/// Tells whether an event is worth a line to somebody who wants few.
+/// Whether an event is shown with `--quiet`.
 fn is_major(body: &EventBody) -> bool {
     matches!(
         body,

@@ -1,4 +1,4 @@
-//! What is declared of a fleet: settings, freezes, and the windows that follow from them.
+//! A fleet's declared settings and freezes, and the resulting maintenance windows.
 
 use std::path::Path;
 
@@ -82,7 +82,7 @@ pub(super) async fn apply(client: &Client, file: &Path, output: Output) -> Resul
     show(client, output).await
 }
 
-/// Makes the request to apply settings. No coordinator would take one that is too large.
+/// Builds the request to apply settings. Fails if it exceeds the coordinators' size limit.
 fn to_apply(file: &Path, settings: &FleetConfig) -> Result<FleetSettings, Error> {
     let settings = Some(documents::wrap(settings));
     let request = FleetSettings { request_id: new_id(), settings };
@@ -107,14 +107,14 @@ pub(super) async fn show(client: &Client, output: Output) -> Result<Exit, Error>
     Ok(Exit::Done)
 }
 
-/// Asks what is declared, and what follows from it.
+/// Fetches the declared settings and their current effect.
 pub(super) async fn fetch_overview(client: &Client) -> Result<FleetOverview, Error> {
     client
         .document("FleetShown", READ_MAX, async |channel| service(channel).show(Empty {}).await)
         .await
 }
 
-/// Runs a verb of `freeze`.
+/// Runs a `freeze` subcommand.
 pub(crate) async fn freeze(
     client: &Client,
     verb: &FreezeCommand,
@@ -135,7 +135,7 @@ pub(crate) async fn freeze(
                 select: select.to_string(),
             };
             change(client, wish, "the freeze").await?;
-            // Its number is in the list, and so is whatever else is in force.
+            // The list shows the new freeze's number, and all other freezes in force.
             let shown = fetch_overview(client).await?;
             output.view(&shown.freezes, |width| frozen(&shown, width))?;
             let counts = |line: &ClusterLine| select.matches(&line.labels);
@@ -173,7 +173,7 @@ async fn change(client: &Client, wish: FreezeWish, what: &str) -> Result<(), Err
     accepted(answer, format!("{what} was refused"))
 }
 
-/// Runs a verb of `window`.
+/// Runs a `window` subcommand.
 pub(crate) async fn window(
     client: &Client,
     verb: &WindowCommand,
@@ -191,7 +191,7 @@ pub(crate) async fn window(
     Ok(Exit::Done)
 }
 
-/// Draws windows. Of one cluster alone there is room to say what its DolphinDB tells of the calendar.
+/// Draws the windows. For a single cluster, adds what its DolphinDB reports about the calendar.
 fn windows(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
     let mut text = draw_windows(lines, now_ms, zone, width);
     if let [ClusterLine { calendar, .. }] = lines
@@ -210,12 +210,12 @@ pub(crate) struct TimeArg {
 }
 
 impl TimeArg {
-    /// Reads when something begins.
+    /// Parses a start time.
     pub(super) fn start(text: &str) -> Result<Self, String> {
         Self::read(text, false, &TimeZone::system())
     }
 
-    /// Reads when something ends: a day that is named alone belongs to it.
+    /// Parses an end time; a bare date includes that whole day.
     pub(super) fn end(text: &str) -> Result<Self, String> {
         Self::read(text, true, &TimeZone::system())
     }
@@ -245,7 +245,7 @@ impl TimeArg {
     }
 }
 
-/// Draws what was declared, and what follows from it now.
+/// Draws the declared settings and their current effect.
 pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     match shown.applied_ms {
@@ -261,7 +261,7 @@ pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Tex
     let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
     for line in &shown.clusters {
         let hosts = if line.hosts == 0 {
-            // Somebody may have misspelt it, and its partner would not be protected.
+            // The name may be misspelt, which would leave its partner unprotected.
             "none yet".to_owned()
         } else if line.connected == line.hosts {
             line.hosts.to_string()
@@ -277,7 +277,7 @@ pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Tex
     }
     out.table(&rows, 3, width);
     for (cluster, declared) in &shown.settings.clusters {
-        // Each names the other.
+        // The relation is symmetric, so each pair is listed once.
         let partners: Vec<_> = declared.never_with.range::<ClusterId, _>(cluster..).collect();
         if !partners.is_empty() {
             let label = format!("{cluster} is never upgraded together with: ");
@@ -323,7 +323,7 @@ fn waves(out: &mut Text, strategy: &Strategy, width: usize) {
     out.table(&rows, 1, width);
 }
 
-/// Says which clusters a wave selects.
+/// Describes which clusters a wave selects.
 fn selected(wave: &Wave) -> String {
     let named: Vec<_> = wave.clusters.iter().collect();
     let which = match (wave.select.is_empty(), named.is_empty()) {
@@ -382,7 +382,7 @@ pub(crate) fn draw_windows(
         let tone = if line.window.open { Tone::Good } else { Tone::Plain };
         rows.push(TableRow::new(tone, [line.cluster.as_str(), &now(line, now_ms, zone)]));
         if let [_] = lines {
-            // The present one is in the first line.
+            // The current window is in the first row.
             let next = line.window.next.iter().skip(usize::from(line.window.open));
             rows.extend(
                 next.map(|span| TableRow::new(Tone::Plain, ["", &describe_span(span, zone)])),
@@ -393,7 +393,7 @@ pub(crate) fn draw_windows(
     out
 }
 
-/// Says when a cluster's hosts may be taken down.
+/// Describes when a cluster's hosts may be taken down.
 fn now(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
     match line.window.next.first() {
         _ if !line.window.open => line.window.text.clone(),

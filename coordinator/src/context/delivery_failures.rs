@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::notifiers::DeliveryError;
 
-/// Rollouts that are remembered.
+/// The maximum number of rollouts tracked.
 const ROLLOUTS_MAX: usize = 200;
 
 /// The last failure of each notifier, per rollout. A success clears it.
@@ -41,8 +41,8 @@ impl DeliveryFailures {
         }
     }
 
-    /// Says of a rollout what was not told, and why. What the site's program said may hold secrets: only operators read
-    /// that.
+    /// Describes a rollout's failed notifications. The output of the site's command may hold secrets, so only operators
+    /// see it.
     pub(crate) fn of(&self, rollout: &RolloutId, for_operator: bool) -> Vec<String> {
         let all = self.all();
         let ways = all.get(rollout).into_iter().flatten();

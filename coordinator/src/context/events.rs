@@ -1,5 +1,4 @@
-//! Events for many watchers: each event is read and encoded once, and only those are woken who follow its
-//! rollout.
+//! Event fan-out: each event is read and encoded once, and wakes only the subscribers of its rollout.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,13 +15,13 @@ use crate::{
     raft::{Error, Store},
 };
 
-/// Events that are kept for those who attach late or read slowly; older ones are read from the store.
+/// The number of events buffered for late or slow subscribers; older ones are read from the store.
 const KEPT_MAX: usize = 256;
 
-/// Their size; an event with a plan for a hundred hosts has 1 MiB.
+/// The buffer's size limit; an event with a plan for a hundred hosts takes 1 MiB.
 const KEPT_BYTES: usize = 4 << 20;
 
-/// The rollouts that are watched.
+/// The event feeds of all watched rollouts.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
     feeds: Mutex<BTreeMap<RolloutId, Arc<Feed>>>,
@@ -33,7 +32,7 @@ pub(crate) struct Feeds {
 struct Feed {
     rollout: RolloutId,
     kept: Mutex<EventBuffer>,
-    /// Counts what came, and who follows.
+    /// Counts updates; its receivers are the subscribers.
     news: watch::Sender<u64>,
 }
 
@@ -42,9 +41,9 @@ struct Feed {
 struct EventBuffer {
     events: VecDeque<(Seq, Document)>,
     bytes: usize,
-    /// The next one to be read.
+    /// The next sequence number to read.
     next: Seq,
-    /// It could not be read: each follower tries by itself, and is told what is wrong.
+    /// The last read failed: each subscriber queries the store directly, and gets the error itself.
     failed: bool,
 }
 
@@ -56,7 +55,7 @@ pub(crate) struct EventSubscriber {
 }
 
 impl Feeds {
-    /// Follows a rollout. The first one who does begins to read it for all.
+    /// Subscribes to a rollout. The first subscriber spawns the shared reader task.
     pub(crate) fn follow(
         &self,
         shared: &Arc<CoordinatorContext>,
@@ -81,7 +80,7 @@ impl Feeds {
         follower
     }
 
-    /// Forgets a feed that nobody follows any more. False if somebody does.
+    /// Removes a feed that has no subscribers. Returns false if it still has some.
     fn forget(&self, feed: &Feed) -> bool {
         let mut feeds = self.lock();
         let nobody = feed.news.receiver_count() == 0;
@@ -96,7 +95,7 @@ impl Feeds {
     }
 }
 
-/// Reads what is new for as long as somebody follows.
+/// Reads new events for as long as the feed has subscribers.
 async fn read_on(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
     let mut changes = shared.store.changes();
     loop {
@@ -125,13 +124,13 @@ impl Feed {
         self.kept.lock()
     }
 
-    /// Reads and encodes what is new. Returns whether there was anything to tell.
+    /// Reads and encodes new events. Returns whether subscribers must be woken.
     fn read_new(&self, store: &dyn Store) -> bool {
         let state = store.state();
         let known = state.rollouts.get(&self.rollout).map(|known| known.last_seq);
         drop(state);
         let mut next = self.lock().next;
-        // A rollout that was forgotten is told of, too: its followers end.
+        // Subscribers of an evicted rollout are woken too, so that they end.
         if known.is_some_and(|last| last < next) {
             return false;
         }
@@ -177,7 +176,8 @@ impl EventBuffer {
         }
     }
 
-    /// Returns events from a number on; none if the store has to be asked: for older ones than are kept.
+    /// Returns events from a sequence number on; `None` if the store must be queried, as for events older than the
+    /// buffer.
     fn from(&self, from: Seq, max: usize) -> Option<Vec<(Seq, Document)>> {
         if self.failed {
             return None;
@@ -189,18 +189,18 @@ impl EventBuffer {
 }
 
 impl EventSubscriber {
-    /// Everything that came until now is known.
+    /// Marks all updates so far as seen.
     pub(crate) fn mark(&mut self) {
         self.news.borrow_and_update();
     }
 
-    /// Waits until something came since.
+    /// Waits for an update that has not been seen.
     pub(crate) async fn changed(&mut self) {
         // The sender is part of the feed, so it cannot be gone.
         drop(self.news.changed().await);
     }
 
-    /// Returns events from a number on, in order; none where there is none yet.
+    /// Returns events from a sequence number on, in order; empty if there are none yet.
     pub(crate) fn events(
         &self,
         store: &dyn Store,

@@ -1,4 +1,4 @@
-//! The connected host agents, and what is sent to them until they answer.
+//! The connected host agents, and the requests that are resent to them until they respond.
 
 mod refusals;
 
@@ -28,31 +28,30 @@ use tonic::Status;
 pub use self::refusals::Refusals;
 use crate::raft::monotonic_ms;
 
-/// An order or promise request without an answer is sent again after this: the session is up, so
-/// either the host agent is slow or its answer could not be committed.
+/// An unanswered order or promise request is resent after this: the session is up, so either the host agent is slow or
+/// its response could not be committed.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
 
-/// A refused promise is asked for again after this; what stood in its way is mostly a lock that is
-/// about to be closed.
+/// A refused promise request is retried after this; the usual cause is a lock that is about to be closed.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// For each host agent, when all come back at once. A handshake, an enrolment and a first look take about half of
-/// that on one processor.
+/// The reconnect budget per host agent when all reconnect together. A handshake, an enrolment and a first probe take
+/// about half of it on one processor.
 const BACK_EACH: Duration = Duration::from_millis(1);
 
-/// The longest time over which they are spread: no rollout should wait longer for them.
+/// The longest window over which reconnects are spread: no rollout should wait longer for them.
 const BACK_MAX: Duration = Duration::from_secs(15);
 
-/// So many host agents are a large fleet. Answering a ping of each every two seconds would be most of a coordinator's
-/// work at rest, so they ask after [`SELDOM`]: in 15 s they notice that it hangs, and still find another leader within
-/// the 30 s for which a permit is waited for.
+/// The number of host agents that makes a large fleet. Answering a ping from each every two seconds would dominate an
+/// idle coordinator's work, so they ping after [`SELDOM`]: they detect a hung coordinator in 15 s, and still find
+/// another leader within the 30 s permit timeout.
 pub(crate) const LARGE_FLEET: usize = 500;
 const SELDOM: Duration = Duration::from_secs(12);
 
-/// Looks out of turn are not asked for more often: a look of a host costs its nodes some 10 ms.
+/// The minimum gap between expedited probes: probing a host costs its nodes some 10 ms.
 const HURRY_GAP: Duration = Duration::from_millis(50);
 
-/// What goes out on a session's stream. In boxes: an empty channel has room for 32 of them.
+/// The sender of a session's stream. Messages are boxed because even an empty channel allocates 32 slots.
 pub(crate) type Outgoing = mpsc::Sender<Result<Box<ToHost>, Status>>;
 
 /// Identifies a sent request, so that it is not resent too soon.
@@ -68,27 +67,27 @@ enum ResendKey {
 /// How often host agents are asked to probe.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeInterval {
-    /// Where nothing urgent is waited for.
+    /// The default, where nothing urgent is awaited.
     pub look_interval: Duration,
-    /// Where it is; never more than half of the time is spent looking.
+    /// The faster interval for clusters where something is; probing never takes more than half of the time.
     pub pace: BTreeMap<ClusterId, Duration>,
-    /// The last scan of each cluster's chunks that is known here: it need not be sent again.
+    /// The last known chunk scan of each cluster, which need not be sent again.
     pub scans: BTreeMap<ClusterId, u64>,
 }
 
-/// Something that was sent.
+/// A request that was sent.
 #[derive(Debug)]
 struct Sent {
     at: Instant,
     look: Option<ProbeDemand>,
-    /// How long a look took.
+    /// How long the probe took.
     took: Option<Duration>,
 }
 
 impl Sent {
-    /// Returns when a look may be asked for again out of turn: this one was answered, and as long as it took has
-    /// passed since. Waits of a few seconds lose half of the time between two looks, so it is short; a longer one
-    /// is looked at more seldom by its pace.
+    /// Returns when the next early probe may be requested: this one was answered, and the time it took has passed
+    /// again. A wait of a few seconds loses half a probe interval, so the gap is short; longer waits are probed less
+    /// often, by `pace`.
     fn rested_at(&self, pace: Duration) -> Option<Instant> {
         self.took.map(|took| self.at + pace.max(took * 2))
     }
@@ -97,7 +96,7 @@ impl Sent {
 /// The sending half of one host agent's session, with what was sent over it.
 #[derive(Debug)]
 struct Link {
-    /// Unique within this process; a session id is the host agent's word.
+    /// Unique within this process, unlike the session id, which the host agent chooses.
     serial: u64,
     out: Outgoing,
     /// Ends the session, with the reason for the host agent.
@@ -105,7 +104,7 @@ struct Link {
     /// Its host agent was told that it may work.
     works: bool,
     sent: BTreeMap<ResendKey, Sent>,
-    /// None where one that is needed came when all were taken.
+    /// `None` for a required host agent that connected while all slots were taken.
     seat: Option<OwnedSemaphorePermit>,
 }
 
@@ -114,7 +113,7 @@ struct Link {
 struct Inner {
     serial: u64,
     agent_sessions: HashMap<HostId, Link>,
-    /// Those to which something was sent that may have to be sent again.
+    /// Hosts with requests that may have to be resent.
     asked: BTreeSet<HostId>,
     hurry: BTreeSet<ClusterId>,
     hurried: BTreeMap<ClusterId, Instant>,
@@ -128,7 +127,7 @@ pub struct AgentSessions {
     hurrying: Notify,
 }
 
-/// A session's entry.
+/// The handle of a registered session.
 #[derive(Debug)]
 pub(crate) struct Registered {
     pub(crate) serial: u64,
@@ -146,7 +145,7 @@ struct HostRequests<'a> {
 }
 
 impl AgentSessions {
-    /// Serves so many host agents.
+    /// Creates a registry for at most `max` host agents.
     pub fn new(max: u32) -> Self {
         let seats = usize::try_from(max).unwrap_or(Semaphore::MAX_PERMITS);
         Self {
@@ -156,18 +155,18 @@ impl AgentSessions {
         }
     }
 
-    /// Takes a seat for a session, if there is one left.
+    /// Acquires a session slot, if one is free.
     pub(crate) fn acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.seats).try_acquire_owned().ok()
     }
 
-    /// Tells whether a host has a session.
+    /// Whether a host has a session.
     pub(crate) fn has(&self, host: &HostId) -> bool {
         self.lock().agent_sessions.contains_key(host)
     }
 
-    /// Registers a session; one that the host has already ends, and leaves it its seat. `works` says whether its host agent was
-    /// told that it may work.
+    /// Registers a session. An existing session of the host ends, and passes on its slot. `works` is whether the host
+    /// agent was told that it may work.
     pub(crate) fn add(
         &self,
         host: &HostId,
@@ -197,8 +196,7 @@ impl AgentSessions {
         }
     }
 
-    /// Something just happened in a cluster: its next looks are asked for without waiting for
-    /// their turn.
+    /// Requests a cluster's next probes ahead of schedule, because something just happened there.
     pub fn expedite(&self, cluster: &ClusterId) {
         self.lock().hurry.insert(cluster.clone());
         self.hurrying.notify_one();
@@ -209,7 +207,7 @@ impl AgentSessions {
         self.hurrying.notified().await;
     }
 
-    /// A host agent answered a look, at its own host or at the whole cluster.
+    /// Records that a host agent answered a probe of its own host or of the whole cluster.
     pub(crate) fn record_probe(&self, host: &HostId, cluster: &ClusterId, whole_cluster: bool) {
         let mut inner = self.lock();
         let Some(link) = inner.agent_sessions.get_mut(host) else { return };
@@ -221,7 +219,7 @@ impl AgentSessions {
         }
     }
 
-    /// Sends what is wanted and due. Returns when the next look is due out of turn, as far as that is known.
+    /// Sends the desired requests that are due. Returns when the next early probe is due, if known.
     pub fn send_due(
         &self,
         wanted: &DesiredRequests,
@@ -235,7 +233,7 @@ impl AgentSessions {
         let hurry = inner.take_hurry(now);
         let Inner { agent_sessions, asked, hurry: later, hurried, .. } = &mut *inner;
         let mut next = later.iter().filter_map(|it| Some(*hurried.get(it)? + HURRY_GAP)).min();
-        // Thousands of others are waiting for nothing.
+        // Visit only hosts with something to send: thousands of others are idle.
         let mut hosts: BTreeSet<HostId> = by_host.keys().map(|host| (*host).clone()).collect();
         hosts.append(asked);
         for cluster in &hurry {
@@ -274,7 +272,7 @@ impl AgentSessions {
             }
         }
         for host in stuck {
-            // It does not read what it is sent. A new session is sent all of it again.
+            // The host agent is not draining its stream. A new session is sent everything again.
             if let Some(link) = inner.agent_sessions.remove(&host) {
                 tracing::warn!(%host, "the host agent does not take what it is sent");
                 link.end(Status::resource_exhausted("the host agent does not read its session"));
@@ -283,15 +281,15 @@ impl AgentSessions {
         next
     }
 
-    /// Ends a host's session, so that its agent says hello again.
+    /// Ends a host's session, so that its agent repeats the hello.
     pub fn end(&self, host: &HostId, why: Status) {
         if let Some(link) = self.lock().agent_sessions.remove(host) {
             link.end(why);
         }
     }
 
-    /// Ends the sessions of those of these host agents that were told that they may work, and may not any more:
-    /// a hello that spoke of them has shown that a ledger was put back (S8). They say hello again, and are told.
+    /// Ends the sessions of those `hosts` that were told they may work, but whose ledger another agent's hello has
+    /// since shown to be restored from an older copy (S8). They learn this at their next hello.
     pub(crate) fn end_stale(&self, state: &State, hosts: impl IntoIterator<Item = HostId>) {
         let stale_ledger =
             |host: &HostId| state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_some());
@@ -321,8 +319,7 @@ impl AgentSessions {
 }
 
 impl Inner {
-    /// Takes the clusters whose next looks are asked for at once; those whose last looks are too
-    /// recent stay for the next round.
+    /// Takes the clusters to probe immediately; those probed too recently stay for the next round.
     fn take_hurry(&mut self, now: Instant) -> BTreeSet<ClusterId> {
         let hurried = &mut self.hurried;
         let ready = self
@@ -336,13 +333,13 @@ impl Inner {
     }
 }
 
-/// Returns within which time so many host agents should come back when all lose their sessions at once: a
-/// coordinator takes up some thousands in a second.
+/// Returns the window over which this many host agents should reconnect after all lose their sessions together: a
+/// coordinator accepts a few thousand per second.
 pub(crate) fn reconnect_window(hosts: usize) -> Duration {
     BACK_EACH.saturating_mul(u32::try_from(hosts).unwrap_or(u32::MAX)).min(BACK_MAX)
 }
 
-/// Returns after which time so many host agents should ask a silent coordinator whether it lives; zero for as usual.
+/// Returns the idle time after which this many host agents should ping a coordinator; zero for the default.
 pub(crate) const fn ping_after(hosts: usize) -> Duration {
     if hosts >= LARGE_FLEET { SELDOM } else { Duration::ZERO }
 }
@@ -366,7 +363,7 @@ fn by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
 
 impl Link {
     fn end(self, why: Status) {
-        // The session may have ended by itself in the same moment.
+        // The session may have just ended on its own.
         drop(self.end.send(why));
     }
 
@@ -442,8 +439,8 @@ impl Link {
         self.sent.retain(|key, _| !matches!(key, ResendKey::Temporary(..)) || kept.contains(key));
     }
 
-    /// Orders run one after the other, and a host agent remembers the last answer only: the next
-    /// one of a cluster is sent when the one before is answered.
+    /// Orders run sequentially, and a host agent remembers only its last response, so a cluster's next order is sent
+    /// only after the previous one is answered.
     fn orders(
         &mut self,
         orders: &[&PendingOrder],
@@ -492,17 +489,17 @@ impl Link {
     }
 }
 
-/// Makes a message for a host agent.
+/// Wraps a message for a host agent.
 pub(crate) fn to_host(message: Message) -> Box<ToHost> {
     Box::new(ToHost { message: Some(message) })
 }
 
-/// Makes the notice that reports up to a position are in the event log.
+/// Builds the acknowledgement that reports up to `position` are in the event log.
 pub(crate) fn committed(position: u64) -> Box<ToHost> {
     to_host(Message::Committed(v1::ReportsCommitted { position }))
 }
 
-/// Asks for a look. The scan of the chunks with this number is known here.
+/// Builds a probe request. `known_scan` is the chunk scan that this coordinator already has.
 fn observe(look: &ProbeDemand, known_scan: u64) -> Message {
     let list = look.list.as_ref();
     Message::Observe(v1::Observe {
@@ -517,13 +514,12 @@ fn observe(look: &ProbeDemand, known_scan: u64) -> Message {
     })
 }
 
-/// Asks a host agent for a look at its own host.
+/// Builds a request for a host agent to probe its own host.
 fn observe_host(cluster: &ClusterId) -> Message {
     let cluster = cluster.to_string();
     Message::Observe(v1::Observe { cluster, asked_ms: monotonic_ms(), ..v1::Observe::default() })
 }
 
-/// Asks for a promise.
 fn promise_request(wanted: &PendingPromise, authority: &Authority) -> Message {
     Message::Promise(v1::PromiseRequest {
         authority: Some(authority.clone()),
@@ -533,7 +529,7 @@ fn promise_request(wanted: &PendingPromise, authority: &Authority) -> Message {
     })
 }
 
-/// Asks for temporary settings of a host's controller.
+/// Builds a request for temporary settings of a host's controller.
 fn temporary(wanted: &DesiredSettings, authority: &Authority) -> Message {
     Message::Temporary(v1::TemporarySettings {
         authority: Some(authority.clone()),
@@ -542,7 +538,7 @@ fn temporary(wanted: &DesiredSettings, authority: &Authority) -> Message {
     })
 }
 
-/// Tells whether a promise was asked for before, and refused.
+/// Whether an earlier request for this promise was refused.
 fn was_refused(state: &State, wanted: &PendingPromise) -> bool {
     state.locks.values().filter(|lock| lock.token == wanted.token).any(|lock| {
         lock.promises.iter().any(|promise| {
@@ -553,7 +549,7 @@ fn was_refused(state: &State, wanted: &PendingPromise) -> bool {
     })
 }
 
-/// Makes an order; none if its rollout is gone, and with it the plan that it would carry.
+/// Builds an order; `None` if it carries the plan of a rollout that no longer exists.
 fn order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<v1::Order> {
     let order = &wanted.order;
     let document = match &order.body {
@@ -575,8 +571,8 @@ fn order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<
     })
 }
 
-/// What a host agent is told of a plan. An older one refuses a limit that it does not know, and this one is
-/// no business of theirs.
+/// The plan as sent to host agents. An older agent rejects an unknown policy limit, and agents do not need
+/// `stage_watch_ms`.
 fn told(plan: &Plan) -> Plan {
     let mut plan = plan.clone();
     plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;

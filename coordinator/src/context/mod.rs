@@ -28,41 +28,40 @@ use crate::{
     raft::{Leadership, Store, StoreRefusal, monotonic_ms},
 };
 
-/// A host agent that has lost its session finds the new leader in this time, once its turn has come.
+/// A host agent that has lost its session finds the new leader within this time, after its reconnect delay.
 const FINDS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Configuration, store, view and sessions: the state that all services of a coordinator share.
 #[derive(Debug)]
 pub struct CoordinatorContext {
-    /// The checked configuration.
+    /// The validated configuration.
     pub config: Config,
     /// The durable store.
     pub store: Arc<dyn Store>,
-    /// What is seen right now.
+    /// The current observations.
     pub view: SharedView,
     /// The connected host agents.
     pub agent_sessions: AgentSessions,
-    /// The host agents that are not let in.
+    /// The refused host agents.
     pub refusals: Refusals,
-    /// What watchers of events share.
+    /// The event feeds shared by watchers.
     pub(crate) feeds: Feeds,
-    /// Who waits for a deep look at a cluster.
+    /// The queue for deep probes of each cluster.
     pub(crate) turns: ProbeQueue,
-    /// Notices that did not go out.
+    /// Notifications that could not be delivered.
     pub(crate) unsent: DeliveryFailures,
-    /// When all hosts are looked at for somebody who asks how they are.
+    /// Rounds of on-demand quick probes of all hosts.
     pub(crate) rounds: ProbeRounds,
-    /// Held while a page or the metrics are made: however many look, they take one processor at most.
+    /// Held while a page or the metrics are rendered, so that any number of viewers use at most one processor.
     pub(crate) drawing: tokio::sync::Mutex<()>,
     /// The packages that were added.
     pub shelf: Arc<PackageStore>,
-    /// The term in which this coordinator drives: its lead is confirmed and recorded.
+    /// The term in which this coordinator drives: its leadership is confirmed and recorded.
     pub(crate) driving: watch::Sender<Option<Term>>,
     stopping: watch::Sender<bool>,
 }
 
 impl CoordinatorContext {
-    /// Puts the parts together.
     pub fn new(config: Config, store: Arc<dyn Store>) -> Arc<Self> {
         Arc::new(Self {
             shelf: Arc::new(PackageStore::new(&config)),
@@ -81,19 +80,19 @@ impl CoordinatorContext {
         })
     }
 
-    /// Returns who leads, as far as is known.
+    /// Returns the current leadership, as far as is known.
     pub fn leadership(&self) -> Leadership {
         self.store.leadership().borrow().clone()
     }
 
-    /// Tells whether this coordinator drives: it leads, as far as it knows, and its lead was
-    /// confirmed and recorded in this term.
+    /// Whether this coordinator drives: it is the leader as far as it knows, and its leadership was confirmed and
+    /// recorded in this term.
     pub fn drives(&self) -> bool {
         let leadership = self.leadership();
         leadership.leads && *self.driving.borrow() == Some(leadership.term)
     }
 
-    /// Sends somebody to the coordinator that leads, as far as that is known.
+    /// Builds the status that redirects a client to the leader, if one is known.
     pub(crate) fn sent_on(&self) -> Status {
         let leader = self.leadership().leader.filter(|(id, _)| *id != self.store.id());
         auth::refused(&StoreRefusal::NotLeader { leader })
@@ -102,14 +101,13 @@ impl CoordinatorContext {
     /// Returns what orders and promise requests carry (S2).
     pub fn authority(&self) -> Authority {
         let state = self.store.state();
-        // Not the newest term that was heard of: that may be another coordinator's already.
+        // Not the newest known term: that may already be another coordinator's.
         let term = (*self.driving.borrow()).unwrap_or_else(|| self.leadership().term);
         Authority { group: state.group.clone(), incarnation: state.incarnation.0, term: term.0 }
     }
 
-    /// Says that it is not known yet whether a host's agent runs: each has to come back to a coordinator that has just
-    /// taken the lead. None where it was seen since, or had the time, or was declared dead before. Only the leader may
-    /// be asked.
+    /// Explains that it is not known yet whether a host's agent runs: every agent must first reconnect to a new leader.
+    /// `None` if the agent was seen since, had enough time, or was declared dead before. Call only on the leader.
     pub(crate) fn awaits(&self, host: &HostId) -> Option<String> {
         let state = self.store.state();
         if state.hosts.get(host)?.gone.is_some() {
@@ -130,22 +128,22 @@ impl CoordinatorContext {
         })
     }
 
-    /// Tells whether a notice about a rollout did not go out.
+    /// Whether a notification about a rollout could not be delivered.
     pub fn has_unsent(&self, rollout: &RolloutId) -> bool {
         !self.unsent.of(rollout, false).is_empty()
     }
 
-    /// Tells everybody to end.
+    /// Signals shutdown to all tasks.
     pub fn stop(&self) {
         self.stopping.send_replace(true);
     }
 
-    /// Becomes true when everybody is to end.
+    /// Becomes true at shutdown.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.subscribe()
     }
 
-    /// Waits until everybody is to end.
+    /// Waits for the shutdown signal.
     pub async fn stopped(&self) {
         // The sender is part of `self`, so it cannot be gone.
         drop(self.stopping.subscribe().wait_for(|stopping| *stopping).await);

@@ -26,17 +26,17 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::{self, Config};
 
-/// An upload that nobody has gone on with for so long is given up.
+/// An upload that has been idle for this long is discarded.
 const GIVEN_UP_AFTER: Duration = Duration::from_hours(7 * 24);
 
-/// So old is a file at least that goes because no package of its name was ever seen here: a coordinator that
-/// has just started may not have heard of the newest ones yet.
+/// The minimum age before a file that matches no known package is removed: a coordinator that has just started may not
+/// know the newest packages yet.
 const STRAY_AFTER: Duration = Duration::from_hours(24);
 
-/// Behind the name of a package that is on its way.
+/// The suffix of a partially transferred package.
 const PART: &str = ".part";
 
-/// Why a package cannot be kept.
+/// Why a package cannot be stored.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -48,7 +48,7 @@ pub enum Error {
     )]
     TooLarge {
         bytes: u64,
-        /// What is allowed.
+        /// The limit.
         max: u64,
     },
     #[error(
@@ -59,41 +59,41 @@ pub enum Error {
         text::bytes(*floor)
     )]
     NoRoom {
-        /// The folder that the package was to go into.
+        /// The destination directory.
         folder: PathBuf,
-        /// Free now.
+        /// Bytes currently free.
         free: u64,
-        /// Still to come.
+        /// Bytes still to be received.
         needed: u64,
-        /// To stay free.
+        /// Bytes that must stay free.
         floor: u64,
     },
     #[error("this coordinator does not have `{0}`")]
     Missing(String),
-    /// All of it came, and it is another file.
+    /// The transfer is complete, but the digest does not match.
     #[error("what arrived as `{file}` has SHA-256 {found} and not {expected}: send it again")]
     Differs {
         /// Its name.
         file: String,
-        /// What arrived.
+        /// The actual digest.
         found: String,
-        /// What was to arrive.
+        /// The expected digest.
         expected: String,
     },
     #[error("{action} `{}` on the coordinator", path.display())]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// With what.
+        /// Its path.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         #[source]
         source: io::Error,
     },
 }
 
 impl Error {
-    /// Returns the code with a page of its own.
+    /// Returns the documented error code.
     pub fn code(&self) -> Code {
         match self {
             Self::Bad(_) | Self::TooLarge { .. } => Code::BadRequest,
@@ -106,7 +106,7 @@ impl Error {
         }
     }
 
-    /// Returns its words with those of its cause.
+    /// Returns the message together with its cause.
     pub fn describe(&self) -> String {
         let Self::Io { path, source, .. } = self else { return self.to_string() };
         let remedy = config::read_only_remedy(path, source).map(|remedy| format!(". {remedy}"));
@@ -118,24 +118,24 @@ impl Error {
     }
 }
 
-/// The folder of the packages that operators added.
+/// The directory of the packages that operators added.
 #[derive(Debug)]
 pub struct PackageStore {
     folder: PathBuf,
-    /// The site's own packages, as they lay there before packages were added by command.
+    /// The directory of packages that the site placed there manually.
     by_hand: Option<PathBuf>,
     package_bytes_max: u64,
     floor_bytes: u64,
-    /// How fast pieces are sent.
+    /// Limits the rate at which chunks are sent.
     pace: BandwidthLimiter,
-    /// One writes at a time.
+    /// Serializes writers.
     writing: Mutex<()>,
-    /// Why packages do not come, by file.
+    /// Fetch errors, by file name.
     troubles: Mutex<BTreeMap<String, String>>,
 }
 
 impl PackageStore {
-    /// Makes it for a coordinator. The folder is made when it is needed.
+    /// The directory is created on first use.
     pub fn new(config: &Config) -> Self {
         let folder = config.package_dir.as_ref().map(|dir| dir.join("added"));
         Self {
@@ -153,7 +153,7 @@ impl PackageStore {
         &self.folder
     }
 
-    /// Checks what was said of a package that is to come: its name leads nowhere, and it is not too large.
+    /// Validates the metadata of an incoming package: its name allows no path traversal, and it is not too large.
     pub fn check(&self, package: &PackageFile) -> Result<(), Error> {
         is_named(package)?;
         if package.bytes > self.package_bytes_max {
@@ -162,7 +162,7 @@ impl PackageStore {
         Ok(())
     }
 
-    /// Returns how much of a package is here, whole or on its way.
+    /// Returns how many bytes of a package are stored, whether complete or partial.
     pub fn received(&self, package: &PackageFile) -> u64 {
         if self.has(package) {
             return package.bytes;
@@ -171,12 +171,12 @@ impl PackageStore {
         if part > package.bytes { 0 } else { part }
     }
 
-    /// Tells whether a package is here, checked.
+    /// Whether a package is stored and verified.
     pub fn has(&self, package: &PackageFile) -> bool {
         fs::metadata(self.whole(package)).is_ok_and(|found| found.size() == package.bytes)
     }
 
-    /// Takes the next piece in; one without data only asks. Returns how much is there then.
+    /// Stores the next chunk; an empty one only queries. Returns the number of bytes stored so far.
     pub fn put(&self, package: &PackageFile, offset: u64, data: &[u8]) -> Result<u64, Error> {
         self.check(package)?;
         if data.len() > PIECE {
@@ -197,7 +197,7 @@ impl PackageStore {
         part.take(offset, data).map_err(Error::at("write", &path))
     }
 
-    /// Checks a package of which every piece has come. It stays what it is until [`Self::settle`].
+    /// Verifies the digest of a fully received package. It stays a partial file until [`Self::settle`].
     pub fn prove(&self, package: &PackageFile) -> Result<(), Error> {
         self.check(package)?;
         let _writing = lock(&self.writing);
@@ -217,13 +217,13 @@ impl PackageStore {
         if found == package.sha256 {
             return Ok(());
         }
-        // Nothing says which piece is wrong.
+        // There is no telling which chunk is corrupt.
         fs::remove_file(&path).map_err(Error::at("remove", &path))?;
         let (file, expected) = (package.file.clone(), package.sha256.clone());
         Err(Error::Differs { file, found, expected })
     }
 
-    /// Gives a proven package its name.
+    /// Renames a verified package to its final name.
     pub fn settle(&self, package: &PackageFile) -> Result<(), Error> {
         let _writing = lock(&self.writing);
         let (part, whole) = (self.part(package), self.whole(package));
@@ -235,8 +235,8 @@ impl PackageStore {
         Ok(())
     }
 
-    /// Reads a piece of `most` bytes at most. Also of a package that the site put into `package_dir` itself:
-    /// whoever asks checks its digest.
+    /// Reads a chunk of at most `most` bytes. Also serves a package that the site put into `package_dir` manually: the
+    /// caller checks its digest.
     pub fn read(&self, package: &PackageFile, offset: u64, most: usize) -> Result<Vec<u8>, Error> {
         is_named(package)?;
         let by_hand = self.by_hand.as_ref().map(|folder| folder.join(&package.file));
@@ -252,14 +252,13 @@ impl PackageStore {
         Ok(data)
     }
 
-    /// Reserves the time to send so many bytes. Returns how long it is before they may go, or before asking
-    /// again makes sense.
+    /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a retry makes sense.
     pub(crate) fn reserve(&self, now: Instant, bytes: usize) -> Result<Duration, Duration> {
         self.pace.reserve(now, bytes as u64)
     }
 
-    /// Removes packages that were there before and are not any more, and what nobody has gone on with.
-    /// Returns the names of those that it removed.
+    /// Deletes the files of packages that are in `before` but not in `now`, and abandoned files. Returns the deleted
+    /// names.
     pub fn tidy(
         &self,
         before: &BTreeMap<String, PackageRecord>,
@@ -273,7 +272,7 @@ impl PackageStore {
             let Ok(name) = entry.file_name().into_string() else { continue };
             let age = entry.metadata().and_then(|found| found.modified());
             let age = age.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
-            // Whoever sends a part may come back.
+            // A partial upload may be resumed.
             let patience = if name.ends_with(PART) { GIVEN_UP_AFTER } else { STRAY_AFTER };
             if !is_one_of(&name, now) && (is_one_of(&name, before) || age > patience) {
                 match fs::remove_file(entry.path()) {
@@ -285,7 +284,7 @@ impl PackageStore {
         removed
     }
 
-    /// Remembers why a package does not come; none if it does.
+    /// Records why a package cannot be fetched; `None` clears the error.
     pub(crate) fn problem(&self, file: &str, why: Option<String>) {
         let mut troubles = lock(&self.troubles);
         match why {
@@ -299,7 +298,7 @@ impl PackageStore {
         }
     }
 
-    /// Returns why a package does not come; empty if it does, or is here.
+    /// Returns why a package cannot be fetched; empty if it is being fetched, or is stored.
     pub(crate) fn record_problem(&self, package: &PackageFile) -> String {
         if self.has(package) {
             return String::new();
@@ -307,8 +306,8 @@ impl PackageStore {
         lock(&self.troubles).get(&package.file).cloned().unwrap_or_default()
     }
 
-    /// Returns where a package lies that is here, for whoever knows no size; none if its name or digest is
-    /// none. The file may be missing.
+    /// Returns the path of a package for callers that do not know its size; `None` if name or digest is invalid. The
+    /// file may be missing.
     pub(crate) fn whole_of(&self, file: &str, sha256: &str) -> Option<PathBuf> {
         let bytes = 1;
         let package = PackageFile { file: file.to_owned(), sha256: sha256.to_owned(), bytes };
@@ -341,7 +340,7 @@ impl PackageStore {
     }
 }
 
-/// Checks that a name leads nowhere, and that digest and size are some.
+/// Checks that the name allows no path traversal, and that digest and size are well-formed.
 fn is_named(package: &PackageFile) -> Result<(), Error> {
     if parse_name(&package.file).is_none() {
         let name = text::cut(&package.file).escape_default().to_string();
@@ -357,13 +356,13 @@ fn is_named(package: &PackageFile) -> Result<(), Error> {
     Ok(())
 }
 
-/// The name under which a package lies here.
+/// The file name under which a package is stored.
 fn name_of(file: &str, sha256: &str) -> String {
     let digits: String = sha256.chars().take(16).collect();
     format!("{file}.{digits}")
 }
 
-/// Tells whether a name is that of one of these packages, whole or not.
+/// Whether a file name belongs to one of these packages, complete or partial.
 fn is_one_of(name: &str, packages: &BTreeMap<String, PackageRecord>) -> bool {
     let name = name.strip_suffix(PART).unwrap_or(name);
     packages.iter().any(|(file, added)| name_of(file, &added.sha256) == name)
@@ -380,19 +379,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock()
 }
 
-/// So much may be on its way to all hosts together. On a slow line more would hold up the pings behind it, and the
-/// host agents would lose their connections.
+/// The maximum bytes in flight to all hosts together. On a slow link, more would delay the pings queued behind them,
+/// and the host agents would lose their connections.
 const UNDER_WAY: usize = 2 << 20;
 
-/// A smaller piece is more work than it is worth.
+/// Smaller chunks are not worth their overhead.
 const PIECE_MIN: usize = 32 << 10;
 
-/// Returns how large a piece may be where so many hosts may fetch at the same time.
+/// Returns the chunk size when this many hosts may fetch concurrently.
 pub(crate) fn piece_for(hosts: usize) -> usize {
     (UNDER_WAY / hosts.max(1)).clamp(PIECE_MIN, PIECE)
 }
 
-/// Who would have to wait longer comes again: a call that is open costs both sides more than a new one.
+/// A caller that would wait longer must retry instead: an open call costs both sides more than a new one.
 const LINE_MAX: Duration = Duration::from_secs(3);
 
 /// Limits the rate at which packages are sent.
@@ -403,13 +402,12 @@ pub(crate) struct BandwidthLimiter {
 }
 
 impl BandwidthLimiter {
-    /// Makes one; 0 bytes a second is no limit.
+    /// A rate of 0 means no limit.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second, free_at: Mutex::default() }
     }
 
-    /// Reserves the time for so many bytes. Returns how long it is before they may go, or before asking again
-    /// makes sense.
+    /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a retry makes sense.
     fn reserve(&self, now: Instant, bytes: u64) -> Result<Duration, Duration> {
         if self.bytes_per_second == 0 {
             return Ok(Duration::ZERO);

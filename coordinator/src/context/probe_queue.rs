@@ -12,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::raft::monotonic_ms;
 
-/// Between the beginnings of two rounds of quick looks: each look costs the database's hosts something.
+/// The minimum gap between the starts of two rounds of quick probes: each probe puts load on the database hosts.
 const ROUND_GAP_MS: u64 = 200;
 
 /// Tokio's mutex is fair, so it serves as a queue.
@@ -36,7 +36,7 @@ pub(crate) struct QueueGuard {
 }
 
 impl ProbeQueue {
-    /// Waits until it is this person's turn to have a cluster looked at.
+    /// Waits for this user's turn to probe a cluster.
     pub(crate) async fn take(&self, cluster: &ClusterId, person: &str) -> QueueGuard {
         let of_person = self.line(cluster, Some(person)).lock_owned().await;
         let of_cluster = self.line(cluster, None).lock_owned().await;
@@ -45,7 +45,7 @@ impl ProbeQueue {
 
     fn line(&self, cluster: &ClusterId, person: Option<&str>) -> Arc<FifoQueue> {
         let mut lines = self.lines.lock();
-        // Nobody stands in these any more.
+        // Drop unused queues.
         lines.retain(|_, line| line.strong_count() > 0);
         let line = lines.entry((cluster.clone(), person.map(str::to_owned))).or_default();
         line.upgrade().unwrap_or_else(|| {
@@ -59,7 +59,7 @@ impl ProbeQueue {
 /// Coalesces requests for a quick probe of all hosts into shared rounds.
 #[derive(Debug, Default)]
 pub(crate) struct ProbeRounds {
-    /// When the last one began, by the monotonic clock.
+    /// When the last round began, by the monotonic clock.
     last_ms: tokio::sync::Mutex<u64>,
 }
 

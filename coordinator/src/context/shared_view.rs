@@ -12,39 +12,39 @@ pub struct SharedView {
 }
 
 impl SharedView {
-    /// Changes the view and wakes whoever waits for something to be seen.
+    /// Changes the view and wakes all waiters.
     pub fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
         let out = change(&mut self.lock());
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
         out
     }
 
-    /// Changes the view, and wakes whoever waits if the change says that it matters to anybody: thousands of
-    /// host agents tell every few seconds that all is as it was.
+    /// Changes the view, and wakes waiters only if `change` returns true: thousands of host agents report every few
+    /// seconds that nothing has changed.
     pub fn notice(&self, change: impl FnOnce(&mut View) -> bool) {
         if change(&mut self.lock()) {
             self.changes.send_modify(|count| *count = count.wrapping_add(1));
         }
     }
 
-    /// Changes the view without waking anybody: what time alone changes is looked at by the driver
-    /// in the same breath.
+    /// Changes the view without waking waiters: for changes caused by time alone, which the driver evaluates in the
+    /// same pass.
     pub fn update_silently<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
         change(&mut self.lock())
     }
 
-    /// Reads the view. Nobody can change it meanwhile, so `look` should be quick.
+    /// Reads the view under its lock, so `look` should be quick.
     pub fn read<T>(&self, look: impl FnOnce(&View) -> T) -> T {
         look(&self.lock())
     }
 
-    /// Fires after each [`SharedView::update`], and after each [`SharedView::notice`] that matters.
+    /// Fires after each [`SharedView::update`], and after each [`SharedView::notice`] that reports a change.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, View> {
-        // Whoever panicked in between left at worst an older observation behind.
+        // A panic under the lock leaves at worst a stale observation behind.
         self.view.lock()
     }
 }

@@ -1,4 +1,4 @@
-//! The group of coordinators, for operators: who is there, and changes.
+//! The coordinator group for operators: membership status and changes.
 
 pub mod service;
 
@@ -26,7 +26,7 @@ use crate::{
     raft::{Member, MembershipChange, Store, StoreRefusal, is_restored},
 };
 
-/// Fails unless this coordinator leads, confirmed now, and drives.
+/// Fails unless this coordinator is the confirmed leader, and drives.
 pub(crate) async fn must_lead(shared: &CoordinatorContext) -> Result<(), Status> {
     let Err(why) = leads(shared).await else { return Ok(()) };
     if matches!(why, StoreRefusal::NoQuorum | StoreRefusal::NotLeader { leader: None })
@@ -37,20 +37,20 @@ pub(crate) async fn must_lead(shared: &CoordinatorContext) -> Result<(), Status>
     Err(auth::refused(&why))
 }
 
-/// Confirms that this coordinator leads and drives.
+/// Confirms that this coordinator is the leader and drives.
 pub(crate) async fn leads(shared: &CoordinatorContext) -> Result<(), StoreRefusal> {
     shared.store.linearizable().await?;
-    // It may lead and not be ready: it drives only after its lead was recorded.
+    // A leader may not be ready yet: it drives only after its leadership was recorded.
     if shared.drives() { Ok(()) } else { Err(StoreRefusal::NotLeader { leader: None }) }
 }
 
-/// A change waits for a newcomer to catch up, a minute at most, and then for two majorities.
+/// A change waits up to a minute for a new member to catch up, and then for two quorums.
 pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(90);
 
 /// The longest address that is stored.
 const ADDRESS_MAX: usize = 4_096;
 
-/// Describes the group as it is seen from here.
+/// Describes the group as this coordinator sees it.
 pub(crate) async fn describe(shared: &CoordinatorContext) -> CoordinatorsAnswer {
     let members = shared.store.members();
     let (confirmed, reached) = tokio::join!(
@@ -85,7 +85,7 @@ pub(crate) async fn describe(shared: &CoordinatorContext) -> CoordinatorsAnswer 
         }
     };
     let coordinators: Vec<CoordinatorLine> = members.into_iter().map(line).collect();
-    // A diverged coordinator calls no election, so it remembers its last leader for ever.
+    // A diverged coordinator starts no election, so it remembers its last leader forever.
     let is_gone =
         |one: &CoordinatorLine| one.diverged || !one.reached && shared.store.is_diverged();
     let leader = leadership.leader.map(|(id, _)| id);
@@ -102,7 +102,7 @@ pub(crate) async fn describe(shared: &CoordinatorContext) -> CoordinatorsAnswer 
     }
 }
 
-/// Tells whether a member lacks the state that was restored before it was added. It may not know that itself.
+/// Whether a member lacks the state that was restored before it was added. It may not know that itself.
 fn is_diverged(own: &State, member: &Member, who: &Introduction) -> bool {
     let differs = match who.incarnation {
         // Without a group it may still be waiting for its snapshot.
@@ -112,7 +112,7 @@ fn is_diverged(own: &State, member: &Member, who: &Introduction) -> bool {
     who.diverged || is_restored(own.incarnation) && differs
 }
 
-/// Returns the ids of those that are diverged among members that were asked.
+/// Returns the ids of the probed members that are diverged.
 fn diverged_among(own: &State, members: &[Member], reached: &[MemberReachability]) -> Vec<u64> {
     let answer = |id| reached.iter().find(|reached| reached.id == id)?.who.as_ref();
     let diverged =
@@ -133,7 +133,7 @@ fn act(act: &GroupChangeRecord) -> CoordinatorsAct {
     }
 }
 
-/// Says why nobody leads: which coordinators are missing, or diverged; none if there is nothing to say.
+/// Explains why there is no leader: which coordinators are unreachable, or diverged. `None` if no cause is found.
 async fn missing(shared: &CoordinatorContext) -> Option<String> {
     let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
     if voters.len() < 2 {
@@ -162,7 +162,7 @@ async fn missing(shared: &CoordinatorContext) -> Option<String> {
     Some(format!("the coordinators have no majority: {missing}"))
 }
 
-/// Changes the group, step by step; a repeat goes on where the first one ended.
+/// Changes the group in steps; a retry resumes where the first attempt stopped.
 pub(crate) async fn change(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
@@ -174,7 +174,7 @@ pub(crate) async fn change(
         let why = format!("an address has {ADDRESS_MAX} bytes at most");
         return Err(auth::bad_request(&why));
     }
-    // Until a repair there may be nobody who can lead.
+    // Before a repair, there may be no possible leader.
     if wish.action() != CoordinatorsAction::Repair {
         must_lead(shared).await?;
     }
@@ -197,7 +197,7 @@ pub(crate) async fn change(
     }
 }
 
-/// Learner first, then voter: a newcomer that is still empty must not be counted on.
+/// Learner first, then voter: a new member that is still empty must not count towards the quorum.
 async fn add(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
@@ -258,8 +258,8 @@ fn check_newcomer(
     }
 }
 
-/// Copies the state of this coordinator to every member that is diverged. The log cannot record that, for there may be no
-/// leader; and nothing that the group has agreed on changes.
+/// Copies this coordinator's state to every diverged member. The log cannot record this, as there may be no leader;
+/// nothing that the group has committed changes.
 async fn repair(shared: &CoordinatorContext, by: auth::Operator) -> Result<(), StoreRefusal> {
     let (state, members) = (shared.store.state(), shared.store.members());
     if !is_restored(state.incarnation) {
@@ -277,7 +277,7 @@ async fn repair(shared: &CoordinatorContext, by: auth::Operator) -> Result<(), S
             certificate = by.certificate,
             "repair the state"
         );
-        // One that is repaired may be what the next one needs: a leader.
+        // Continue after a failure: a repaired member may make a leader possible, which the next one needs.
         outcome = outcome.and(shared.store.change(MembershipChange::Repair(id)).await);
     }
     outcome
@@ -329,7 +329,7 @@ async fn transfer(
 ) -> Result<(), StoreRefusal> {
     let own = shared.store.id();
     if is_handed_over(&shared.store.state(), own, &wish.request_id) {
-        // A repeat would go on from one to the next.
+        // Otherwise each retry would transfer the leadership again.
         return Ok(());
     }
     let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
@@ -338,7 +338,7 @@ async fn transfer(
     if let Some(id) = diverged_among(&shared.store.state(), &voters, &reached).first() {
         return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
-    // They elect one of them with this one silent, though it still votes.
+    // The others elect a leader while this one stays silent, though it still votes.
     if voters.len() < 2 || alive < voters.len() / 2 + 1 || alive < 2 {
         return Err(StoreRefusal::Group(format!(
             "nobody could take over: {alive} of {} coordinators answer",
@@ -350,8 +350,8 @@ async fn transfer(
     shared.store.change(MembershipChange::StepAside).await
 }
 
-/// Tells whether another coordinator has handed the lead over by this request. A hand-over is recorded first, and may
-/// fail then: the one that led still does.
+/// Whether another coordinator has already transferred the leadership for this request. A transfer is recorded first
+/// and may then fail, which leaves the old leader in place.
 fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
     let mut newest_first = state.coordinators.acts.iter().rev();
     let last = newest_first.find(|act| act.what == GroupAction::TransferLead);
@@ -360,7 +360,7 @@ fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
         && last.is_some_and(|act| act.id != own)
 }
 
-/// Every coordinator refuses it from then on, and host agents are told at their next hello.
+/// Revokes a certificate. Every coordinator refuses it from then on, and host agents learn of it at their next hello.
 async fn revoke(
     shared: &CoordinatorContext,
     mut wish: CoordinatorsRequest,
@@ -384,7 +384,7 @@ async fn revoke(
         ));
     }
     record(shared, wish, GroupAction::Revoke, by).await?;
-    // Some of these are read-only because of what the holder said.
+    // Some of these hosts are read-only because of what the certificate's holder reported.
     let state = shared.store.state();
     for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
         shared
@@ -394,7 +394,7 @@ async fn revoke(
     Ok(())
 }
 
-/// Brings the group's knowledge of this coordinator's address in line with its configuration.
+/// Updates this coordinator's address in the membership to match its configuration.
 pub(crate) async fn correct_address(shared: &CoordinatorContext) {
     let (id, address) = (shared.store.id(), shared.config.advertise.clone());
     let members = shared.store.members();
@@ -407,7 +407,7 @@ pub(crate) async fn correct_address(shared: &CoordinatorContext) {
     }
 }
 
-/// Returns a number that no coordinator of the group ever had.
+/// Returns an id that no coordinator of the group ever had.
 pub(crate) fn next_number(shared: &CoordinatorContext) -> u64 {
     let state = shared.store.state();
     let members = shared.store.members().into_iter().map(|member| member.id);
@@ -415,7 +415,7 @@ pub(crate) fn next_number(shared: &CoordinatorContext) -> u64 {
     members.chain(given).max().unwrap_or_default().saturating_add(1)
 }
 
-/// Who wished it and when is durable before it is done.
+/// Persists who requested a change and when, before it is carried out.
 async fn record(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
@@ -437,26 +437,26 @@ async fn record(
     if answer.accepted { Ok(()) } else { Err(StoreRefusal::Group(answer.why)) }
 }
 
-/// For the answer of a peer that lives: it needs no disk.
+/// The timeout for a live peer's response, which needs no disk I/O.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a member of the coordinator group responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReachability {
-    /// The member's number.
+    /// The member's id.
     pub id: u64,
-    /// Why not, if it did not.
+    /// The error, if it did not respond.
     pub silent: Option<String>,
-    /// What it said; none for the one that asked.
+    /// Its response; `None` for the probing coordinator itself.
     pub who: Option<Introduction>,
 }
 
-/// Returns the certificates that no coordinator may show any more.
+/// Returns the revoked certificates, which no coordinator may present.
 pub fn revoked(store: &dyn Store) -> Arc<BTreeSet<String>> {
     Arc::new(store.state().coordinators.revoked.clone())
 }
 
-/// Asks the coordinator at an address who it is. One whose certificate was revoked is not heard.
+/// Asks the coordinator at an address for its identity. A peer with a revoked certificate is rejected.
 pub async fn introduce(
     files: &certificate_files::TlsFiles,
     address: &str,
@@ -465,8 +465,8 @@ pub async fn introduce(
     ask(files, address, revoked).await.map_err(|refused| auth::describe_status(&refused))
 }
 
-/// Asks the coordinator at an address whether it takes this one for removed; returns its words if so. One whose
-/// certificate was revoked is not heard.
+/// Asks the coordinator at an address whether it considers this one removed, and returns its message if so. A peer with
+/// a revoked certificate is rejected.
 async fn refusal(
     files: &certificate_files::TlsFiles,
     address: &str,
@@ -497,7 +497,7 @@ async fn ask(
     }
 }
 
-/// Asks these members at the same time whether they are there; the answers come in the members' order.
+/// Probes these members concurrently. The results are sorted by id.
 pub async fn reach(
     files: &certificate_files::TlsFiles,
     store: &dyn Store,

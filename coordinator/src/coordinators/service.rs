@@ -1,4 +1,4 @@
-//! The called side: what other coordinators of the group may ask.
+//! The server side of the RPCs between the coordinators of a group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,10 +28,10 @@ use crate::{
     raft::{Member, NodeInfo, Raft, ReplicatedStore, Store, TypeConfig, is_restored, network},
 };
 
-/// The largest snapshot that is taken in; it is held in memory while it is installed.
+/// The largest snapshot accepted; it is held in memory while it is installed.
 const SNAPSHOT_MAX: usize = 1 << 30;
 
-/// A change of the group is known everywhere in this coordinator after milliseconds.
+/// The wait for a membership change to propagate within this coordinator, which takes milliseconds.
 const SETTLES_IN: Duration = Duration::from_secs(2);
 
 /// The `Group` service of this coordinator.
@@ -42,7 +42,7 @@ pub struct GroupService {
     instance: String,
     tls: certificate_files::TlsFiles,
     strangers: Arc<UnknownPeers>,
-    /// Who takes this coordinator for a member of a group that it does not know.
+    /// The peer that treats this coordinator as a member of a group unknown here.
     claimed_by: watch::Sender<Option<u64>>,
 }
 
@@ -53,7 +53,7 @@ impl fmt::Debug for GroupService {
 }
 
 impl GroupService {
-    /// Serves the engine of this store; `tls` is for asking the others about a stranger.
+    /// Serves this store's Raft engine; `tls` is for asking the other members about an unknown peer.
     pub fn new(store: &ReplicatedStore, tls: &certificate_files::TlsFiles) -> Self {
         Self {
             store: store.clone(),
@@ -65,13 +65,13 @@ impl GroupService {
         }
     }
 
-    /// Waits until it is clear that the state folder is an older copy, and says so. A coordinator alone in its group
-    /// leads that, and would answer operators from a state that is long past.
+    /// Waits until the state directory proves to be a stale copy, and returns the error message. A coordinator alone in
+    /// its group is its leader, and would answer operators from long outdated state.
     pub async fn is_old_copy(&self) -> String {
         let mut claims = self.claimed_by.subscribe();
         loop {
             let claim = claims.wait_for(Option::is_some).await.map_or(None, |claim| *claim);
-            // It may have added the caller just now.
+            // This coordinator may have just added the caller.
             tokio::time::sleep(SETTLES_IN).await;
             if let Some(id) = claim
                 && !self.store.members().iter().any(|member| member.id == id)
@@ -86,14 +86,14 @@ impl GroupService {
         }
     }
 
-    /// Asks the others whether the group began with a restore that is missing here. Once the beginning of the log is purged,
-    /// only they can tell. Call it before this coordinator first decides anything.
+    /// Asks the peers whether the group began with a restore that is missing here. Once the start of the log is purged,
+    /// only they can tell. Call this before the coordinator's first decision.
     pub async fn compare_with_peers(&self) {
         let state = self.store.state();
         if is_restored(state.incarnation) {
             return;
         }
-        // An older build names only its group. Members that descend from no restore all have the same one.
+        // An older build reports only its group. Members that descend from no restore all have the same one.
         let is_other =
             |group: &str| !group.is_empty() && !state.group.is_empty() && group != state.group;
         let reached = reach(&self.tls, &self.store, &self.store.members()).await;
@@ -106,8 +106,8 @@ impl GroupService {
         }
     }
 
-    /// A member that descends from a restore neither follows nor elects one that does not, whatever the majority says: a
-    /// snapshot of that one would destroy the only whole state.
+    /// A member that descends from a restore neither follows nor votes for one that does not, regardless of the
+    /// majority: that one's snapshot would destroy the only complete state.
     async fn check_incarnation(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
         let Some(theirs) = message.incarnation.map(Incarnation) else { return Ok(()) };
         let own = self.store.state().incarnation;
@@ -127,15 +127,15 @@ impl GroupService {
         Ok(())
     }
 
-    /// Lets in coordinators that were not removed, and returns the caller's id.
+    /// Admits coordinators that were not removed, and returns the caller's id.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let id = auth::coordinator(request)?;
         let removed = self.store.state().coordinators.removed.contains(&id);
         if removed { Err(self.refuse_removed(id)) } else { Ok(id) }
     }
 
-    /// Tells a removed coordinator to end, but only when it is out of the group. A removal is recorded before it
-    /// is done, and until then the vote of this coordinator may be needed for it.
+    /// Tells a removed coordinator to exit, but only once it is out of the membership. A removal is recorded before it
+    /// is carried out, and may need that coordinator's vote until then.
     fn refuse_removed(&self, id: u64) -> Status {
         let (kind, why) = if self.store.applied_members().contains(&id) {
             (tonic::Code::FailedPrecondition, "is being removed from the group")
@@ -145,8 +145,8 @@ impl GroupService {
         auth::status_with(Code::CoordinatorRefused, kind, &format!("coordinator {id} {why}"))
     }
 
-    /// Both ends must have the state folder that the group knows: a wiped voter under its old id may have
-    /// forgotten a vote or acknowledged entries.
+    /// Both sides must have the state directory that the group knows: a wiped voter under its old id may have lost a
+    /// vote or acknowledged entries.
     fn check_instances(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
         if message.to_instance != self.instance {
             return Err(Status::failed_precondition(format!(
@@ -177,8 +177,8 @@ impl GroupService {
         let own = self.store.id();
         let others: Vec<Member> = members.into_iter().filter(|member| member.id != own).collect();
         if others.is_empty() {
-            // It is alone in its group, and has not added the caller. That one knows this very folder, which no other
-            // group can have but one that it belonged to.
+            // This coordinator is alone in its group, and has not added the caller. Yet the caller knows this very
+            // state directory, so it is from a group that this one belonged to.
             self.claimed_by.send_replace(Some(caller));
             return Err(never_added(caller));
         }
@@ -187,7 +187,7 @@ impl GroupService {
     }
 }
 
-/// A message says in whose name it is sent; it must be the caller's.
+/// The sender named in a message's vote must be the caller.
 fn check_voice(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
     let named = vote.leader_id().node_id;
     if named == caller {
@@ -202,7 +202,7 @@ async fn head_of(stream: &mut Streaming<Sealed>) -> Result<Sealed, Status> {
     stream.message().await?.ok_or_else(|| Status::invalid_argument("a snapshot without a head"))
 }
 
-/// Reads the pieces of a snapshot that follow its head.
+/// Reads the chunks of a snapshot that follow its header.
 async fn rest_of(mut stream: Streaming<Sealed>) -> Result<Vec<u8>, Status> {
     let mut data = Vec::new();
     while let Some(piece) = stream.message().await? {
@@ -257,7 +257,7 @@ impl Group for GroupService {
         let _receiving = self.store.receiving();
         let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(rest_of(stream).await?)) };
         let outcome = self.raft.install_full_snapshot(vote, snapshot).await;
-        // Installing may have outlasted the election timeout: start that again. A failure shows in the next call.
+        // The install may have outlasted the election timeout, so reset the timer. A failure shows in the next call.
         drop(self.raft.append_entries(network::heartbeat(vote)).await);
         network::wrap(&outcome, &self.instance, &head.from_instance).map(Response::new)
     }
@@ -301,20 +301,20 @@ impl Group for GroupService {
     }
 }
 
-/// For one member's answer, from its memory.
+/// The timeout for one member's response, which comes from memory.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// How long the others' answer counts. A caller that was really added is known here soon after its first message.
+/// How long a verdict is cached. A caller that was really added is known here soon after its first message.
 const HOLDS_FOR: Duration = Duration::from_secs(10);
 
-/// Strangers that are remembered; more ask in vain until some are forgotten.
+/// The maximum number of cached verdicts; further unknown peers are refused until some expire.
 const KEPT: usize = 64;
 
 /// Whether the other members know a coordinator that this one does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PeerVerdict {
     Asking,
-    /// One of them knows it, or nobody could be asked.
+    /// Some member knows it, or none responded.
     Welcome,
     Refused,
 }
@@ -323,7 +323,7 @@ enum PeerVerdict {
 #[derive(Debug)]
 struct PeerLookup {
     pub(crate) files: certificate_files::TlsFiles,
-    /// Whoever shows one of these certificates is not heard.
+    /// A peer that presents one of these certificates is rejected.
     pub(crate) revoked: Arc<BTreeSet<String>>,
     others: Vec<Member>,
 }
@@ -335,8 +335,8 @@ struct UnknownPeers {
 }
 
 impl UnknownPeers {
-    /// Refuses a caller that the group never added. The first call only has the others asked: the engine
-    /// calls again before long, and must not wait.
+    /// Refuses a caller that the group never added. The first call only starts the lookup: the engine retries soon, and
+    /// must not block.
     fn check(self: &Arc<Self>, ask: PeerLookup, caller: u64, instance: &str) -> Result<(), Status> {
         let key = (caller, instance.to_owned());
         let mut verdicts = self.lock();
@@ -375,8 +375,8 @@ fn never_added(caller: u64) -> Status {
 }
 
 impl PeerLookup {
-    /// Asks all at once. One that knows it is enough; with nobody there to ask, it may be the one that keeps the
-    /// group alive.
+    /// Asks all members concurrently. One that knows the peer is enough. If none responds, the peer is accepted: it may
+    /// be the one that keeps the group alive.
     async fn about(self, who: &(u64, String)) -> PeerVerdict {
         let mut asked = JoinSet::new();
         for member in self.others.into_iter().filter(|member| member.id != who.0) {
@@ -399,16 +399,16 @@ impl PeerLookup {
     }
 }
 
-// Finding out that this coordinator was removed from its group.
+// Detecting that this coordinator was removed from its group.
 //
-// The others send a removed coordinator nothing more, not even the news of its removal. Without an answer
-// it would stand for election for ever, or believe that it leads. So it asks the others, and ends.
+// The others send a removed coordinator nothing more, not even its removal. It would keep starting elections forever,
+// or believe that it is the leader. So it polls the others, and exits.
 
-/// Between two questions. A removed coordinator decides nothing in this time: it has no majority.
+/// The poll interval. A removed coordinator decides nothing meanwhile: it has no quorum.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
-/// Waits until a member of the group says that this coordinator was removed, and returns its words.
-/// Nobody is asked while a leader is followed, or while a majority follows this one.
+/// Waits until a member reports that this coordinator was removed, and returns its message. Does not poll while
+/// following a leader, or while leading with a quorum.
 pub async fn removed(store: &ReplicatedStore, files: &certificate_files::TlsFiles) -> String {
     loop {
         tokio::time::sleep(ASK_EVERY).await;

@@ -1,4 +1,4 @@
-//! The file that `fleet apply` takes. It is read whole and checked whole; an error names line and key.
+//! The file that `fleet apply` takes. It is fully read and validated; an error names line and key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,9 +66,9 @@ struct RawWindow {
 
 /// The source of a cluster's trading calendar.
 enum CalendarRef {
-    /// One of the file, by its name.
+    /// A calendar defined in the file, by name.
     File(String),
-    /// That of a market, which the cluster's own DolphinDB tells.
+    /// A market's calendar, as reported by the cluster's own DolphinDB.
     Market(String),
 }
 
@@ -170,12 +170,12 @@ impl<'de> Deserialize<'de> for CalendarRef {
     }
 }
 
-/// Reads and checks a file of settings. Calendars that it names start at its own folder.
+/// Reads and validates a fleet file. Calendar paths are resolved against its directory.
 pub fn read(file: &Path) -> Result<FleetConfig, Error> {
     parse(file, &read_text(file)?)
 }
 
-/// Checks a file's text; `file` is named in errors, and calendars are sought beside it.
+/// Parses and validates a file's text; `file` is named in errors, and calendar paths are relative to its directory.
 pub fn parse(file: &Path, text: &str) -> Result<FleetConfig, Error> {
     let form: RawFleet =
         toml::from_str(text).map_err(|e| crate::config::line_error(file, text, &e))?;
@@ -228,12 +228,12 @@ fn planned(at: usize, form: RawWave) -> Wave {
     }
 }
 
-/// Takes days from the settings, and from a file with one in each line.
+/// Collects trading days from the settings, and from a file with one per line.
 fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar, Error> {
     let mut trading_days = BTreeSet::new();
     for day in form.trading_days {
         let span = day.span();
-        // Dates may stand with or without quotes.
+        // Dates may be quoted or not.
         let day = day.into_inner();
         let value = day.as_str().map_or_else(|| day.to_string(), str::to_owned);
         let day: Date = value.parse().map_err(|_| at(file, text, &span, not_a_day(&value)))?;
@@ -267,7 +267,7 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
     Ok(Calendar { trading_days })
 }
 
-/// Names the line of a key.
+/// Converts a validation error into one that names the line of its key.
 fn located(file: &Path, text: &str, wrong: SettingsError) -> Error {
     let document = DeTable::parse(text).ok();
     let mut table = document.as_ref().map(Spanned::get_ref);
@@ -292,7 +292,7 @@ fn at(file: &Path, text: &str, span: &Range<usize>, why: String) -> Error {
     Error::Line { file: file.to_owned(), line: line + 1, text, why }
 }
 
-/// Checks what the core cannot: zones and dates.
+/// Validates what the core cannot: time zones and dates.
 pub(crate) fn check(settings: &FleetConfig) -> Result<(), SettingsError> {
     settings.check()?;
     for (cluster, declared) in &settings.clusters {

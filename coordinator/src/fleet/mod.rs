@@ -1,4 +1,4 @@
-//! The service around fleets: settings, freezes, campaigns.
+//! The fleet service: settings, freezes and fleet rollouts.
 
 pub mod file;
 
@@ -43,7 +43,7 @@ use crate::{
     raft::{StoreRefusal, monotonic_ms, sha256_hex},
 };
 
-/// Each plan has every host agent of a cluster hash its package and weigh its backup.
+/// Each plan makes every host agent of a cluster hash its package and measure its backup.
 const ASKED_PLANS_AT_ONCE: usize = 8;
 
 /// The `Fleet` service of this coordinator.
@@ -60,7 +60,7 @@ fn cluster(text: &str) -> Result<ClusterId, Status> {
     ClusterId::new(text).map_err(|e| bad_request(&e.to_string()))
 }
 
-/// The same wish makes the same campaign.
+/// Derives the id from the request id, so that starting is idempotent.
 fn campaign_of(request_id: &str) -> CampaignId {
     let hash = sha256_hex(request_id.as_bytes());
     CampaignId::new(hash.get(..8).unwrap_or(&hash)).expect("hex digits are a valid id")
@@ -87,8 +87,8 @@ impl FleetService {
         applied.map(control_answer).map_err(|e| auth::refused(&e))
     }
 
-    /// Says what an operator has to agree to before a campaign starts: none of its clusters is to stand still for
-    /// that at night.
+    /// Describes a proof that an operator must accept before a fleet rollout starts, so that no cluster stalls on it at
+    /// night.
     fn unasked(
         &self,
         wanted: &FleetRequest,
@@ -111,7 +111,7 @@ impl FleetService {
         ))
     }
 
-    /// Looks at every cluster of a wave that can be reached, some at a time.
+    /// Checks every reachable cluster of the waves, with bounded concurrency.
     async fn candidates(
         &self,
         wanted: &FleetRequest,
@@ -207,7 +207,7 @@ impl Fleet for FleetService {
         let strategy = |state: &grayfin_coordinator_core::State| {
             fleet::strategy(state.fleet.settings(), &wanted.strategy).map_err(|why| none(&why))
         };
-        // A name that is wrong is told at once.
+        // Fail fast on an unknown strategy name.
         let planned = strategy(&self.shared.store.state())?;
         let candidates = self.candidates(&wanted, &planned, &target, &by).await?;
         let state = self.shared.store.state();
@@ -286,13 +286,13 @@ impl Fleet for FleetService {
     }
 }
 
-/// A campaign takes hours, and its clusters some minutes each.
+/// A fleet rollout takes hours, and each of its clusters some minutes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Each plan has every host agent of a cluster hash its package and weigh its backup.
+/// Each plan makes every host agent of a cluster hash its package and measure its backup.
 const OWN_PLANS_AT_ONCE: usize = 4;
 
-/// Runs while this coordinator leads.
+/// Drives fleet rollouts while this coordinator is the leader.
 pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
     let mut plans = JoinSet::new();
     let mut planned: HashMap<Id, ClusterId> = HashMap::new();
@@ -334,7 +334,7 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
     }
 }
 
-/// Looks at a cluster, and starts its rollout if its turn has come and nothing stands against it.
+/// Checks a cluster, and starts its rollout if it is due and nothing blocks it.
 async fn attend(
     shared: &Arc<CoordinatorContext>,
     campaign: CampaignId,
@@ -360,7 +360,7 @@ async fn attend(
         by,
     };
     let begin = FleetCmd::Begin { campaign: campaign.clone(), start: Box::new(start), hosts_ms };
-    // One that is ignored came too late. What it is ignored for also keeps the cluster from being wanted again.
+    // An ignored command came too late. The same cause also keeps the cluster from being requested again.
     if let grayfin_coordinator_core::Response::Refused { code, why } =
         propose(shared, begin).await?
     {

@@ -1,4 +1,4 @@
-//! What host agents say: checked, then committed in order. And who is refused.
+//! Messages from host agents: validated, then committed in order. Also the admission checks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,16 +37,16 @@ use crate::{
     raft::{StoreRefusal, monotonic_ms},
 };
 
-/// Texts of host agents are cut at this many bytes before they are stored.
+/// Texts from host agents are truncated to this many bytes before they are stored.
 const WHY_MAX: usize = 4_096;
 
 /// More clusters on one machine are a mistake or an attack.
 const CLUSTERS_MAX: usize = 64;
 
-/// More hosts of one cluster are one, too.
+/// More hosts in one cluster are a mistake or an attack.
 const HELD_MAX: usize = 4_096;
 
-/// More nodes in one request for a permit are one, too.
+/// More nodes in one permit request are a mistake or an attack.
 const NODES_MAX: usize = 1_024;
 
 /// Why a message is not accepted; the session ends.
@@ -56,7 +56,7 @@ pub(crate) enum Error {
     Identity(String),
     #[error("GF0703: {0}")]
     Malformed(String),
-    /// It rests on facts that are not here. Its next session begins with all of them.
+    /// The message refers to facts that are not known here. The next session starts with the full facts.
     #[error("the look that it names is not known here: connect again")]
     LookUnknown,
 }
@@ -81,11 +81,11 @@ fn malformed(error: impl std::fmt::Display) -> Error {
 pub(crate) struct CertHolder {
     pub(crate) host: HostId,
     pub(crate) generation: Generation,
-    /// The clusters that it names; none in certificates that are good for any.
+    /// The clusters that the certificate names; empty if it is valid for any.
     pub(crate) clusters: Vec<String>,
 }
 
-/// Who is at the other end, proven by its certificate and its hello.
+/// The host agent at the other end, authenticated by its certificate and its hello.
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
     pub(crate) host: HostId,
@@ -130,7 +130,7 @@ impl Peer {
         Ok(Self { host, generation, clusters })
     }
 
-    /// Makes the enrolment of a hello.
+    /// Builds the enrolment command from a hello.
     pub(crate) fn enrol(&self, hello: &Hello, proof: Option<LedgerMark>) -> Result<Enrol, Error> {
         let fences = self.fences(hello)?;
         let said = LedgerClaims {
@@ -151,12 +151,12 @@ impl Peer {
             ledger_position: hello.ledger_position,
             agent_version: cut(&hello.agent_version, 64),
             last_orders: fences.into_iter().map(|(c, fence)| (c, fence.last_order)).collect(),
-            // A host agent that is older than the running hash does not say it.
+            // A host agent that predates the running hash does not send it.
             ledger: (!hello.ledger_chain.is_empty()).then_some(said),
         })
     }
 
-    /// Makes what the view keeps of a hello; the session has no number yet.
+    /// Builds the view's record of a hello; the session has no number yet.
     pub(crate) fn connection(&self, hello: &Hello, now_ms: u64) -> Result<AgentConnection, Error> {
         Ok(AgentConnection {
             session: 0,
@@ -183,7 +183,7 @@ impl Peer {
             .collect()
     }
 
-    /// Reads facts about the host itself.
+    /// Parses facts about the host itself.
     pub(crate) fn host_facts(&self, facts: &v1::Document) -> Result<HostFacts, Error> {
         let facts: HostFacts = documents::read("HostFacts", Some(facts)).map_err(malformed)?;
         self.own(&facts.host)?;
@@ -197,7 +197,7 @@ impl Peer {
         Ok(facts)
     }
 
-    /// Reads facts about a whole cluster.
+    /// Parses facts about a whole cluster.
     pub(crate) fn cluster_facts(&self, facts: &v1::Document) -> Result<ClusterFacts, Error> {
         let facts: ClusterFacts =
             documents::read("ClusterFacts", Some(facts)).map_err(malformed)?;
@@ -206,7 +206,6 @@ impl Peer {
         Ok(facts)
     }
 
-    /// Reads a report.
     pub(crate) fn report(&self, report: &v1::Document) -> Result<Report, Error> {
         let mut report: Report = documents::read("Report", Some(report)).map_err(malformed)?;
         self.own(&report.host)?;
@@ -214,7 +213,6 @@ impl Peer {
         Ok(report)
     }
 
-    /// Reads the answer to a promise request.
     pub(crate) fn promise(&self, answer: &v1::PromiseAnswer) -> Result<Cmd, Error> {
         Ok(Cmd::RecordPromise(PromiseAnswered {
             host: self.host.clone(),
@@ -228,7 +226,6 @@ impl Peer {
         }))
     }
 
-    /// Reads the answer to an order.
     pub(crate) fn order(&self, answer: &v1::OrderAnswer) -> Result<Cmd, Error> {
         let read = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
         let mut state: Option<SequenceState> = answer.state.as_ref().map(read).transpose()?;
@@ -247,7 +244,6 @@ impl Peer {
         }))
     }
 
-    /// Reads a request for a permit.
     pub(crate) fn permit_request(&self, request: &v1::GoRequest) -> Result<permit::Request, Error> {
         if request.nodes.len() > NODES_MAX {
             return Err(Error::Malformed(format!("more than {NODES_MAX} nodes")));
@@ -266,7 +262,6 @@ impl Peer {
         })
     }
 
-    /// Reads a canary's report.
     pub(crate) fn canary(&self, report: &v1::CanaryReport) -> Result<CanaryReported, Error> {
         self.cluster(&report.cluster)?;
         let status: CanaryStatus =
@@ -288,7 +283,7 @@ impl Peer {
         }
     }
 
-    /// Reads the name of one of its clusters.
+    /// Resolves a name to one of the peer's own clusters.
     pub(crate) fn cluster(&self, text: &str) -> Result<ClusterId, Error> {
         self.clusters.iter().find(|cluster| cluster.as_str() == text).cloned().ok_or_else(|| {
             Error::Identity(format!(
@@ -300,7 +295,7 @@ impl Peer {
     }
 }
 
-/// Reads for which hosts tokens were promised away.
+/// Parses the fencing tokens that the agent has promised for other hosts.
 fn promised_for(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error> {
     if hello.promised_for.len() > HELD_MAX {
         return Err(Error::Malformed(format!("promises for more than {HELD_MAX} hosts")));
@@ -321,7 +316,7 @@ fn token(number: u64) -> Option<Token> {
 }
 
 fn code(text: &str) -> Option<Code> {
-    // A newer host agent may know codes that we do not; its words still count.
+    // A newer host agent may send codes that are unknown here; its message is still kept.
     (!text.is_empty()).then(|| Code::from_text(text).unwrap_or(Code::Internal))
 }
 
@@ -333,14 +328,14 @@ fn cut(text: &str, max: usize) -> String {
     text.get(..text.floor_char_boundary(max)).unwrap_or_default().to_owned()
 }
 
-/// The most items taken at once; their commands become one log entry.
+/// The maximum batch size; a batch's commands become one log entry.
 const BATCH_MAX: usize = 256;
 
-/// A request for a permit waits so long for facts that are missing (after a failover, in an election):
-/// less than the 10 s after which the host agent asks again.
+/// How long a permit request waits for missing facts (after a failover, during an election): less than the 10 s after
+/// which the host agent retries.
 const PERMIT_WAITS_MAX: Duration = Duration::from_secs(8);
 
-/// They are asked for again after this.
+/// Missing facts are requested again after this.
 const PERMIT_AGAIN: Duration = Duration::from_millis(250);
 
 /// A message of a host agent that must be committed in order.
@@ -348,12 +343,12 @@ const PERMIT_AGAIN: Duration = Duration::from_millis(250);
 pub(crate) enum AgentUpdate {
     /// To be committed.
     Command(Box<Cmd>),
-    /// A request for a permit, which is judged after everything that was said before it.
+    /// A permit request, which is decided after all earlier messages are committed.
     Go(permit::Request),
 }
 
-/// Commits until the session's end. Returns why it cannot go on: then the host agent connects again, and says and asks
-/// once more what has no answer.
+/// Commits until the session ends, and returns the reason. The host agent then reconnects, and resends whatever is
+/// unanswered.
 pub(crate) async fn commit_in_order(
     shared: Arc<CoordinatorContext>,
     peer: Peer,
@@ -402,7 +397,7 @@ impl Committer {
         let responses = self.shared.store.propose_all(commands).await;
         let responses = responses.map_err(|refused| auth::refused(&refused))?;
         if telling {
-            // The nodes are just up, or down: what comes next depends on how the cluster looks now.
+            // Nodes have just come up or gone down: the next step depends on fresh facts about the cluster.
             self.peer
                 .clusters
                 .iter()
@@ -428,11 +423,11 @@ impl Committer {
         position.map_or(Ok(()), |position| send_to_host(&self.out, committed(position)))
     }
 
-    /// Confirms the lead, decides, commits the decision, and only then answers (Commitment).
+    /// Confirms leadership, decides, commits the decision, and only then responds (Commitment).
     async fn answer_go(&self, ask: permit::Request) -> Result<(), Status> {
         let (allowed, reasons) = match self.judge(&ask).await {
             Ok(Some(judged)) => judged,
-            // What is missing was not seen in time: no answer, the host agent asks again.
+            // The missing facts did not arrive in time: send no response, the host agent retries.
             Ok(None) => return Ok(()),
             Err(refused) => (false, vec![no_go(&ask, &refused)]),
         };
@@ -456,7 +451,7 @@ impl Committer {
         send_to_host(&self.out, to_host(to_host::Message::Go(answer)))
     }
 
-    /// Waits until nothing is missing any more that a judgement needs.
+    /// Waits until all facts needed for the decision are present.
     async fn facts_for(&self, ask: &permit::Request) {
         let CoordinatorContext { store, view, .. } = &*self.shared;
         let mut seen = view.changes();
@@ -468,7 +463,7 @@ impl Committer {
         }
     }
 
-    /// Judges, and commits the judgement. None when facts were missing all the time.
+    /// Decides a permit request, and commits the decision. `None` if facts were missing until the timeout.
     async fn judge(
         &self,
         ask: &permit::Request,
@@ -505,8 +500,8 @@ impl Committer {
     }
 }
 
-/// Sends an answer. Nothing may be missing behind it, and nobody waits for a host agent that does not read: its session
-/// ends. One that is gone has nobody to be told; what it has said is committed all the same.
+/// Sends a response without blocking. The stream must have no gaps, so a host agent that does not read loses its
+/// session. A closed stream is not an error: the agent's messages are still committed.
 fn send_to_host(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> {
     match out.try_send(Ok(message)) {
         Ok(()) | Err(TrySendError::Closed(_)) => Ok(()),
@@ -529,8 +524,8 @@ fn changes_the_cluster(command: &Cmd) -> bool {
     matches!(command, Cmd::Reported { report } if report.happened.changes_the_cluster())
 }
 
-/// A certificate that names no clusters is good for those with which its host enrolled. Whether it may speak for
-/// another one, an operator says with a new certificate.
+/// A certificate that names no clusters is valid only for those that its host enrolled with. Any other cluster needs a
+/// new certificate from an operator.
 pub(super) fn another_cluster(shared: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
     let state = shared.store.state();
     let known = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
@@ -543,8 +538,8 @@ pub(super) fn another_cluster(shared: &CoordinatorContext, peer: &Peer) -> Resul
     Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
-/// Refuses another host agent under the name of one that is there: it has a ledger of its own. The
-/// one that is there keeps its session; were it the wrong one, an operator would have to say so.
+/// Refuses a second host agent, with a different ledger, under the name of a connected one. The connected one keeps its
+/// session; if it is the wrong one, an operator must intervene.
 pub(super) fn duplicate_host(shared: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
     let state = shared.store.state();
     let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
@@ -566,8 +561,8 @@ pub(super) fn duplicate_host(shared: &CoordinatorContext, hello: &Enrol) -> Resu
     Err(auth::status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why))
 }
 
-/// Others would be told to refuse all tokens up to the largest one that is known. No host agent can know of one that
-/// these coordinators did not come near: restoring their state takes them past all that were allotted.
+/// Refuses an implausibly large fencing token, since other agents would be told to refuse all tokens up to it. No host
+/// agent can know one far beyond these coordinators' own: restoring their state leaps past all allotted tokens.
 pub(super) fn forged_tokens(shared: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
     let last = shared.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
@@ -583,7 +578,8 @@ pub(super) fn forged_tokens(shared: &CoordinatorContext, hello: &Hello) -> Resul
     Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
 }
 
-/// For which hosts it has promised tokens away is remembered for good, so it may not make up names without end.
+/// The hosts that an agent has promised fencing tokens for are stored permanently, so it may not invent names without
+/// bound.
 pub(super) fn forged_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
     let is_new = |said: &&v1::PromisedFor| {
         let host = HostId::new(said.host.clone());

@@ -1,4 +1,4 @@
-//! The host agents' long-lived streams: who is connected, what they say, what they are sent.
+//! The host agents' long-lived streams: their sessions, and the messages in both directions.
 
 mod messages;
 
@@ -41,8 +41,8 @@ use crate::{
     windows,
 };
 
-/// Messages that wait for one host agent to read them. Orders and promise requests are few, looks
-/// are asked for three times a second at most: a host agent that is so far behind does not read.
+/// The capacity of one host agent's outgoing queue. Orders and promise requests are few, and probes are requested three
+/// times a second at most: an agent that is this far behind is not reading.
 const QUEUE: usize = 256;
 
 /// The `HostAgentLink` service of this coordinator.
@@ -130,23 +130,22 @@ impl HostAgentLink for HostAgentLinkService {
     }
 }
 
-/// A hello comes right away.
+/// The timeout for the hello, which is sent immediately.
 const HELLO_MAX: Duration = Duration::from_secs(5);
 
-/// A coordinator that just took the lead confirms and records that first.
+/// A new leader first confirms and records its leadership.
 const DRIVING_MAX: Duration = Duration::from_secs(5);
 
-/// A host agent sends facts or a ping at every look interval, which is a minute at most.
+/// A host agent sends facts or a ping at every probe interval, which is a minute at most.
 const SILENT_MAX: Duration = Duration::from_mins(3);
 
-/// What waits to be committed. A host agent that is further ahead is not read from meanwhile.
+/// The capacity of the commit queue. When it is full, backpressure stops reading from the host agent.
 const COMMIT_QUEUE: usize = 256;
 
-/// Facts that are larger are read beside the threads that serve everybody: a scan of chunks from an older host
-/// agent can have tens of megabytes.
+/// Larger facts are parsed on a blocking thread: a chunk scan from an older host agent can have tens of megabytes.
 const SMALL_FACTS: usize = 256 << 10;
 
-/// For telling a host agent why its session ends.
+/// The timeout for telling a host agent why its session ends.
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a session to its end.
@@ -173,11 +172,11 @@ async fn run(
     } else {
         tracing::info!(%host, ?code, reason, "host agent's session ended");
     }
-    // The other end may be gone already, which is a reason like any other.
+    // The other end may already be gone, which is a normal way for a session to end.
     drop(tokio::time::timeout(FAREWELL_MAX, out.send(Err(end))).await);
 }
 
-/// Hello, enrolment, welcome. Returns none for a host agent that was sent to the leader.
+/// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was redirected to the leader.
 async fn greet(
     shared: &Arc<CoordinatorContext>,
     holder: CertHolder,
@@ -227,8 +226,8 @@ async fn greet(
     }
 }
 
-/// Takes a seat among the host agents that are served. One that comes back, and one whose host is part of a
-/// rollout that is under way, needs none.
+/// Acquires a session slot. A reconnecting host agent needs none, nor does one whose host is part of a rollout in
+/// progress.
 fn take_seat(
     shared: &CoordinatorContext,
     host: &HostId,
@@ -249,15 +248,15 @@ fn is_needed(state: &State, host: &HostId) -> bool {
         || state.broken.iter().any(|broken| &broken.host == host)
 }
 
-/// What an enrolment was answered with.
+/// The response to an enrolment.
 struct Enrolled {
     stale_ledger: Option<String>,
     committed_position: u64,
     readmit: Option<Readmit>,
 }
 
-/// Asks what the host agent's ledger holds at the position at which it was known last (S8). None where
-/// nothing is known, or where the host agent does not know of the running hash.
+/// Requests the running hash of the host agent's ledger at its last known position (S8). `None` if no position is
+/// known, or if the host agent predates the running hash.
 async fn prove(
     shared: &CoordinatorContext,
     peer: &Peer,
@@ -280,11 +279,10 @@ async fn prove(
     Err(Status::invalid_argument("GF0703: the proof of the ledger was awaited"))
 }
 
-/// Waits until this coordinator drives, or does not lead.
+/// Waits until this coordinator drives, or is not the leader. Returns whether it drives.
 async fn drives(shared: &CoordinatorContext) -> bool {
     let mut driving = shared.driving.subscribe();
-    // `CoordinatorContext::drives` would read the same value a second time. With somebody who writes it in between, both
-    // would wait for ever.
+    // `CoordinatorContext::drives` would take the same read lock again, which deadlocks if a writer comes in between.
     let settled = driving.wait_for(|term| {
         let lead = shared.leadership();
         !lead.leads || *term == Some(lead.term)
@@ -293,7 +291,7 @@ async fn drives(shared: &CoordinatorContext) -> bool {
     shared.drives()
 }
 
-/// Makes the welcome; one without an enrolment sends to the leader.
+/// Builds the welcome; without an enrolment, it redirects to the leader.
 fn welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
     let leads = enrolled.is_some();
     let leader = shared.leadership().leader.map(|(_, address)| address);
@@ -328,19 +326,19 @@ async fn open(
 ) -> Result<AgentSession, Status> {
     let committed_position = enrolled.committed_position;
     let connection = peer.connection(hello, monotonic_ms()).map_err(|e| e.status())?;
-    // First of all, so that nothing can be in front of it.
+    // Sent before the session is registered, so that no message can precede it.
     send(out, welcome(shared, Some(enrolled))).await?;
     let registered =
         shared.agent_sessions.add(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), seat);
     if !shared.drives() {
-        // When the lead was lost, all sessions were ended. Nobody would end this one, and the next leader would wait
+        // All sessions were ended when leadership was lost. Nothing would end this one, and the next leader would wait
         // for the host.
         shared.agent_sessions.remove(&peer.host, registered.serial);
         return Err(shared.sent_on());
     }
     let connection = AgentConnection { session: registered.serial, ..connection };
     shared.view.update(|view| view.connected(&peer.host, connection));
-    // Its promises may show that others' ledgers are old; and theirs, just now, that its own is.
+    // This agent's promises may show that other ledgers are stale; and theirs may have just shown that its own is.
     let named = hello.promised_for.iter().filter_map(|said| HostId::new(said.host.clone()).ok());
     shared.agent_sessions.end_stale(&shared.store.state(), named.chain([peer.host.clone()]));
     tracing::info!(
@@ -373,8 +371,8 @@ struct AgentSession {
     last_ping: Option<u64>,
 }
 
-/// Commits what a host agent says for good. Most of them only ever look, so it begins with the first item. It
-/// outlives the session until everything that was taken in is committed.
+/// The task that commits a host agent's durable messages. Most agents only ever probe, so it starts with the first
+/// item. It outlives the session until everything received is committed.
 struct Committer {
     items: mpsc::Sender<AgentUpdate>,
     ended: JoinHandle<Status>,
@@ -395,7 +393,7 @@ impl Committer {
         }
     }
 
-    /// Waits until it cannot go on, and says why.
+    /// Waits until the task fails, and returns the reason.
     async fn failed(this: &mut Option<Self>) -> Status {
         match this {
             Some(committer) => {
@@ -410,7 +408,7 @@ impl Committer {
 impl AgentSession {
     async fn serve(mut self, incoming: &mut Streaming<FromHost>) -> Status {
         let mut committer: Option<Committer> = None;
-        // Made once: with thousands of sessions, getting in line for each message again is a cost of its own.
+        // Created once: with thousands of sessions, re-registering these futures for each message is costly.
         let shared = Arc::clone(&self.shared);
         let (mut stopped, mut silent) =
             (pin!(shared.stopped()), pin!(tokio::time::sleep(SILENT_MAX)));
@@ -474,7 +472,7 @@ impl AgentSession {
         Ok(())
     }
 
-    /// Takes a look at a cluster as a whole.
+    /// Handles the result of a whole-cluster probe.
     async fn look_at(&self, document: Document) -> Result<(), Error> {
         let facts: ClusterFacts = if document.json.len() <= SMALL_FACTS {
             self.peer.cluster_facts(&document)?
@@ -496,7 +494,7 @@ impl AgentSession {
         Ok(match message {
             from_host::Message::HostFacts(facts) => {
                 let facts = self.peer.host_facts(&facts)?;
-                // A coordinator may live beside them.
+                // A coordinator may share the machine with these nodes.
                 dial::keep_off(facts.nodes.iter().map(|node| node.spec.port));
                 shared.agent_sessions.record_probe(&facts.host, &facts.cluster, false);
                 let state = shared.store.state();
@@ -574,7 +572,7 @@ impl AgentSession {
             return Ok(());
         }
         let echo = to_host(to_host::Message::Ping(v1::Ping { nonce: ping.nonce }));
-        // Waiting for one that does not read would keep its session from ending.
+        // Blocking on an agent that does not read would keep its session from ending.
         self.out
             .try_send(Ok(echo))
             .map_err(|_| Status::resource_exhausted("the host agent does not read its session"))

@@ -1,4 +1,4 @@
-//! Robots of group chats: what each service wants, and how it says no. Most say it inside an answer of 200.
+//! Group chat bots: each service's request format, and how it reports errors. Most report them in a 200 response.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::notifiers::{
     webhook::{Webhook, WebhookResponse, hint},
 };
 
-/// WeCom takes no longer text, in bytes. It is enough for a phone.
+/// WeCom's limit for a text, in bytes. It is enough for a phone.
 const TEXT_MAX: usize = 2_048;
 
 /// A chat service that gets notifications by webhook.
@@ -38,7 +38,7 @@ impl ChatService {
         matches!(self, Self::DingTalk | Self::Feishu)
     }
 
-    /// Keeps other people's words from being taken for a mention or a link. Feishu has no way to escape.
+    /// Escapes untrusted text, so that it is not parsed as a mention or a link. Feishu has no escape syntax.
     fn as_text(self, text: &str) -> String {
         match self {
             Self::Slack => text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
@@ -47,7 +47,7 @@ impl ChatService {
         }
     }
 
-    /// Makes what is added to the address's query, and the document.
+    /// Builds the extra query string and the JSON body.
     fn request(self, text: &str, secret: Option<&str>, now_ms: u64) -> (String, Value) {
         let signature = |key: &str, data: &str| {
             let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
@@ -74,7 +74,7 @@ impl ChatService {
         }
     }
 
-    /// Only the service's own word for success counts: a proxy's login page comes with 200, too.
+    /// Only the service's own success marker counts: a proxy's login page comes with 200, too.
     fn judge(self, answer: &WebhookResponse) -> Result<(), DeliveryError> {
         not_refused(answer)?;
         let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
@@ -92,13 +92,13 @@ impl ChatService {
     }
 }
 
-/// A robot in a group.
+/// A bot in a group chat.
 #[derive(Debug, Clone)]
 pub(crate) struct Chat {
     pub(super) service: ChatService,
     pub(super) webhook: Webhook,
     pub(super) secret: Option<PathBuf>,
-    /// What the robot wants in each message.
+    /// The keyword that the bot requires in each message.
     pub(super) keyword: Option<String>,
 }
 
@@ -113,7 +113,7 @@ impl Chat {
         self.service.judge(&self.webhook.post(&query, document.to_string()).await?)
     }
 
-    /// Shortens the longest lines until it fits: what to type comes last, and must stay.
+    /// Truncates the longest lines until the text fits: the command to type comes last, and must stay.
     fn text(&self, message: &Message) -> String {
         let keyword = self.keyword.iter().cloned();
         let said = message.lines().into_iter().map(|line| self.service.as_text(&line));
@@ -128,14 +128,14 @@ impl Chat {
     }
 }
 
-/// Finds a refusal in the answer of any webhook: a status other than 2xx, or one of the chat services' ways to say no.
+/// Checks any webhook's response for a refusal: a status other than 2xx, or one of the chat services' error formats.
 pub(super) fn not_refused(answer: &WebhookResponse) -> Result<(), DeliveryError> {
     if !answer.status.is_success() {
         let why = format!("it answered {}{}", answer.status.as_u16(), hint(answer.status));
         return Err(failure(why, answer));
     }
     let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    // Others write `"code": 200` for success: only Feishu's own numbers count here.
+    // Other services send `"code": 200` for success, so only Feishu's own codes count here.
     let of_feishu = number(&document, "code").filter(|code| matches!(code, 9499 | 19000..20000));
     match number(&document, "errcode").or(of_feishu) {
         None | Some(0) if document["ok"] == false => Err(failure("it refused".to_owned(), answer)),
@@ -160,7 +160,7 @@ fn refused(code: i64, answer: &WebhookResponse) -> DeliveryError {
     failure(format!("it refused with code {code}{remedy}"), answer)
 }
 
-/// The answer's own words may repeat a secret of the address.
+/// Keeps the response body apart from the reason: it may echo a secret from the URL.
 fn failure(why: String, answer: &WebhookResponse) -> DeliveryError {
     let said = String::from_utf8_lossy(&answer.body).replace(char::is_control, " ");
     DeliveryError { why, said: grayfin_types::text::cut(said.trim()).into_owned() }

@@ -11,13 +11,13 @@ use tokio::{
 
 use crate::notifiers::DeliveryError;
 
-/// What is kept of the program's complaints.
+/// How many trailing bytes of the command's stderr are kept.
 const SAID_MAX: usize = 300;
 
-/// For the rest of its words, once it has ended: something that it started may hold them open.
+/// The timeout for draining stderr after the exit: a descendant may hold it open.
 const REST_MAX: Duration = Duration::from_millis(200);
 
-/// Runs it to its end, or ends it with all that it started.
+/// Runs the command to completion or, on timeout, kills it with all its descendants.
 pub(super) async fn run_command(
     command: &[String],
     document: &str,
@@ -53,7 +53,7 @@ async fn talk(
     said: &mut Vec<u8>,
 ) -> std::io::Result<std::process::ExitStatus> {
     if let Some(mut input) = child.stdin.take() {
-        // One that does not want to read it may still do its work.
+        // A command that ignores its input may still do its work.
         drop(input.write_all(format!("{document}\n").as_bytes()).await);
     }
     let Some(mut errors) = child.stderr.take() else { return child.wait().await };
@@ -69,7 +69,7 @@ async fn talk(
     tokio::select! {
         status = child.wait() => {
             let status = status?;
-            // What it said last says why.
+            // Its last output explains a failure.
             drop(tokio::time::timeout(REST_MAX, reading).await);
             Ok(status)
         }
@@ -82,7 +82,7 @@ struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
-        // None once it has ended: from then on the number may be another process's.
+        // `None` once it has exited: the pid may then be reused.
         let pid = self.0.id().and_then(|pid| i32::try_from(pid).ok());
         if let Some(group) = pid.and_then(Pid::from_raw) {
             kill_process_group(group, Signal::KILL).unwrap_or_default();

@@ -73,7 +73,7 @@ impl RawMailConfig {
     }
 }
 
-/// The site's mail server, and whom to write to.
+/// The site's mail server, and the recipients.
 #[derive(Debug, Clone)]
 pub(crate) struct Mail {
     host: String,
@@ -96,7 +96,7 @@ impl Mail {
         let letter = self.to.iter().cloned().fold(letter, |letter, to| letter.to(to));
         let letter = letter.header(ContentType::TEXT_PLAIN).body(message.lines().join("\n\n"));
         let letter = letter.map_err(|e| e.to_string())?;
-        // Its limit is that of the whole try.
+        // The timeout of the whole attempt applies instead.
         let mut server = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host)
             .port(self.port)
             .timeout(None)
@@ -123,7 +123,7 @@ impl Mail {
     }
 }
 
-/// The server's own words may repeat what it was sent.
+/// Keeps the server's reply apart from the reason: it may echo what it was sent.
 fn failure(error: &smtp::Error) -> DeliveryError {
     match error.status() {
         Some(code) => {

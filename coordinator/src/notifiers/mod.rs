@@ -32,7 +32,7 @@ use self::{
 /// A notification channel.
 #[derive(Debug, Clone)]
 pub(crate) enum Notifier {
-    /// A program with its arguments; the document is its standard input.
+    /// An executable with its arguments; the document is its standard input.
     Command(Vec<String>),
     /// The document is posted there.
     Webhook(Webhook),
@@ -45,7 +45,7 @@ pub(crate) enum Notifier {
 pub(crate) struct DeliveryError {
     /// What went wrong. No secrets: it is logged.
     pub(crate) why: String,
-    /// The other side's own words. They may hold secrets, and are for the operator who tries it.
+    /// The other side's own output. It may hold secrets, so it is only for operators.
     pub(crate) said: String,
 }
 
@@ -56,7 +56,7 @@ impl From<String> for DeliveryError {
 }
 
 impl DeliveryError {
-    /// All of it, for operators.
+    /// The full description, for operators.
     pub(crate) fn describe(&self) -> String {
         if self.said.is_empty() {
             return self.why.clone();
@@ -66,7 +66,7 @@ impl DeliveryError {
 }
 
 impl Notifier {
-    /// Names it, without secrets.
+    /// Its display name, without secrets.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Command(command) => {
@@ -78,7 +78,7 @@ impl Notifier {
         }
     }
 
-    /// Tells, within a limit.
+    /// Sends a message, with `limit` as the timeout.
     pub(crate) async fn send(
         &self,
         message: &Message,
@@ -104,7 +104,7 @@ async fn within(
     tokio::time::timeout(limit, telling).await.map_err(late)?
 }
 
-/// Reads a file with a secret, each time: people change it.
+/// Reads a secret from its file on each use, as it may be rotated.
 async fn secret(key: &str, file: &Path) -> Result<String, String> {
     let bytes = tokio::fs::read(file).await.map_err(|e| unreadable(key, file, &e))?;
     Ok(documents::decode(&bytes).text.trim().to_owned())
@@ -117,7 +117,7 @@ fn unreadable(key: &str, file: &Path, error: &std::io::Error) -> String {
     )
 }
 
-/// Reads whom to trust: those of a file, or else this machine's.
+/// Loads the trusted root certificates from a file, or else from the system.
 async fn authorities(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     let mut all = if let Some(file) = ca {
         let pem = tokio::fs::read(file).await.map_err(|e| unreadable("ca", file, &e))?;
@@ -126,7 +126,7 @@ async fn authorities(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, 
         let own = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
         own.map_err(|e| e.to_string())?.certs
     };
-    // A system's list may have old ones that nobody can read any more.
+    // A system's trust store may hold old certificates that cannot be parsed.
     all.retain(|one| RootCertStore::empty().add(one.clone()).is_ok());
     match ca {
         _ if !all.is_empty() => Ok(all),
@@ -135,16 +135,16 @@ async fn authorities(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// What happened, and how things stand when it is sent: that may be hours later.
+/// A notification, with the status at the time of sending, which may be hours later.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Message {
     #[serde(flatten)]
     pub(crate) notice: Notice,
     #[serde(flatten)]
     pub(crate) outlook: ImpactSummary,
-    /// The address of its page; empty without `[web]`.
+    /// The URL of its page; empty without `[web]`.
     pub(crate) page: String,
-    /// That of chats and mail. The document is in English.
+    /// The language for chats and mail. The document is in English.
     #[serde(skip)]
     pub(crate) language: Language,
 }
@@ -159,7 +159,7 @@ impl Message {
         }
     }
 
-    /// What a locked phone shows.
+    /// The subject line, which a phone's lock screen shows.
     fn subject(&self) -> String {
         let (notice, say) = (&self.notice, |text: &str| self.language.translate(text).into_owned());
         let urgent = if self.outlook.urgent { say("URGENT ") } else { String::new() };
@@ -175,7 +175,7 @@ impl Message {
         }
     }
 
-    /// For people: what happened, whether the database serves, whether it can wait, and what to type.
+    /// The human-readable text: what happened, whether the database is serving, whether it can wait, and what to type.
     fn lines(&self) -> Vec<String> {
         let Self { notice, outlook, page, language } = self;
         let code = notice.code.map(|code| format!(" ({code})")).unwrap_or_default();
@@ -201,7 +201,7 @@ impl Message {
     }
 }
 
-/// Limits of one try, in milliseconds.
+/// The allowed timeouts for one attempt, in milliseconds.
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 100..=300_000;
 
 /// The name of an invalid field, and the reason.
@@ -273,7 +273,7 @@ const fn timeout_ms() -> u64 {
     10_000
 }
 
-/// Long enough for a DolphinDB controller to catch up, short beside a night.
+/// Long enough for a DolphinDB controller to catch up, short compared to a night.
 const fn wait_ms() -> u64 {
     900_000
 }
@@ -282,14 +282,15 @@ const fn wait_ms() -> u64 {
 #[derive(Debug, Clone)]
 pub struct NotifyConfig {
     pub(crate) ways: Vec<Notifier>,
-    /// For one try of one way.
+    /// The timeout for one attempt on one channel.
     pub(crate) limit: Duration,
-    /// A rollout or a campaign that has waited for a person for so long is told.
+    /// A notification is sent once a rollout or fleet rollout has waited this long for an operator.
     pub(crate) wait: Duration,
 }
 
 impl RawNotifyConfig {
-    /// Checks it; relative paths start at `base`. An error names the field and what is wrong with it.
+    /// Validates the section; relative paths are resolved against `base`. An error names the field and what is wrong
+    /// with it.
     pub fn check(self, base: &Path) -> Result<NotifyConfig, (String, String)> {
         let wrong = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
         let mut ways = Vec::new();

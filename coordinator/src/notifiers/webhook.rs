@@ -26,10 +26,10 @@ use tokio_rustls::TlsConnector;
 
 use crate::notifiers::{authorities, secret};
 
-/// What is read of an answer.
+/// The maximum size of a response body.
 const ANSWER_MAX: usize = 64 << 10;
 
-/// Its path and query may hold a secret, and are never shown.
+/// A webhook URL. Its path and query may hold a secret, and are never shown.
 #[derive(Clone)]
 pub(super) struct WebhookUrl {
     uri: Uri,
@@ -45,7 +45,7 @@ impl fmt::Debug for WebhookUrl {
 }
 
 impl WebhookUrl {
-    /// Checks one. The error does not repeat it; `login` is the key that takes a password instead.
+    /// Validates a URL. The error does not echo it; `login` is the key that takes a password instead.
     pub(super) fn new(url: &str, login: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|_| "is not a URL".to_owned())?;
         let secure = match uri.scheme_str() {
@@ -56,7 +56,7 @@ impl WebhookUrl {
         if uri.authority().is_some_and(|all| all.as_str().contains('@')) {
             return Err(format!("has a password in it: use `{login}`"));
         }
-        // An IPv6 address stands in brackets there, and nowhere else.
+        // An IPv6 address is bracketed in a URL, but nowhere else.
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         if host.is_empty() {
             return Err("names no host".to_owned());
@@ -65,7 +65,7 @@ impl WebhookUrl {
         Ok(Self { uri, host, port, secure })
     }
 
-    /// Names it without its secrets.
+    /// Host and port, without the secret parts.
     pub(super) fn name(&self) -> String {
         format!("{}:{}", self.uri.host().unwrap_or_default(), self.port)
     }
@@ -97,7 +97,7 @@ pub(super) struct WebhookResponse {
 type ConnectionTasks = JoinSet<Result<(), hyper::Error>>;
 
 impl Webhook {
-    /// Posts a document, with more in the address's query. Whoever calls this sets a limit.
+    /// Posts a document, appending `query` to the URL's query. The caller must set a timeout.
     pub(super) async fn post(
         &self,
         query: &str,
@@ -135,7 +135,7 @@ impl Webhook {
         })
     }
 
-    /// Has the proxy connect through: it sees neither the address's secret nor the notice.
+    /// Opens a CONNECT tunnel, so that the proxy sees neither the URL's secret nor the notification.
     async fn tunnel(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -193,7 +193,7 @@ impl Webhook {
     }
 }
 
-/// Says what helps against a status, as the end of a sentence.
+/// The remedy for an HTTP status, as a sentence suffix.
 pub(super) fn hint(status: StatusCode) -> &'static str {
     if status.is_redirection() {
         ": give the address that it leads to"

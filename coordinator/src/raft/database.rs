@@ -21,32 +21,32 @@ use sha2::{Digest, Sha256};
 
 use crate::raft::Error;
 
-/// The name of the file within the state folder.
+/// The name of the file within the state directory.
 pub const FILE_NAME: &str = "coordinator.db";
 
-/// The form of the file. A newer build writes a larger number.
+/// The file's format version. A newer build writes a larger number.
 const FORMAT: i64 = FORM as i64;
 
-/// The form of a sealed value; it is the first byte of each.
+/// The format version of a sealed value; it is the first byte of each.
 const SEAL_VERSION: u8 = 1;
 
 /// Version byte and CRC-32 in front of a sealed value's JSON.
 const SEAL_HEAD: usize = 5;
 
-/// How long to wait while somebody's `sqlite3` locks the file.
+/// How long to wait while an external `sqlite3` locks the file.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
-/// How long to wait for another coordinator's lock. If that one was killed, the kernel releases the lock
-/// a moment later, when the last of its threads has ended.
+/// How long to wait for another coordinator's lock. If that process was killed, the kernel releases the lock a moment
+/// later, when its last thread has exited.
 const LOCK_PATIENCE: Duration = Duration::from_secs(3);
-/// Between two tries.
+/// The delay between attempts to take the lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
-/// All pages are copied at once. The coordinator writes on meanwhile; a copy in portions would begin anew with each
-/// of its commands, and never end while there are many.
+/// All pages are copied in one step. The coordinator keeps writing meanwhile; an incremental copy would restart with
+/// each command, and never finish under load.
 const PAGES: i32 = i32::MAX;
 
-/// The pause before another try to copy, if the file is locked.
+/// The delay before retrying the copy, if the file is locked.
 const PAUSE: Duration = Duration::from_millis(2);
 
 const SCHEMA: &str = "
@@ -77,12 +77,12 @@ pub(crate) struct SqliteFile {
     older: bool,
     writer: Mutex<Connection>,
     reader: Mutex<Connection>,
-    // Held for as long as the file is open: two coordinators on one folder would both vote.
+    // Held while the file is open: two coordinators on one directory would both vote.
     _lock: fs::File,
 }
 
 impl SqliteFile {
-    /// Opens or makes the file in `dir`, and has SQLite check it.
+    /// Opens or creates the file in `dir`, and runs SQLite's integrity check.
     pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
         fs::DirBuilder::new()
             .recursive(true)
@@ -117,13 +117,13 @@ impl SqliteFile {
         })
     }
 
-    /// Returns the random name that this folder got when it was made.
+    /// Returns the random id that this directory got when it was created.
     pub(crate) fn instance(&self) -> &str {
         &self.instance
     }
 
-    /// Turns a file of an older build into one of this build, which the older build refuses from then on.
-    /// Its whole log must be `finished`: applied to the stored state.
+    /// Upgrades a file of an older build to this build's format, which the older build then refuses. Its whole log must
+    /// be `finished`: applied to the stored state.
     pub(crate) fn take_over(&self, finished: bool) -> Result<(), Error> {
         if !self.older {
             return Ok(());
@@ -136,12 +136,12 @@ impl SqliteFile {
             .map_err(|e| sql_at(&self.path, e))
     }
 
-    /// Says that something in the file is not what was written.
+    /// Builds the error for corrupt content in the file.
     pub(crate) fn damaged(&self, place: impl Into<String>, what: impl Into<String>) -> Error {
         Error::Damaged { file: self.path.clone(), place: place.into(), what: what.into() }
     }
 
-    /// Runs one transaction: all of it happens, or nothing.
+    /// Runs `work` in one atomic transaction.
     pub(crate) fn write<T>(
         &self,
         durability: Durability,
@@ -160,7 +160,7 @@ impl SqliteFile {
         if done.is_err()
             && let Err(error) = connection.execute_batch("ROLLBACK")
         {
-            // The caller gets the first error. After most errors SQLite has rolled back by itself.
+            // The caller gets the first error. After most errors, SQLite has rolled back automatically.
             tracing::debug!(%error, "roll back a failed transaction");
         }
         done
@@ -173,7 +173,7 @@ impl SqliteFile {
             .map_err(|e| sql_at(&self.path, e))
     }
 
-    /// Saves a durable copy beside the file, before a repair overwrites something. Returns its path.
+    /// Saves a durable copy next to the file, before a repair overwrites something. Returns its path.
     pub(crate) fn save_copy(&self) -> Result<PathBuf, Error> {
         let target = self.path.with_file_name(format!("before-repair-{}.db", system_ms()));
         let part = target.with_extension("part");
@@ -192,7 +192,7 @@ impl SqliteFile {
         Ok(target)
     }
 
-    /// Reads from a connection of its own, which never waits for a writer.
+    /// Reads on a dedicated connection, which never waits for a writer.
     pub(crate) fn read<T>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, Error>,
@@ -253,7 +253,7 @@ impl SqliteFile {
             .map_err(|e| self.sql(e))
     }
 
-    /// Opens a sealed value that was found at `place`.
+    /// Verifies and decodes a sealed value that was found at `place`.
     pub(crate) fn unseal<T: DeserializeOwned>(
         &self,
         place: &str,
@@ -269,7 +269,7 @@ impl SqliteFile {
     }
 }
 
-/// Copies a database into a file, as it is in one moment.
+/// Copies a consistent snapshot of a database into a file.
 pub(super) fn copy(source: &Connection, target: &Path) -> Result<(), Error> {
     let sql = |source| Error::Sql { file: target.to_owned(), source };
     let mut to = Connection::open(target).map_err(sql)?;
@@ -352,7 +352,7 @@ fn check_whole(connection: &Connection, path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns the form that the file has; a new one gets ours.
+/// Sets up pragmas and schema, and returns the file's format version; a new file gets this build's.
 fn prepare(connection: &Connection, path: &Path) -> Result<i64, Error> {
     let sql = |e| sql_at(path, e);
     let format: i64 =

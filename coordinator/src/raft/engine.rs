@@ -34,41 +34,40 @@ use crate::raft::{
     state_machine::{Health, StateMachine},
 };
 
-/// Entries between two snapshots. A rollout of 100 hosts makes some 5,000, a snapshot of it a few
-/// megabytes.
+/// Entries between two snapshots. A rollout of 100 hosts creates some 5,000; its snapshot takes a few megabytes.
 const SNAPSHOT_EVERY: u64 = 5_000;
 
-/// Entries that stay after a snapshot, for a peer that was away for a moment.
+/// Entries retained after a snapshot, for a peer that was briefly disconnected.
 const KEPT_AFTER_SNAPSHOT: u64 = 1_000;
 
-/// How long it may take to confirm the lead: a heartbeat to a majority and back.
+/// The timeout for confirming leadership: a heartbeat round trip to a quorum.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// Between two heartbeats that confirm the lead.
+/// The delay between attempts to confirm leadership.
 const CONFIRM_AGAIN: Duration = Duration::from_millis(50);
 
 /// How long a group of one may take to elect itself at the start; it needs 3 to 95 ms.
 const FORM_MAX: Duration = Duration::from_secs(10);
 
-/// How long an election may take beyond its timers, when this coordinator steps aside.
+/// How long an election may take beyond its timers, when this coordinator steps down.
 const ASIDE_MIN: Duration = Duration::from_secs(1);
 
-/// For the state to reach an entry that is committed.
+/// The timeout for the state machine to apply a committed entry.
 const APPLY_MAX: Duration = Duration::from_secs(5);
 
-/// What the store needs to know to open.
+/// The options for opening the store.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// This coordinator's id.
     pub id: u64,
-    /// Where others reach it.
+    /// The address at which others reach it.
     pub address: String,
     /// Certificate files for calls to the others.
     pub tls: grayfin_proto::certificate_files::TlsFiles,
-    /// How soon a silent leader is given up.
+    /// Heartbeat interval and election timeouts.
     pub timing: crate::config::RaftConfig,
-    /// An empty folder becomes a group of one. Otherwise it waits until a group takes it in. A state that was restored,
-    /// or goes on alone, becomes one in any case.
+    /// If set, an empty directory becomes a group of one; otherwise the coordinator waits to be added to a group. A
+    /// state that was restored, or continues alone, becomes a group of one in any case.
     pub form: bool,
 }
 
@@ -83,13 +82,13 @@ pub struct ReplicatedStore {
     network: Network,
     proposer: Proposer,
     leadership: watch::Receiver<Leadership>,
-    /// True while it steps aside: it takes no commands, so that the others elect one of them.
+    /// True while this coordinator steps down: it accepts no commands, so that the others elect a new leader.
     aside: watch::Sender<bool>,
-    /// How long it steps aside at most: another one is elected in this time.
+    /// The timeout for stepping down: another leader is elected within this time.
     aside_max: Duration,
     /// How many snapshots are being received.
     receiving: watch::Sender<usize>,
-    /// A learner has caught up when it is at most so far behind.
+    /// A learner has caught up when it lags by at most this.
     lag_max: Duration,
     /// Held while a member is repaired from here.
     repairing: Arc<Mutex<()>>,
@@ -115,7 +114,7 @@ impl fmt::Debug for ReplicatedStore {
 }
 
 impl ReplicatedStore {
-    /// Opens log and state in a folder. Everything in it is checked; nothing is started.
+    /// Opens and verifies log and state in a directory, without starting anything.
     pub fn open_files(dir: &Path) -> Result<(LogStore, StateMachine, String), Error> {
         let file = Arc::new(SqliteFile::open(dir)?);
         let machine = StateMachine::load(Arc::clone(&file))?;
@@ -173,8 +172,8 @@ impl ReplicatedStore {
         Ok(store)
     }
 
-    /// A group of one leads itself before anything is served, so that its first caller is not
-    /// sent away; in a larger group the others may be down, and it serves what it has.
+    /// A group of one elects itself before serving, so that its first caller is not turned away. In a larger group the
+    /// others may be down, so it serves what it has.
     async fn await_own_lead(&self) -> Result<(), Error> {
         let voters = self
             .raft
@@ -203,7 +202,7 @@ impl ReplicatedStore {
         &self.raft
     }
 
-    /// Returns the random name of the state folder.
+    /// Returns the random id of the state directory.
     pub fn instance(&self) -> &str {
         &self.instance
     }
@@ -213,17 +212,18 @@ impl ReplicatedStore {
         self.machine.members()
     }
 
-    /// Stops the engine and stores the state as it is.
+    /// Stops the engine and persists the current state.
     pub async fn close(&self) -> Result<(), Error> {
         self.raft.shutdown().await.map_err(|e| Error::Engine(e.to_string()))?;
         let (log, machine) = (self.log.clone(), self.machine.clone());
-        // The engine's last commits may still be on their way into the state.
+        // The engine's last commits may not have been applied yet.
         let committed = blocking(move || log.committed()).await?;
         tokio::time::timeout(APPLY_MAX, machine.wait_applied(committed)).await.ok().transpose()?;
         blocking(move || machine.flush()).await
     }
 
-    /// Call it while a snapshot arrives. The leader sends no heartbeats meanwhile, and an election would make it begin again.
+    /// Call this while a snapshot is being received. The leader sends no heartbeats meanwhile, and an election would
+    /// restart the transfer.
     pub(crate) fn receiving(&self) -> ElectionGuard {
         self.receiving.send_modify(|count| *count += 1);
         ElectionGuard(self.receiving.clone())
@@ -234,7 +234,7 @@ impl ReplicatedStore {
         self.machine.health().borrow().missing
     }
 
-    /// Takes in that another member descends from a restore. Every member must then.
+    /// Records that another member descends from a restore. All members must then descend from it.
     pub(crate) async fn note_restored_peer(&self) -> Result<(), Error> {
         if !self.machine.may_be_diverged() {
             return Ok(());
@@ -243,14 +243,14 @@ impl ReplicatedStore {
         blocking(move || machine.mark_diverged()).await
     }
 
-    /// Replaces the diverged state of this coordinator by the snapshot of a sound member.
+    /// Replaces this coordinator's diverged state with the snapshot of an intact member.
     pub(crate) async fn accept_repair(
         &self,
         meta: SnapshotMeta<u64, NodeInfo>,
         data: Vec<u8>,
     ) -> Result<(), Error> {
         let (log, machine) = (self.log.clone(), self.machine.clone());
-        // If it stays behind, the repair says so.
+        // If the state machine is still behind, the repair reports that.
         drop(tokio::time::timeout(APPLY_MAX, machine.wait_applied(meta.last_log_id)).await);
         // As at the start of a restored coordinator, and before this one can lead: see `startup::purge_first_entry`.
         self.purge_first_entry().await.map_err(Error::Engine)?;
@@ -280,12 +280,12 @@ impl Store for ReplicatedStore {
     }
 
     async fn linearizable(&self) -> Result<(), StoreRefusal> {
-        // Asking the followers would make them wait longer for this leader.
+        // Contacting the followers would reset their election timers.
         self.not_aside()?;
         let confirmed = async {
             loop {
                 match self.raft.ensure_linearizable().await {
-                    // On a busy machine an answer can be late: ask again.
+                    // On a busy machine a response can be late: retry.
                     Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => {
                         tokio::time::sleep(CONFIRM_AGAIN).await;
                     }
@@ -372,7 +372,7 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
         max_in_snapshot_log_to_keep: KEPT_AFTER_SNAPSHOT,
         purge_batch_size: 256,
-        // Until `follow_leadership` has seen that the state is fit to lead with.
+        // Disabled until `follow_leadership` has seen that the state is healthy enough to lead.
         enable_elect: false,
         ..Config::default()
     }
@@ -380,13 +380,13 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
     .map_err(|e| Error::Engine(e.to_string()))
 }
 
-/// Tells whether a coordinator may ask for votes. One without a group id may only if it is `alone`: it founds the group.
+/// Whether a coordinator may start an election. One without a group id may only if it is `alone`: it founds the group.
 const fn may_campaign(health: Health, alone: bool) -> bool {
     !health.diverged && health.missing.is_none() && (health.founded || alone)
 }
 
-/// Turns the engine's metrics into what the coordinator needs, without its many other changes. It also tells the engine
-/// whether it may call elections and send heartbeats; nobody else does.
+/// Derives the leadership from the engine's metrics, filtering out their many other changes. This is also the only
+/// place that enables or disables the engine's elections and heartbeats.
 fn follow_leadership(
     id: u64,
     raft: &Raft,
@@ -435,14 +435,14 @@ fn follow_leadership(
             });
             let changed = tokio::select! {
                 changed = metrics.changed() => changed,
-                // Their senders live as long as the store; without them the engine's end is waited for.
+                // These senders live as long as the store; once they are gone, only the engine's end is awaited.
                 Ok(()) = aside.changed() => Ok(()),
                 Ok(()) = receiving.changed() => Ok(()),
                 Ok(()) = health.changed() => Ok(()),
                 () = sender.closed() => return,
             };
             if changed.is_err() {
-                // The engine has ended without a word: nobody leads here.
+                // The engine has exited without an error: this coordinator is not the leader.
                 sender.send_if_modified(|last| {
                     let unsaid = last.fatal.is_none();
                     last.leads = false;
@@ -458,14 +458,14 @@ fn follow_leadership(
     receiver
 }
 
-/// A newcomer must have caught up in this time. Otherwise it stays a learner, and the engine goes on sending.
+/// A new member must catch up within this time. Otherwise it stays a learner, and replication continues.
 const LEARN_MAX: Duration = Duration::from_mins(1);
 
-/// A majority of the old and of the new group must agree in this time.
+/// Quorums of both the old and the new membership must agree within this time.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
 impl ReplicatedStore {
-    /// Refuses everything while this coordinator steps aside. A diverged one does so until it is repaired.
+    /// Refuses everything while this coordinator steps down, or is diverged and not yet repaired.
     fn not_aside(&self) -> Result<(), StoreRefusal> {
         if self.is_diverged() {
             return Err(StoreRefusal::NotLeader {
@@ -504,17 +504,17 @@ impl ReplicatedStore {
             MembershipChange::StepAside => self.step_aside().await,
             MembershipChange::Repair(id) => {
                 let store = self.clone();
-                // A task of its own: on a slow link it takes longer than the asker waits.
+                // A separate task: on a slow link it takes longer than the caller waits.
                 let sent = tokio::spawn(async move { store.repair(id).await }).await;
                 sent.map_err(|error| StoreRefusal::Stopped(error.to_string()))?
             }
         }
     }
 
-    /// Waits until a learner keeps up with the log. A voter that does not would cost the group its majority.
+    /// Waits until a learner keeps up with the log. A lagging voter would cost the group its quorum.
     async fn await_caught_up(&self, id: u64) -> Result<(), StoreRefusal> {
         let mut metrics = self.raft.metrics();
-        // Each round waits for what the log had when it began. A short one shows that little came on top.
+        // Each round waits for the log as of its start. A short round shows that little was appended meanwhile.
         let rounds = async {
             loop {
                 let began = Instant::now();
@@ -579,11 +579,11 @@ impl ReplicatedStore {
         bounded(CHANGE_MAX, self.raft.change_membership(members, false)).await
     }
 
-    /// The engine has no transfer: the leader falls silent and takes nothing, until the patience of
-    /// the others is over and they elect one of them. It costs what a failover costs.
+    /// The engine has no leadership transfer, so the leader goes silent and accepts nothing until the others time out
+    /// and elect a new one. It costs as much as a failover.
     async fn step_aside(&self) -> Result<(), StoreRefusal> {
         let store = self.clone();
-        // A task of its own: the asker may go away, and the silence must end in any case.
+        // A separate task: the caller may be cancelled, and the silence must end in any case.
         let waited = tokio::spawn(async move {
             let own = store.id;
             let mut metrics = store.raft.metrics();

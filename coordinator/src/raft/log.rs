@@ -1,4 +1,4 @@
-//! Log and vote of the Raft engine. Nothing is answered before it is on disk.
+//! The Raft log and vote. Nothing is acknowledged before it is on disk.
 
 mod open_marker;
 
@@ -28,8 +28,8 @@ const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
 
-/// So many bytes of entries are sent to a peer at once, and at most one entry more. At 10 Mbit/s they take a third of
-/// the default heartbeat, after which the engine logs a timeout.
+/// The maximum bytes of entries in one append to a peer, exceeded by at most one entry. At 10 Mbit/s they take a third
+/// of the default heartbeat, after which openraft logs a timeout.
 const SENT_BYTES: usize = 64 << 10;
 
 /// Handle to log and vote.
@@ -42,8 +42,7 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Opens the log, and reads every entry once: no gap, no bad checksum, no entry that isn't one,
-    /// none missing at the end.
+    /// Opens the log and verifies every entry: no gap, no bad checksum, no malformed entry, none missing at the end.
     pub(crate) fn open(
         dir: &Path,
         file: Arc<SqliteFile>,
@@ -85,7 +84,6 @@ impl LogStore {
         Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
     }
 
-    /// Reads the vote.
     pub(super) fn vote(&self) -> Result<Option<Vote<u64>>, Error> {
         self.file.read(|c| self.file.meta(c, VOTE))
     }
@@ -97,14 +95,13 @@ impl LogStore {
         Ok(())
     }
 
-    /// Appends entries durably.
     pub(super) fn store(&self, entries: Vec<Entry>) -> Result<(), Error> {
         let last = self.file.write(Durability::Full, |c| self.store_entries(c, entries))?;
         self.mark.reaches(last.map_or(0, |last| last + 1));
         Ok(())
     }
 
-    /// Removes the entries up to this one, and stores the state with that. The state must contain them.
+    /// Purges the entries up to this one, and persists the state in the same transaction. The state must contain them.
     pub fn discard(&self, upto: LogId) -> Result<(), Error> {
         self.machine.with_durable_state(upto, |c| {
             self.file.put(c, PURGED, &upto)?;
@@ -122,13 +119,13 @@ impl LogStore {
         blocking(move || work(&log)).await
     }
 
-    /// Reads every entry after the place that a state stands for.
+    /// Reads every entry after the log id `applied`.
     pub(crate) fn entries_after(&self, applied: Option<LogId>) -> Result<Vec<Entry>, Error> {
         let from = applied.map_or(0, |id| id.index.saturating_add(1));
         self.entries(&(from..), usize::MAX)
     }
 
-    /// Reads entries from the first one on, until they have so many bytes.
+    /// Reads entries from the start of `range` until they reach `bytes_max`.
     pub(super) fn entries(
         &self,
         range: &impl RangeBounds<u64>,
@@ -154,7 +151,7 @@ impl LogStore {
         })
     }
 
-    /// Returns the last place that is known to be committed.
+    /// Returns the last log id that is known to be committed.
     pub(crate) fn committed(&self) -> Result<Option<LogId>, Error> {
         self.file.read(|c| self.file.meta::<Option<LogId>>(c, COMMITTED)).map(Option::flatten)
     }
@@ -299,7 +296,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), EngineError> {
-        // The file is one ordered stream, so the note never gets ahead of the entries it is about.
+        // Writes to the file are ordered, so the commit index never gets ahead of its entries.
         let stored = self.off_thread(move |log| {
             log.file.write(Durability::Deferred, |c| log.file.put(c, COMMITTED, &committed))
         });
@@ -307,8 +304,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, EngineError> {
-        // The engine applies the log from the stored state up to there before it does anything
-        // else, so that a restarted coordinator knows at once what it knew.
+        // At startup openraft first replays the log from the stored state up to this log id, so that a restarted
+        // coordinator immediately has its previous state.
         self.off_thread(Self::committed).await.map_err(|e| reading(&e))
     }
 
@@ -323,7 +320,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries = entries.into_iter().collect();
         self.off_thread(|log| log.store(entries)).await.map_err(|e| writing(&e))?;
-        // Only now: it is on disk.
+        // Acknowledge only once the entries are on disk.
         done.log_io_completed(Ok(()));
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! The durable store: proposals, linearizable reads, the event log, who leads.
+//! The durable store: proposals, linearizable reads, the event log and leadership.
 //!
-//! The rest of the coordinator sees the [`Store`] trait only. Behind it is the Raft engine with
-//! one SQLite file ([`ReplicatedStore`]); a single coordinator is a group of one.
+//! The rest of the coordinator sees only the [`Store`] trait. Behind it is the Raft engine with one SQLite file
+//! ([`ReplicatedStore`]); a single coordinator is a group of one.
 
 mod database;
 pub mod engine;
@@ -34,14 +34,14 @@ pub use state_machine::StateMachine;
 pub enum Error {
     #[error("use the state folder `{}`", folder.display())]
     Folder {
-        /// The state folder.
+        /// The state directory.
         folder: PathBuf,
         #[source]
         source: std::io::Error,
     },
     #[error("the state folder `{}` is in use by another coordinator: stop it first", folder.display())]
     Busy {
-        /// The state folder.
+        /// The state directory.
         folder: PathBuf,
     },
     #[error(
@@ -50,7 +50,7 @@ pub enum Error {
     )]
     Damaged {
         file: PathBuf,
-        /// Where in it.
+        /// The location in the file.
         place: String,
         /// What was found.
         what: String,
@@ -61,12 +61,12 @@ pub enum Error {
     )]
     Newer {
         file: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: i64,
-        /// The newest form that this build reads.
+        /// The newest format version that this build reads.
         known: i64,
     },
-    /// An older build wrote it and did not end cleanly.
+    /// An older build wrote the file and did not shut down cleanly.
     #[error(
         "`{}` was written by an older `grayfin` that did not end cleanly, and only that one knows what its last commands did: start it again, end it with SIGTERM, then start this one",
         file.display()
@@ -76,23 +76,23 @@ pub enum Error {
     #[error("access `{}`", file.display())]
     Sql {
         file: PathBuf,
-        /// What `SQLite` says.
+        /// The error from `SQLite`.
         #[source]
         source: rusqlite::Error,
     },
-    /// A value has no JSON form: our own fault.
+    /// A value cannot be serialized as JSON: a bug.
     #[error("encode a stored value")]
     Encode(#[source] serde_json::Error),
     #[error("log entry {found} would leave a hole, entry {wanted} comes next")]
     Gap {
-        /// The next index.
+        /// The expected index.
         wanted: u64,
-        /// The one that came.
+        /// The index that was received.
         found: u64,
     },
     #[error("start the Raft engine: {0}")]
     Engine(String),
-    /// The thread that did the disk's work panicked, or the process is ending.
+    /// The blocking disk task panicked, or the process is shutting down.
     #[error(transparent)]
     Thread(#[from] tokio::task::JoinError),
     /// A snapshot cannot replace the state of this coordinator.
@@ -100,14 +100,14 @@ pub enum Error {
     Unusable(&'static str),
 }
 
-/// Runs disk work off the runtime's workers, which also serve every session.
+/// Runs disk I/O off the runtime's worker threads, which also serve every session.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await?
 }
 
-/// Tells whether a state of this incarnation descends from a restore or a forced recovery. Its log alone cannot rebuild it.
+/// Whether a state of this incarnation descends from a restore or a forced recovery. Its log alone cannot rebuild it.
 pub const fn is_restored(incarnation: Incarnation) -> bool {
     incarnation.0 > 1
 }
@@ -115,26 +115,25 @@ pub const fn is_restored(incarnation: Incarnation) -> bool {
 /// Why a proposal or a linearizable read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreRefusal {
-    /// Another coordinator leads, or none does at the moment.
+    /// Another coordinator is the leader, or there is none at the moment.
     #[error("GF0701: this coordinator does not lead{}", led_by(leader.as_ref()))]
     NotLeader {
         /// Id and address of the leader, where it is known.
         leader: Option<(u64, String)>,
     },
-    /// No majority answered in time. A command may still take effect later.
+    /// No quorum responded in time. A command may still take effect later.
     #[error(
         "GF0702: the coordinators have no majority: the outcome is unknown; ask again, the same request is not done twice"
     )]
     NoQuorum,
     #[error("GF0709: {0}")]
     Group(String),
-    /// The engine has stopped; the process is about to end.
+    /// The engine has stopped; the process is about to exit.
     #[error("GF9999: the coordinator's store has stopped: {0}")]
     Stopped(String),
 }
 
 impl StoreRefusal {
-    /// Returns the error code.
     pub const fn code(&self) -> Code {
         match self {
             Self::NotLeader { .. } => Code::NotLeader,
@@ -152,16 +151,16 @@ fn led_by(leader: Option<&(u64, String)>) -> String {
     )
 }
 
-/// Who leads, as far as this coordinator knows.
+/// The current leader, as far as this coordinator knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// This coordinator believes that it leads. It may be wrong: confirm with
-    /// [`Store::linearizable`] before acting on it.
+    /// This coordinator believes that it is the leader. It may be wrong: confirm with [`Store::linearizable`] before
+    /// acting on it.
     pub leads: bool,
     pub term: Term,
     /// Id and address of the leader.
     pub leader: Option<(u64, String)>,
-    /// Why the engine died, if it did: the process must end.
+    /// Why the engine died, if it did: the process must exit.
     pub fatal: Option<String>,
 }
 
@@ -170,9 +169,9 @@ pub struct Leadership {
 pub struct Member {
     pub id: u64,
     pub address: String,
-    /// The random name of its state folder.
+    /// The random instance id of its state directory.
     pub instance: String,
-    /// It votes.
+    /// It is a voter, not a learner.
     pub voter: bool,
     /// Log entries that it has not acknowledged; only the leader knows.
     pub behind: Option<u64>,
@@ -181,57 +180,57 @@ pub struct Member {
 /// A change of the Raft group's membership or leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A newcomer is sent the log and does not vote.
+    /// Adds a learner, which receives the log and does not vote.
     Learn {
         id: u64,
         address: String,
-        /// The random name of its state folder.
+        /// The random instance id of its state directory.
         instance: String,
     },
-    /// A learner gets a vote, once it has caught up.
+    /// Promotes a learner to voter, once it has caught up.
     Vote(u64),
-    /// A member is reached at another address.
+    /// Changes a member's address.
     Move {
         id: u64,
         /// Its new address.
         address: String,
     },
-    /// A member is taken out.
+    /// Removes a member.
     Drop(u64),
-    /// This coordinator leads no more, if another one can be elected.
+    /// This coordinator steps down as leader, if another one can be elected.
     StepAside,
-    /// A diverged member gets the state of this coordinator, which need not lead.
+    /// A diverged member gets the state of this coordinator, which need not be the leader.
     Repair(u64),
 }
 
-/// The port to the durable store.
+/// The interface to the durable store.
 #[tonic::async_trait]
 pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Returns this coordinator's id.
     fn id(&self) -> u64;
 
-    /// Makes commands durable on a majority and applies them in order, all together or not at
-    /// all. Returns one response for each. Bounded in time.
+    /// Makes commands durable on a quorum and applies them in order, atomically. Returns one response for each. Bounded
+    /// by a timeout.
     async fn commit(&self, commands: Vec<StampedCmd>) -> Result<Vec<Response>, StoreRefusal>;
 
-    /// Does the same with commands that no operator has asked for.
+    /// Commits commands that no operator has requested.
     async fn propose_all(&self, commands: Vec<Cmd>) -> Result<Vec<Response>, StoreRefusal> {
         let at_ms = wall_ms();
         self.commit(commands.into_iter().map(|cmd| StampedCmd::new(at_ms, cmd)).collect()).await
     }
 
-    /// Makes one command durable on a majority and applies it. Bounded in time.
+    /// Makes one command durable on a quorum and applies it. Bounded by a timeout.
     async fn propose(&self, command: Cmd) -> Result<Response, StoreRefusal> {
         self.propose_signed("", command).await
     }
 
-    /// Does the same with what an operator asks for, and records the serial number of the certificate.
+    /// Proposes an operator's command, and records the serial number of the certificate.
     async fn propose_signed(&self, with: &str, command: Cmd) -> Result<Response, StoreRefusal> {
         let digest = requests::digest(&command, &sha256_hex);
         self.propose_request(with, digest, command).await
     }
 
-    /// The same for a request whose digest does not follow from its command.
+    /// Proposes an operator's request whose digest cannot be derived from its command.
     async fn propose_request(
         &self,
         with: &str,
@@ -246,8 +245,8 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
             .ok_or_else(|| StoreRefusal::Stopped("a command was not answered".to_owned()))
     }
 
-    /// Confirms that this coordinator leads and that [`Store::state`] has everything that was
-    /// acknowledged before. Bounded in time.
+    /// Confirms that this coordinator is the leader and that [`Store::state`] has everything that was acknowledged
+    /// before. Bounded by a timeout.
     async fn linearizable(&self) -> Result<(), StoreRefusal>;
 
     /// Returns the state as applied here; it may lag behind the leader's.
@@ -259,24 +258,23 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     /// Fires after each applied entry, on leader and followers.
     fn changes(&self) -> watch::Receiver<u64>;
 
-    /// Follows who leads.
+    /// Watches for leadership changes.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Fires when an applied command broke an invariant: a fault of ours.
+    /// Fires when an applied command broke an invariant: a bug.
     fn violations(&self) -> watch::Receiver<Vec<Violation>>;
 
-    /// Tells whether this coordinator lacks the state that was restored before it was added. Then it keeps the log and
-    /// votes, but does not lead, and [`Store::state`] is wrong.
+    /// Whether this coordinator lacks the state that was restored before it was added. If so, it still stores the log
+    /// and votes, but does not become leader, and [`Store::state`] is wrong.
     fn is_diverged(&self) -> bool;
 
     /// Returns the members of the group.
     fn members(&self) -> Vec<Member>;
 
-    /// Returns the place in the log of the newest membership that is applied here; it only grows
-    /// as long as the incarnation stays.
+    /// The log index of the newest membership that is applied here; it only grows within an incarnation.
     fn membership(&self) -> u64;
 
-    /// Changes the group. Bounded in time; what was begun may be repeated.
+    /// Bounded by a timeout; a change that was begun may be retried.
     async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal>;
 }
 
@@ -297,12 +295,12 @@ pub struct BatchResponse {
     pub responses: Vec<Response>,
 }
 
-/// A coordinator as the group's membership names it.
+/// A coordinator's entry in the group's membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// Where the others reach it, `host:port`.
     pub address: String,
-    /// The random name of its state folder: a wiped or cloned folder under an old id is noticed.
+    /// The random instance id of its state directory: it exposes a wiped or cloned directory under an old id.
     pub instance: String,
 }
 
@@ -327,23 +325,23 @@ openraft::declare_raft_types!(
 /// The engine with our parameters.
 pub type Raft = openraft::Raft<TypeConfig>;
 
-/// A place in the log.
+/// A position in the log.
 pub type LogId = openraft::LogId<u64>;
 
 /// A log entry.
 pub type Entry = openraft::Entry<TypeConfig>;
 
-/// The membership with the place where it was decided.
+/// The membership with the log id at which it was decided.
 pub type Membership = openraft::StoredMembership<u64, NodeInfo>;
 
 /// The engine's storage error.
 pub type EngineError = openraft::StorageError<u64>;
 
-/// The monotonic clock begins at one day, so that what was seen before this process started (a
-/// scan that is minutes old when it arrives) has a time too.
+/// The monotonic clock starts at one day, so that observations from before this process started (a scan that is minutes
+/// old when it arrives) have a time too.
 const ORIGIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Returns for how long this process has run.
+/// The uptime of this process.
 pub fn running_ms() -> u64 {
     monotonic_ms().saturating_sub(ORIGIN_MS)
 }
@@ -355,17 +353,16 @@ pub fn monotonic_ms() -> u64 {
     millis(since).saturating_add(ORIGIN_MS)
 }
 
-// Fail points: the named places of the coordinator. What can be done at them, and how, is in
-// `grayfin_proto::failpoint`.
+// The coordinator's fail points. Their actions and syntax are in `grayfin_proto::failpoint`.
 //
-// `commit.KIND.before` is a command of this kind that is about to be proposed, `commit.KIND.after`
-// one that is committed and applied, and nobody was answered yet. The kinds are those of the core's
-// own enum, so that a new one cannot be forgotten. `grayfin fail-points` prints the list.
+// `commit.KIND.before` is hit when a command of this kind is about to be proposed, `commit.KIND.after` when it is
+// committed and applied, but no response has been sent. The kinds come from the core's own enum, so that a new one
+// cannot be missed. `grayfin fail-points` prints the list.
 
-/// Messages that a leader is about to send; by then another one may lead.
+/// Messages that a leader is about to send; by then it may have lost leadership.
 const SENDS: [&str; 3] = ["promise", "run", "close"];
 
-/// Passes the places of commands of these kinds: `side` is `before` or `after`.
+/// Hits the fail points of commands of these kinds: `side` is `before` or `after`.
 fn pass_commit_points(kinds: &[&str], side: &str) {
     kinds.iter().for_each(|kind| pass_fail_point(&["commit", kind, side]));
 }

@@ -1,4 +1,4 @@
-//! The coordinators among themselves: the Raft engine's messages over our own port and mTLS.
+//! The Raft transport between coordinators, over our own port and mTLS.
 
 use std::{
     collections::HashMap,
@@ -30,45 +30,44 @@ use tonic::{Code, Status, transport::Channel};
 
 use crate::raft::{LogId, NodeInfo, StateMachine, TypeConfig};
 
-/// A snapshot's piece; gRPC frames and the receiver's memory stay small.
+/// The size of a snapshot chunk; it keeps gRPC frames and the receiver's memory small.
 const PIECE: usize = 1 << 20;
 
-/// For the receiver to install a snapshot, beyond the time on the link.
+/// Time for the receiver to install a snapshot, on top of the transfer time.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(1);
 
-/// The same for it to store entries.
+/// Time for the receiver to store entries, on top of the transfer time.
 const APPEND_DEADLINE: Duration = Duration::from_secs(10);
 
 /// For a heartbeat that is queued behind a large entry.
 const HEARTBEAT_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Bytes a second that deadlines allow for: half a Mbit/s. A dead link is found sooner, by keepalive.
+/// The bandwidth that deadlines assume, in bytes per second: half a Mbit/s. Keepalive detects a dead link sooner.
 const SLOWEST_LINK: usize = 64 << 10;
 
 fn time_on_link(bytes: usize) -> Duration {
     Duration::from_secs((bytes / SLOWEST_LINK) as u64)
 }
 
-/// Pause after a peer could not be reached. It bounds both the load of a dead peer (five tries a
-/// second) and what its return costs.
+/// Backoff after a peer was unreachable. It bounds both the load caused by a dead peer (five attempts a second) and the
+/// delay when it returns.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
 
 type CallError = RPCError<u64, NodeInfo, RaftError<u64>>;
 
-/// How long a connection is used. Then the next call makes a new one: it shows the certificate that is in the
-/// file by then, and refuses a peer whose certificate was revoked. One that fails is replaced at once.
+/// The maximum age of a connection. The next call then reconnects: it presents the certificate that is in the file by
+/// then, and refuses a peer whose certificate was revoked. A failed connection is replaced immediately.
 const CHANNEL_AGE_MAX: Duration = Duration::from_mins(10);
 
-/// Makes clients for the group's members.
+/// Creates clients for the group's members.
 ///
-/// The engine asks for a new client with every vote and with every confirmation of the lead: they share
-/// one connection per member, for a TLS handshake costs each side some two milliseconds of processor
-/// time.
+/// openraft requests a new client for every vote and every leadership confirmation. They share one connection per
+/// member, because a TLS handshake costs each side about two milliseconds of CPU time.
 #[derive(Debug, Clone)]
 pub struct Network {
     files: certificate_files::TlsFiles,
     instance: String,
-    /// It knows which certificates were revoked.
+    /// The source of the revoked certificates.
     machine: StateMachine,
     channels: Arc<Mutex<Channels>>,
 }
@@ -77,7 +76,7 @@ pub struct Network {
 #[derive(Debug, Default)]
 struct Channels {
     kept: HashMap<String, CachedChannel>,
-    /// How many were made.
+    /// The number of connections created so far.
     made: u64,
 }
 
@@ -85,7 +84,7 @@ struct Channels {
 #[derive(Debug, Clone)]
 struct CachedChannel {
     since: Instant,
-    /// Tells it from the one that replaced it.
+    /// Distinguishes this channel from its replacement.
     number: u64,
     client: GroupClient<Channel>,
 }
@@ -126,7 +125,7 @@ impl Network {
         Ok(Sealed { incarnation, ..wrap(message, &self.instance, to)? })
     }
 
-    /// Makes the stream for a snapshot: its head, then its pieces.
+    /// Builds the stream for a snapshot: its header, then its chunks.
     fn snapshot_request<T: Serialize>(
         &self,
         head: &T,
@@ -152,7 +151,7 @@ impl Network {
         self.connection(&member.address)?.client.repair(request).await.map(drop)
     }
 
-    /// The connection failed: the next call makes a new one, unless somebody did so already.
+    /// Evicts a failed connection so that the next call reconnects, unless it has already been replaced.
     fn failed(&self, address: &str, number: u64) {
         let mut channels = self.channels.lock();
         if channels.kept.get(address).is_some_and(|kept| kept.number == number) {
@@ -177,16 +176,16 @@ struct Route {
     instance: String,
 }
 
-/// Entries on their way to a member.
+/// An append that is in flight to a member.
 ///
-/// The engine gives an append one heartbeat, then drops the call and repeats it. What takes longer, on a slow link or a
-/// slow disk, would never arrive. So the call runs in a task, and the repeats wait for that.
+/// openraft gives an append one heartbeat interval, then drops the call and retries. An append that takes longer, on a
+/// slow link or disk, would never arrive. So the call runs in a task, and the retries wait for that task.
 #[derive(Debug)]
 struct InFlight {
     vote: Vote<u64>,
     previous: Option<LogId>,
     last: LogId,
-    /// The one task; it ends when this is dropped.
+    /// The one task; it is aborted on drop.
     call: JoinSet<Result<AppendEntriesResponse<u64>, CallError>>,
 }
 
@@ -209,7 +208,7 @@ impl Route {
             .await
     }
 
-    /// Calls the member and reads its answer. The request's time on the link comes on top of the deadline.
+    /// Calls the member and decodes its response. The request's transfer time is added to the deadline.
     async fn call<Q, A, F>(
         &self,
         message: &Q,
@@ -236,13 +235,13 @@ impl Route {
     }
 }
 
-/// Makes an append that says only who leads.
+/// An empty append that only asserts leadership.
 pub(crate) const fn heartbeat(vote: Vote<u64>) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }
 }
 
-/// Only a timeout may be tried again at once. Refused, reset, not trusted, not spoken: all of them
-/// must back off, or replication spins.
+/// Only a timeout may be retried immediately. A refused or reset connection, an untrusted peer and an unsupported
+/// protocol must all back off, or replication spins.
 fn failed(status: &Status) -> CallError {
     if is_late(status) {
         RPCError::Network(NetworkError::new(status))
@@ -251,7 +250,7 @@ fn failed(status: &Status) -> CallError {
     }
 }
 
-/// tonic tells a deadline of our own side as "cancelled".
+/// tonic reports a client-side deadline as "cancelled".
 fn is_late(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
 }
@@ -269,7 +268,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         let (vote, previous) = (rpc.vote, rpc.prev_log_id);
         let in_flight = match self.in_flight.take() {
             Some(same) if (same.vote, same.previous) == (vote, previous) => {
-                // The engine sends none meanwhile, and the member would call an election.
+                // openraft sends no heartbeat meanwhile, and the member would start an election.
                 tokio::spawn(route.append(heartbeat(vote), HEARTBEAT_DEADLINE));
                 same
             }
@@ -283,7 +282,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         let ended = self.in_flight.insert(in_flight).call.join_next().await;
         self.in_flight = None;
         match ended {
-            // The repeat may ask for more than the first call carried.
+            // The retry may contain more entries than the first call carried.
             Some(Ok(Ok(AppendEntriesResponse::Success))) if sent < last => {
                 Ok(AppendEntriesResponse::PartialSuccess(Some(sent)))
             }
@@ -318,7 +317,7 @@ impl RaftNetwork<TypeConfig> for Peer {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             called = kept.client.snapshot(request) => {
-                // Never `Network`: that would build and send the next snapshot at once.
+                // Never `Network`: that would build and send the next snapshot immediately.
                 let answer = called.map_err(|s| unreachable(&s))?;
                 let outcome: Result<SnapshotResponse<u64>, Fatal<u64>> =
                     unwrap(answer.get_ref()).map_err(|s| unreachable(&s))?;
@@ -334,7 +333,7 @@ impl RaftNetwork<TypeConfig> for Peer {
     }
 }
 
-/// The form of the messages: they carry what is stored, so it is the same one.
+/// The format version of the messages. They carry stored data, so it equals the storage format version.
 const VERSION: u8 = FORM;
 
 pub(crate) fn wrap<T: Serialize>(message: &T, from: &str, to: &str) -> Result<Sealed, Status> {
@@ -349,7 +348,6 @@ pub(crate) fn wrap<T: Serialize>(message: &T, from: &str, to: &str) -> Result<Se
     })
 }
 
-/// Reads a message.
 pub(crate) fn unwrap<T: DeserializeOwned>(sealed: &Sealed) -> Result<T, Status> {
     match sealed.data.split_first() {
         Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|e| {

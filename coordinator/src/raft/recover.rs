@@ -1,8 +1,8 @@
-//! What is done to the files of a stopped coordinator: backup, restore, and going on alone.
+//! Offline operations on a stopped coordinator's files: backup, restore and forced recovery.
 //!
-//! A restored state, and that of the one that is left of a group, begin a new log as a group of one.
-//! Their incarnation is raised by an operator's signed act (S2); what else makes an older state safe
-//! is in [`grayfin_coordinator_core::apply::restore`].
+//! A restored state, or that of a group's sole survivor, begins a new log as a group of one. Its incarnation is raised
+//! by an operator's signed act (S2); the other measures that make an older state safe are in
+//! [`grayfin_coordinator_core::apply::restore`].
 
 use std::{
     fs,
@@ -35,12 +35,12 @@ pub struct OfflineStore {
 }
 
 impl OfflineStore {
-    /// Opens the folder of a coordinator that does not run. Everything in it is checked.
+    /// Opens the state directory of a stopped coordinator and verifies everything in it.
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let file = Arc::new(SqliteFile::open(dir)?);
         let machine = StateMachine::load(Arc::clone(&file))?;
         let log = LogStore::open(dir, file, machine.clone())?;
-        // Also what is not known to be committed: it may have been acknowledged by others.
+        // Includes entries not known to be committed: other members may have acknowledged them.
         machine.replay(log.entries_after(machine.applied())?)?;
         Ok(Self { dir: dir.to_owned(), machine })
     }
@@ -54,7 +54,7 @@ impl OfflineStore {
         self.machine.state().incarnation
     }
 
-    /// Tells whether it lacks the state that was restored before it was added.
+    /// Whether it lacks the state that was restored before it was added.
     pub fn is_diverged(&self) -> bool {
         self.machine.health().borrow().diverged
     }
@@ -77,7 +77,7 @@ impl OfflineStore {
         if self.is_diverged() {
             self.machine.save_copy()?;
         }
-        // The mark belongs to the log that ends here.
+        // The mark belongs to the log that is discarded here.
         log::remove_mark(&self.dir)?;
         let others: Vec<u64> = self.members().into_iter().filter(|id| *id != own).collect();
         let why = format!("{by} did `{act}` to the coordinators: {}", recovery_act.reason);
@@ -101,7 +101,7 @@ impl OfflineStore {
     }
 }
 
-/// Opens a copy of the state of a coordinator, which may run meanwhile, in a folder that is there for it.
+/// Copies the state of a possibly running coordinator into the existing directory `scratch`, and opens the copy.
 fn copied(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
     let from = state_dir.join(FILE_NAME);
     let source = Connection::open_with_flags(&from, OpenFlags::SQLITE_OPEN_READ_ONLY)
@@ -110,7 +110,7 @@ fn copied(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
     OfflineStore::open(scratch)
 }
 
-/// Returns what a coordinator knows, which may run meanwhile, and the ids of its group's members.
+/// Returns the state of a possibly running coordinator, and the ids of its group's members.
 pub fn read_offline_state(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Error> {
     let scratch = state_dir.join(format!("look-{}", std::process::id()));
     let folder = |source| Error::Folder { folder: scratch.clone(), source };
@@ -120,7 +120,7 @@ pub fn read_offline_state(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Er
     seen
 }
 
-/// Copies the state of a coordinator, which may run meanwhile, into one file and checks the copy.
+/// Copies the state of a possibly running coordinator into one file and verifies the copy.
 pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
     let folder = |source| Error::Folder { folder: target.to_owned(), source };
     if target.exists() {
@@ -148,7 +148,7 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
         let backed = BackupSummary { group: stopped.group(), incarnation: stopped.incarnation() };
         stopped.machine.flush()?;
         drop(stopped);
-        // The copy is about to leave the folder that nobody else can open.
+        // The copy is about to leave the private directory.
         fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).map_err(folder)?;
         fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(folder)?;
         fs::rename(&copy, target).map_err(folder)?;
@@ -169,7 +169,7 @@ pub struct BackupSummary {
     pub incarnation: Incarnation,
 }
 
-/// Puts a backup into a state folder that has no state yet.
+/// Puts a backup into a state directory that has no state yet.
 pub fn restore(file: &Path, state_dir: &Path) -> Result<(), Error> {
     let folder = |source| Error::Folder { folder: state_dir.to_owned(), source };
     let to = state_dir.join(FILE_NAME);
@@ -181,14 +181,14 @@ pub fn restore(file: &Path, state_dir: &Path) -> Result<(), Error> {
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(folder)?;
     log::remove_mark(state_dir)?;
-    // SQLite would take what is left of an earlier state for a part of this one.
+    // SQLite would treat leftovers of an earlier state as part of this one.
     for left in ["-wal", "-shm"] {
         match fs::remove_file(state_dir.join(format!("{FILE_NAME}{left}"))) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(folder(e)),
             Ok(()) | Err(_) => {}
         }
     }
-    // One that broke off must not be taken for a state.
+    // An interrupted copy must not be mistaken for a state.
     let part = state_dir.join(format!("{FILE_NAME}.part"));
     let copied = fs::copy(file, &part)
         .and_then(|_| fs::File::open(&part))

@@ -1,4 +1,4 @@
-//! What is done to the store before the engine starts, and so before any peer hears from it.
+//! Prepares the store before the engine starts, and so before any peer is contacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use openraft::{EntryPayload, Membership, Vote};
 
 use crate::raft::{Entry, Error, LogId, LogStore, NodeInfo, StateMachine, is_restored};
 
-/// The first leader's first commands are within so many bytes of the log.
+/// The first leader's first commands are within this many bytes of the start of the log.
 const BEGINNING_BYTES: usize = 64 << 10;
 
 /// Marks the state as diverged if the log began with a restore, and the state did not.
@@ -27,10 +27,10 @@ pub(super) fn detect_divergence(log: &LogStore, machine: &StateMachine) -> Resul
     if matches!(first, Some(Cmd::Lease { .. })) { machine.mark_diverged() } else { Ok(()) }
 }
 
-/// Makes sure that newcomers get a restored state. The engine sends a snapshot only in the place of purged entries, so the
+/// Ensures that new members get a restored state. openraft sends a snapshot only in place of purged entries, so the
 /// first entry is purged. A state without a log becomes a group of one here.
 ///
-/// Each step is durable, and the next start goes on where this one ended.
+/// Each step is durable, and the next start resumes an interrupted run.
 pub(super) fn purge_first_entry(
     log: &LogStore,
     machine: &StateMachine,
@@ -40,7 +40,7 @@ pub(super) fn purge_first_entry(
     if !is_restored(machine.state().incarnation) || before.last_purged_log_id.is_some() {
         return Ok(());
     }
-    // What the engine writes when it forms a group.
+    // The entry that openraft writes when it initializes a group.
     let first = LogId::default();
     if before.last_log_id.is_none() {
         let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, own)]));
@@ -53,7 +53,8 @@ pub(super) fn purge_first_entry(
     log.discard(first)
 }
 
-/// Keeps a diverged coordinator from taking up the lead that it had when it ended: the engine would, without an election.
+/// Keeps a diverged coordinator from resuming the leadership that it had when it exited: openraft would do so without
+/// an election.
 pub(super) fn resign_if_diverged(
     log: &LogStore,
     machine: &StateMachine,

@@ -1,11 +1,9 @@
 //! The replicated state: the core's [`State`] in memory, its events in their table.
 //!
-//! Applying an entry costs what the entry costs, however large the state is: events are inserted,
-//! and the state as a whole is written only when the commands applied since then are together as
-//! large as it is (and before the log that could rebuild it is purged). After a crash the engine
-//! applies the log again, from the stored state on up to the last place that is known to be
-//! committed; the events that come of it are the ones that are there already, because `apply` is
-//! deterministic.
+//! The cost of applying an entry does not depend on the size of the state: events are inserted, and the full state is
+//! written only when the commands applied since the last write add up to its size (and before the log that could
+//! rebuild it is purged). After a crash openraft replays the log from the stored state up to the last entry known to be
+//! committed. That yields the events that are already stored, because `apply` is deterministic.
 
 mod repair;
 
@@ -47,14 +45,14 @@ struct StoredState {
     state: Arc<State>,
 }
 
-/// What the state is fit for.
+/// The condition of the state, which decides what it can be used for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Health {
     /// It has a group id.
     pub(crate) founded: bool,
     /// It lacks the state that was restored before this coordinator was added.
     pub(crate) diverged: bool,
-    /// The log once reached this entry, was rolled back, and has not got so far again.
+    /// The log once reached this entry, was rolled back, and has not caught up with it yet.
     pub(crate) missing: Option<LogId>,
     /// A write failed: nothing is applied any more.
     failed: bool,
@@ -96,16 +94,16 @@ impl LiveState {
 #[derive(Debug, Clone)]
 pub struct StateMachine {
     file: Arc<SqliteFile>,
-    /// Held for as long as the disk takes.
+    /// Held during disk writes.
     live: Arc<Mutex<LiveState>>,
-    /// What readers get: it follows `live` when that is written.
+    /// The readers' view: updated from `live` after each write.
     shown: Arc<RwLock<StoredState>>,
     changes: watch::Sender<u64>,
     health: watch::Sender<Health>,
     violations: watch::Sender<Vec<Violation>>,
 }
 
-/// Builds a snapshot of the moment in which it was made.
+/// Builds a snapshot of the state as of the builder's creation.
 #[derive(Debug, Clone)]
 pub struct SnapshotBuilder {
     machine: StateMachine,
@@ -144,12 +142,12 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Returns the state of this moment.
+    /// Returns the current state.
     pub(crate) fn state(&self) -> Arc<State> {
         Arc::clone(&self.look().state)
     }
 
-    /// Returns the place in the log of the membership that is applied.
+    /// The log index of the applied membership.
     pub(crate) fn membership(&self) -> u64 {
         self.look().membership.log_id().map_or(0, |id| id.index)
     }
@@ -159,12 +157,12 @@ impl StateMachine {
         self.look().membership.nodes().map(|(id, _)| *id).collect()
     }
 
-    /// Returns the place in the log that the state stands for.
+    /// Returns the last applied log id.
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.look().applied
     }
 
-    /// Follows what the state is fit for.
+    /// Watches the condition of the state.
     pub(crate) fn health(&self) -> watch::Receiver<Health> {
         self.health.subscribe()
     }
@@ -181,7 +179,7 @@ impl StateMachine {
         }
     }
 
-    /// Changes the state for the engine, which stops after a failure.
+    /// Runs a state change for the engine on a blocking thread. The engine stops after a failure.
     async fn off_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
@@ -194,13 +192,13 @@ impl StateMachine {
         })
     }
 
-    /// Applies entries of a log whose engine does not run.
+    /// Applies log entries while the engine is not running.
     pub(crate) fn replay(&self, entries: Vec<Entry>) -> Result<(), Error> {
         self.apply_entries(entries).map(drop)
     }
 
-    /// Changes the state of a coordinator that does not run and makes it the beginning of a new
-    /// log: without a vote, without members, with a new name for the folder.
+    /// Changes the state of a stopped coordinator and makes it the start of a new log: no vote, no members, and a new
+    /// instance id.
     pub(crate) fn reset(&self, change: impl FnOnce(&mut State) -> Applied) -> Result<(), Error> {
         let mut live = self.change();
         let effect = change(Arc::make_mut(&mut live.state));
@@ -267,8 +265,8 @@ impl StateMachine {
         })
     }
 
-    /// Stores the state as it is: a clean end leaves nothing to be applied again, which matters
-    /// when the next start is a newer build.
+    /// Persists the current state, so that a clean shutdown leaves nothing to replay. That matters when the next start
+    /// is a newer build.
     pub(crate) fn flush(&self) -> Result<(), Error> {
         let mut live = self.change();
         if live.stored != live.applied {
@@ -278,7 +276,7 @@ impl StateMachine {
         self.file.checkpoint()
     }
 
-    /// Proves every event's place in its rollout's chain and every sealed value's checksum.
+    /// Verifies each rollout's hash chain of events and the checksum of every sealed value.
     fn verify(&self) -> Result<(), Error> {
         self.file.read(|c| {
             if let Some(data) = self.file.meta_bytes(c, SNAPSHOT_DATA)? {
@@ -323,7 +321,7 @@ impl StateMachine {
         self.live.lock()
     }
 
-    /// Ends a change that is written.
+    /// Makes a written change visible to readers, and releases the lock.
     fn show(&self, live: MutexGuard<'_, LiveState>) {
         let mut shown = self.shown.write();
         let before = std::mem::replace(&mut *shown, live.as_stored());
@@ -332,7 +330,7 @@ impl StateMachine {
             let now = Health { failed: health.failed, ..live.health() };
             std::mem::replace(health, now) != now
         });
-        // Nobody waits while the old one is freed.
+        // Readers are not blocked while the old state is freed.
         drop((live, before));
     }
 
@@ -375,7 +373,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Puts the events of a snapshot in the place of all others.
+    /// Replaces all events with those of a snapshot.
     fn replace_events(&self, connection: &Connection, events: &[String]) -> Result<(), Error> {
         connection.execute("DELETE FROM events", []).map_err(|e| self.file.sql(e))?;
         for body in events {
@@ -406,7 +404,7 @@ impl StateMachine {
         self.file.put_bytes(connection, SNAPSHOT_DATA, data)
     }
 
-    /// Prepares a snapshot of this moment.
+    /// Prepares a snapshot of the current state.
     pub(crate) fn snapshot_builder(&self) -> SnapshotBuilder {
         let live = self.look();
         SnapshotBuilder {
@@ -427,7 +425,7 @@ impl StateMachine {
                 EntryPayload::Blank => BatchResponse::default(),
                 EntryPayload::Membership(membership) => {
                     live.membership = Membership::new(Some(entry.log_id), membership);
-                    // It is stored together with the state, at once.
+                    // Forces the state, and with it the membership, to be stored immediately.
                     live.pending_bytes = usize::MAX;
                     BatchResponse::default()
                 }
@@ -565,7 +563,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl SnapshotBuilder {
-    /// Makes the snapshot without storing it.
+    /// Encodes the snapshot without storing it.
     pub(crate) fn encode(&self) -> Result<(SnapshotMeta<u64, NodeInfo>, Vec<u8>), Error> {
         // Events that were stored since may be among them: applying the log on top of the
         // snapshot stores the same ones again.
@@ -577,7 +575,7 @@ impl SnapshotBuilder {
         let file = &self.machine.file;
         let (meta, data) = self.encode()?;
         file.write(Durability::Full, |c| {
-            // Another one may have come from the leader, or with a repair, while this one was made.
+            // Another snapshot may have come from the leader, or with a repair, while this one was built.
             let stored: Option<SnapshotMeta<u64, NodeInfo>> = file.meta(c, SNAPSHOT_META)?;
             if stored.is_some_and(|stored| stored.last_log_id >= meta.last_log_id) {
                 return Ok(());
@@ -608,7 +606,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 //
 // Events travel as the texts that were stored, so that hashes stay what they are.
 
-/// Makes a snapshot.
 fn write_snapshot(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
     let mut out = serde_json::to_vec(state).map_err(Error::Encode)?;
     for event in events {

@@ -1,12 +1,11 @@
-//! Room for connections: each one is an open file, and services begin with a limit of 1,024 of them.
+//! The open file limit: each connection takes a file descriptor, and services start with a limit of 1,024.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// For operators, other coordinators, packages and the store.
+/// File descriptors reserved for operators, other coordinators, packages and the store.
 pub(super) const OTHERS: u64 = 1_024;
 
-/// Raises the limit on open files for so many host agents, as far as this process may. Returns how many there is
-/// room for.
+/// Raises the open file limit for this many host agents, as far as this process may. Returns how many of them fit.
 pub(super) fn raise(host_agents: u32) -> u32 {
     let now = getrlimit(Resource::Nofile);
     let needed = needed(host_agents);
@@ -29,7 +28,7 @@ pub(super) fn raise(host_agents: u32) -> u32 {
     room
 }
 
-/// A host agent has one connection, and another one for a moment when it comes back.
+/// A host agent has one connection, and briefly a second one when it reconnects.
 pub(super) fn needed(host_agents: u32) -> u64 {
     u64::from(host_agents) + u64::from(host_agents) / 4 + OTHERS
 }

@@ -1,5 +1,5 @@
-//! Pages that are being looked at. Each is drawn once for all of its viewers, and only the parts that have changed go
-//! out. A viewer who is slow misses pictures, and never holds anybody up.
+//! Live feeds of the pages that have viewers. Each page is rendered once for all of its viewers, and only changed parts
+//! are sent. A slow viewer skips renderings and never blocks anybody.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,10 +17,11 @@ use crate::{
     web::{Page, WebService, page},
 };
 
-/// What is only seen, and not written into the state, shows within this time.
+/// Observations that are not written to the replicated state show up within this time.
 const AT_LEAST_EVERY: Duration = Duration::from_secs(1);
 
-/// After a page is drawn, it rests so many times as long as that took with its wait behind others; and at least so long.
+/// After a rendering, the feed sleeps for this multiple of the time that it took, queueing included; and at least for
+/// `REST_MIN`.
 const RESTS: u32 = 3;
 const REST_MIN: Duration = Duration::from_millis(100);
 
@@ -42,7 +43,7 @@ impl RenderedPage {
     }
 }
 
-/// None until it is first drawn.
+/// `None` until the first rendering.
 pub(super) type Feed = watch::Receiver<Option<Arc<RenderedPage>>>;
 
 type PageKey = (String, bool, String);
@@ -52,7 +53,8 @@ type PageKey = (String, bool, String);
 pub(super) struct Feeds(Mutex<BTreeMap<PageKey, watch::Sender<Option<Arc<RenderedPage>>>>>);
 
 impl Feeds {
-    /// Follows a page. One that nobody looks at yet needs a place from `count`, for as long as it is drawn.
+    /// Subscribes to a page. A page without viewers needs a slot from `count`, which is held for as long as the page is
+    /// rendered.
     pub(super) fn follow(
         self: &Arc<Self>,
         pages: &WebService,
@@ -91,7 +93,7 @@ impl Feeds {
         Some(feed)
     }
 
-    /// Forgets one that nobody follows any more.
+    /// Evicts the feed if it has no subscribers left. Returns whether it still has any.
     fn is_followed(&self, key: &PageKey, out: &watch::Sender<Option<Arc<RenderedPage>>>) -> bool {
         let mut all = self.0.lock();
         let is_followed = !out.is_closed();

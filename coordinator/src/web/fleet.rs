@@ -1,4 +1,4 @@
-//! The page of the fleet: the newest campaign, freezes, and when hosts may be stopped.
+//! The fleet page: the newest fleet rollout, freezes and maintenance windows.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Windows are drawn for so long.
+/// The time span over which windows are shown.
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 

@@ -1,5 +1,5 @@
-//! The pages of all clusters, of one cluster, and of all rollouts. They show no running clocks: what does not change is
-//! not sent again.
+//! The pages of all clusters, of one cluster, and of all rollouts. They show no running clocks, so that unchanged parts
+//! need not be resent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ use crate::{
 
 type ClusterSummary = (RolloutStatus, StatusView);
 
-/// The rollouts that are wanted, the newest first.
+/// The rollouts that match `wanted`, newest first.
 fn told(scene: &PageContext<'_>, wanted: impl Fn(&RolloutStatus) -> bool) -> Vec<ClusterSummary> {
     let all = lists::list(scene.state, scene.live()).into_iter().filter(wanted);
     let with_words = |status: RolloutStatus| {
@@ -40,7 +40,7 @@ fn told(scene: &PageContext<'_>, wanted: impl Fn(&RolloutStatus) -> bool) -> Vec
 struct NodeHealth {
     up: usize,
     down: usize,
-    /// Host agents that are away, or do not know whether a node runs.
+    /// Host agents that are disconnected, or do not know whether a node is running.
     unknown: usize,
     problems: usize,
     versions: BTreeSet<String>,
@@ -97,11 +97,11 @@ pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
     html! { a href={ "/cluster/" (cluster) } { b { (cluster) } } }
 }
 
-/// All clusters; those that need somebody come first.
+/// All clusters; those that need attention come first.
 pub(super) fn overview(scene: &PageContext<'_>, query: &Query) -> Page {
     let running = told(scene, |status| !status.state.is_final());
     let lost = told(scene, |status| status.open_loss().is_some());
-    // Lost rows speak for their cluster, whatever else runs there.
+    // A rollout with lost rows represents its cluster, whatever else runs there.
     let shown: BTreeMap<&ClusterId, &ClusterSummary> =
         running.iter().chain(&lost).map(|it| (&it.0.cluster, it)).collect();
     let judge = |line: ClusterLine| {
@@ -149,7 +149,7 @@ pub(super) fn overview(scene: &PageContext<'_>, query: &Query) -> Page {
     }
 }
 
-/// The lost rows that nobody has acknowledged: they stand first on each list.
+/// Unacknowledged data losses, shown at the top of each list.
 fn losses(scene: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
     let lost = rollouts.iter().filter_map(|(status, _)| Some((status, status.open_loss()?)));
     html! {

@@ -1,7 +1,8 @@
-//! Who looks: a link that works once becomes a cookie, with the rights of the certificate that asked for it.
+//! Web authentication: a single-use link is exchanged for a cookie with the rights of the certificate that requested
+//! it.
 //!
-//! The cookie is signed with a key that is derived from the coordinator's own. So it outlasts a restart, nothing has
-//! to be kept of it, and it ends when the coordinator gets another key.
+//! The cookie is signed with a key derived from the coordinator's own. So it survives a restart, needs no server-side
+//! state, and becomes invalid when the coordinator gets another key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,13 +15,13 @@ use parking_lot::Mutex;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-/// How long a link works.
+/// How long a login link is valid.
 pub(super) const LINK_MS: u64 = 5 * 60_000;
 
-/// How long a cookie does, if its certificate lasts so long.
+/// How long a cookie is valid, unless its certificate expires earlier.
 pub(super) const COOKIE_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Links of one person that are not used yet; the oldest gives way.
+/// The maximum number of unused links per user; the oldest is evicted.
 const LINKS_MAX: usize = 16;
 
 /// An authenticated user of the web page.
@@ -35,7 +36,7 @@ pub(super) struct Principal {
 
 impl Principal {
     pub(super) fn may_view(&self, revoked: &BTreeSet<String>, now_ms: u64) -> bool {
-        // No cookie that was made here lasts longer, even if the clock was set back a little since.
+        // No cookie issued here expires later, even if the clock has since been set back a little.
         let latest_ms = now_ms.saturating_add(COOKIE_MS + LINK_MS);
         now_ms < self.until_ms && self.until_ms <= latest_ms && !revoked.contains(&self.serial)
     }
@@ -45,7 +46,7 @@ impl Principal {
 #[derive(Debug)]
 pub(super) struct Logins {
     secret: Arc<KeyMaterial>,
-    /// By their secrets' signatures, so that how long a search takes tells nothing: whose, and when it was made.
+    /// Each link's user and creation time, keyed by the signature of its secret so that lookup timing leaks nothing.
     links: Mutex<BTreeMap<String, (Principal, u64)>>,
 }
 
@@ -64,7 +65,7 @@ impl Logins {
         BASE64URL_NOPAD.encode(hmac::sign(&self.key(), text.as_bytes()).as_ref())
     }
 
-    /// Makes the secret of a link.
+    /// Returns the secret of a new login link.
     pub(super) fn link(&self, person: Principal, now_ms: u64) -> String {
         let secret = uuid::Uuid::new_v4().simple().to_string();
         let mut links = self.links.lock();
@@ -80,7 +81,7 @@ impl Logins {
         secret
     }
 
-    /// Uses a link up.
+    /// Consumes a login link.
     pub(super) fn redeem(&self, secret: &str, now_ms: u64) -> Option<Principal> {
         let mut links = self.links.lock();
         let (person, made_ms) = links.remove(&self.sign(secret))?;
@@ -94,7 +95,7 @@ impl Logins {
         format!("{text}.{}", self.sign(&text))
     }
 
-    /// Reads one that was made here.
+    /// Checks the cookie's signature and returns its user.
     pub(super) fn person(&self, cookie: &str) -> Option<Principal> {
         let (text, signature) = cookie.split_once('.')?;
         hmac::verify(

@@ -1,6 +1,6 @@
-//! `[web]`: pages for browsers. They only show; everything is drawn on the server, from what `watch` is drawn from.
+//! `[web]`: read-only pages for browsers. Everything is rendered on the server, from the same data as `watch`.
 //!
-//! The coordinator that leads draws. Each other one fetches the page from it, so that an address stays good.
+//! The leader renders. The other coordinators fetch the page from it, so that a URL stays valid.
 
 mod feeds;
 mod fleet;
@@ -44,13 +44,13 @@ use crate::{
 
 pub(crate) use page::Page;
 
-/// Connections of browsers, where there are open files enough.
+/// The maximum number of browser connections, if the open file limit allows.
 pub(crate) const CONNECTIONS_MAX: u32 = 4_000;
 
-/// For a page, with its wait behind others.
+/// The timeout for rendering a page, queueing included.
 pub(crate) const DRAW_MAX: Duration = Duration::from_secs(20);
 
-/// Between two looks whether the files have another certificate.
+/// How often the certificate files are reloaded.
 const RELOAD_EVERY: Duration = Duration::from_secs(60);
 
 /// TLS and login state of the web server, validated before its port is bound.
@@ -62,7 +62,7 @@ pub struct WebListener {
 }
 
 impl WebListener {
-    /// None without `[web]`. Cookies are signed by the key that the port of `calls` has at the time.
+    /// `None` without `[web]`. Cookies are signed with the current key of the gRPC server `calls`.
     pub(crate) fn new(
         config: &Config,
         calls: &server::TlsServer,
@@ -128,7 +128,7 @@ async fn serve_plain(
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
-        // All come from the proxy on this machine: only that can tell their addresses apart.
+        // All connections come from the local proxy: only it knows the clients' addresses.
         let serving =
             http::serve(Arc::clone(shared), connection, ConnectInfo::default(), routes.clone());
         tokio::spawn(async move {
@@ -138,7 +138,7 @@ async fn serve_plain(
     }
 }
 
-/// The `Web` service of this coordinator. It draws reports also without `[web]`.
+/// The `Web` service of this coordinator. It renders reports even without `[web]`.
 #[derive(Debug, Clone)]
 pub struct WebService(Arc<WebContext>);
 
@@ -147,18 +147,18 @@ pub struct WebService(Arc<WebContext>);
 struct WebContext {
     shared: Arc<CoordinatorContext>,
     logins: Option<Arc<Logins>>,
-    /// The way to whoever led last.
+    /// The channel to the last known leader.
     leader: Mutex<Option<(String, Channel)>>,
 }
 
 impl WebService {
-    /// Serves people, and coordinators that do not lead.
+    /// Serves users and follower coordinators.
     pub fn new(shared: &Arc<CoordinatorContext>, entrance: Option<&WebListener>) -> Self {
         let logins = entrance.map(|it| Arc::clone(&it.logins));
         Self(Arc::new(WebContext { shared: Arc::clone(shared), logins, leader: Mutex::default() }))
     }
 
-    /// Has a page drawn by whoever leads.
+    /// Has the leader render a page.
     async fn page(&self, wish: &PageWish) -> Result<Page, Status> {
         let shared = &self.0.shared;
         let other = shared.leadership().leader.filter(|(id, _)| *id != shared.store.id());
@@ -166,7 +166,7 @@ impl WebService {
             let Some((_, address)) = other else { return self.draw_here(wish.clone()).await };
             let mut leader =
                 WebClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_MAX);
-            // Its certificate may have been renewed: the next call reads it again.
+            // This coordinator's certificate may have been renewed: the next call reloads it.
             let forget = |_: &Status| *self.0.leader.lock() = None;
             auth::read("Page", Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()))
         };
@@ -194,7 +194,7 @@ impl WebService {
         let _turn = shared.drawing.lock().await;
         let shared = Arc::clone(shared);
         let draw = move || {
-            // A copy: nobody who decides waits for a page.
+            // A copy, so that rendering never blocks a decision.
             let (state, view) = (shared.store.state(), shared.view.read(View::clone));
             let scene = PageContext {
                 shared: &shared,

@@ -1,4 +1,5 @@
-//! What all pages are made of. Maud escapes whatever is put into a template; only what it has made is put in as it is.
+//! The building blocks of all pages. Maud escapes everything put into a template; only its own output is inserted
+//! unescaped.
 
 use grayfin_coordinator_core::{State, View};
 use grayfin_language::{Language, translate};
@@ -17,13 +18,13 @@ use crate::{context::CoordinatorContext, event_text::formatted};
 pub(super) const STYLE: &str = include_str!("style.css");
 pub(super) const SCRIPT: &str = include_str!("live.js");
 
-/// The first part of every page: its title, and when it was so.
+/// The first part of every page: its title and the time of rendering.
 pub(super) const HEAD: &str = "head";
 
-/// The second one: empty, unless the page cannot be drawn.
+/// The second part: empty, unless the page cannot be rendered.
 const TROUBLE: &str = "trouble";
 
-/// Lines of a list that are shown at once.
+/// Rows per page of a list.
 const LINES_MAX: usize = 50;
 
 /// The snapshot that a page is rendered from.
@@ -43,7 +44,7 @@ impl PageContext<'_> {
         Some((self.view, self.now_ms))
     }
 
-    /// Writes a time in the coordinator's zone.
+    /// Formats a time in the coordinator's time zone.
     pub(super) fn time(&self, ms: u64, form: &str) -> String {
         formatted(ms, &self.zone, form).unwrap_or_default()
     }
@@ -52,7 +53,7 @@ impl PageContext<'_> {
         self.time(ms, "%Y-%m-%d %H:%M")
     }
 
-    /// Makes a page of parts, each of which is sent again when it has changed.
+    /// Builds a page from parts, each of which is resent when it changes.
     pub(super) fn page<const N: usize>(&self, title: &str, parts: [(&str, Markup); N]) -> Page {
         let when = format!("as of {}", self.time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
         let head = html! { h1 { (title) } p.faint { (LocalizedText(&when)) } };
@@ -68,13 +69,13 @@ impl PageContext<'_> {
     }
 }
 
-/// A page, as the coordinator that leads has drawn it.
+/// A page as rendered by the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Page {
     pub(crate) title: String,
-    /// Names, and HTML.
+    /// The id and HTML of each part.
     pub(super) parts: Vec<(String, String)>,
-    /// What is in its search field, if it has one. That stands outside the parts: somebody may be typing.
+    /// The text of the search field, if there is one. The field is outside the parts, because the user may be typing.
     pub(super) find: Option<String>,
     pub(crate) is_missing: bool,
     #[serde(default)]
@@ -116,7 +117,7 @@ impl Page {
         self.language.with_language(|| document(&self.title, &head, &body()))
     }
 
-    /// As one file that needs no server, and runs nothing.
+    /// One self-contained file that needs no server and runs no script.
     pub(crate) fn as_file(&self) -> String {
         let head = html! {
             meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; img-src data:";
@@ -155,7 +156,7 @@ pub(super) fn missing(scene: &PageContext<'_>) -> Page {
     Page { is_missing: true, ..scene.page(&translate("Not found"), [("missing", text)]) }
 }
 
-/// The last page, if there was one, with why there is no newer one.
+/// The last rendering, if any, with the reason why there is no newer one.
 pub(super) fn error_page(last: Option<Page>, why: &str) -> Page {
     let empty = || [HEAD, TROUBLE].map(|id| (id.to_owned(), String::new())).into();
     let mut page = last.unwrap_or_else(|| Page {
@@ -190,7 +191,7 @@ impl Render for LocalizedText<'_> {
     }
 }
 
-/// How something stands, as a class of the style. The most pressing comes first.
+/// A status, as a CSS class. The most urgent comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tone {
     Bad,
@@ -216,7 +217,7 @@ pub(super) fn badge(tone: Tone, word: &str) -> Markup {
     html! { span class={ "badge " (tone) } { (translate(word)) } }
 }
 
-/// How a rollout stands, in a colour and a word.
+/// A rollout's status as a colour and a label.
 pub(super) fn health(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
     match now.standing {
         _ if status.open_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
@@ -241,17 +242,17 @@ pub(super) fn remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
 
-/// A line of a list. On a phone the middle goes below the two others.
+/// A row of a list. On a phone the middle cell goes below the other two.
 pub(super) fn row(name: impl Render, middle: impl Render, end: impl Render) -> Markup {
     html! { .row { div { (name) } div { (middle) } div { (end) } } }
 }
 
-/// A number with what it counts. Nothing is no reason for a colour.
+/// A number with its label. Zero is shown without colour.
 pub(super) fn tile(tone: Tone, number: usize, what: &str) -> Markup {
     html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (count(number as u64)) } (translate(what)) } }
 }
 
-/// Bars on a track that stands for `whole`; each has its beginning and its end.
+/// Bars on a track that represents the range `whole`; each span is a start and an end.
 pub(super) fn bars(
     tone: Tone,
     whole: (u64, u64),
@@ -270,7 +271,7 @@ pub(super) fn bars(
     }
 }
 
-/// Which part of a long list is wanted.
+/// The search text and page number of a long list.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Query {
@@ -284,7 +285,7 @@ impl Query {
         text.to_lowercase().contains(&self.find.trim().to_lowercase())
     }
 
-    /// Draws that part, and the links to the others.
+    /// Renders the requested page of the list, and the pagination links.
     pub(super) fn list<T>(&self, all: &[T], none: &str, line: impl Fn(&T) -> Markup) -> Markup {
         let last = all.len().saturating_sub(1) / LINES_MAX;
         let page = self.page.min(last);

@@ -1,4 +1,4 @@
-//! The page of a rollout. What somebody needs at night comes first: how it stands, whether the database serves, what is
+//! The rollout page. What an on-call operator needs comes first: the status, whether the database is serving, what is
 //! wrong, and what to type.
 
 use grayfin_coordinator_core::{
@@ -27,7 +27,7 @@ use crate::{
 /// Events that the live page shows.
 const EVENTS_SHOWN: usize = 20;
 
-/// Events that it reads: gaps and checks come from them.
+/// Events that the live page reads: gaps and checks are derived from them.
 const EVENTS_READ: u64 = 1_000;
 
 pub(super) fn live(scene: &PageContext<'_>, id: &str) -> Option<Page> {
@@ -72,7 +72,7 @@ fn headline(
     now: &StatusView,
 ) -> Markup {
     let (tone, word) = health(status, now);
-    // While it works, nodes are down and leaders change on purpose.
+    // While a rollout is working, nodes are down and leaders change on purpose.
     let stands = matches!(now.standing, RolloutHealth::Halted | RolloutHealth::NeedsPerson)
         || status.open_loss().is_some();
     let outlook = stands.then(|| impact::of(scene.state, scene.view, rollout, scene.now_ms));
@@ -88,7 +88,7 @@ fn headline(
     }
 }
 
-/// Says how long the rollout, and what happens now, has lasted and may last.
+/// The elapsed and remaining time of the rollout and of its current step.
 fn times(status: &RolloutStatus, now: &StatusView) -> String {
     let since = |ms: u64| duration(status.ended_ms.unwrap_or(now.at_ms).saturating_sub(ms));
     let took = since(status.started_ms);
@@ -151,7 +151,7 @@ fn actions(now: &StatusView) -> Markup {
     }
 }
 
-/// Each host with its part of the rollout's time.
+/// Each host with its span on the rollout's timeline.
 fn hosts(scene: &PageContext<'_>, status: &RolloutStatus, now: &StatusView) -> Markup {
     let end_ms = status.ended_ms.unwrap_or(scene.wall_ms);
     html! {
@@ -217,7 +217,7 @@ fn writes(
     }
 }
 
-/// As they stand now; after the end, as they stood before the last host.
+/// The current checks; once the rollout has ended, those before the last host.
 fn checks(scene: &PageContext<'_>, rollout: &Rollout, events: &[Event], is_report: bool) -> Markup {
     let recorded = || {
         let mut all = events.iter().rev().filter_map(|event| {

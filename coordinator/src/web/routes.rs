@@ -1,4 +1,4 @@
-//! What a browser can ask for. Nothing here changes anything but its own cookies.
+//! The HTTP routes for browsers. None of them changes anything but the browser's own cookies.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -30,16 +30,16 @@ use crate::{
     },
 };
 
-/// The longest address of a page.
+/// The maximum length of a page's path and query.
 const ADDRESS_MAX: usize = 1_024;
 
-/// Connections of one person, as on the port of calls.
+/// Connections per user, as on the gRPC port.
 const CONNECTIONS_MAX: usize = 1_024;
 
-/// Different pages that are drawn for one person at a time. Each takes its turn with all others, and with the metrics.
+/// Distinct pages rendered for one user at a time. Each one queues with all other pages, and with the metrics.
 const PAGES_MAX: usize = 64;
 
-/// The cookie with the language that a reader has chosen, and for how long it is kept.
+/// The cookie with the language that a reader has chosen, and its lifetime.
 const LANGUAGE: &str = "grayfin_language";
 const LANGUAGE_MS: u64 = 365 * 24 * 3_600_000;
 
@@ -61,7 +61,7 @@ struct RouterState {
     pages: WebService,
     logins: Arc<Logins>,
     feeds: Arc<Feeds>,
-    /// Connections and pages, by the person's name.
+    /// Limits on connections and pages, by user name.
     connections: Arc<ConcurrencyLimits>,
     drawn: Arc<ConcurrencyLimits>,
 }
@@ -93,12 +93,12 @@ pub(super) fn all(pages: WebService, logins: Arc<Logins>) -> Router {
 }
 
 impl RouterState {
-    /// Browsers keep cookies by the name of a host, whatever the port.
+    /// Browsers scope cookies by host name and ignore the port.
     fn cookie_name(&self) -> String {
         format!("grayfin{}", self.pages.0.shared.store.id())
     }
 
-    /// Not `Strict`: the link in a notice is opened from another site.
+    /// Not `Strict`: the link in a notification is opened from another site.
     fn set_cookie(&self, name: &str, value: &str, for_ms: u64) -> [(HeaderName, String); 1] {
         let web = self.pages.0.shared.config.web.as_ref();
         let secure =
@@ -116,20 +116,20 @@ impl RouterState {
         !store.is_diverged() && person.may_view(&store.state().coordinators.revoked, system_ms())
     }
 
-    /// Returns whose cookie comes with a request, if it is good now.
+    /// Returns the user of the request's cookie, if that is currently valid.
     fn person(&self, headers: &HeaderMap) -> Option<Principal> {
         let name = self.cookie_name();
         let mut people = cookies(headers, &name).filter_map(|cookie| self.logins.person(cookie));
         people.find(|it| self.may_look(it))
     }
 
-    /// That which the address asks for, or the reader has chosen before, or else the site's.
+    /// The language in the URL, or else the reader's earlier choice, or else the site's default.
     fn language(&self, headers: &HeaderMap, uri: &Uri) -> Language {
         let chosen = || cookies(headers, LANGUAGE).find_map(|it| it.parse().ok());
         asked_language(uri).or_else(chosen).unwrap_or(self.pages.0.shared.config.language)
     }
 
-    /// Says who asks, and follows the page for him.
+    /// Authenticates the request and subscribes its user to the page.
     fn follow(
         &self,
         headers: &HeaderMap,
@@ -178,7 +178,7 @@ fn too_many() -> Response {
     )
 }
 
-/// Chat programs open links to show a preview: that must not use one up.
+/// Chat clients open links to show a preview: that must not consume the link.
 async fn offer(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
     site.language(&headers, &uri).with_language(|| {
         let form = html! { form method="post" { button { (LocalizedText("Open the page")) } } };
@@ -252,11 +252,12 @@ async fn events(
                 () = out.closed() => return,
             }
             let Some(picture) = feed.borrow_and_update().clone() else { continue };
-            // The cookie may have ended: by time, with its certificate, or with the coordinator's key.
+            // The cookie may have become invalid: it expired, its certificate was revoked, or the coordinator's key
+            // changed.
             if site.person(&headers).is_none() {
                 return;
             }
-            // The head goes out each time: without it the browser says that the page may be old.
+            // The head is sent every time: without it the browser warns that the page may be stale.
             let is_news = |(id, event): &(&String, &Bytes)| {
                 *id == page::HEAD || sent.events.get(*id) != Some(event)
             };
@@ -269,6 +270,6 @@ async fn events(
         }
     });
     let body = Body::from_stream(ReceiverStream::new(stream).map(Ok::<_, Infallible>));
-    // The second one tells nginx to hold nothing back.
+    // The second header disables buffering in nginx.
     ([("content-type", "text/event-stream"), ("x-accel-buffering", "no")], body).into_response()
 }

@@ -1,9 +1,9 @@
-//! The tutorial's steps as a script, by somebody who never sleeps: what the database itself takes.
+//! The baseline: the tutorial's manual steps as a script without pauses. It measures what the database itself takes.
 //!
-//! All nodes of a host are told to stop at once, as the vendor's script does it; the metadata are copied with
-//! `cp -r`; the vendor's `upgrade.sh` runs, or nothing does; the nodes are started, the controller first. There is no
-//! guard, no proof of the copy or of the software, no lock, and nothing waits for the disk. Between two looks there is a millisecond, so that next to nothing of what is measured is
-//! waiting for a look.
+//! All nodes of a host are stopped concurrently, as the vendor's script does; the metadata are copied with `cp -r`; the
+//! vendor's `upgrade.sh` runs, or nothing does; the nodes are started, the controller first. There is no guard, no
+//! verification of the copy or of the software, no lock and no fsync. The poll interval is one millisecond, so that
+//! polling adds almost nothing to the result.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(1);
 /// For anything that is waited for here.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// What one host took, milliseconds.
+/// The durations for one host, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Taken {
     /// From the signals until the last process is gone.
@@ -123,7 +123,7 @@ async fn upgrade(lab: &Lab, host: u8, version: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The folders that the tutorial says to copy, as far as these nodes have them.
+/// The directories that the tutorial says to copy, as far as these nodes have them.
 fn metadata(lab: &Lab, controlling: &[&Node], working: &[&Node]) -> anyhow::Result<Vec<PathBuf>> {
     let mut folders = Vec::new();
     for node in controlling {

@@ -1,4 +1,4 @@
-//! How long hosts were down, as somebody saw it who asks neither Grayfin nor the script.
+//! Host downtime, as seen by an observer that is independent of Grayfin and of the script.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,8 +16,8 @@ const MEBIBYTE: usize = 1 << 20;
 /// Of each file.
 const FILE_MIB: u64 = 64;
 
-/// For each host, the time from the first of its nodes that was gone until all were there again. The
-/// DolphinDB agent does not count: nobody notices whether it runs.
+/// For each host, the time from its first node going down until all were up again. The DolphinDB agent does not count:
+/// clients do not notice whether it runs.
 pub(super) fn times(lab: &Lab, seen: &Report) -> Vec<u64> {
     let of_host = |host: u8| {
         let serving = lab.cluster().nodes.iter().filter(|node| node.role != Role::DdbAgent);

@@ -40,7 +40,7 @@ const BLOCK: u64 = 64 << 10;
 /// Room beside the files: journals, and what others write meanwhile.
 const SPARE: u64 = 1 << 30;
 
-/// What is copied.
+/// The amount of data to copy.
 #[derive(Debug, Clone)]
 pub(super) struct Amount {
     /// In words.
@@ -51,14 +51,14 @@ pub(super) struct Amount {
     pub(super) bytes: u64,
 }
 
-/// Where the kernel has the files when the nodes are down.
+/// Whether the files are in the page cache when the nodes are down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cache {
     Warm,
     Cold,
 }
 
-/// An installation of which only files are there.
+/// An installation that consists of files only.
 struct Place {
     root: PathBuf,
     parts: Vec<BackupSource>,
@@ -239,8 +239,8 @@ impl Place {
         Ok(Early { folder, lists, took_ms })
     }
 
-    /// Makes of the last backup what it was before the nodes stopped. Files that were copied anew since have no copy
-    /// then: they are written again in each round.
+    /// Resets the last backup to its state before the nodes stopped. Files that were copied again since then have no
+    /// copy: they are rewritten in each round.
     fn put_back(&self, early: &Early) -> anyhow::Result<()> {
         let made = self.backups().join(NAME);
         for name in files_in(&made)? {
@@ -305,7 +305,7 @@ impl Place {
     }
 }
 
-/// Names of the files that lie directly in a folder.
+/// Names of the files directly in a directory.
 fn files_in(folder: &Path) -> anyhow::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -317,8 +317,8 @@ fn files_in(folder: &Path) -> anyhow::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Leaves all files below a folder on disk, and in memory as wanted. Nothing of it is left to be written by whoever
-/// comes next: reading them has changed their times.
+/// Flushes all files under a directory to disk, and leaves them in the page cache or not, as requested. No writeback is
+/// left for the next measurement: reading the files has changed their timestamps.
 fn settle(cache: Cache, folder: &Path) -> anyhow::Result<()> {
     let volume = File::open(folder)?;
     rustix::fs::syncfs(&volume)?;

@@ -1,4 +1,4 @@
-//! What a host agent takes of a server: processor time in a rollout, memory afterwards, and its ledger over the years.
+//! A host agent's resource use: CPU time in a rollout, memory afterwards, and ledger growth over the years.
 
 use std::fs;
 use std::path::Path;
@@ -73,7 +73,7 @@ async fn hashing(file: &Path) -> anyhow::Result<Figure> {
     Ok(Figure::Ms(began.elapsed().as_secs_f64() * 1e3))
 }
 
-/// Gives the first host the ledger of many turns, and of few.
+/// Measures the first host with a ledger of many turns, and with one of few.
 async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item = Row> + use<>> {
     let name = &lab.host(1)?.name;
     let folder = lab.paths().agent(name);
@@ -101,7 +101,7 @@ async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item =
     Ok([size.beside(&beside, Some(few.0)), time.beside(&beside, Some(few.1))].into_iter())
 }
 
-/// Returns the file of a ledger that has seen so many turns of every host.
+/// Returns the content of a ledger that has seen this many turns of every host.
 fn written(host: &HostId, plan: &Plan, turns: usize) -> anyhow::Result<Vec<u8>> {
     let file = LossyFile::default();
     let ledger = Ledger::open_on(Box::new(file.clone()), Path::new(ledger::FILE), host)?;
@@ -109,7 +109,7 @@ fn written(host: &HostId, plan: &Plan, turns: usize) -> anyhow::Result<Vec<u8>> 
     Ok(file.bytes())
 }
 
-/// Starts a host agent, and ends it when it has read its ledger. Returns how long that took.
+/// Starts a host agent and stops it once it has read its ledger. Returns how long that took.
 async fn start(program: &Path, folder: &Path) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let mut command = Command::new(program);

@@ -1,4 +1,4 @@
-//! What a process costs while it has nothing to do.
+//! The resource use of an idle process.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ pub(super) struct Memory {
     pub(super) file: u64,
 }
 
-/// A process over some seconds.
+/// A process's resource use over some seconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Idle {
     /// At the end.
@@ -52,7 +52,7 @@ pub(super) async fn watch_one(process: ProcessId, time: Duration) -> anyhow::Res
     watch(&[process], time).await?.pop().context("nothing was watched")
 }
 
-/// Processor time that a process has used so far, milliseconds.
+/// CPU time that a process has used so far, in milliseconds.
 pub(super) fn used_ms(process: ProcessId) -> anyhow::Result<u64> {
     let ticks = ticks_of(&[process])?.into_iter().sum::<u64>();
     // A tick is 10 ms.

@@ -1,4 +1,4 @@
-//! Packages as large as the vendor's, in the place of the stand-in's small ones.
+//! Packages as large as the vendor's, in place of the simulated server's small ones.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, chown};
@@ -49,7 +49,7 @@ pub(super) fn enlarge(lab: &Lab, versions: &[&str], mebibytes: u64) -> anyhow::R
     settle(lab)
 }
 
-/// Writes to the disk what is still in memory: what is measured next does not wait for it.
+/// Flushes dirty pages, so that the next measurement does not wait for them.
 pub(super) fn settle(lab: &Lab) -> anyhow::Result<()> {
     rustix::fs::syncfs(File::open(lab.paths().root())?).context("write the lab to the disk")
 }

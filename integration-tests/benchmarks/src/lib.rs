@@ -1,19 +1,19 @@
-//! `cargo bench-lab`: what Grayfin itself costs, beside others' ways of doing the same.
+//! `cargo bench-lab`: Grayfin's own overhead, compared with other ways of doing the same.
 //!
-//! Backups: with the nodes down, beside `cp -r` and `rsync -a --checksum`.
+//! Backups: with the nodes down, compared with `cp -r` and `rsync -a --checksum`.
 //!
-//! Time down: a lab with the shipped look interval and limits is upgraded from release to release, with packages as large
-//! as the vendor's. How long each host was down is seen from outside. Before each rollout the same nodes go through the
-//! tutorial's steps as a script, without any pause that can be noticed: once without new software, and once with
-//! `upgrade.sh`. Soak and settling time are 0, because they are waited for on purpose; time lost to looking too seldom
+//! Downtime: a lab with the shipped probe interval and limits is upgraded from release to release, with packages as
+//! large as the vendor's. Each host's downtime is observed from outside. Before each rollout the same nodes go through
+//! the tutorial's steps as a script, without any noticeable pause: once without new software, and once with
+//! `upgrade.sh`. Soak and settling time are 0, because they are deliberate waits; time lost to probing too seldom
 //! counts.
 //!
-//! Footprint: what a host agent takes of a server that is at work.
+//! Footprint: a host agent's resource use on a working server.
 //!
-//! Scale: one coordinator with many host agents, places, watchers and clusters ([`scale`]).
+//! Scale: one coordinator with many host agents, chunk placements, watchers and clusters ([`scale`]).
 //!
 //! Each row is printed as soon as it is known, and all of them once more at the end, as they are in
-//! `docs/develop/benchmarks.md`. A part that fails is named, and the others are measured all the same.
+//! `docs/develop/benchmarks.md`. A part that fails is named, and the others are still measured.
 
 mod by_hand;
 mod down;
@@ -89,7 +89,6 @@ impl Part {
         Self::Page,
     ];
 
-    /// What is measured, in words.
     const fn words(self) -> &'static str {
         match self {
             Self::SmallFiles => "backups of many small files",
@@ -203,7 +202,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     each(&arguments.scale.chosen(&Part::ALL), async |part| measure(part, arguments).await).await
 }
 
-/// Measures one part after the other. Returns whether there are figures of all.
+/// Measures the parts in sequence. Returns whether all produced figures.
 async fn each(
     parts: &[Part],
     measure: impl AsyncFn(Part) -> anyhow::Result<Vec<Row>>,
@@ -270,7 +269,7 @@ async fn in_own_lab(
     measured.with_context(|| format!("the lab's files are kept: {}", kept.display()))
 }
 
-/// Measures backups of both kinds beside other ways to copy; `folder` must exist.
+/// Measures backups of both kinds against other ways to copy; `folder` must exist.
 ///
 /// # Errors
 /// If something cannot be copied.
@@ -285,15 +284,16 @@ async fn backups(amount: Amount, times: usize, folder: &Path) -> anyhow::Result<
     tokio::task::spawn_blocking(move || files::measure(&folder, &amount, times)).await?
 }
 
-/// Measures in a lab that was brought up with [`options`] how long hosts are down.
+/// Measures host downtime in a lab that was brought up with [`options`].
 ///
 /// # Errors
-/// If a rollout fails, or somebody does not come back.
+/// If a rollout fails, or a process does not come back.
 pub async fn hosts_down(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
     Box::pin(rollouts::measure(lab, arguments)).await
 }
 
-/// Measures in a lab that was brought up with [`options`] what a host agent takes. One of them is gone afterwards.
+/// Measures a host agent's resource use in a lab that was brought up with [`options`]. One host agent is gone
+/// afterwards.
 ///
 /// # Errors
 /// If a rollout fails, or the host agent does not start.
@@ -349,7 +349,7 @@ fn line() -> Vec<String> {
     all.into_iter().take_while(|version| major(version) == first).collect()
 }
 
-/// Makes a folder on a disk, below the given one or where temporary files go: memory has none of a disk's costs.
+/// Creates a directory on a disk, under the given one or the temporary directory: memory has none of a disk's costs.
 fn folder(given: Option<&Path>) -> anyhow::Result<TempDir> {
     /// What `statfs` calls a file system in memory.
     const TMPFS: i64 = 0x0102_1994;

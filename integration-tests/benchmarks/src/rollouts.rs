@@ -1,4 +1,5 @@
-//! How long hosts are down in rollouts, beside the tutorial's steps as scripts, and what each lock was spent on.
+//! Host downtime in rollouts, compared with the tutorial's steps as scripts, and what the time under each lock was
+//! spent on.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use integration_tests::{Lab, Target};
 /// For one rollout: several times what it should take.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);
 
-/// What was measured in some rollouts.
+/// The measurements of several rollouts.
 #[derive(Debug, Default)]
 struct Measured {
     turns: Vec<HostTimeline>,
@@ -32,7 +33,7 @@ struct Measured {
     coordinator_used_ms: Vec<u64>,
 }
 
-/// What a script took.
+/// The timings of the script with the manual steps.
 #[derive(Debug, Default)]
 struct ByHand {
     taken: Vec<Taken>,
@@ -75,7 +76,7 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     Ok(rows)
 }
 
-/// Measures some rollouts, each from one version to another, and prints what came of them, also if one fails.
+/// Measures several rollouts, each from one version to another, and prints the results, even if one fails.
 async fn several(
     lab: &Lab,
     arguments: &Arguments,
@@ -113,7 +114,7 @@ async fn several(
 }
 
 impl Measured {
-    /// Both scripts on every host, and then a rollout over all of them.
+    /// Runs both scripts on every host, and then a rollout over all of them.
     async fn one(
         &mut self,
         lab: &Lab,
@@ -197,7 +198,7 @@ pub(super) async fn rollout(
     Ok(timeline::turns(&events))
 }
 
-/// Prints what each step takes while a host is down, beside what the scripts take for the same.
+/// Prints each step's duration while a host is down, next to that of the scripts.
 fn tell_steps(measured: &Measured) {
     say("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
     let by_hand = |it: &Taken| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];

@@ -1,10 +1,10 @@
-//! Figures beside others, as lines of the table in `docs/develop/benchmarks.md`.
+//! Figures and their baselines, as rows of the table in `docs/develop/benchmarks.md`.
 
 use std::fmt;
 
 use integration_tests::demo::say;
 
-/// What was measured.
+/// A measured value.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub enum Figure {
     /// A time, milliseconds.
@@ -41,7 +41,7 @@ impl fmt::Display for Figure {
     }
 }
 
-/// What a figure should be.
+/// The goal for a figure.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Aim {
     /// No more than the first one beside it.
@@ -53,7 +53,7 @@ pub enum Aim {
     AtMost(Figure),
 }
 
-/// A figure of Grayfin's beside others from the same run.
+/// One of Grayfin's figures, with baselines from the same run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
     /// What was measured.
@@ -69,25 +69,23 @@ pub struct Row {
 }
 
 impl Row {
-    /// Makes a row with nothing beside it.
+    /// Creates a row without baselines.
     pub(super) fn new(what: impl Into<String>, ours: Figure) -> Self {
         Self { what: what.into(), ours, beside: Vec::new(), aim: None, note: String::new() }
     }
 
-    /// Puts another figure beside it.
+    /// Adds a figure to compare with.
     #[must_use]
     pub(super) fn beside(mut self, name: &str, figure: Option<Figure>) -> Self {
         self.beside.push((name.to_owned(), figure));
         self
     }
 
-    /// Says what it should be.
     #[must_use]
     pub(super) fn aim(self, aim: Aim) -> Self {
         Self { aim: Some(aim), ..self }
     }
 
-    /// Says what has to be known about it.
     #[must_use]
     pub(super) fn note(self, note: String) -> Self {
         Self { note, ..self }
@@ -132,7 +130,7 @@ impl Row {
         format!("| {what} | {ours} | {} | {ratio} | {aim}{missed} |", others.join(", "))
     }
 
-    /// Prints it. Called as soon as it is known, so that nothing that fails later takes it away.
+    /// Prints the row. Called as soon as it is known, so that a later failure does not lose it.
     pub fn tell(&self) {
         say(&self.line());
         if !self.note.is_empty() {

@@ -1,4 +1,4 @@
-//! From a rollout's events to what each host's lock was spent on.
+//! Derives from a rollout's events what the time under each host's lock was spent on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +47,8 @@ impl HostTimeline {
         self.before_token + self.promises
     }
 
-    /// What the time without its nodes was spent on, as a script spends it: stop, backup, upgrade, start. The look before
-    /// a step counts for it.
+    /// The downtime, split into a script's phases: stop, backup, upgrade, start. The probe before a step counts towards
+    /// that step.
     pub(super) fn down(&self) -> Option<[u64; 4]> {
         let [stop, backup, upgrade] =
             [Step::Stop, Step::Backup, Step::Upgrade].map(|step| self.ended_ms.get(&step).copied());
@@ -142,8 +142,8 @@ fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut HostTimeline
     }
 }
 
-/// A report of the host agent; when it says it happened counts, not when it was heard. Both clocks are
-/// this machine's. Nobody notices whether DolphinDB agents run.
+/// Applies a host agent's report at its own timestamp, not at its arrival. Both clocks are this machine's. Clients do
+/// not notice whether DolphinDB agents run.
 fn reported(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSet<&NodeAlias>) {
     if !is(&report.host, &open.turn) || report.token.0 == 0 || report.undo {
         return;

@@ -1,7 +1,7 @@
-//! What played host agents say of hosts and clusters that are well: the one sample of facts.
+//! Sample facts of healthy hosts and clusters, for fake host agents.
 //!
-//! Tests, the simulator and benchmarks write only the facts that they are about, and take the rest from here with
-//! `..fakes::host(…)`. So a new fact needs a value in this file, and in no other that does not care.
+//! Tests, the simulator and benchmarks set only the facts that they care about, and take the rest from here with
+//! `..fakes::host(…)`. So a new fact needs a value in this file only.
 
 mod agent_core;
 
@@ -15,7 +15,7 @@ use grayfin_types::{
     reason::Observed,
 };
 
-/// A fact that every test has to play itself.
+/// A fact that every test has to supply itself.
 fn not_played<T>() -> Observed<T> {
     Observed::Unknown("it is not played".to_owned())
 }

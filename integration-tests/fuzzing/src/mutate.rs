@@ -1,4 +1,4 @@
-//! Mutations by a seed: the same seed makes the same bytes on every machine.
+//! Seeded mutations: the same seed gives the same bytes on every machine.
 
 /// Numbers that readers trip over.
 const NUMBERS: [u32; 8] = [0, 1, 0x7f, 0x80, 0x7fff_ffff, 0x8000_0000, 0xffff_ffff, 0x4000_0001];
@@ -22,7 +22,7 @@ const WORDS: [&[u8]; 12] = [
 /// A mutation lengthens its input by this much at most.
 const GROWTH_MAX: usize = 32_768;
 
-/// A small generator.
+/// A small pseudo-random number generator.
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 

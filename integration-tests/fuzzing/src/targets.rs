@@ -1,4 +1,4 @@
-//! The readers, each as a function of bytes.
+//! Fuzz targets: each reader as a function of bytes.
 
 use std::{
     future::Future,
@@ -34,7 +34,7 @@ use serde::de::DeserializeOwned;
 /// Errors are told on a terminal and kept in an event log: one must not carry the input along.
 const ERROR_MAX: usize = 8_192;
 
-/// A reader.
+/// A fuzz target.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
     /// The name of its corpus and of its fuzz target.
@@ -58,7 +58,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "script_output", run: script_output },
 ];
 
-/// Decodes a reply; it never waits, for all bytes are there.
+/// Decodes a reply. Never blocks, because all bytes are in memory.
 pub fn reply(bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
     let mut decoding = pin!(ddb::decode(bytes, little, limits));
     match decoding.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

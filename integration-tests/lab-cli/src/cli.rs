@@ -201,7 +201,7 @@ fn run_in_runtime(verb: Verb) -> anyhow::Result<()> {
     outcome
 }
 
-/// Ends at Ctrl-C, SIGTERM or a closed terminal.
+/// Completes on Ctrl-C, SIGTERM or a closed terminal.
 pub async fn asked_to_end() {
     use tokio::signal::unix::{SignalKind, signal};
     let wait_for = |kind| async move {
@@ -362,7 +362,6 @@ fn exports(lab: &Lab) -> String {
     text
 }
 
-/// A word that a shell takes as it is.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }

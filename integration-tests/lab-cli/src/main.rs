@@ -1,5 +1,5 @@
-//! `lab`: a cluster of the stand-in database with Grayfin on top. Under the names `unzip` and `clear`
-//! it is the tool of that name, for hosts that have none.
+//! `lab`: a cluster of simulated DolphinDB servers with Grayfin on top. Invoked as `unzip` or `clear`, it acts as that
+//! tool, for hosts that lack it.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Backups that are restored into a scratch folder and compared with what the nodes had.
+//! Restores backups into a scratch directory and compares them with the nodes' files.
 
 use std::path::{Path, PathBuf};
 
@@ -31,8 +31,7 @@ struct Part {
 }
 
 impl Lab {
-    /// Copies the installation of a host as its nodes had it, with everything in it, their data too, and returns the
-    /// copy.
+    /// Copies a host's whole installation, including the nodes' data, and returns the path of the copy.
     pub fn keep_installation(&self, host: u8) -> anyhow::Result<PathBuf> {
         let name = &self.host(host)?.name;
         let kept = self.paths().machine(name).join("installation-kept");
@@ -73,7 +72,7 @@ impl Lab {
     }
 }
 
-/// Compares two trees byte by byte; with `whole`, nothing else may be in the original.
+/// Compares two trees byte by byte; with `whole`, the original must hold nothing else.
 fn same(restored: &Path, original: &Path, whole: bool) -> anyhow::Result<()> {
     let mut command = std::process::Command::new("diff");
     let output = command.args(["-r", "--no-dereference"]).arg(restored).arg(original).output()?;

@@ -21,7 +21,7 @@ const OF_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
 const ALL: &[&str] = &["--bins"];
 const FOR_DEMO: &[&str] = &["--bin=grayfin", "--bin=grayfin-agent", "--bin=dolphindb", "--bin=lab"];
 
-/// Where the programs are.
+/// The paths of the binaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binaries {
     /// `target/<profile>`.
@@ -80,7 +80,7 @@ impl Binaries {
     }
 }
 
-/// The profile's folder: where this program is, or the one above for a test in `deps`.
+/// The profile's directory: that of this binary, or its parent for a test in `deps`.
 fn profile_folder() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe().context("find this program")?;
     let folder = program.parent().context("this program has no folder")?;

@@ -1,4 +1,4 @@
-//! A real Chromium without a window, steered through `chromedriver`; and the plain HTTP which that takes.
+//! A real headless Chromium, driven through `chromedriver`, and the plain HTTP client for that.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -28,7 +28,7 @@ pub async fn send(mut request: Request<String>) -> anyhow::Result<Response<Incom
     Ok(sender.send_request(request).await?)
 }
 
-/// The same, for an answer in JSON.
+/// Sends one request and parses the response as JSON.
 pub async fn ask(request: Request<String>) -> anyhow::Result<Value> {
     let answer = send(request).await?;
     let (status, body) = (answer.status(), answer.into_body().collect().await?.to_bytes());
@@ -36,7 +36,7 @@ pub async fn ask(request: Request<String>) -> anyhow::Result<Value> {
     Ok(serde_json::from_slice(&body)?)
 }
 
-/// Tells whether all of these programs are in the path; if not, the lab says that it is skipped.
+/// Returns whether all of these programs are in the path; if not, reports the lab as skipped.
 pub fn installed(programs: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there =
@@ -48,7 +48,7 @@ pub fn installed(programs: &[&str]) -> bool {
     all
 }
 
-/// It ends with this.
+/// A browser session; it ends on drop.
 #[derive(Debug)]
 pub struct Browser {
     driver: Child,
@@ -101,7 +101,7 @@ impl Browser {
         self.tell("/execute/sync", json!({ "script": script, "args": [] })).await
     }
 
-    /// Waits until a person can read all of these words.
+    /// Waits until all of these texts are visible.
     pub async fn shows(&self, words: &[&str]) -> anyhow::Result<()> {
         wait::until(&format!("the page to show {words:?}"), NOTICE_LIMIT, || async {
             let text =
@@ -121,7 +121,8 @@ impl Browser {
         self.tell("/se/log", json!({ "type": "browser" })).await
     }
 
-    /// Looks at the page on a phone and on a desk: it must fit. With `GRAYFIN_PICTURES=FOLDER` pictures go there.
+    /// Checks that the page fits a phone and a desktop screen. With `GRAYFIN_PICTURES=FOLDER` screenshots are saved
+    /// there.
     pub async fn look(&self, name: &str) -> anyhow::Result<()> {
         for (device, width, height) in [("phone", 390, 1_500), ("desk", 1_060, 860)] {
             let screen = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });

@@ -1,12 +1,12 @@
-//! What the hosts' own journals say of the canary's rows, without the coordinator.
+//! Verifies the canary's rows from the hosts' own journals, without the coordinator.
 
 use anyhow::ensure;
 
 use crate::Lab;
 
 impl Lab {
-    /// Has every host that wrote for the canary read its acknowledged rows back. Tells whether all of
-    /// them are there, and what was said.
+    /// Has every host that wrote for the canary read its acknowledged rows back. Returns whether all are there, and the
+    /// output.
     pub async fn canary_says(&self) -> anyhow::Result<(bool, String)> {
         let (mut content, mut said) = (true, String::new());
         for host in &self.topology().hosts {

@@ -1,4 +1,4 @@
-//! Files of a lab that are changed for a while.
+//! Temporary changes to a lab's files.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::suite::say;
 
-/// A file of a lab that is changed for a while: dropped, it is as it was.
+/// A temporary change to a lab's file; the original is restored on drop.
 #[derive(Debug)]
 pub struct Changed {
     path: PathBuf,
@@ -16,8 +16,8 @@ pub struct Changed {
 }
 
 impl Changed {
-    /// Puts other bytes into a file; none removes it. The new file takes the old one's place by a
-    /// rename: packages are hard links to a cache that all labs share, which must stay as it is.
+    /// Replaces a file's content; `None` removes the file. The new file is renamed over the old one: packages are hard
+    /// links into a cache that all labs share, which must not change.
     pub fn to(path: &Path, bytes: Option<&[u8]>) -> anyhow::Result<Self> {
         let before = match fs::read(path) {
             Ok(bytes) => Some((bytes, fs::metadata(path)?.permissions())),

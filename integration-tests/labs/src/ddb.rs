@@ -1,7 +1,7 @@
-//! A client of the database for the lab and its tests.
+//! A DolphinDB client for the lab and its tests.
 //!
-//! It shares the wire code of the stand-in and nothing with Grayfin, so that a mistake in Grayfin's
-//! client is not made here as well. A connection is used for one script and closed.
+//! It shares the wire code of the simulated server and nothing with Grayfin, so that a bug in Grayfin's client is not
+//! repeated here. A connection is used for one script and closed.
 
 use std::time::Duration;
 
@@ -42,7 +42,6 @@ impl Ddb {
         self
     }
 
-    /// The same with another limit.
     #[must_use]
     pub fn within(mut self, limit: Duration) -> Self {
         self.limit = limit;

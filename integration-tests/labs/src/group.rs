@@ -1,4 +1,4 @@
-//! What suites, benchmarks and chaos runs ask of a lab with several coordinators.
+//! Helpers for suites, benchmarks and chaos runs on a lab with several coordinators.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Lab {
         .await
     }
 
-    /// Waits until a coordinator leads that is none of these.
+    /// Waits until a coordinator other than `not` is the leader.
     pub async fn leads_other_than(&self, not: u8) -> anyhow::Result<u8> {
         wait::until(&format!("another one than coordinator {not} to lead"), SOON, || async {
             let found = self.leading_coordinator().await.map_err(|error| format!("{error:#}"))?;
@@ -39,7 +39,7 @@ impl Lab {
         .await
     }
 
-    /// Waits until every member of the group answers and has everything.
+    /// Waits until every member of the group responds and has caught up.
     pub async fn group_is_whole(&self) -> anyhow::Result<()> {
         wait::until("the group to be whole", SOON, || async {
             let done = self.cli(&["coordinator", "status", "--json"]).await;
@@ -86,8 +86,8 @@ impl Lab {
         Ok(output.into())
     }
 
-    /// A coordinator that is cut off leads nothing: it serves what it has, marked as old, refuses
-    /// changes, and says who is missing.
+    /// Checks that a partitioned coordinator is no leader: it serves what it has, marked as stale, refuses changes, and
+    /// reports who is missing.
     pub async fn ensure_powerless(&self, number: u8, rollout: &str) -> anyhow::Result<()> {
         let status = self.grayfin_beside(number, &["coordinator", "status", "--json"]).await?;
         let answer: serde_json::Value = serde_json::from_str(&status.output)

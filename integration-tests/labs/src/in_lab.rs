@@ -1,4 +1,4 @@
-//! A test in a lab of its own, and what became of it.
+//! Runs a test in its own lab and reports the outcome.
 
 use std::fs::{self, File, OpenOptions};
 use std::num::NonZero;
@@ -104,7 +104,7 @@ fn no_panic(lab: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What Grayfin's parts wrote last: whoever reads the log of a gate elsewhere has no files.
+/// The last log lines of Grayfin's processes: a reader of a remote CI log has no access to the files.
 fn last_words(lab: &Path) -> String {
     let mut words = String::new();
     for (machine, log) in logs(lab) {
@@ -117,7 +117,7 @@ fn last_words(lab: &Path) -> String {
     words
 }
 
-/// Tells whether a lab can have networks here; if not, the test is said to be skipped.
+/// Returns whether a lab can have networks here; if not, reports the test as skipped.
 pub fn may_make_networks() -> bool {
     may_isolate(&Options { netns: true, ..Options::default() })
 }
@@ -138,7 +138,7 @@ fn may_isolate(options: &Options) -> bool {
     false
 }
 
-/// The right to run a lab, held by a lock on a file so that it ends with its holder.
+/// The permit to run a lab. It is a file lock, so it is released when its holder exits.
 #[derive(Debug)]
 struct Place {
     _file: File,
@@ -163,7 +163,7 @@ impl Place {
     }
 }
 
-/// A temporary folder that is kept if the test fails.
+/// A temporary directory that is kept if the test fails.
 #[derive(Debug)]
 struct Folder {
     place: Option<tempfile::TempDir>,

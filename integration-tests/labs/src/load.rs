@@ -1,4 +1,4 @@
-//! Rows that a site writes while hosts are upgraded.
+//! Background write load while hosts are upgraded.
 
 use std::time::Duration;
 

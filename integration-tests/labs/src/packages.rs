@@ -69,7 +69,7 @@ impl Packages {
         self.folder.join(release.zip_name())
     }
 
-    /// Puts every zip into a folder, by hard link where that works.
+    /// Puts every zip into a directory, by hard link where that works.
     pub fn put_all(&self, folder: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(folder).with_context(|| format!("make `{}`", folder.display()))?;
         for release in Release::all() {

@@ -38,7 +38,7 @@ pub struct Stat {
 }
 
 impl ProcessId {
-    /// Finds out who has this number now.
+    /// Identifies the process that has this PID now.
     pub fn of(pid: i32) -> Option<Self> {
         stat(pid).map(|stat| Self { pid, started: stat.started })
     }
@@ -81,7 +81,6 @@ fn parse_stat(text: &str) -> Option<Stat> {
     Some(Stat { state, parent, started })
 }
 
-/// Numbers of all processes.
 pub fn all() -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
@@ -111,7 +110,7 @@ pub fn arguments(pid: i32) -> Vec<String> {
         .collect()
 }
 
-/// Number of a process inside its own PID namespace.
+/// A process's PID inside its own PID namespace.
 pub fn inner_number(pid: i32) -> Option<i32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
@@ -180,7 +179,7 @@ pub fn listening() -> BTreeSet<String> {
     listening_in("/proc/net/tcp")
 }
 
-/// The same in the network that a process is in, which may be another one than ours.
+/// The listening addresses in a process's network namespace, which may differ from ours.
 pub fn listening_beside(pid: i32) -> BTreeSet<String> {
     listening_in(&format!("/proc/{pid}/net/tcp"))
 }

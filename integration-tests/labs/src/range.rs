@@ -1,8 +1,7 @@
-//! Claims a /24 of loopback, so that several labs can run at once.
+//! Claims a /24 of loopback, so that several labs can run concurrently.
 //!
-//! The claim is a lock on a file of the temporary folder. The lock is handed on to the lab's hosts
-//! (as their standard input) and so lasts exactly as long as any of them runs, whatever happens to the
-//! program that started them.
+//! The claim is a lock on a file in the temporary directory. The lab's hosts inherit the lock (as their standard
+//! input), so it lasts exactly as long as any of them runs, whatever happens to the process that started them.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -28,7 +27,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The locked file once more, to be held by somebody else as well.
+    /// Another handle of the locked file, for a second holder.
     pub fn copy(&self) -> anyhow::Result<File> {
         let file = self.file.as_ref().context("the claim is being given back")?;
         file.try_clone().context("copy the claim's file")
@@ -43,7 +42,6 @@ impl Drop for Claim {
     }
 }
 
-/// Folder of the lock files.
 fn folder() -> PathBuf {
     std::env::temp_dir().join("grayfin-lab-ranges")
 }

@@ -1,5 +1,5 @@
-//! A relay in front of a coordinator that can be cut, frozen or slowed down, as a cable, a firewall or
-//! a long way would: what is sent meanwhile is lost with the connection, waits, or comes late.
+//! A relay in front of a coordinator that can be cut, frozen or slowed down, as a cable, a firewall or a long distance
+//! would: data sent meanwhile is lost with the connection, waits, or arrives late.
 
 use std::io;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Mode {
     }
 }
 
-/// A running relay; it goes when this is dropped.
+/// A running relay; it stops on drop.
 #[derive(Debug)]
 pub struct Relay {
     mode: watch::Sender<Mode>,

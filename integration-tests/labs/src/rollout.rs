@@ -35,7 +35,7 @@ const PASSING: [Code; 7] = [
     Code::NotCaughtUp,
 ];
 
-/// What a finished command left.
+/// The result of a finished command.
 #[derive(Debug, Clone)]
 pub struct Finished {
     /// Exit code; none if a signal ended it.
@@ -64,12 +64,13 @@ impl Finished {
         self.code != Some(0) && codes.iter().any(named)
     }
 
-    /// Tells whether what was asked for was refused for something that passes by itself.
+    /// Whether the request was refused for a reason that clears automatically.
     pub fn may_pass(&self) -> bool {
         self.failed_by(&PASSING) || self.failed_by(&GAVE_UP)
     }
 
-    /// Returns it if a coordinator has answered, whatever it said. On a busy machine there may be none for a while.
+    /// Returns the output if a coordinator has responded, whatever the response. On a busy machine none may for a
+    /// while.
     pub fn answered(self) -> Result<Self, Doubtful> {
         if self.failed_by(&GAVE_UP) { Err(Doubtful(words(&self))) } else { Ok(self) }
     }
@@ -121,7 +122,6 @@ impl Lab {
         Ok(id.with_context(|| format!("no rollout id in {answer}"))?.to_owned())
     }
 
-    /// Asks where a rollout stands.
     pub async fn rollout(&self, id: &str) -> anyhow::Result<RolloutStatus> {
         self.answer(Question::Rollout(id)).await
     }
@@ -204,8 +204,8 @@ impl Lab {
         Ok(wait::ended(&argv.join(" "), ASK_LIMIT, done)?)
     }
 
-    /// The lead of the DolphinDB controllers moved once at most over a rollout. On a busy machine they may elect
-    /// another one at any time.
+    /// Checks that the DolphinDB controllers' leader changed at most once over a rollout. On a busy machine they may
+    /// elect another at any time.
     pub fn ensure_led(&self, seen: &Report) -> Result<(), Doubtful> {
         let changes = seen.leader_changes(&self.cluster().name);
         if changes.len() <= 1 {

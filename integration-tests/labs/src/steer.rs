@@ -1,4 +1,4 @@
-//! What an operator does with a rollout that stands, and how it must end then.
+//! Operator actions on a stopped rollout, and how it must end afterwards.
 
 use std::path::Path;
 
@@ -24,8 +24,7 @@ impl Lab {
         Ok(node.with_context(|| format!("host {host} has no {role}"))?.alias().to_owned())
     }
 
-    /// Lets each host's agent stand still at a place of its own, in the order of the plan; returns
-    /// the hosts in that order.
+    /// Makes each host agent stop at its own fail point, in the order of the plan; returns the hosts in that order.
     pub async fn stand_at(&self, places: &[&str]) -> anyhow::Result<Vec<u8>> {
         loop {
             let hosts = self.order().await?;
@@ -114,11 +113,11 @@ impl Lab {
         Ok(())
     }
 
-    /// Does with a halted rollout what `explain` names first, once. What `explain` names must be
-    /// accepted: that is the inner error.
+    /// Runs the first verb that `explain` suggests for a halted rollout, once. That verb must be accepted: a refusal is
+    /// the inner error.
     ///
     /// # Errors
-    /// Why it has to be asked again: somebody is still at work, or not connected yet.
+    /// Why it has to be retried: a host is still busy, or not connected yet.
     pub async fn lead_on(&self, id: &str) -> Result<anyhow::Result<()>, String> {
         let words = |error: anyhow::Error| format!("{error:#}");
         let named = self.named_verbs(id).await.map_err(words)?;
@@ -154,7 +153,7 @@ impl Lab {
         .await?
     }
 
-    /// Waits until `preflight` refuses a rollout to `to` with reasons that hold all these words.
+    /// Waits until `preflight` refuses a rollout to `to` with reasons that contain all these texts.
     pub async fn wait_against(
         &self,
         to: &str,
@@ -174,7 +173,7 @@ impl Lab {
         .await
     }
 
-    /// Ends a host's agent and puts its ledger back to the copy in `kept`.
+    /// Stops a host agent and restores its ledger from the copy in `kept`.
     pub async fn put_ledger_back(&self, host: u8, kept: &Path) -> anyhow::Result<()> {
         let state = self.paths().agent(&self.host(host)?.name).join("state");
         self.kill(&Target::Agent(host)).await?;
@@ -228,8 +227,8 @@ impl Lab {
         self.wait_rollout(id, ROLLOUT_LIMIT).await
     }
 
-    /// The rollout ends well, with retries where it asks for them, and every backup is whole. Returns what
-    /// the observer has seen until that end.
+    /// Checks that the rollout succeeds, with retries where it asks for them, and that every backup is intact. Returns
+    /// the observer's report up to that end.
     pub async fn ensure_good_end(
         &self,
         id: &str,
@@ -247,8 +246,8 @@ impl Lab {
         Ok(seen)
     }
 
-    /// Every DolphinDB controller is restored: the coordinator says so, and each controller, where
-    /// `datanodeRestartInterval` is configured so. The stand-in says too whether recovery is suspended.
+    /// Checks that every DolphinDB controller is restored: the coordinator says so, and so does each controller, where
+    /// `datanodeRestartInterval` is configured so. The simulated server also reports whether recovery is suspended.
     pub async fn ensure_nothing_owed(&self, restart_interval_s: i64) -> anyhow::Result<()> {
         wait::until("the controllers to be restored", NOTICE_LIMIT, || async {
             let debts = self.debts().await.map_err(|error| format!("{error:#}"))?;
@@ -268,7 +267,7 @@ impl Lab {
         Ok(())
     }
 
-    /// What is still to be restored at the DolphinDB controllers, in words.
+    /// Describes what is still to be restored at the DolphinDB controllers.
     pub async fn debts(&self) -> anyhow::Result<Vec<String>> {
         Ok(self.locks().await?.into_iter().flat_map(|lock| lock.debts).collect())
     }

@@ -1,4 +1,4 @@
-//! What the suites of whole labs share: refusals, stop points, how a rollout must end.
+//! Helpers shared by the lab suites: refusals, stop points, and how a rollout must end.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ pub const ROLLOUT_LIMIT: Duration = Duration::from_secs(420);
 /// For something that Grayfin notices by itself.
 pub const NOTICE_LIMIT: Duration = Duration::from_secs(90);
 
-/// Says something to the person who runs the test.
+/// Prints a line for the person who runs the test.
 pub fn say(text: &str) {
     // Nobody can be told that standard error is gone.
     writeln!(std::io::stderr(), "{text}").ok();
@@ -69,7 +69,7 @@ pub fn skip(why: impl fmt::Display) {
     say(&format!("{}{why}", crate::runner::SKIPPED));
 }
 
-/// Everything that a command said.
+/// Everything that a command printed.
 pub fn words(done: &Finished) -> String {
     format!("exit code {:?}\n{}{}", done.code, done.out, done.err)
 }
@@ -83,7 +83,7 @@ pub fn ensure_page(code: Code) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An observer's report in which nothing was stopped, after at least one more look.
+/// Checks that the observer saw nothing stopped, after at least one more sample.
 pub async fn ensure_untouched(observer: &Observer) -> anyhow::Result<()> {
     let before = observer.report().samples;
     wait::until("the observer to look once more", NOTICE_LIMIT, || async {
@@ -117,7 +117,7 @@ pub struct Refusal<'a> {
 }
 
 impl Refusal<'_> {
-    /// Tells whether its code stands against a rollout, and nothing beside it that would mislead.
+    /// Whether its code blocks a rollout, with no other reason that would mislead.
     fn is_what_stands(&self, answer: &PlanResponse) -> bool {
         let reasons = answer.findings.iter().flat_map(|finding| finding.decision.reasons());
         let codes: Vec<Code> = reasons.map(|reason| reason.code).collect();
@@ -158,13 +158,13 @@ impl Lab {
         self.order_to(TO, &CANARY).await
     }
 
-    /// The same of a plan to another version.
+    /// The hosts in the order of a plan to another version.
     pub async fn order_to(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
         let plan = self.plan(to, more).await?;
         plan.hosts.iter().map(|host| self.number_of(&host.host)).collect()
     }
 
-    /// Those of them that do not run the version yet.
+    /// The hosts of the plan that do not run the version yet.
     pub async fn due(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
         let plan = self.plan(to, more).await?;
         let due = plan.hosts.iter().filter(|host| !host.already_done);
@@ -202,8 +202,8 @@ impl Lab {
         ensure_page(expected.code)
     }
 
-    /// Runs a command that is to be refused for a reason. What passes by itself may stand before that one: then nothing
-    /// has happened, and it runs again.
+    /// Runs a command that must be refused with this code. A transient refusal may come first: then nothing has
+    /// happened, and the command is retried.
     pub async fn refused_by(&self, arguments: &[&str], code: Code) -> anyhow::Result<Finished> {
         let what = format!("a refusal for {code}");
         let refused = wait::until(&what, NOTICE_LIMIT, || async {
@@ -335,12 +335,12 @@ impl Lab {
         self.restart_with(&Target::Agent(host), &variables).await
     }
 
-    /// Tells whether a host's agent stands still at a place.
+    /// Whether a host agent is stopped at a fail point.
     pub async fn agent_stands(&self, host: u8) -> anyhow::Result<bool> {
         Ok(self.processes_of(&Target::Agent(host)).await?.into_iter().any(ProcessId::is_stopped))
     }
 
-    /// Waits until a host's agent stands still, and returns the place that it wrote into its log.
+    /// Waits until a host agent is stopped, and returns the fail point that it logged.
     pub async fn wait_agent_stands(&self, host: u8) -> anyhow::Result<String> {
         // Finding it takes a look at every process of this machine.
         let found = Cell::new(None::<ProcessId>);
@@ -376,7 +376,7 @@ impl Lab {
         Ok(fs::read_to_string(folder.join("grayfin-agent.log"))?)
     }
 
-    /// The place that a host's agent wrote into its log last, behind these words.
+    /// The last fail point that a host agent logged after this text.
     pub fn last_place(&self, host: u8, words: &str) -> anyhow::Result<String> {
         let log = self.agent_log(host)?;
         let line = log.lines().rev().find(|line| line.contains(words));
@@ -387,7 +387,7 @@ impl Lab {
         Ok(place.split(end).next().unwrap_or_default().to_owned())
     }
 
-    /// Lets a host's agent go on.
+    /// Lets a stopped host agent continue.
     pub async fn agent_goes_on(&self, host: u8) -> anyhow::Result<()> {
         self.signal(&Target::Agent(host), rustix::process::Signal::CONT).await
     }
@@ -400,7 +400,7 @@ impl Lab {
     }
 }
 
-/// The reasons of the gates that do not let a rollout start.
+/// The reasons of the checks that block a rollout.
 pub fn against(answer: &PlanResponse) -> Vec<String> {
     let findings = answer.findings.iter().filter(|finding| finding.overridden.is_none());
     let reasons = findings.flat_map(|finding| {
@@ -425,7 +425,7 @@ pub fn summary(status: &RolloutStatus) -> String {
     format!("{}; hosts: {}; waits for: {}", status.state, hosts.join(", "), waiting.join("; "))
 }
 
-/// Copies a folder with all that is in it, as an administrator would.
+/// Copies a directory recursively, as an administrator would.
 pub fn copy_folder(from: &Path, to: &Path) -> anyhow::Result<()> {
     let done = std::process::Command::new("cp").arg("-aT").arg(from).arg(to).status()?;
     anyhow::ensure!(done.success(), "copy `{}`", from.display());

@@ -141,7 +141,7 @@ impl Options {
         Ok(Self { version, time_scale: 1.0, netns: true, ..self.clone() })
     }
 
-    /// Tells whether the database is the stand-in.
+    /// Whether the database is the simulated server.
     pub fn is_played(&self) -> bool {
         self.vendor.server.is_none()
     }

@@ -1,4 +1,4 @@
-//! The vendor's own packages in the place of the stand-in's.
+//! The vendor's own packages in place of the simulated server's.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -86,7 +86,7 @@ pub(crate) fn version(package: &Path) -> anyhow::Result<DdbVersion> {
     Ok(version)
 }
 
-/// Puts a package into a folder, by hard link where that works.
+/// Puts a package into a directory, by hard link where that works.
 pub(crate) fn put(package: &Path, folder: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("make `{}`", folder.display()))?;
     let (from, to) = (package.canonicalize()?, folder.join(name(package)));

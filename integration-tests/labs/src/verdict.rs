@@ -1,4 +1,4 @@
-//! What a lab's failure says: something that a busy machine can do, or something that must never happen.
+//! Classifies a lab's failure: something that an overloaded machine can cause, or something that must never happen.
 
 use std::fmt;
 use std::fs;
@@ -17,8 +17,8 @@ pub(crate) fn is_awaited() -> bool {
     std::env::var_os(FILE).is_some()
 }
 
-/// The product may have done this, or a busy machine: an election too many, an address that somebody has
-/// taken. It counts if it happens again with the machine to itself.
+/// A failure that the product or an overloaded machine may have caused: an extra election, an address in use. It counts
+/// if it recurs with the machine to itself.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Doubtful(pub String);
@@ -33,7 +33,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Judges an error.
+    /// Classifies an error.
     pub fn of(error: &anyhow::Error) -> Self {
         let why = format!("{error:#}");
         if error.chain().any(|cause| cause.is::<PastDeadline>() || cause.is::<Doubtful>()) {
@@ -48,7 +48,7 @@ impl Verdict {
         matches!(self, Self::Late(_))
     }
 
-    /// Harm that was seen meanwhile outweighs a deadline.
+    /// A safety violation that was seen meanwhile outweighs a missed deadline.
     #[must_use]
     pub fn unless(self, harm: Option<String>) -> Self {
         match (harm, self) {
@@ -57,7 +57,7 @@ impl Verdict {
         }
     }
 
-    /// Tells the runner of a suite, if there is one.
+    /// Reports the verdict to the suite's runner, if there is one.
     pub fn tell(&self) {
         let Some(file) = std::env::var_os(FILE) else { return };
         let written = serde_json::to_vec(self)
@@ -68,13 +68,13 @@ impl Verdict {
         }
     }
 
-    /// What a test that failed has left; one that told nothing was wrong.
+    /// Reads the verdict that a failed test left; one that left none counts as wrong.
     pub(crate) fn told(file: &Path) -> Self {
         let text = fs::read(file).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_else(|_| Self::Wrong("see its log".to_owned()))
     }
 
-    /// The variable that makes a test tell.
+    /// The environment variable that makes a test report its verdict.
     pub(crate) fn variable(file: PathBuf) -> (&'static str, PathBuf) {
         (FILE, file)
     }

@@ -1,4 +1,5 @@
-//! Volumes of a lab's machines: small ones over their folders, full ones, hanging ones, and what is run there.
+//! Volumes of a lab's machines: small ones mounted over their directories, full ones, blocking ones, and shell commands
+//! there.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ const FILLER: &str = "filler";
 const FREEZE: &str = "exec 3< \"$0\"; [ \"$(( $(stat -L -c %d /proc/self/fd/3) >> 8 & 4095 ))\" = 7 ] && \
     [ -e \"$0/.of-a-lab\" ] && fsfreeze -f /proc/self/fd/3 && { echo; read -r _; fsfreeze -u /proc/self/fd/3; }";
 
-/// A volume on which every write hangs in the kernel, until this is dropped.
+/// A volume on which every write blocks in the kernel, until this is dropped.
 #[derive(Debug)]
 pub struct Hanging(Child);
 
@@ -31,7 +32,7 @@ impl Drop for Hanging {
 }
 
 impl Lab {
-    /// Puts a volume that can hang over a folder of a host, with what the folder holds.
+    /// Mounts a volume that can be frozen over a host's directory, with the directory's content.
     pub async fn own_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         let image = self.paths().machine(&self.host(host)?.name).join("volume.img");
         let (image, path) = (image.display(), folder.display());
@@ -43,7 +44,7 @@ impl Lab {
         self.shell(host, &command).await.map(drop)
     }
 
-    /// Makes such a volume hang.
+    /// Makes every write to such a volume block.
     pub async fn hang(&self, host: u8, folder: &Path) -> anyhow::Result<Hanging> {
         let agent = self.processes_of(&Target::Agent(host)).await?;
         let pid = agent.first().context("the host agent runs")?.pid;
@@ -55,7 +56,7 @@ impl Lab {
         Ok(hanging)
     }
 
-    /// Runs a shell command on a machine, in its mount namespace; returns what it said.
+    /// Runs a shell command on a machine, in its mount namespace; returns its output.
     async fn shell_of(&self, machine: &str, command: &str) -> anyhow::Result<String> {
         let folder = self.paths().machine(machine);
         let done = self.run_on(machine, folder, &["bash", "-c", command], COMMAND_LIMIT).await?;
@@ -91,13 +92,13 @@ impl Lab {
         self.shell_of(&self.host(host)?.name, command).await
     }
 
-    /// Puts a small volume over a folder of a host, with what the folder holds. It is seen on that
-    /// host alone, and goes when the host loses its power.
+    /// Mounts a small volume over a host's directory, with the directory's content. It is visible on that host only,
+    /// and is lost when the host loses power.
     pub async fn small_volume(&self, host: u8, folder: &Path, kib: u64) -> anyhow::Result<()> {
         self.lay_volume(&self.host(host)?.name, folder, kib).await
     }
 
-    /// Takes a volume away again, with what was written to it.
+    /// Unmounts a volume, discarding what was written to it.
     pub async fn without_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         let path = folder.display();
         let command =
@@ -105,14 +106,13 @@ impl Lab {
         self.shell(host, &command).await.map(drop)
     }
 
-    /// Makes a folder of a host read-only. Files that are open for writing stay so.
+    /// Makes a host's directory read-only. Files that are open for writing stay so.
     pub async fn read_only(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         let path = folder.display();
         let command = format!("mount --bind {path} {path} && mount -o remount,ro,bind {path}");
         self.shell(host, &command).await.map(drop)
     }
 
-    /// Lets it be written to again.
     pub async fn writable(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         self.shell(host, &format!("umount -l {}", folder.display())).await.map(drop)
     }
@@ -122,7 +122,7 @@ impl Lab {
         self.fill_volume(&self.host(host)?.name, folder).await
     }
 
-    /// Makes room again.
+    /// Frees the disk space again.
     pub async fn make_room(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         self.empty_volume(&self.host(host)?.name, folder).await
     }

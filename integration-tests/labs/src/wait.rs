@@ -1,4 +1,4 @@
-//! Waiting for a condition with a limit.
+//! Waits for a condition with a timeout.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub async fn within<T>(
     ended.map_err(|_elapsed| PastDeadline { what: what.to_owned(), limit, missing })
 }
 
-/// Returns what a program on a machine came to. One that was killed for its limit is late, whatever it had said.
+/// Returns the result of a command on a machine. One that was killed for its timeout is late, whatever it printed.
 pub(crate) fn ended(what: &str, limit: Duration, done: Finished) -> Result<Finished, PastDeadline> {
     if done.timed_out {
         let missing = format!("it was killed; until then it had said: {}", done.output);

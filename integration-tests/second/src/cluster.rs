@@ -1,6 +1,6 @@
-//! What nodes have in common: who runs, who leads, and one journal of all tables.
+//! State shared by the nodes: who runs, who is the leader, and one journal of all tables.
 //!
-//! This is no Raft. It is enough while nodes are stopped in order and the network is whole.
+//! This is not Raft. It suffices while nodes are stopped in order and the network is intact.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -55,8 +55,8 @@ impl Site {
     }
 }
 
-/// Things by their names, each with one word about it and its rows. The word is a database's engine, a table's
-/// partitioning column or a stream table's Raft group.
+/// Objects by name, each with one attribute and its rows. The attribute is a database's engine, a table's partitioning
+/// column or a stream table's Raft group.
 pub(crate) type Things = BTreeMap<String, (String, Table)>;
 
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Node {
         ])
     }
 
-    /// Takes the entries that follow its own. A controller writes them down.
+    /// Appends the entries that follow its own. A controller persists them.
     pub(crate) fn take(&self, told: &Value) -> Result<()> {
         let Value::Dictionary(entries) = told.key("entries") else { return Ok(()) };
         let mut journal = locked(&self.journal);

@@ -170,7 +170,7 @@ impl Node {
         locked(&self.journal).things.get(name).cloned().context("It is gone.")
     }
 
-    /// The word about something in the journal.
+    /// The attribute of an object in the journal.
     fn word(&self, name: &str) -> Result<String> {
         let known = || locked(&self.journal).things.get(name).map(|it| it.0.clone());
         self.refresh()?;

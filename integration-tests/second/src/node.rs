@@ -1,4 +1,4 @@
-//! A node's life: configuration, folders, log, connections, end.
+//! A node's lifecycle: configuration, directories, log, connections, exit.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -138,7 +138,7 @@ impl Node {
         self.home.join(self.setting(key))
     }
 
-    /// Data and compute nodes have a home of their own, the others a folder in theirs.
+    /// Data and compute nodes have their own home; the others have a directory in theirs.
     pub(crate) fn own(&self, path: &str) -> PathBuf {
         self.home.join(if self.me.mode.ends_with("node") { "" } else { &self.me.alias }).join(path)
     }

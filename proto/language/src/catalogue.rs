@@ -1,6 +1,6 @@
-//! The catalogue: each English text of the source as a template, with its Chinese twin.
+//! The message catalogue: each English text of the source as a template, with its Chinese translation.
 //!
-//! The head of `zh/amounts.toml` explains its form. `tidy` says what is missing in it, and what is left over.
+//! The header of `zh/amounts.toml` explains the format. `tidy` reports missing and unused entries.
 
 use std::{
     cmp::Reverse,
@@ -10,7 +10,7 @@ use std::{
 
 use serde::Deserialize;
 
-/// Its files, by name.
+/// The catalogue's files, by name.
 pub const FILES: [(&str, &str); 10] = [
     ("amounts", include_str!("../zh/amounts.toml")),
     ("checks", include_str!("../zh/checks.toml")),
@@ -28,9 +28,9 @@ pub const FILES: [(&str, &str); 10] = [
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CatalogueFile {
-    /// What stands in the source.
+    /// Texts that appear literally in the source.
     pub texts: BTreeMap<String, Translation>,
-    /// What only comes about when texts are put together.
+    /// Texts that only arise when other texts are concatenated.
     pub composed: BTreeMap<String, Translation>,
 }
 
@@ -39,18 +39,18 @@ pub struct CatalogueFile {
 #[serde(untagged)]
 pub enum Translation {
     Chinese(String),
-    /// `false`: it is not for people.
+    /// `false`: the text is not user-facing.
     None(bool),
 }
 
 /// How a placeholder's value is treated in translation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlaceholderKind {
-    /// `{host}`: something that stays as it is.
+    /// `{host}`: a value that is copied verbatim.
     Kept,
-    /// `{#count}`: the same, and it is a number.
+    /// `{#count}`: a number, copied verbatim.
     Number,
-    /// `{+why}`: words, which are translated in turn.
+    /// `{+why}`: nested text, which is translated recursively.
     Words,
     /// `{_}`: an ending or a word that only English needs.
     Grammar,
@@ -60,11 +60,11 @@ pub enum PlaceholderKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TemplateSegment {
     Letters(String),
-    /// A fact, with its name.
+    /// A placeholder, with its name.
     Fact(PlaceholderKind, String),
 }
 
-/// Splits a template, or a text of `format!`, at its braces.
+/// Splits a template, or a `format!` string, at its braces.
 pub fn pieces(template: &str) -> Vec<TemplateSegment> {
     let mut pieces = Vec::new();
     let mut letters = template.chars().peekable();
@@ -95,7 +95,7 @@ pub fn pieces(template: &str) -> Vec<TemplateSegment> {
 pub(crate) struct Template {
     pub(crate) english: Vec<TemplateSegment>,
     pub(crate) chinese: Vec<TemplateSegment>,
-    /// How much of a text its own letters explain.
+    /// The length of its literal text without spaces: how much of a text it explains.
     pub(crate) weight: usize,
 }
 
@@ -107,7 +107,8 @@ impl Template {
         })
     }
 
-    /// Its longest word that no fact touches: whatever was made of it has this word.
+    /// Its longest word that is not adjacent to a placeholder: every text formatted from the template contains this
+    /// word.
     fn key(&self) -> String {
         let whole = self.english.iter().map(|piece| match piece {
             TemplateSegment::Letters(letters) => letters.as_str(),
@@ -120,10 +121,10 @@ impl Template {
     }
 }
 
-/// Templates by their keys. It is made when somebody first wants Chinese.
+/// Templates by their index words. Built on the first use of Chinese.
 static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<Template>> = HashMap::new();
-    // `tidy` refuses a file that cannot be read.
+    // `tidy` rejects a file that does not parse.
     let files = FILES.iter().filter_map(|(_, text)| toml::from_str::<CatalogueFile>(text).ok());
     for (english, twin) in files.flat_map(|file| file.texts.into_iter().chain(file.composed)) {
         let Translation::Chinese(chinese) = twin else { continue };
@@ -135,7 +136,8 @@ static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     all
 });
 
-/// Returns the templates of which parts of a text may have been made; of two that explain as much, the first wins.
+/// Returns the templates that parts of a text may have been formatted from; of two that explain equally much, the first
+/// wins.
 pub(crate) fn candidates(text: &str) -> Vec<&'static Template> {
     let small = text.to_ascii_lowercase();
     let mut words: Vec<&str> =

@@ -1,9 +1,9 @@
-//! Says Grayfin's texts in the reader's language.
+//! Translates Grayfin's messages into the reader's language.
 //!
-//! Whatever is decided, stored, logged or sent is in English. Only where a person reads it, [`translate`] finds the templates
-//! of the catalogue (`zh/*.toml`) of which a text was made, takes the facts out of it by name, and puts them into the
-//! other language's templates. So it also serves for what was stored long ago, and for what older programs say. What it
-//! does not know it leaves as it came.
+//! Everything that is decided, stored, logged or sent is in English. Only for display, [`translate`] finds the
+//! catalogue templates (`zh/*.toml`) that a text was formatted from, extracts the placeholder values by name, and fills
+//! them into the other language's templates. So it also works for texts stored long ago, and for those of older builds.
+//! Unknown text is left unchanged.
 
 pub mod catalogue;
 mod parser;
@@ -13,28 +13,28 @@ use std::{borrow::Cow, cell::Cell, collections::BTreeMap, str::FromStr, sync::On
 
 use serde::{Deserialize, Serialize};
 
-/// A language that Grayfin speaks.
+/// A supported language.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Language {
-    /// That of the source.
+    /// The language of the source.
     #[default]
     #[serde(rename = "en")]
     English,
-    /// In simplified letters.
+    /// Simplified Chinese.
     #[serde(rename = "zh")]
     Chinese,
 }
 
-/// That of whoever has started this process.
+/// The language of the user who started this process.
 static OF_PROCESS: OnceLock<Language> = OnceLock::new();
 
 thread_local! {
-    /// That of somebody else, for whom this thread draws something.
+    /// Overrides the process's language while this thread renders for another user.
     static OF_THREAD: Cell<Option<Language>> = const { Cell::new(None) };
 }
 
 impl Language {
-    /// Returns it as `--lang` takes it.
+    /// The language code, as `--lang` takes it.
     pub const fn code(self) -> &'static str {
         match self {
             Self::English => "en",
@@ -42,7 +42,7 @@ impl Language {
         }
     }
 
-    /// Says a text in this language. Lines, and the spaces with which they begin, stay.
+    /// Translates a text into this language. Line breaks and indentation are preserved.
     pub fn translate(self, text: &str) -> Cow<'_, str> {
         match self {
             Self::English => Cow::Borrowed(text),
@@ -52,8 +52,8 @@ impl Language {
         }
     }
 
-    /// Chooses for a command. Without a wish only a terminal gets Chinese: scripts read English. `locale` is what
-    /// [`locale`] returns. Under GBK or GB18030 the bytes of UTF-8 would be garbage, so English is what can be read there.
+    /// Chooses the language for a command. Unless it is requested, only a terminal gets Chinese: scripts read English.
+    /// `locale` is what [`locale`] returns. A GBK or GB18030 terminal would garble UTF-8, so it gets English.
     pub fn choose(wish: Option<Self>, locale: &str, is_terminal: bool) -> Self {
         let locale = locale.to_ascii_lowercase().replace('-', "");
         let (is_chinese, is_utf8) = (locale.starts_with("zh"), locale.contains(".utf8"));
@@ -65,12 +65,12 @@ impl Language {
         }
     }
 
-    /// Makes it the language of this process, once.
+    /// Sets the language of this process. Only the first call has an effect.
     pub fn set_language(self) {
         OF_PROCESS.get_or_init(|| self);
     }
 
-    /// Makes it the language of what is drawn here.
+    /// Runs `draw` with this language set for the current thread.
     pub fn with_language<T>(self, draw: impl FnOnce() -> T) -> T {
         /// Restores the thread's previous language on drop.
         struct LanguageGuard(Option<Language>);
@@ -83,7 +83,7 @@ impl Language {
         draw()
     }
 
-    /// Returns the reader's.
+    /// The reader's language: the thread's, or else the process's.
     pub fn current_language() -> Self {
         OF_THREAD.get().or_else(|| OF_PROCESS.get().copied()).unwrap_or_default()
     }
@@ -101,18 +101,19 @@ impl FromStr for Language {
     }
 }
 
-/// Returns the locale of messages, as the C library finds it.
+/// Returns the message locale, resolved as the C library does.
 pub fn locale() -> String {
     let set = ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(|it| std::env::var(it).ok());
     set.into_iter().find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// Says a text in the reader's language. Never give it a name alone: a cluster may be called `backup`.
+/// Translates a text into the reader's language. Never pass a bare name: a cluster may be called `backup`.
 pub fn translate(text: &str) -> Cow<'_, str> {
     Language::current_language().translate(text)
 }
 
-/// Returns the facts of which texts are made, by name. Of two with one name the first counts.
+/// Returns the placeholder values that the texts were formatted from, by name. For a duplicate name the first value
+/// wins.
 pub fn facts<'a>(texts: impl IntoIterator<Item = &'a str>) -> BTreeMap<&'static str, &'a str> {
     let mut all = BTreeMap::new();
     for (name, value) in texts.into_iter().flat_map(parser::facts) {

@@ -1,7 +1,7 @@
 //! Parses an English line back into the templates and values that it was formatted from.
 //!
-//! Of all ways to read it, the one wins in which the templates' own letters explain most. A sentence is said as a whole
-//! or left as it came, never word by word: what DolphinDB or the system said must stay fit to be searched for.
+//! Of all possible parses, the one in which the templates' literal text explains most wins. A sentence is translated as
+//! a whole or left unchanged, never word by word: messages from DolphinDB or the system must stay searchable.
 
 use std::{cmp::Reverse, collections::HashMap, rc::Rc};
 
@@ -10,24 +10,24 @@ use crate::{
     quotes::MaskedLine,
 };
 
-/// A longer line is left as it came, and so is what lies within or behind more texts than this.
+/// A longer line is left untranslated, and so is text beyond a recursion depth of `DEPTH_MAX`.
 const LINE_MAX: usize = 4_000;
 const DEPTH_MAX: usize = 60;
 
-/// After so many tries at one line, the rest of it is left as it came.
+/// After this many attempts on one line, the rest of it is left untranslated.
 const TRIES_MAX: usize = 200_000;
 
-/// A template with fewer letters, such as `{done} of {all}`, fits other people's sentences too. It takes only facts that
-/// are plain values, or that are understood in turn.
+/// A template with less literal text, such as `{done} of {all}`, also matches foreign sentences. It accepts only
+/// placeholder values that are plain values, or that match templates themselves.
 const WEIGHT_SURE: usize = 12;
 
-/// What stands between texts, or at an end of one.
+/// Punctuation between texts or at the end of one, with its full-width form.
 const MARKS: [(char, &str); 4] = [(',', "，"), (';', "；"), (':', "："), ('.', "。")];
 
-/// What begins so is to be typed, also without backticks.
+/// Text with one of these prefixes is a command, even without backticks.
 const PROGRAMS: [&str; 4] = ["grayfin ", "grayfin-agent ", "sudo ", "systemctl "];
 
-/// Beside these no space is written.
+/// No space is written next to these marks.
 const WIDE_MARKS: &str = "，；：。、？！（）“”";
 
 /// One candidate parse of a part of a line.
@@ -35,9 +35,9 @@ const WIDE_MARKS: &str = "，；：。、？！（）“”";
 struct Parse<'a> {
     said: String,
     facts: Vec<(&'static str, &'a str)>,
-    /// Letters that templates explain.
+    /// Characters that templates explain.
     explained: usize,
-    /// Spaces in what was left as it came.
+    /// Spaces in the text that was left untranslated.
     foreign: usize,
     /// It is a plain value, or made of templates.
     is_understood: bool,
@@ -85,7 +85,7 @@ impl Parse<'_> {
     }
 }
 
-/// Adds words as Chinese is written: a space between its letters and Latin ones, and none elsewhere.
+/// Appends text with Chinese spacing: a space between Chinese and Latin characters, and none elsewhere.
 fn append(said: &mut String, more: &str) {
     let (before, after) = (said.trim_end(), more.trim_start());
     let (Some(last), Some(first)) = (before.chars().next_back(), after.chars().next()) else {
@@ -96,18 +96,18 @@ fn append(said: &mut String, more: &str) {
     }
     let is_marked = WIDE_MARKS.contains(last) || WIDE_MARKS.contains(first);
     let space = if last.is_ascii() != first.is_ascii() && !is_marked { " " } else { "" };
-    // A template may end with the mark that the joint brings.
+    // A template may already end with the separator's punctuation.
     let after =
         after.strip_prefix(['。', '：']).filter(|_| "。？！：".contains(last)).unwrap_or(after);
     *said = format!("{before}{space}{after}");
 }
 
-/// Returns a text with one backtick for each part that is in backticks.
+/// Replaces each part in backticks with a single backtick.
 fn outside(text: &str) -> String {
     text.split('`').step_by(2).collect::<Vec<_>>().join("`")
 }
 
-/// Tells whether three bytes are a space between two words.
+/// Whether three bytes are a space between two words.
 fn parts_words(three: &[u8]) -> bool {
     !matches!(three, [b',', b' ', _] | [b'0'..=b'9', b' ', b'0'..=b'9' | b'+' | b'-'])
         && three.get(1) == Some(&b' ')
@@ -121,20 +121,20 @@ fn wide(mark: char) -> Option<&'static str> {
     MARKS.iter().find(|(narrow, _)| *narrow == mark).map(|(_, wide)| *wide)
 }
 
-/// Tells whether a text begins with letters; a sentence may have been given a capital.
+/// Strips the prefix `letters`, ignoring the case of its first character: a sentence may have been capitalized.
 fn begins<'a>(text: &'a str, letters: &str) -> Option<&'a str> {
     let (head, rest) = text.split_at_checked(letters.len())?;
     let is_same = head.eq_ignore_ascii_case(letters) && head.get(1..) == letters.get(1..);
     is_same.then_some(rest)
 }
 
-/// A text, the punctuation behind it in Chinese, and what follows.
+/// A text, the punctuation after it in Chinese, and the rest.
 type Conjunction<'a> = (&'a str, &'a str, &'a str);
 
 /// Matches an English line against the catalogue's templates, to translate it.
 struct LineParser<'a> {
     templates: Vec<&'static Template>,
-    /// Parts that were read, and whether as a whole sequence or as one sentence.
+    /// Memoized parses, by text and by whether it was parsed as a sequence or as one sentence.
     known: HashMap<(&'a str, bool), Rc<Parse<'a>>>,
     tries: usize,
     depth: usize,
@@ -167,7 +167,7 @@ impl<'a> LineParser<'a> {
         best
     }
 
-    /// Texts with punctuation between them, and at the ends.
+    /// Parses texts with punctuation between them, and at the ends.
     fn sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
         let nothing = Parse::as_it_came("");
         let mut letters = text.chars();
@@ -189,7 +189,7 @@ impl<'a> LineParser<'a> {
             }
         }
         let mut joints = self.joints(text);
-        // What a text is about may have any names.
+        // The subject in front of a colon may be any name.
         let is_name = |(before, joint, _): &Conjunction<'_>| {
             matches!(*joint, "：" | " ") && Parse::as_it_came(before).is_understood
         };
@@ -208,19 +208,19 @@ impl<'a> LineParser<'a> {
                 continue;
             }
             let mut rest = self.read(after, true);
-            // A few words behind other people's are theirs too.
+            // A few words after foreign text are foreign too.
             if first.foreign > 0 && rest.explained < WEIGHT_SURE && joint != "；" {
                 rest = Rc::new(Parse {
                     foreign: after.len(),
                     ..Parse::as_it_came(after.trim_start())
                 });
             }
-            // Only a space between them: each must speak for itself.
+            // With only a space between them, each part must match on its own.
             let is_whole = rest.is_understood && rest.explained > 0 && after.contains(' ');
             if joint == " " && !is_whole && rest.explained < WEIGHT_SURE {
                 continue;
             }
-            // What was added to a text is not a part of its last fact. Behind a comma a list may go on.
+            // Appended text is not part of the last placeholder value. After a comma a list may continue.
             let is_added =
                 rest.explained > 0 && joint != " " && (joint != "，" || self.opens(after));
             let both = first.then(joint, &rest);
@@ -232,7 +232,7 @@ impl<'a> LineParser<'a> {
         }
     }
 
-    /// Finds where one text may end and the next begin: not in backticks or brackets.
+    /// Finds where one text may end and the next begin: not in backticks or parentheses.
     fn joints(&self, text: &'a str) -> Vec<Conjunction<'a>> {
         let (mut joints, mut depth, mut is_quoted) = (Vec::new(), 0_usize, false);
         for (at, letter) in text.char_indices() {
@@ -258,7 +258,7 @@ impl<'a> LineParser<'a> {
         joints
     }
 
-    /// Tells whether a text begins with the first words of a template.
+    /// Whether a text begins with the first words of a template.
     fn opens(&self, text: &str) -> bool {
         let text = text.trim_start();
         self.templates.iter().any(|template| match template.english.first() {
@@ -269,7 +269,7 @@ impl<'a> LineParser<'a> {
         })
     }
 
-    /// Tells whether a space may be all that joins two texts: after a time, a code or a bracket, or before a template.
+    /// Whether a space alone may separate two texts: after a time, a code or a parenthesis, or before a template.
     fn is_seam(&self, before: &str, after: &str) -> bool {
         let is_value = |last: char| last.is_ascii_digit() || matches!(last, '?' | ')' | '`');
         !before.ends_with(MARKS.map(|(mark, _)| mark))
@@ -277,7 +277,7 @@ impl<'a> LineParser<'a> {
             && (before.ends_with(is_value) || self.opens(after))
     }
 
-    /// One template, perhaps with something in brackets behind it.
+    /// Parses one template, optionally followed by a remark in parentheses.
     fn sentence(&mut self, text: &'a str, best: &mut Parse<'a>) {
         for template in self.templates.clone().into_iter().filter(|_| !is_command(text)) {
             self.fit(template, &template.english, text, &mut Vec::new(), best);
@@ -294,7 +294,8 @@ impl<'a> LineParser<'a> {
         }
     }
 
-    /// Tries each way in which a text fits what is left of a template. `taken` are the facts so far.
+    /// Tries every match of a text against the remaining segments of a template. `taken` holds the placeholder values
+    /// so far.
     fn fit(
         &mut self,
         template: &'static Template,
@@ -315,7 +316,7 @@ impl<'a> LineParser<'a> {
             [TemplateSegment::Fact(kind, name), more @ ..] => {
                 let mut before = template.english.iter().rev().skip(pieces.len());
                 let is_word = |it: &TemplateSegment| matches!(it, TemplateSegment::Letters(it) if it.contains(char::is_alphabetic));
-                // Words that come first in both languages stay where they are, whatever they take in.
+                // Nested text that comes first in both languages stays in place, whatever it captures.
                 let stays = *kind == PlaceholderKind::Words
                     && taken.is_empty()
                     && matches!(template.chinese.first(), Some(TemplateSegment::Fact(_, it)) if it == name);
@@ -336,11 +337,11 @@ impl<'a> LineParser<'a> {
         }
     }
 
-    /// Finds where a fact may end, given what follows it in its template.
+    /// Finds where a placeholder value may end, given the next segment of its template.
     fn splits(&self, text: &'a str, next: Option<&TemplateSegment>) -> Vec<(&'a str, &'a str)> {
         let places = text.char_indices().map(|(at, _)| at).chain([text.len()]);
         let all = places.map(|at| text.split_at(at));
-        // Between two facts there is punctuation, or the second one begins as a template does.
+        // Between two placeholders there is punctuation, or the second value begins like a template.
         let may_end = |(value, rest): &(&str, &str)| {
             let is_marked = rest.starts_with(MARKS.map(|it| it.0)) && rest.get(1..2) == Some(" ");
             let is_spaced = rest.starts_with(' ') || value.ends_with(' ');
@@ -362,14 +363,14 @@ impl<'a> LineParser<'a> {
         }
     }
 
-    /// Puts facts into the Chinese template, unless they are too strange for it.
+    /// Fills the values into the Chinese template, unless they are implausible for it.
     fn fill(
         &mut self,
         template: &'static Template,
         taken: &[(PlaceholderKind, &'static str, &'a str)],
     ) -> Option<Parse<'a>> {
         let mut all = Parse { explained: template.weight, is_understood: true, ..Parse::default() };
-        // Its plural is as much its own as `hosts` is that of the word.
+        // A plural `s` counts as the template's own text.
         all.explained +=
             taken.iter().filter(|it| it.0 == PlaceholderKind::Grammar && it.2 == "s").count();
         let mut said = HashMap::new();
@@ -414,7 +415,7 @@ impl<'a> LineParser<'a> {
     }
 }
 
-/// Tells whether a fact stands behind a colon or in quotes, where anything may.
+/// Whether a placeholder follows a colon or is in quotes, where any value is allowed.
 fn is_set_off(template: &Template, name: &str) -> bool {
     template.english.windows(2).any(|pair| match pair {
         [TemplateSegment::Letters(before), TemplateSegment::Fact(_, it)] => {
@@ -424,7 +425,7 @@ fn is_set_off(template: &Template, name: &str) -> bool {
     })
 }
 
-/// No word stands before some facts. Such a one must not take in what was said before: `86  canary: 0 lost`.
+/// A placeholder with no word before it must not capture the preceding text: `86  canary: 0 lost`.
 fn has_joint(value: &str) -> bool {
     let outside = outside(value) + " ";
     let is_list = || {
@@ -443,7 +444,7 @@ fn holds(kind: PlaceholderKind, value: &str) -> bool {
         _ => Some(depth),
     };
     match kind {
-        // It closes no quote and no bracket that was opened before it.
+        // The value must not close a quote or parenthesis that was opened before it.
         PlaceholderKind::Kept | PlaceholderKind::Words => {
             value.matches('`').count().is_multiple_of(2)
                 && value.chars().try_fold(0, deeper).is_some()
@@ -457,7 +458,7 @@ fn holds(kind: PlaceholderKind, value: &str) -> bool {
     }
 }
 
-/// Says a line in Chinese.
+/// Translates a line into Chinese.
 pub(crate) fn line(line: &str) -> String {
     let text = line.trim_start_matches(' ');
     let covered = MaskedLine::of(text);
@@ -472,7 +473,7 @@ pub(crate) fn line(line: &str) -> String {
     covered.uncover(format!("{indent}{}{behind}", reading.said.trim()))
 }
 
-/// Returns the facts of a line, in their order.
+/// Returns the placeholder values of a line, in order.
 pub(crate) fn facts(line: &str) -> Vec<(&'static str, &str)> {
     let covered = MaskedLine::of(line).line;
     let uncovered = |(name, value): &(&'static str, &str)| {

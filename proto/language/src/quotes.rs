@@ -1,14 +1,15 @@
-//! What a log, a node or a script said. It is hidden while a line is read, so that no word of it is taken for ours.
+//! Quoted output of a log, a node or a script. It is masked while a line is parsed, so that none of it is mistaken for
+//! Grayfin's own text.
 
 use std::ops::Range;
 
-/// A quote begins behind these words.
+/// A quote begins after these words.
 const OPENINGS: [&str; 3] = ["` says: ", "` answered: ", " said: "];
 
-/// It ends where we may go on.
+/// A quote ends where Grayfin's own text may resume.
 const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
 
-/// What the quotes of a line are hidden by: each one by a letter that no text has.
+/// The mask characters, one per quote of a line: control characters that no text contains.
 const COVERS: Range<char> = '\u{e}'..'\u{18}';
 
 /// A line with its foreign quotes masked, at the same length.
@@ -41,7 +42,7 @@ impl<'a> MaskedLine<'a> {
         covered
     }
 
-    /// Puts the quotes into what was made of the line.
+    /// Restores the quotes in the translated line.
     pub(crate) fn uncover(&self, said: String) -> String {
         self.quotes.iter().fold(said, |said, (cover, quote)| said.replace(cover, quote))
     }

@@ -1,4 +1,4 @@
-//! Certificates that nobody accepts any more: kept in a file, so that a restart forgets none.
+//! Revoked certificates, persisted in a file so that they survive a restart.
 
 use std::{
     collections::BTreeSet,
@@ -16,22 +16,21 @@ pub struct RevocationFile {
     pub(super) file: PathBuf,
     /// None before the file was read.
     pub(super) names: Mutex<Option<Arc<BTreeSet<String>>>>,
-    /// Some are not in the file yet. Held while that is written.
+    /// Whether some entries are not in the file yet. Held while the file is written.
     unsaved: Mutex<bool>,
 }
 
 impl RevocationFile {
-    /// They are kept in this file; each has a line of its own.
+    /// The file holds one entry per line.
     pub const fn new(file: PathBuf) -> Self {
         Self { file, names: Mutex::new(None), unsaved: Mutex::new(false) }
     }
 
-    /// Returns where they are kept.
     pub fn file(&self) -> &Path {
         &self.file
     }
 
-    /// Returns them. As long as the file cannot be read, nobody knows whom to trust.
+    /// Fails while the file cannot be read: no peer can be trusted then.
     pub fn names(&self) -> io::Result<Arc<BTreeSet<String>>> {
         let mut names = self.names.lock();
         if let Some(known) = &*names {
@@ -54,8 +53,8 @@ impl RevocationFile {
         Ok(read)
     }
 
-    /// Adds what a coordinator says. None is ever accepted again: a shorter list proves nothing. If the file
-    /// cannot be written, they are known all the same, and the next call tries again.
+    /// Adds the revocations that a coordinator reports. None is ever removed: a shorter list proves nothing. If the
+    /// file cannot be written, they still take effect, and the next call retries the write.
     pub fn learn(&self, told: &[String]) -> io::Result<()> {
         let mut unsaved = self.unsaved.lock();
         let known = self.names()?;

@@ -1,10 +1,10 @@
-//! `host:port`, as people write it.
+//! Parses `host:port` as users type it.
 
 use std::net::Ipv6Addr;
 
 use grayfin_types::text;
 
-/// Where coordinators listen unless somebody chooses.
+/// The coordinators' default port.
 pub const PORT: u16 = 7430;
 
 /// Why a typed `host:port` address is invalid.
@@ -12,7 +12,7 @@ pub const PORT: u16 = 7430;
 #[error("{0}")]
 pub struct AddressError(String);
 
-/// Reads an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. Without a port it is [`PORT`].
+/// Parses an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. The default port is [`PORT`].
 pub fn read_address(text: &str) -> Result<String, AddressError> {
     let typed = text::plain(text);
     let text = typed.trim();

@@ -1,4 +1,4 @@
-//! Manual pages and completions, made from a program's own command line so that they never say anything else.
+//! Man pages and shell completions, generated from the clap definition so that they always match it.
 
 use std::{
     fs,
@@ -9,14 +9,14 @@ use std::{
 use clap::Command;
 use clap_complete::Shell;
 
-/// Where each shell looks for completions below a `share` folder.
+/// Where each shell finds completions under a `share` directory.
 const SHELLS: [(Shell, &str); 3] = [
     (Shell::Bash, "bash-completion/completions"),
     (Shell::Zsh, "zsh/site-functions"),
     (Shell::Fish, "fish/vendor_completions.d"),
 ];
 
-/// Writes both below a `share` folder, such as `/usr/local/share` or `~/.local/share`.
+/// Writes man pages and completions under a `share` directory, such as `/usr/local/share` or `~/.local/share`.
 pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
     let pages = share.join("man/man1");
     fs::create_dir_all(&pages)?;
@@ -35,7 +35,7 @@ pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The command as far as completions need it, without hidden subcommands, which they would offer.
+/// A copy of the command for completions, without the hidden subcommands, which they would otherwise offer.
 fn visible(command: &Command) -> Command {
     let name = command.get_name().to_owned();
     let about = command.get_about().cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Text in lines that fit a terminal.
+//! Wraps and sanitizes text for a terminal.
 
 use std::{
     borrow::Cow,
@@ -9,28 +9,27 @@ use std::{
 use grayfin_language::translate;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// Fewer columns than this are no terminal that somebody reads on.
+/// A narrower terminal is treated as having no known width.
 const COLUMNS_MIN: usize = 40;
 
-/// Letters with which no line of Chinese begins.
+/// Characters that must not begin a line of Chinese.
 const CLOSING: &str = "，。、；：！？）》」』】”’";
 
-/// And with which none ends.
+/// Characters that must not end a line of Chinese.
 const OPENING: &str = "（《「『【“‘";
 
-/// Returns how many columns the terminal has that this is connected to, if it is.
+/// The width in columns, if `place` is a terminal.
 pub fn columns(place: impl AsFd + IsTerminal) -> Option<usize> {
     let size = if place.is_terminal() { rustix::termios::tcgetwinsize(place).ok() } else { None };
     size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns >= COLUMNS_MIN)
 }
 
-/// Returns a text as standard error should have it: in the reader's language, with lines that fit where that is a
-/// terminal, and nothing in them that a terminal obeys.
+/// Prepares a text for stderr: translated, free of control characters, and wrapped if stderr is a terminal.
 pub fn for_stderr(text: &str) -> String {
     for_reader(text, columns(io::stderr()))
 }
 
-/// The same for standard output.
+/// Prepares a text for stdout: translated, free of control characters, and wrapped if stdout is a terminal.
 pub fn for_stdout(text: &str) -> String {
     for_reader(text, columns(io::stdout()))
 }
@@ -43,14 +42,14 @@ fn for_reader(text: &str, columns: Option<usize>) -> String {
     }
 }
 
-/// Tells whether a terminal would do something instead of showing a letter, or show others in another order. Names of
-/// files and words of other people may have some, and could hide a line or show a false one.
+/// Whether a terminal would act on a character instead of showing it, or reorder other characters. File names and
+/// foreign text may contain such characters, and could hide or spoof a line.
 pub(super) fn is_obeyed(letter: char) -> bool {
     let orders = ['\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
     letter.is_control() || orders.iter().any(|range| range.contains(&letter))
 }
 
-/// Replaces letters that a terminal obeys. Ends of lines and tabs stay.
+/// Replaces control characters, except for newlines and tabs.
 pub fn sanitize(text: &str) -> Cow<'_, str> {
     let obeyed = |letter: char| is_obeyed(letter) && !matches!(letter, '\n' | '\t');
     if text.contains(obeyed) {
@@ -60,7 +59,7 @@ pub fn sanitize(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The same for what has to stay in one line.
+/// Replaces control characters, and turns newlines and tabs into spaces.
 pub fn sanitize_line(text: &str) -> Cow<'_, str> {
     match sanitize(text) {
         line if line.contains(['\n', '\t']) => Cow::Owned(line.replace(['\n', '\t'], " ")),
@@ -68,7 +67,7 @@ pub fn sanitize_line(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Writes letters that a terminal obeys in a JSON document as `\\u009b`, which is the same for whoever reads it.
+/// Rewrites the control characters in a JSON document as Unicode escapes, which parse to the same value.
 pub fn sanitize_json(document: &str) -> Cow<'_, str> {
     if !document.contains(is_obeyed) {
         return Cow::Borrowed(document);
@@ -94,7 +93,7 @@ impl<W: Write> Write for SanitizingWriter<W> {
     }
 }
 
-/// Breaks the lines that are too long. Their parts begin where the line began.
+/// Wraps the lines that are too long. Continuation lines keep the line's indentation.
 pub fn fitted(text: &str, columns: usize) -> String {
     let mut out = String::new();
     for line in text.split_inclusive('\n') {
@@ -114,8 +113,8 @@ pub fn fitted(text: &str, columns: usize) -> String {
     out
 }
 
-/// Breaks text at spaces into lines of at most `width` columns, and Chinese between its letters. A longer word stands
-/// alone, and a command in backticks stays in one line if there is one that is long enough, so that both can be copied.
+/// Wraps text at spaces, and Chinese between characters, into lines of at most `width` columns. A longer word gets its
+/// own line, and a command in backticks stays on one line if it fits, so that both can be copied.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
@@ -134,7 +133,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Splits text at spaces, but for those in a command that fits into a line.
+/// Splits text at spaces, except for those in a command that fits into a line.
 fn split_words(text: &str, width: usize) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
@@ -152,7 +151,7 @@ fn split_words(text: &str, width: usize) -> Vec<String> {
     words
 }
 
-/// Splits a word where a line may end within it: beside letters that take two columns, but not in backticks.
+/// Splits a word at its line break opportunities: next to double-width characters, but not in backticks.
 fn parts(word: &str) -> Vec<String> {
     let is_wide = |letter: char| letter.width() == Some(2);
     let mut parts: Vec<String> = Vec::new();

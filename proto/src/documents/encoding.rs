@@ -1,8 +1,8 @@
-//! Texts that people write, decoded in this one place.
+//! The one place that decodes hand-written text files.
 //!
-//! Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A
-//! byte-order mark says what they were saved in. Without one they are UTF-8 or, where bytes do not fit
-//! that, GBK, which most of the database's users write their comments in.
+//! Configuration files, scripts and plugin descriptions come from editors on Linux and Windows. A byte-order mark gives
+//! their encoding. Without one they are UTF-8 or, if the bytes are not valid UTF-8, GBK, which most of the database's
+//! users write their comments in.
 
 use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
 
@@ -11,14 +11,14 @@ use encoding_rs::{Encoding, GB18030, UTF_16BE, UTF_16LE};
 pub struct DecodedText {
     /// Its text, without a byte-order mark.
     pub text: String,
-    /// Letters beyond ASCII may be others: nothing in the file says which encoding it has.
+    /// Non-ASCII characters may be wrong: nothing in the file states its encoding.
     pub guessed: bool,
 }
 
 /// Decodes the bytes of a file.
 pub fn decode(bytes: &[u8]) -> DecodedText {
     let mut decoded = decoded(bytes);
-    // Lines that end as on an old Mac would all be one.
+    // With classic Mac line endings the file would be a single line.
     if !decoded.text.contains('\n') {
         decoded.text = decoded.text.replace('\r', "\n");
     }
@@ -43,7 +43,7 @@ fn decoded(bytes: &[u8]) -> DecodedText {
     }
 }
 
-/// UTF-16 without a mark: keys and addresses are ASCII, so that every other byte is mostly zero.
+/// Detects UTF-16 without a byte-order mark: keys and addresses are ASCII, so every other byte is mostly zero.
 fn unmarked_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
     let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
     let (even, odd) = (zeros(0), zeros(1));

@@ -1,7 +1,7 @@
 //! A package's zip, validated by the same code in `grayfin package add` and in the host agent.
 //!
-//! People repack the vendor's zip before they pass it on. So `server/` may lie at any depth, names may be GBK or have
-//! backslashes, and whatever lies beside `server/` is skipped. A name or link that could lead out is refused.
+//! People repack the vendor's zip before they pass it on. So `server/` may be at any depth, names may be GBK or have
+//! backslashes, and everything outside `server/` is skipped. A name or link that could escape the directory is refused.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use encoding_rs::GB18030;
 use grayfin_types::{Code, DdbVersion};
 use zip::{ZipArchive, read::ZipFile};
 
-/// The folder of a package that holds the software.
+/// The directory of a package that holds the software.
 pub const TOP: &str = "server";
 
 /// The binary's name in every package; an installation may call it otherwise.
@@ -25,16 +25,16 @@ pub const BINARY: &str = "dolphindb";
 const ENTRIES_MAX: usize = 200_000;
 /// A real package is some hundred megabytes unpacked.
 const UNPACKED_BYTES_MAX: u64 = 32 << 30;
-/// A real package shrinks to a third; a bomb shrinks to a thousandth.
+/// A real package compresses to a third; a zip bomb to a thousandth.
 const RATIO_MAX: u64 = 100;
-/// Below this many bytes the ratio says nothing: a few empty tables shrink very well.
+/// Below this many bytes the ratio means nothing: a few empty tables compress very well.
 const RATIO_FREE_BYTES: u64 = 64 << 20;
 /// The longest path in a package, and the longest target of a link.
 const NAME_BYTES_MAX: usize = 1024;
-/// Entries are read in pieces of this size.
+/// Entries are read in chunks of this size.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What the file managers of macOS and Windows leave in folders. So do names that begin with `._`.
+/// Junk that the file managers of macOS and Windows leave in directories. Names that begin with `._` are junk too.
 const LITTER: [&str; 5] = ["__MACOSX", ".DS_Store", "Icon\r", "Thumbs.db", "desktop.ini"];
 
 /// The file type's bits in a Unix mode, and their values.
@@ -46,7 +46,7 @@ const TYPE_LINK: u32 = 0o120_000;
 /// Why a zip cannot serve as a package.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidPackage {
-    /// It is damaged, unsafe or no package of DolphinDB.
+    /// The zip is corrupt, unsafe or not a DolphinDB package.
     #[error("the package `{}` is not usable: {why}", path.display())]
     Unusable {
         /// The package's file.
@@ -54,12 +54,12 @@ pub enum InvalidPackage {
         /// What is wrong with it.
         why: String,
     },
-    /// What is inside is not what the name says.
+    /// The content does not match the version in the file name.
     #[error("the package `{}` claims version {claimed}, but {evidence}", path.display())]
     WrongVersion {
         /// The package's file.
         path: PathBuf,
-        /// What its name says.
+        /// The version in its file name.
         claimed: DdbVersion,
         /// What was found.
         evidence: String,
@@ -67,12 +67,10 @@ pub enum InvalidPackage {
 }
 
 impl InvalidPackage {
-    /// Says what is wrong with the package at a path.
     pub fn unusable(path: &Path, why: impl Into<String>) -> Self {
         Self::Unusable { path: path.to_path_buf(), why: why.into() }
     }
 
-    /// Returns its error code.
     pub const fn code(&self) -> Code {
         match self {
             Self::Unusable { .. } => Code::PackageCorrupt,
@@ -94,7 +92,7 @@ pub enum EntryKind {
 /// An entry whose name and type are safe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveEntry {
-    /// Path below `server/`; empty for that folder itself.
+    /// The path relative to `server/`; empty for that directory itself.
     pub path: PathBuf,
     /// Its type.
     pub kind: EntryKind,
@@ -110,7 +108,7 @@ pub struct Archive {
     path: PathBuf,
     zip: ZipArchive<File>,
     entries: Vec<ArchiveEntry>,
-    /// The files beside `server/`, by their whole names, if the zip [is plain](Self::is_plain).
+    /// The files outside `server/`, by their full names, if the zip [is plain](Self::is_plain).
     beside: Option<Vec<ArchiveEntry>>,
     buffer: Vec<u8>,
 }
@@ -157,22 +155,22 @@ impl Archive {
         &self.path
     }
 
-    /// Returns what is below `server/`, in the order of the zip.
+    /// Returns the entries under `server/`, in the order of the zip.
     pub fn entries(&self) -> &[ArchiveEntry] {
         &self.entries
     }
 
-    /// Tells whether any `unzip` makes the same `server/` of it as we do, as the vendor's upgrade script needs it.
+    /// Whether every `unzip` extracts the same `server/` as we do, which the vendor's upgrade script needs.
     pub const fn is_plain(&self) -> bool {
         self.beside.is_some()
     }
 
-    /// Returns the files beside `server/` that `unzip` would unpack, and fail on if they are damaged.
+    /// The files outside `server/` that `unzip` would extract, and fail on if they are corrupt.
     pub(super) fn beside(&self) -> &[ArchiveEntry] {
         self.beside.as_deref().unwrap_or_default()
     }
 
-    /// Reads an entry piece by piece, and checks its checksum and its length.
+    /// Reads an entry chunk by chunk, and checks its checksum and length.
     pub fn read<E: From<InvalidPackage>>(
         &mut self,
         entry: &ArchiveEntry,
@@ -209,7 +207,7 @@ impl Archive {
         Ok(all)
     }
 
-    /// Checks a record below `server/`, where its path is `inside`.
+    /// Validates a record under `server/`; `inside` is its path relative to that.
     fn validate(
         &mut self,
         record: &ZipRecord,
@@ -237,8 +235,8 @@ impl Archive {
     }
 }
 
-/// Tells whether a link at a relative path stays inside the tree of that path. Its target may only go up first and then
-/// down: `..` behind a name may follow another link, and end anywhere.
+/// Whether a link at a relative path stays inside the tree of that path. Its target may only go up first and then down:
+/// `..` after a name may follow another link, and end anywhere.
 pub fn stays_inside(link: &Path, target: &Path) -> bool {
     let mut parts = target.components().filter(|part| *part != Component::CurDir).peekable();
     let up = std::iter::from_fn(|| parts.next_if_eq(&Component::ParentDir)).count();
@@ -247,10 +245,10 @@ pub fn stays_inside(link: &Path, target: &Path) -> bool {
         && parts.all(|part| matches!(part, Component::Normal(_)))
 }
 
-/// A record of the zip's directory whose name does not lead out of the zip.
+/// A record of the zip's directory whose name does not escape the zip's root.
 struct ZipRecord {
     index: usize,
-    /// Decoded, and else as it stands in the zip.
+    /// The decoded name, otherwise unchanged.
     name: String,
     path: PathBuf,
     is_folder: bool,
@@ -263,7 +261,7 @@ struct ZipRecord {
 
 impl ZipRecord {
     fn of(index: usize, raw: &ZipFile<'_, File>) -> Result<Self, String> {
-        // Before it is split: the second byte of a GBK character may be that of a backslash.
+        // Decode before splitting: the second byte of a GBK character may be that of a backslash.
         let name = decode(raw.name_raw());
         if raw.name_raw().len() > NAME_BYTES_MAX {
             return Err(format!("the name `{}…` is too long", shown(&name)));
@@ -287,7 +285,7 @@ impl ZipRecord {
         })
     }
 
-    /// Tools of Windows mark a folder by its name alone.
+    /// Windows tools mark a directory by its name alone.
     const fn is_file_or_folder(&self) -> bool {
         matches!((self.file_type, self.is_folder), (0 | TYPE_FILE, _) | (TYPE_FOLDER, true))
     }
@@ -297,7 +295,7 @@ impl ZipRecord {
         parts.any(|part| part.starts_with("._") || LITTER.contains(&part))
     }
 
-    /// Versions of `unzip` differ in what they make of other names than these.
+    /// Versions of `unzip` differ in how they treat any other names.
     fn is_plain(&self, root: &Path) -> bool {
         let is_canonical = self.path.as_os_str() == self.name.trim_end_matches('/');
         let is_printable = self.name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
@@ -333,7 +331,7 @@ fn records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord>, St
     Ok(all)
 }
 
-/// Finds `server/` by the binary in it, or says what the zip holds instead.
+/// Finds `server/` by the binary in it. The error describes what the zip holds instead.
 fn root_of(records: &[ZipRecord]) -> Result<PathBuf, String> {
     let binary = Path::new(TOP).join(BINARY);
     let files = || records.iter().filter(|it| !it.is_folder && !it.is_litter());
@@ -341,7 +339,7 @@ fn root_of(records: &[ZipRecord]) -> Result<PathBuf, String> {
         files().filter(|it| it.path.ends_with(&binary)).filter_map(|it| it.path.parent()).collect();
     roots.sort_by_key(|root| root.components().count());
     if let Some(first) = roots.first() {
-        // One below another is part of that one's files.
+        // A root nested in another counts as part of the outer one's files.
         return match roots.iter().find(|root| !root.starts_with(first)) {
             None => Ok(first.to_path_buf()),
             Some(second) => Err(format!(
@@ -387,7 +385,7 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
     Ok(())
 }
 
-/// Chinese Windows writes names in GBK, and does not say so.
+/// Chinese Windows writes names in GBK without flagging it.
 fn decode(name: &[u8]) -> String {
     match std::str::from_utf8(name) {
         Ok(name) => name.to_owned(),
@@ -395,7 +393,7 @@ fn decode(name: &[u8]) -> String {
     }
 }
 
-/// Makes a name fit for a message.
+/// Truncates a name and replaces its control characters, for use in a message.
 fn shown(name: &str) -> String {
     name.chars().take(200).map(|it| if it.is_control() { '?' } else { it }).collect()
 }

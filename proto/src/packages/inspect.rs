@@ -1,14 +1,14 @@
-//! Reading a package through: whether it is whole, and whether it is what its name says.
+//! Reads a whole package to check that it is intact and matches its name.
 //!
-//! No documented way makes the vendor's binary tell its version without starting a node, so until step `join` the
-//! version is *claimed* by the file name. What the package shows can refute that:
+//! There is no documented way to get the version from the vendor's binary without starting a node, so until step `join`
+//! the version is only *claimed* by the file name. The package's content can refute the claim:
 //!
 //! - Most plugins name their version. The vendor ships a few with an older number, so one that lags behind proves
 //!   nothing. One of a later release refutes the claim, and so do plugins that are all older.
-//! - The binary is searched for texts that look like a version. If the claimed one is absent, while the plugins of that
-//!   release agree on another version of four numbers that is there, the claim is refuted.
+//! - The binary is searched for strings that look like a version. If the claimed one is absent, while the plugins of
+//!   that release agree on another version of four numbers that is present, the claim is refuted.
 //!
-//! Nothing here proves the claim: `join` does, where every node is asked.
+//! Nothing here proves the claim: `join` does, by querying every node.
 
 use std::{collections::BTreeSet, io::BufRead as _, path::Path};
 
@@ -21,10 +21,10 @@ use crate::{
     },
 };
 
-/// A program names its processor in the last two of so many bytes.
+/// The ELF header's `e_machine` field is the last two of this many bytes.
 const ELF_HEAD: usize = 20;
 
-/// More version-like texts than this in one binary say nothing.
+/// The maximum number of version-like strings collected from one binary; more mean nothing.
 const TEXTS_MAX: usize = 1000;
 
 /// The longest text that can be a version: four numbers of four digits.
@@ -36,8 +36,8 @@ impl Archive {
         self.entries().iter().map(|entry| entry.bytes).sum()
     }
 
-    /// Reads every file, and compares what it finds with the platform and the version of the package's name. `advance`
-    /// gets the size of each piece, and may end it. Returns the bundled plugins.
+    /// Reads every file, and compares the content with the platform and the version in the package's name. `advance`
+    /// gets the size of each chunk, and may abort. Returns the bundled plugins.
     pub fn inspect<E: From<InvalidPackage>>(
         &mut self,
         platform: Platform,
@@ -78,7 +78,7 @@ impl Archive {
     }
 }
 
-/// Says that a program with this beginning is not for the platform that its package is named after.
+/// An error message if this ELF header is not for the platform in the package's name.
 fn for_another_processor(head: &[u8], platform: Platform) -> Option<String> {
     let [0x7f, b'E', b'L', b'F', .., low, high] = *head.first_chunk::<ELF_HEAD>()? else {
         return None;
@@ -113,7 +113,7 @@ struct PackageHints {
 }
 
 impl PackageHints {
-    /// Says why a package cannot have the version that its name claims; none if nothing speaks against it.
+    /// Explains why the package cannot have the version that its name claims; `None` if nothing contradicts it.
     fn against(&self, claimed: &DdbVersion) -> Option<String> {
         let newest = self.plugins.iter().max_by_key(|plugin| plugin.release())?;
         let (release, version) = (newest.release()?, newest.version.as_ref()?);
@@ -129,7 +129,7 @@ impl PackageHints {
         let current = self.plugins.iter().filter(|plugin| plugin.release() == Some(release));
         let versions: Vec<DdbVersion> =
             current.filter_map(|plugin| plugin.version.as_ref()?.parse().ok()).collect();
-        // The variant stands behind the date in what a server says of itself, not in the number.
+        // In a server's version string the variant follows the date; it is not part of the number.
         let claimed = number(claimed);
         let numbers: BTreeSet<String> = versions.iter().map(number).collect();
         let other = numbers.first().filter(|it| numbers.len() == 1 && **it != claimed)?;
@@ -151,16 +151,15 @@ fn number(version: &DdbVersion) -> String {
     text.split('_').next().unwrap_or_default().to_owned()
 }
 
-/// Looks for version-like texts in bytes that come in pieces.
+/// Finds version-like strings in a stream of chunks.
 ///
-/// It jumps from point to point: binaries have hundreds of megabytes, and few of their bytes are
-/// points between digits.
+/// It skips from dot to dot: binaries have hundreds of megabytes, and few of their bytes are dots between digits.
 #[derive(Debug, Default)]
 struct VersionScanner {
     found: BTreeSet<String>,
-    /// The end of what came before, long enough for any text that is cut there.
+    /// The tail of the previous chunks, long enough for any string that spans a chunk boundary.
     window: Vec<u8>,
-    /// Something came before the window.
+    /// Bytes before the window have been dropped.
     cut_left: bool,
 }
 
@@ -195,7 +194,7 @@ impl VersionScanner {
         }
     }
 
-    /// Looks at the text around a point; returns where it ends.
+    /// Examines the text around the dot at `point`; returns where that text ends.
     fn around(&mut self, point: usize, at_end: bool) -> usize {
         let part = |b: &u8| b.is_ascii_digit() || *b == b'.';
         let (left, right) = self.window.split_at(point);
@@ -203,7 +202,7 @@ impl VersionScanner {
         let after = right.iter().take(TEXT_BYTES_MAX + 1).take_while(|b| part(b)).count();
         let (begin, end) = (point - before, point + after);
         let cut = (begin == 0 && self.cut_left) || (end == self.window.len() && !at_end);
-        // Dates look like versions, but for their year.
+        // Dates look like versions, except for their year.
         let text = self.window.get(begin..end).filter(|_| !cut && before + after <= TEXT_BYTES_MAX);
         if let Some(text) = text.and_then(|bytes| std::str::from_utf8(bytes).ok())
             && self.found.len() < TEXTS_MAX

@@ -1,4 +1,4 @@
-//! Packages, as both programs handle them: a file that arrives in pieces, and what its zip holds.
+//! Package handling shared by both binaries: a file that arrives in chunks, and the content of its zip.
 
 mod archive;
 mod inspect;

@@ -10,11 +10,11 @@ use data_encoding::HEXLOWER;
 use rustix::fs::Advice;
 use sha2::{Digest, Sha256};
 
-/// One piece at most; what the contract allows.
+/// The maximum chunk size that the wire contract allows.
 pub const PIECE: usize = 1 << 20;
 
-/// So much is written before it is made durable. A disk that has more to write lets others wait for their
-/// turn: the coordinators' log, the database.
+/// Bytes written between fsyncs. A larger backlog would stall the disk's other writers: the coordinators' log, the
+/// database.
 const FLUSHED: u64 = 4 << 20;
 
 /// A file whose transfer can be resumed.
@@ -26,8 +26,8 @@ pub struct PartialFile {
 }
 
 impl PartialFile {
-    /// Goes on with a file, open for reading and writing, that is to have so many bytes. One that has more
-    /// is of something else, and begins anew.
+    /// Resumes a file, open for reading and writing, whose final size is `bytes`. A longer file is from another
+    /// transfer, and is emptied.
     pub fn new(file: File, bytes: u64) -> io::Result<Self> {
         let mut have = file.metadata()?.size();
         if have > bytes {
@@ -37,18 +37,17 @@ impl PartialFile {
         Ok(Self { file, bytes, have })
     }
 
-    /// Returns how much is there: the next piece begins here.
+    /// The offset at which the next chunk begins.
     pub const fn received_bytes(&self) -> u64 {
         self.have
     }
 
-    /// Tells whether all of it is there.
     pub const fn is_whole(&self) -> bool {
         self.have == self.bytes
     }
 
-    /// Takes a piece in. One that does not begin where the file ends, or would make it too long, changes
-    /// nothing: it came twice, or another sender was quicker. Returns how much is there then.
+    /// Appends a chunk. One that does not start at the end of the file, or would make it too long, is ignored: it is a
+    /// duplicate, or another sender was quicker. Returns the bytes received so far.
     pub fn take(&mut self, offset: u64, data: &[u8]) -> io::Result<u64> {
         let end = offset.saturating_add(data.len() as u64);
         if offset != self.have || end > self.bytes || data.is_empty() {
@@ -63,7 +62,7 @@ impl PartialFile {
         Ok(end)
     }
 
-    /// Makes it durable, reads all of it again from the beginning, and returns its SHA-256 in hex.
+    /// Fsyncs the file, rereads all of it, and returns its SHA-256 in hex.
     pub fn finish(&self) -> io::Result<String> {
         self.file.sync_all()?;
         let mut hash = Sha256::new();
@@ -82,7 +81,7 @@ impl PartialFile {
         Ok(HEXLOWER.encode(&hash.finalize()))
     }
 
-    /// Nobody reads it again soon: the memory is better used by the database.
+    /// The file is not read again soon: the memory is better used by the database.
     fn forget(&self) {
         // Advice only.
         rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Descriptions of plugins.
+//! Plugin description files.
 //!
-//! A plugin's folder has a text file whose first line is `name,library,version`. Up to 2.00.8 it named
-//! no version, and it can have any name: only the first line tells it from other texts.
+//! A plugin's directory has a text file whose first line is `name,library,version`. Up to 2.00.8 it named no version,
+//! and the file can have any name: only the first line distinguishes it from other text files.
 
 use std::path::Path;
 
@@ -9,15 +9,15 @@ use serde::Serialize;
 
 /// Of a description only the first line counts.
 pub const DESCRIPTION_BYTES: u64 = 4096;
-/// Longer names and versions are something else.
+/// The maximum length of a plugin's name or version.
 const WORD_MAX: usize = 64;
 
 /// A plugin, as its description names it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Plugin {
-    /// What scripts call it.
+    /// The name that scripts use.
     pub name: String,
-    /// The version that it was made for, where that is written.
+    /// The version that it was built for, if stated.
     pub version: Option<String>,
 }
 
@@ -33,7 +33,7 @@ impl Plugin {
         Some(Self { name: name.to_owned(), version })
     }
 
-    /// Returns the release that it was made for, where that is written. Some add a fifth number of their own.
+    /// The release that it was built for, if stated. Some plugins add a fifth number of their own.
     pub fn release(&self) -> Option<[u16; 3]> {
         let mut numbers = self.version.as_ref()?.split(['.', '_']).map(|it| it.parse().ok());
         Some([numbers.next()??, numbers.next()??, numbers.next()??])
@@ -45,12 +45,12 @@ impl Plugin {
     }
 }
 
-/// `libPluginZip.so`, `libx.so.1`: not the description for Windows that may lie beside it.
+/// `libPluginZip.so`, `libx.so.1`: this excludes the Windows description that may be in the same directory.
 fn is_library(name: &str) -> bool {
     name.ends_with(".so") || name.contains(".so.")
 }
 
-/// Tells whether a file of this name can be a description.
+/// Whether a file of this name can be a plugin description.
 pub fn may_describe(name: &Path) -> bool {
     name.extension().is_some_and(|it| it.eq_ignore_ascii_case("txt"))
 }

@@ -11,7 +11,7 @@ pub struct ConcurrencyLimits {
 }
 
 impl ConcurrencyLimits {
-    /// Takes one, unless this client has so many already.
+    /// Acquires a slot, unless this client already has `max`.
     pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
         let mut taken = self.taken.lock();
         let count = taken.get(who).copied().unwrap_or_default();

@@ -46,18 +46,19 @@ use crate::{
 };
 
 impl TlsFiles {
-    /// Makes the server side, which demands client certificates of the CA.
+    /// Creates a TLS server that requires client certificates from the CA.
     pub fn server(&self) -> Result<TlsServer, Error> {
         self.server_for(Connections::new(CONNECTIONS_MAX))
     }
 
-    /// Makes one for so many connections of browsers, which have no certificate: whoever serves them asks who they are.
+    /// Creates a TLS server for up to `connections_max` browser connections. Browsers have no certificate: the HTTP
+    /// layer authenticates them.
     pub fn server_for_browsers(&self, connections_max: usize) -> Result<TlsServer, Error> {
         let verifier = WebPkiClientVerifier::no_client_auth();
         self.server_with(Arc::new(Connections::new(connections_max)), verifier)
     }
 
-    /// The same with other limits.
+    /// Like `server`, with the given connection limits.
     fn server_for(&self, guests: Connections) -> Result<TlsServer, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let guests = Arc::new(guests);
@@ -121,7 +122,7 @@ impl fmt::Debug for KeyMaterial {
 }
 
 impl TlsServer {
-    /// Reads certificate and key again; new connections get the new one, streams go on.
+    /// Reloads certificate and key. New connections use them; open streams continue.
     pub fn reload(&self) -> Result<(), Error> {
         let (certified, secret) = (self.resolver.files.certified()?, self.resolver.files.secret()?);
         self.secret.0.store(Arc::new(secret));
@@ -129,17 +130,17 @@ impl TlsServer {
         Ok(())
     }
 
-    /// Returns its key, which changes with each [`TlsServer::reload`].
+    /// The server's private key, which is updated by each [`TlsServer::reload`].
     pub fn secret(&self) -> Arc<KeyMaterial> {
         Arc::clone(&self.secret)
     }
 
-    /// Tells whether new connections get the certificate that is in the file now.
+    /// Whether new connections get the certificate that is in the file now.
     pub fn is_current(&self) -> Result<bool, Error> {
         Ok(self.resolver.current.load().cert == self.resolver.files.chain()?)
     }
 
-    /// Refuses certificates with these serial numbers from now on, and ends their connections.
+    /// Refuses certificates with these serial numbers from now on, and closes their connections.
     pub fn revoke(&self, serials: BTreeSet<String>) {
         self.guests.revoke(serials);
     }
@@ -150,18 +151,18 @@ impl TlsServer {
         self.members(listener).members
     }
 
-    /// The same; nobody comes without a certificate.
+    /// Accepts only clients with a certificate; joining is disabled.
     pub fn members(&self, listener: TcpListener) -> Incoming {
         self.guests.incoming(TlsAcceptors { joining: None, ..self.doors.clone() }, listener)
     }
 
-    /// The same, and lets those in who have no certificate yet, on a stream of their own: whatever serves it
-    /// is all that they reach. See [`crate::joining`].
+    /// Also accepts clients that have no certificate yet, on a separate stream: they reach only the server of that
+    /// stream. See [`crate::joining`].
     pub fn arrivals(&self, listener: TcpListener) -> Incoming {
         self.guests.incoming(self.doors.clone(), listener)
     }
 
-    /// Returns whom TLS has turned away lately.
+    /// The clients whose handshake was recently rejected.
     pub fn rejected(&self) -> Vec<RejectedClient> {
         self.guests.turned_away()
     }
@@ -170,20 +171,20 @@ impl TlsServer {
 /// A client that does not finish its handshake in this time is dropped.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Handshakes that may be under way at the same time, of one address and of all. Further ones are dropped; the
-/// client may try again. Each takes an open file, and those who are there already need theirs.
+/// Concurrent handshakes, per address and in total. Further ones are dropped; the client may retry. Each takes a file
+/// descriptor, and established connections need theirs.
 const HANDSHAKES_MAX: usize = 256;
 const ALL_HANDSHAKES_MAX: usize = 4_096;
 
 /// Connections of one identity. A host agent has two, an operator one for each command that runs.
 const CONNECTIONS_MAX: usize = 1_024;
 
-/// Connections without a certificate, of one address and of all. Each is good for one short call; a browser's counts until
-/// it shows a login.
+/// Connections without a certificate, per address and in total. Each serves one short call; a browser's counts until it
+/// presents a login.
 const JOINING_MAX: usize = 16;
 const ALL_JOINING_MAX: usize = 256;
 
-/// However busy the coordinators are, such a call has its answer by then.
+/// The lifetime of a join connection. However busy the coordinators are, the call is answered by then.
 const JOINING_LASTS: Duration = Duration::from_secs(30);
 
 /// Revoked serial numbers, and host agents whose certificates are all revoked.
@@ -192,9 +193,9 @@ pub(crate) type RevocationList = ArcSwap<BTreeSet<String>>;
 /// One TLS acceptor for clients with a certificate, one for those that join.
 #[derive(Debug, Clone)]
 struct TlsAcceptors {
-    /// Those who have a certificate.
+    /// For clients with a certificate.
     members: Arc<ServerConfig>,
-    /// Those who join; none where nobody can.
+    /// For joining clients; `None` if joining is disabled.
     joining: Option<Arc<ServerConfig>>,
 }
 
@@ -203,7 +204,7 @@ struct TlsAcceptors {
 pub struct Incoming {
     /// With a certificate of the CA.
     pub members: ReceiverStream<io::Result<ClientConnection>>,
-    /// Without one.
+    /// Joining clients, which have no certificate.
     pub joining: ReceiverStream<io::Result<ClientConnection>>,
 }
 
@@ -212,7 +213,7 @@ pub struct Incoming {
 pub(crate) struct Connections {
     handshakes: Arc<ConcurrencyLimits>,
     connections: Arc<ConcurrencyLimits>,
-    /// So many of them may have the same holder.
+    /// The maximum number of connections per certificate holder.
     connections_max: usize,
     revoked: Arc<RevocationList>,
     memory: Arc<RecentRejections>,
@@ -227,7 +228,7 @@ struct ConnectionSenders {
 }
 
 impl Connections {
-    /// Lets everybody have so many connections.
+    /// Allows each certificate holder `connections_max` connections.
     pub(crate) fn new(connections_max: usize) -> Self {
         Self {
             handshakes: Arc::default(),
@@ -239,19 +240,18 @@ impl Connections {
         }
     }
 
-    /// Refuses these certificates from now on; their open connections end.
+    /// Refuses these certificates from now on; their open connections are closed.
     fn revoke(&self, serials: BTreeSet<String>) {
         if **self.revoked.load() != serials {
             self.revoked.store(Arc::new(serials));
         }
     }
 
-    /// Returns whom TLS has turned away lately.
+    /// The clients whose handshake was recently rejected.
     fn turned_away(&self) -> Vec<RejectedClient> {
         self.memory.all()
     }
 
-    /// Makes what looks at clients' certificates.
     fn verifier(
         &self,
         roots: RootCertStore,
@@ -261,8 +261,8 @@ impl Connections {
         ClientVerifier::new(roots, provider, revoked, memory).map(Arc::new)
     }
 
-    /// Accepts connections until the returned streams are dropped. Handshakes run side by side, so a
-    /// stalled peer holds up nobody.
+    /// Accepts connections until the returned streams are dropped. Handshakes run concurrently, so a stalled peer
+    /// blocks nobody.
     fn incoming(self: &Arc<Self>, doors: TlsAcceptors, listener: TcpListener) -> Incoming {
         let (members, from_members) = mpsc::channel(32);
         let (joining, from_joining) = mpsc::channel(JOINING_MAX);
@@ -295,9 +295,9 @@ impl Connections {
                     let shaken = tokio::time::timeout(HANDSHAKE_MAX, shaking).await;
                     drop((of_this, of_all));
                     match shaken {
-                        // A send error means that the server is gone: nobody is left to tell.
+                        // A send error means that the server has shut down.
                         Ok(Ok((connection, to))) => drop(to.send(Ok(connection)).await),
-                        // Load balancers do so every few seconds, to see whether the port is open.
+                        // Load balancers' health checks connect and disconnect every few seconds.
                         Ok(Err(error)) if has_left(&error) => tracing::debug!(%peer, "hung up"),
                         Ok(Err(error)) => guests.complain(peer, &error),
                         Err(_) => guests.complain(peer, &"the TLS handshake timed out"),
@@ -311,14 +311,14 @@ impl Connections {
         }
     }
 
-    /// Writes into the log that somebody was refused: again and again the same would fill the disk.
+    /// Logs a refused connection, rate-limited so that repeats cannot fill the disk.
     fn complain(&self, peer: SocketAddr, error: &dyn fmt::Display) {
         if let Some(unsaid) = self.complaints.due(peer.ip(), Instant::now()) {
             tracing::warn!(%peer, %error, unsaid, "connection refused");
         }
     }
 
-    /// Shakes hands, and says where the connection goes.
+    /// Runs the TLS handshake, and returns the connection with the channel that it belongs in.
     async fn let_in<'a>(
         &self,
         doors: &TlsAcceptors,
@@ -380,15 +380,15 @@ impl Connections {
         Ok(ClientConnection { stream, names, revoked, ends, anonymous, _place: None })
     }
 
-    /// Counts a connection of somebody who has not shown who he is, unless there are too many.
+    /// Counts a connection of an unauthenticated client, unless there are too many.
     fn anonymous_places(&self, address: IpAddr) -> Option<Vec<CallSlot>> {
         let of_this = self.connections.take(&format!("joining from {address}"), JOINING_MAX)?;
         Some(vec![of_this, self.connections.take("joining", ALL_JOINING_MAX)?])
     }
 }
 
-/// Has the kernel end a connection whose other machine has been gone for 9 s. That wakes nobody here, as a ping would;
-/// and a host agent that tells of a look every 5 s is never asked.
+/// Has the kernel close a connection whose peer has been gone for 9 s. Unlike a ping, this wakes no task here; and a
+/// host agent that reports its facts every 5 s is never probed.
 fn probe_when_silent(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, Duration::from_secs(6))?;
     sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
@@ -396,7 +396,7 @@ fn probe_when_silent(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)
 }
 
-/// Tells whether a client has gone away by itself.
+/// Whether the client closed the connection itself.
 fn has_left(error: &io::Error) -> bool {
     [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset].contains(&error.kind())
 }
@@ -409,15 +409,14 @@ fn refused(why: String) -> io::Error {
 #[derive(Debug, Default)]
 pub(crate) struct RevocationKeys {
     serial: String,
-    /// Who has it: all certificates of a host agent's generation are revoked together.
+    /// The holder's identity: all certificates of a host agent's generation are revoked together.
     holder: String,
 }
 
 impl RevocationKeys {
-    /// Reads them from a certificate.
     pub(crate) fn of(der: &[u8]) -> Self {
         let serial = certificates::serial(der);
-        // Who has none is told so by the call that it makes.
+        // A client without an identity gets that error from its first call.
         let holder =
             certificates::of_certificate(der).map_or_else(|_| serial.clone(), |it| it.to_string());
         Self { serial, holder }
@@ -436,13 +435,14 @@ pub struct ClientConnection {
     names: RevocationKeys,
     revoked: Arc<RevocationList>,
     ends: Option<Pin<Box<tokio::time::Sleep>>>,
-    /// What counts it for its address, if it has no certificate.
+    /// The slots that count it against its address, if it has no certificate.
     anonymous: Vec<CallSlot>,
     _place: Option<CallSlot>,
 }
 
 impl ClientConnection {
-    /// Takes what counts a connection without a certificate for its address. Drop that once its client has shown who he is.
+    /// Takes the slots that count a connection without a certificate against its address. Drop them once the client has
+    /// authenticated.
     pub fn acquire_anonymous_slots(&mut self) -> Vec<CallSlot> {
         std::mem::take(&mut self.anonymous)
     }
@@ -509,11 +509,10 @@ impl AsyncWrite for ClientConnection {
     }
 }
 
-/// Whoever was not seen for so long does not try any more. A host agent that is refused tries at least every
-/// half minute.
+/// A client not seen for this long has stopped retrying. A refused host agent retries at least every half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);
 
-/// How many are remembered.
+/// The maximum number of clients that are remembered.
 const KEPT: usize = 256;
 
 /// Why a client's handshake failed.
@@ -525,7 +524,7 @@ pub enum RejectionReason {
     Revoked,
     #[error("its certificate is from another CA")]
     OtherCa,
-    /// The other side does not take this coordinator's certificate.
+    /// The client does not accept this coordinator's certificate.
     #[error("it does not accept the certificate of these coordinators: it has another CA")]
     RefusesUs,
 }
@@ -533,13 +532,13 @@ pub enum RejectionReason {
 /// A client whose TLS handshake was refused, and how often.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RejectedClient {
-    /// From where.
+    /// The client's address.
     pub address: IpAddr,
-    /// Who it says that it is: the certificate was not accepted, so nothing proves it.
+    /// The claimed identity: the certificate was not accepted, so it is unverified.
     pub who: Option<Identity>,
     /// What was wrong with the certificate.
     pub reason: RejectionReason,
-    /// How often.
+    /// The number of rejections.
     pub times: u32,
 }
 
@@ -550,8 +549,8 @@ pub(crate) struct RecentRejections {
 }
 
 impl RecentRejections {
-    /// Shakes hands with somebody at this address. Whoever is turned away, or turns away, is noted; not a `person`, who
-    /// reads it on the spot.
+    /// Runs a handshake with a client at this address, and records a rejection by either side. A `person` who rejects
+    /// our certificate is not recorded: the CLI shows the error itself.
     async fn shake<T>(
         &self,
         address: IpAddr,
@@ -585,7 +584,7 @@ impl RecentRejections {
     }
 }
 
-/// Between two lines of the log about the same address.
+/// The minimum interval between log lines about the same address.
 const SAID_EVERY: Duration = Duration::from_secs(60);
 
 /// Limits the logging of rejections to one line per minute and address. Beyond a number of addresses, the rest share
@@ -596,10 +595,10 @@ struct RejectionLog {
 }
 
 impl RejectionLog {
-    /// Tells whether a line is due, and how many were left out before it.
+    /// If a log line is due, returns how many were suppressed before it.
     fn due(&self, address: IpAddr, now: Instant) -> Option<u32> {
         let mut said = self.said.lock();
-        // Whoever comes back soon is told what was left out.
+        // Entries outlive the interval, so that the next line can report the suppressed count.
         said.retain(|_, (at, _)| now.duration_since(*at) < SAID_EVERY * 2);
         let own = Some(address).filter(|own| said.len() < KEPT || said.contains_key(&Some(*own)));
         match said.get_mut(&own) {
@@ -620,18 +619,18 @@ impl RejectionLog {
 }
 
 tokio::task_local! {
-    /// From where the client of this handshake calls. TLS does not tell it to the doorkeeper.
+    /// The client address of this handshake. rustls does not pass it to the certificate verifier.
     static FROM: IpAddr;
 }
 
-/// Tells whether the other side did not take our certificate.
+/// Whether the peer rejected our certificate.
 fn refuses_us(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::AlertReceived(alert)) = inner else { return false };
     matches!(alert, AlertDescription::UnknownCA | AlertDescription::DecryptError)
 }
 
-/// Says why a certificate was refused, if somebody can mend it.
+/// Why a certificate was refused, if an operator can fix it.
 fn reason(certificate: &[u8], why: &CertificateError) -> Option<RejectionReason> {
     if is_over(why) {
         let ends_ms = Validity::of(certificate).map_or(0, |life| life.until_ms);

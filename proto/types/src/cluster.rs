@@ -1,4 +1,4 @@
-//! What is told of a cluster, and what must stay up while one of its hosts is down (S4).
+//! The observed facts of a cluster, and what must stay up while one of its hosts is down (S4).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -14,7 +14,7 @@ use crate::{
     rule::check_rule,
 };
 
-/// A node in the eyes of the DolphinDB controllers.
+/// A node as the DolphinDB controllers see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterNode {
     /// The node as the live configuration has it.
@@ -34,7 +34,7 @@ fn default_election_tick() -> Observed<u64> {
     Observed::Known(DEFAULT_ELECTION_TICK)
 }
 
-/// A zone: its data nodes keep replicas of every chunk for themselves.
+/// A zone: its data nodes hold their own replicas of every chunk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneFacts {
     pub name: String,
@@ -47,14 +47,15 @@ pub struct ZoneFacts {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFacts {
     pub cluster: ClusterId,
-    /// Who looked.
+    /// The host that probed the cluster.
     pub seen_from: HostId,
-    /// Grows with each look of one host agent process.
+    /// The probe's sequence number, which grows within one host agent process.
     pub look: u64,
-    /// When the last request was sent that had come before this look began: as [`HostFacts::asked_ms`](crate::host::HostFacts::asked_ms).
+    /// The send time of the last request that arrived before this probe began: as
+    /// [`HostFacts::asked_ms`](crate::host::HostFacts::asked_ms).
     #[serde(default)]
     pub asked_ms: Option<u64>,
-    /// The leading DolphinDB controller, named alike by a majority of the configured ones.
+    /// The leading DolphinDB controller, if a majority of the configured ones agree on it.
     pub leader: Observed<NodeAlias>,
     /// What each controller that answered says about the leader.
     pub leader_votes: Vec<(NodeAlias, NodeAlias)>,
@@ -71,34 +72,34 @@ pub struct ClusterFacts {
     pub recovery_wait_ms: Observed<u64>,
     /// Seconds of `datanodeRestartInterval` as in force at the leader, 0 for off.
     pub restart_interval_s: Observed<u64>,
-    /// `raftElectionTick` of the controllers, in their own unit of 10 ms. Host agents that are older than
-    /// this field do not tell it.
+    /// `raftElectionTick` of the controllers, in their own unit of 10 ms. Host agents that predate this field do not
+    /// report it.
     #[serde(default = "default_election_tick")]
     pub election_tick: Observed<u64>,
     /// Chunks. Unknown when no scan was allowed or it failed.
     pub chunks: Observed<ChunkFacts>,
-    /// Recovery tasks that wait or run.
+    /// Recovery tasks that are queued or running.
     pub recovery_tasks: Observed<u64>,
-    /// How many of them copy to which node; host agents that are older than this field do not tell it.
+    /// The number of recovery tasks per destination node; host agents that predate this field do not report it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies_to: Vec<(NodeAlias, u64)>,
     /// Raft groups of data nodes.
     pub raft_groups: Observed<Vec<RaftGroup>>,
-    /// How far the members of those groups are. None where nobody asked: host agents that are older than this field
-    /// do not.
+    /// The replication progress of those groups' members. `None` if it was not queried, as by host agents that predate
+    /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_progress: Option<Vec<GroupProgress>>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
     #[serde(default = "settings_unasked")]
     pub settings: Observed<SettingsFacts>,
-    /// What it uses of DolphinDB.
+    /// The DolphinDB features that the cluster uses.
     #[serde(default = "crate::proofs::unasked")]
     pub uses: Observed<FeaturesInUse>,
 }
 
 impl ClusterFacts {
-    /// Says among which of the cluster's data nodes a new partition needs how many replicas: among all of
-    /// them, or in each zone. The first part is a word for people.
+    /// How many replicas a new partition needs, and among which data nodes: among all of them, or per zone. The first
+    /// element describes the zone, for messages.
     pub fn needed_for_partitions<'a>(
         &'a self,
         factor: u32,
@@ -116,44 +117,44 @@ impl ClusterFacts {
     }
 }
 
-// Where a cluster's chunks lie, and which of them would be without a replica if a host went down (S4).
+// Where a cluster's chunks are stored, and which of them would have no replica if a host went down (S4).
 //
-// A cluster can have ten million chunks, and a million different places for them. Host agents list the places
-// that a few hosts could take away, and count all others by how widely they are spread: enough to judge by,
-// and a few kilobytes. Coordinator and host agent judge by the same functions.
+// A cluster can have ten million chunks in a million different placements. Host agents list the placements that a few
+// hosts could take down, and count all others by how widely they are spread: enough for the checks, in a few kilobytes.
+// Coordinator and host agent evaluate them with the same functions.
 
-/// How many places that a host would take away are named; the others are counted.
+/// The maximum number of lost placements that are listed; the rest are counted.
 const NAMED_MAX: usize = 10;
 
-/// Chunks that lie on the same nodes in the same state, counted on the server.
+/// Chunks that are stored on the same nodes in the same state, counted on the server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The nodes that keep a current, uncorrupted replica.
+    /// The nodes that hold a current, uncorrupted replica.
     pub current_on: Vec<NodeAlias>,
-    /// The nodes that keep an outdated or corrupted one.
+    /// The nodes that hold an outdated or corrupted replica.
     pub stale_on: Vec<NodeAlias>,
     /// `COMPLETE`, `CONSTRUCTING` or `RECOVERING`.
     pub state: String,
     /// The controller's replica count.
     pub replica_count: u32,
-    /// How many chunks are so.
+    /// The number of chunks with this placement.
     pub chunks: u64,
-    /// The path of one of them, for people.
+    /// The path of one of the chunks, for messages.
     pub example: String,
 }
 
-/// Chunks of which only is known how widely they are spread.
+/// Chunks for which only the spread of their replicas is known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spread {
     /// `COMPLETE`, `CONSTRUCTING` or `RECOVERING`.
     pub state: String,
-    /// At how many different addresses nodes have a current replica.
+    /// The number of distinct node addresses with a current replica.
     pub addresses: u32,
     /// How many current replicas there are.
     pub replicas: u32,
-    /// How many chunks are so.
+    /// The number of chunks with this spread.
     pub chunks: u64,
-    /// The path of one of them, for people.
+    /// The path of one of the chunks, for messages.
     pub example: String,
 }
 
@@ -162,7 +163,7 @@ pub struct Spread {
 pub struct UnlistedChunks {
     /// By how widely they are spread.
     pub groups: Vec<Spread>,
-    /// The nodes that were up when they were counted, with their addresses. Replicas elsewhere do not count.
+    /// The nodes that were up when the chunks were counted, with their addresses. Replicas elsewhere do not count.
     pub nodes: Vec<(NodeAlias, String)>,
 }
 
@@ -173,12 +174,12 @@ pub struct UnsettledChunk {
     pub id: String,
     /// DFS path.
     pub path: String,
-    /// DolphinDB's word for its state, such as `RECOVERING`.
+    /// DolphinDB's name for its state, such as `RECOVERING`.
     pub state: String,
     /// Its newest version.
     pub version: i64,
-    /// How many replicas it has. Of a `COMPLETE` one only those count that are current and on running nodes; older
-    /// host agents take the controller's word for it.
+    /// Its replica count. For a `COMPLETE` chunk only current replicas on running nodes count; older host agents report
+    /// the controller's count.
     pub replica_count: u32,
 }
 
@@ -189,9 +190,9 @@ pub struct UnderReplicatedChunks {
     pub chunks: u64,
     /// How many of them are `COMPLETE`.
     pub complete: u64,
-    /// The path of one of them, for people.
+    /// The path of one of the chunks, for messages.
     pub example: String,
-    /// What came of the list that was asked for; none where none was.
+    /// The comparison with the requested baseline; `None` if none was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub list: Option<Observed<BaselineComparison>>,
 }
@@ -200,7 +201,7 @@ pub struct UnderReplicatedChunks {
 /// agents store it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaselineRef {
-    /// SHA-256 of its file, in hex. No other list is ever taken for it.
+    /// SHA-256 of the list's file, in hex, so that no other list is mistaken for it.
     pub digest: String,
     /// How many chunks it has.
     pub chunks: u64,
@@ -211,7 +212,8 @@ pub struct BaselineRef {
 pub struct BaselineRequest {
     /// The rollout that it is for.
     pub rollout: RolloutId,
-    /// Its digest; none before the first host: a host agent that has no list for the rollout makes one.
+    /// The baseline's digest; `None` before the first host: a host agent that has no list for the rollout then creates
+    /// one.
     pub digest: Option<String>,
 }
 
@@ -227,7 +229,7 @@ pub struct BaselineComparison {
     pub examples: Vec<UnderReplicatedChunk>,
 }
 
-/// A chunk that has fewer replicas than it needs: than it had before the rollout, or than the factor.
+/// A chunk with fewer replicas than it needs: fewer than it had before the rollout, or than the replication factor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnderReplicatedChunk {
     /// Chunk id.
@@ -245,9 +247,9 @@ pub struct UnderReplicatedChunk {
 pub struct ChunkFacts {
     /// All chunks.
     pub total: u64,
-    /// Grouped by where they lie.
+    /// The chunks, grouped by the nodes that store them.
     pub placements: Vec<Placement>,
-    /// Those that no placement lists; none where all are listed.
+    /// The chunks that no placement lists; `None` if all are listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub others: Option<UnlistedChunks>,
     /// Chunks that are not `COMPLETE` or have fewer replicas than the factor; bounded.
@@ -260,10 +262,9 @@ pub struct ChunkFacts {
     pub short: Option<UnderReplicatedChunks>,
     /// How long the scan took, in milliseconds.
     pub scan_ms: u64,
-    /// How old the scan was when it was sent, in milliseconds: scans are rationed.
+    /// The age of the scan when it was sent, in milliseconds: scans are rate-limited.
     pub age_ms: u64,
-    /// A random number, so that the same scan need not be sent twice; 0 from a host agent that is older than
-    /// this field.
+    /// A random id, so that the same scan need not be sent twice; 0 from a host agent that predates this field.
     #[serde(default)]
     pub scan: u64,
 }
@@ -271,11 +272,11 @@ pub struct ChunkFacts {
 /// The chunks that would lose their last current replica if a host went down.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaLoss<'a> {
-    /// Chunks that would have no current replica on a live node: the first places.
+    /// The first placements whose chunks would have no current replica on a live node.
     pub lost: Vec<&'a Placement>,
-    /// How many places more there are.
+    /// The number of further such placements.
     pub more: usize,
-    /// Chunks that may be without one: nodes that counted when they were counted are down.
+    /// Chunks that may have no such replica: nodes that were up when they were counted are down.
     pub unsure: Option<&'a Spread>,
 }
 
@@ -305,26 +306,27 @@ impl Spread {
 }
 
 impl ChunkFacts {
-    /// Returns how many chunks it is known of where they lie, or how widely they are spread.
+    /// The number of chunks whose placement or spread is known.
     pub fn placed(&self) -> u64 {
         self.alike().map(|(_, chunks, _)| chunks).fold(0, u64::saturating_add)
     }
 
-    /// Returns state, number and the path of one of all chunks that lie alike.
+    /// The state, chunk count and an example path of each placement and spread.
     pub fn alike(&self) -> impl Iterator<Item = (&str, u64, &str)> {
         let others = self.others.iter().flat_map(|others| &others.groups);
         self.placements.iter().map(Placement::alike).chain(others.map(Spread::alike))
     }
 
-    /// Returns how much older than other facts the scan may be, in milliseconds. Scans are rationed: after one that
-    /// took a second, the next one comes 20 seconds later, and after a long one ten minutes later. It may take longer.
+    /// How much older than other facts the scan may be, in milliseconds. Scans are rate-limited: after one that took a
+    /// second, the next one comes 20 seconds later, and after a long one ten minutes later. That scan may also take
+    /// longer.
     pub fn rationed_ms(&self) -> u64 {
         let longest_ms = self.scan_ms.saturating_mul(3).saturating_add(600_000);
         self.scan_ms.saturating_mul(21).min(longest_ms)
     }
 
-    /// Says for each host, given by its nodes, what would be lost if it went down alone. Each place is looked
-    /// at once, however many hosts there are.
+    /// For each host, given by its nodes, what would be lost if it alone went down. Each placement is visited once,
+    /// however many hosts there are.
     pub fn without(
         &self,
         alive: impl Fn(&NodeAlias) -> bool,
@@ -338,7 +340,7 @@ impl ChunkFacts {
                 losses.iter_mut().for_each(|loss| loss.add(placement));
                 continue;
             };
-            // Only a host that has the first one can have all of them.
+            // Only a host that has the first live replica can have all of them.
             for at in owners.get(first).into_iter().flatten() {
                 if let (Some(own), Some(loss)) = (hosts.get(*at), losses.get_mut(*at))
                     && live.clone().all(|node| own.contains(node))
@@ -360,8 +362,8 @@ impl ChunkFacts {
         losses
     }
 
-    /// Counts the complete chunks that have fewer than `factor` current replicas on live nodes, and names one.
-    /// Where that is not known, it returns a node that has gone down since they were counted.
+    /// Counts the complete chunks that have fewer than `factor` current replicas on live nodes, and names one. If that
+    /// cannot be known, the error is a node that has gone down since the chunks were counted.
     pub fn short_of(
         &self,
         factor: u32,
@@ -383,16 +385,15 @@ impl ChunkFacts {
         Ok(found)
     }
 
-    /// Says for each host, given by its nodes, how many current replicas on live nodes the worst chunk keeps
-    /// while it is down alone; none where there is no chunk. Of chunks that are not listed it is the least that
-    /// they can keep.
+    /// For each host, given by its nodes, how many current replicas on live nodes the worst chunk has while that host
+    /// alone is down; `None` if there is no chunk. For unlisted chunks a lower bound is used.
     pub fn least_kept(
         &self,
         alive: impl Fn(&NodeAlias) -> bool,
         hosts: &[BTreeSet<NodeAlias>],
     ) -> Vec<Option<usize>> {
         let owners = owners(hosts);
-        // Places by their number of live replicas; and for each host those that it has a part in.
+        // Placement counts by number of live replicas: overall, and per host for the placements that include it.
         let mut all: BTreeMap<usize, usize> = BTreeMap::new();
         let mut touched: Vec<BTreeMap<usize, usize>> = vec![BTreeMap::new(); hosts.len()];
         let mut least: Vec<Option<usize>> = vec![None; hosts.len()];
@@ -428,13 +429,13 @@ impl ChunkFacts {
 }
 
 impl UnlistedChunks {
-    /// Returns the nodes that have gone down since.
+    /// The nodes that have gone down since the count.
     fn dead(&self, alive: impl Fn(&NodeAlias) -> bool) -> impl Iterator<Item = (&NodeAlias, &str)> {
         let all = self.nodes.iter().map(|(node, address)| (node, address.as_str()));
         all.filter(move |(node, _)| !alive(node))
     }
 
-    /// Returns the addresses of a host's nodes, one for each node that counted.
+    /// The addresses of a host's nodes, one for each node that was up at the count.
     fn addresses(&self, own: &BTreeSet<NodeAlias>) -> impl Iterator<Item = &str> {
         self.nodes
             .iter()
@@ -459,7 +460,7 @@ impl UnlistedChunks {
     }
 }
 
-/// Returns for each node which of the hosts have it.
+/// Maps each node to the indexes of the hosts that have it.
 fn owners(hosts: &[BTreeSet<NodeAlias>]) -> HashMap<&NodeAlias, Vec<usize>> {
     let mut owners: HashMap<&NodeAlias, Vec<usize>> = HashMap::new();
     for (at, own) in hosts.iter().enumerate() {
@@ -483,19 +484,19 @@ pub struct RaftGroup {
     pub members: Vec<NodeAlias>,
 }
 
-/// How far the running members of a Raft group are.
+/// The replication progress of a Raft group's running members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupProgress {
     /// As in [`RaftGroup`].
     pub kind: String,
     /// As in [`RaftGroup`].
     pub id: String,
-    /// The member that leads, as the members say; none while none is elected.
+    /// The leader, according to the members; `None` while none is elected.
     pub leader: Observed<Option<NodeAlias>>,
-    /// Members that run and know no leader, or did not say.
+    /// Running members that know no leader, or did not report one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apart: Vec<NodeAlias>,
-    /// Members that lack something that the leader had when it was asked. Unknown where DolphinDB does not tell it.
+    /// Members that lack entries that the leader had when it was queried. Unknown if DolphinDB does not report it.
     pub behind: Observed<Vec<LaggingMember>>,
 }
 
@@ -504,20 +505,20 @@ pub struct GroupProgress {
 pub struct LaggingMember {
     /// The member.
     pub node: NodeAlias,
-    /// One of the tables that it has not all of.
+    /// One of the tables on which it lags.
     pub table: String,
-    /// The last entry of the group's log that it has there; none where it has no such table.
+    /// The member's last entry of the group's log for that table; `None` if it has no such table.
     pub has: Option<i64>,
-    /// The last one that the leader had when it was asked.
+    /// The leader's last entry when it was queried.
     pub needs: i64,
 }
 
-// What must stay up while a host is down (S4). Coordinators ask it of what the cluster's observer saw, and the host
-// agent of what it has just seen itself. Neither believes the other, and both go by these rules.
+// What must stay up while a host is down (S4). Coordinators evaluate these rules on the facts from the cluster's
+// observer, and the host agent on its own fresh probe. Neither trusts the other.
 //
-// Whether every chunk keeps a replica says `ChunkFacts::without`.
+// `ChunkFacts::without` checks whether every chunk keeps a replica.
 
-/// Returns the nodes that count as up: the leading DolphinDB controller says so, and they answered whoever looked.
+/// The nodes that count as up: the leading DolphinDB controller says so, and they answered the direct probe.
 pub fn up(nodes: &[ClusterNode]) -> BTreeSet<NodeAlias> {
     let answers = |node: &&ClusterNode| {
         node.up && check_rule("node-answers-itself", node.answers == Observed::Known(true))
@@ -537,24 +538,24 @@ pub struct Outage<'a> {
 /// How many members of a group stay up, and whether that is a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuorumMargin {
-    /// So many members stay up.
+    /// The number of members that stay up.
     pub stay: usize,
-    /// Of so many that are configured.
+    /// The number of configured members.
     pub of: usize,
-    /// It is a majority, or the host takes no member away.
+    /// A majority stays up, or the host has no member of the group.
     pub enough: bool,
 }
 
 /// Too few data nodes for new partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataNodeShortage {
-    /// So many stay up.
+    /// How many stay up.
     pub stay: usize,
-    /// What is counted, in words.
+    /// A description of what is counted.
     pub what: &'static str,
-    /// Where, in words; empty in a cluster without zones.
+    /// A description of the zone; empty in a cluster without zones.
     pub zone: String,
-    /// So many must.
+    /// How many must stay up.
     pub needed: usize,
 }
 
@@ -570,18 +571,18 @@ impl Outage<'_> {
         QuorumMargin { stay, of, enough: untouched || check_rule(name, stay * 2 > of) }
     }
 
-    /// Counts the DolphinDB controllers that stay, of all that are configured.
+    /// Counts the DolphinDB controllers that stay up, of all that are configured.
     pub fn controllers(&self, all: &BTreeSet<NodeAlias>) -> QuorumMargin {
         self.majority("controller-quorum", &all.iter().collect())
     }
 
-    /// Counts the members of a streaming or MVCC Raft group that stay.
+    /// Counts the members of a streaming or MVCC Raft group that stay up.
     pub fn raft_group(&self, group: &RaftGroup) -> QuorumMargin {
         self.majority("raft-groups", &group.members.iter().collect())
     }
 
-    /// Says where new partitions would find too few data nodes: as many as the replication factor must stay, on as
-    /// many hosts where replicas must lie on different ones (level 1). Of several zones, one may have too few. `place`
+    /// Finds where new partitions would have too few data nodes: as many as the replication factor must stay up, and on
+    /// as many hosts if replicas must be on different ones (level 1). Of several zones, one may have too few. `place`
     /// names the host of a node.
     pub fn partitions(
         &self,

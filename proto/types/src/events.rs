@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub rollout: RolloutId,
-    /// Its place; the first is 1.
+    /// The sequence number; the first is 1.
     pub seq: Seq,
     /// The deciding coordinator's wall clock, milliseconds since 1970; for display only.
     pub at_ms: u64,
@@ -70,22 +70,22 @@ const fn is_zero(count: &u64) -> bool {
 pub enum EventBody {
     /// A rollout was started with this plan.
     Started { plan: Box<Plan> },
-    /// The gates' findings at the start or before a grant.
+    /// The findings of the checks, at the start or before a grant.
     Gates {
         /// For which host; none for the whole cluster.
         host: Option<HostId>,
-        /// What each gate said.
+        /// The finding of each check.
         findings: Vec<Finding>,
     },
     /// Chunks that already differ from the replication factor (S7).
     Baseline {
         /// The list.
         chunks: Vec<UnsettledChunk>,
-        /// How many there are, where the list is too long and host agents keep it; else 0.
+        /// Their number, if the list is too long and host agents store it; else 0.
         #[serde(default, skip_serializing_if = "is_zero")]
         kept: u64,
     },
-    /// A token was allotted and promises are asked for.
+    /// A fencing token was allotted, and promises are requested.
     TokenAllotted {
         /// The host that is to be held.
         host: HostId,
@@ -105,7 +105,7 @@ pub enum EventBody {
         /// Why this host is next.
         reason: String,
     },
-    /// A host agent asked for a permit to stop nodes, and got it or not.
+    /// A host agent requested a permit to stop nodes, which was granted or denied.
     Go {
         host: HostId,
         token: Token,
@@ -113,7 +113,7 @@ pub enum EventBody {
         action: String,
         /// True if the nodes may be stopped.
         allowed: bool,
-        /// Why not.
+        /// The reasons for a denial.
         reasons: Vec<Reason>,
     },
     /// A host agent reported.
@@ -122,18 +122,18 @@ pub enum EventBody {
     LeaderChanged {
         /// Before; none if unknown.
         from: Option<String>,
-        /// Alias of the controller that leads now.
+        /// Alias of the new leader.
         to: String,
     },
-    /// What the rollout waits for changed; empty when it goes on.
+    /// What the rollout waits for has changed; empty when it continues.
     Waiting {
         /// Everything that is waited for.
         reasons: Vec<Reason>,
     },
-    /// The gates were passed after a host.
+    /// The checks passed after a host.
     HostVerified {
         host: HostId,
-        /// How long everything had been well, milliseconds.
+        /// The soak time, in milliseconds.
         soaked_ms: u64,
     },
     /// The lock was closed by its host agent and released.
@@ -141,7 +141,7 @@ pub enum EventBody {
     /// A host was found on the target version and skipped, or skipped by an operator.
     Skipped {
         host: HostId,
-        /// In words, for people.
+        /// Human-readable text.
         reason: String,
     },
     /// An operator did something.
@@ -152,7 +152,7 @@ pub enum EventBody {
     },
     /// The canary's state.
     Canary {
-        /// Where it stands now.
+        /// The current status.
         canary: CanaryStatus,
     },
     /// The rollout's state changed.
@@ -162,7 +162,7 @@ pub enum EventBody {
     },
     /// Every node's version at the end.
     FinalVerification {
-        /// Node, its role in words, version or what was seen instead.
+        /// Per node: its name, its role as text, and its version or what was observed instead.
         versions: Vec<(String, String, String)>,
         /// All are on the target.
         ok: bool,
@@ -179,9 +179,9 @@ pub enum EventBody {
         /// What comes next, or who was waited for.
         detail: String,
     },
-    /// Another coordinator took the lead.
+    /// Another coordinator became the leader.
     Lease {
-        /// The number of the coordinator that leads now.
+        /// The id of the new leader.
         coordinator: u64,
         term: u64,
     },

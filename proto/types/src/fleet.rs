@@ -1,7 +1,7 @@
 //! Fleets: many clusters, upgraded in waves, each within its maintenance windows.
 //!
-//! [`FleetConfig`] are what a site declares, in one file. The other types are the documents that coordinators
-//! answer with. All texts in them are complete: a view adds nothing to them.
+//! [`FleetConfig`] is what a site declares, in one file. The other types are the coordinators' response documents. All
+//! texts in them are complete: a view adds nothing to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +17,9 @@ use crate::{
 /// What `fleet show`, `freeze list` and `window next` print.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetOverview {
-    /// When this was so, by the coordinator's clock, milliseconds since 1970.
+    /// The time of this snapshot, by the coordinator's clock, in Unix milliseconds.
     pub at_ms: u64,
-    /// What was applied last.
+    /// The last applied configuration.
     pub settings: FleetConfig,
     /// Who applied it; empty if nobody ever did.
     pub applied_by: String,
@@ -44,7 +44,7 @@ pub struct ClusterLine {
     pub connected: usize,
     /// When its hosts may be taken down.
     pub window: WindowStatus,
-    /// What is known of its market's calendar, where its own DolphinDB tells that; else empty.
+    /// What is known of its market's calendar, if that comes from its own DolphinDB; else empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub calendar: String,
 }
@@ -52,11 +52,11 @@ pub struct ClusterLine {
 /// Whether a cluster's maintenance window is open, and when it opens next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WindowStatus {
-    /// They may now.
+    /// Hosts may be taken down now.
     pub open: bool,
-    /// In words: `open until …`, `closed by freeze 3: …`.
+    /// A description: `open until …`, `closed by freeze 3: …`.
     pub text: String,
-    /// This and the next times, in order; at most ten. None that ends never: always.
+    /// The current and upcoming windows, in order; at most ten. Empty for a cluster that is always open.
     pub next: Vec<Span>,
 }
 
@@ -78,14 +78,14 @@ pub struct FleetConfig {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{}`: {why}", key.join("."))]
 pub struct SettingsError {
-    /// The way to the key in the file, such as `cluster`, `trade`, `calendar`.
+    /// The path of the key in the file, such as `cluster`, `trade`, `calendar`.
     pub key: Vec<String>,
     /// What is wrong.
     pub why: String,
 }
 
 impl FleetConfig {
-    /// Makes partners of both where one names the other.
+    /// Makes `never_with` symmetric.
     #[must_use]
     pub fn with_mutual_partners(mut self) -> Self {
         let pairs: Vec<(ClusterId, ClusterId)> = self
@@ -99,7 +99,7 @@ impl FleetConfig {
         self
     }
 
-    /// Checks what one part says about another.
+    /// Validates the values, and the references between sections.
     pub fn check(&self) -> Result<(), SettingsError> {
         for (cluster, declared) in &self.clusters {
             let wrong = |key: &str, why: String| {
@@ -158,7 +158,7 @@ fn is_market(text: &str) -> bool {
     (1..=32).contains(&text.len()) && text.chars().all(word)
 }
 
-/// What is declared of a cluster.
+/// The declared settings of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSettings {
     /// Such as `env=prod`.
@@ -167,14 +167,14 @@ pub struct ClusterSettings {
     /// When its hosts may be taken down; empty for always.
     #[serde(default)]
     pub windows: Vec<MaintenanceWindow>,
-    /// The calendar that its windows mean with `trading` and `closed`.
+    /// The calendar that `trading` and `closed` in its windows refer to.
     #[serde(default)]
     pub calendar: Option<String>,
-    /// The market whose calendar they mean instead, as the cluster's own DolphinDB knows it.
+    /// The alternative to `calendar`: a market whose calendar comes from the cluster's own DolphinDB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub market: Option<String>,
-    /// Partners, such as its copy for disaster recovery: never upgraded at the same time. It counts both
-    /// ways.
+    /// Partners, such as its disaster recovery copy, which are never upgraded at the same time. The relation is
+    /// symmetric.
     #[serde(default)]
     pub never_with: BTreeSet<ClusterId>,
 }
@@ -196,32 +196,32 @@ pub struct Strategy {
 /// Clusters that are upgraded before the next wave begins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wave {
-    /// For people.
+    /// The display name.
     pub name: String,
     /// Clusters with these labels; all if it is empty and none is named.
     #[serde(default)]
     pub select: Selector,
-    /// Clusters by name, beside those with the labels.
+    /// Clusters by name, in addition to those with the labels.
     #[serde(default)]
     pub clusters: BTreeSet<ClusterId>,
-    /// Not more than these of them, the smallest first; the others are left to later waves.
+    /// At most this many of the selected clusters, the smallest first; the others are left to later waves.
     #[serde(default)]
     pub take: Option<u32>,
-    /// So many clusters are upgraded at the same time.
+    /// The number of clusters that are upgraded concurrently.
     pub at_once: u32,
-    /// For how long all must be well after the wave, in milliseconds.
+    /// The soak time after the wave, in milliseconds.
     #[serde(default)]
     pub soak_ms: u64,
     /// It begins only after a person has approved it.
     #[serde(default)]
     pub approval: bool,
-    /// So many clusters may fail before no other one begins.
+    /// The number of clusters that may fail before no further one begins.
     #[serde(default)]
     pub tolerate: u32,
 }
 
 impl Wave {
-    /// Makes a wave of every cluster that is left, one at a time.
+    /// A wave of all remaining clusters, one at a time.
     pub fn of_all(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -235,7 +235,7 @@ impl Wave {
         }
     }
 
-    /// Tells whether the wave selects a cluster with these labels.
+    /// Whether the wave selects a cluster with these labels.
     pub fn selects(&self, cluster: &ClusterId, labels: &BTreeMap<String, String>) -> bool {
         let by_label = !self.select.is_empty() || self.clusters.is_empty();
         self.clusters.contains(cluster) || by_label && self.select.matches(labels)
@@ -243,7 +243,7 @@ impl Wave {
 }
 
 impl Strategy {
-    /// What is done where no strategy is named: one cluster first, then one at a time.
+    /// The default if no strategy is named: one cluster first, then one at a time.
     pub fn usual() -> Self {
         let first = Wave { take: Some(1), ..Wave::of_all("first") };
         Self { waves: vec![first, Wave::of_all("others")] }
@@ -256,17 +256,17 @@ impl From<Selector> for String {
     }
 }
 
-/// How a campaign stands.
+/// The state of a fleet rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CampaignState {
-    /// Every cluster is checked, and packages are on their way; nothing is disturbed.
+    /// Every cluster is being checked, and packages are being distributed; nothing is disrupted.
     Checking,
     /// Clusters are upgraded, or wait for their turn.
     Running,
     /// An operator paused it: no host begins.
     Paused,
-    /// Something speaks against the new version, or too many clusters failed: a person decides.
+    /// There is evidence against the new version, or too many clusters failed: an operator decides.
     Halted,
     /// Final: every cluster runs the target.
     Succeeded,
@@ -280,25 +280,24 @@ pub enum CampaignState {
 }
 
 impl CampaignState {
-    /// Tells whether nothing follows.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Incomplete | Self::Stopped)
     }
 }
 
-/// How a cluster of a campaign stands.
+/// The state of a cluster in a fleet rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterState {
-    /// Its turn is to come, or something stands in its way.
+    /// It is not due yet, or something blocks it.
     Waiting,
     /// Its rollout is under way.
     Running,
-    /// It runs the target, and is watched until its wave is over.
+    /// It runs the target, and is monitored until its wave is over.
     Soaking,
     /// It runs the target.
     Succeeded,
-    /// An operator left it out.
+    /// An operator skipped it.
     Skipped,
     /// Its rollout has halted: a person decides.
     Halted,
@@ -309,17 +308,17 @@ pub enum ClusterState {
     Other,
 }
 
-/// How a wave stands.
+/// The state of a wave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WaveState {
-    /// Its turn is to come.
+    /// It has not started yet.
     ToCome,
     /// It waits for a person's approval.
     Approval,
     /// Its clusters are upgraded.
     Running,
-    /// They are done, and watched before the next wave begins.
+    /// Its clusters are done, and are monitored before the next wave begins.
     Soaking,
     Over,
     /// Not known to this reader.
@@ -332,31 +331,30 @@ pub enum WaveState {
 pub struct CampaignStatus {
     pub id: CampaignId,
     pub target: DdbVersion,
-    /// The strategy's name; empty for the usual one.
+    /// The strategy's name; empty for the default one.
     pub strategy: String,
     /// Who started it.
     pub by: String,
-    /// When, milliseconds since 1970.
+    /// When it started, in Unix milliseconds.
     pub started_ms: u64,
     /// When it ended.
     #[serde(default)]
     pub ended_ms: Option<u64>,
-    /// When this was so, by the coordinator's clock.
+    /// The time of this snapshot, by the coordinator's clock.
     pub at_ms: u64,
-    /// How it stands.
     pub state: CampaignState,
     /// What happens now, or why nothing does, in one line.
     pub text: String,
-    /// The code of what stands in the way.
+    /// The code of the blocker.
     #[serde(default)]
     pub code: Option<Code>,
-    /// Who can clear that.
+    /// Who can clear the blocker.
     #[serde(default)]
     pub who: Option<Responsible>,
-    /// What leads on, with the exact command where there is one.
+    /// How to proceed, with the exact command if there is one.
     #[serde(default)]
     pub remedy: String,
-    /// When the last cluster will be done, as far as that can be told.
+    /// The estimated time when the last cluster will be done.
     #[serde(default)]
     pub ends_ms: Option<u64>,
     /// The waves in their order.
@@ -370,29 +368,27 @@ pub struct CampaignStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaveStatus {
     pub name: String,
-    /// How it stands.
     pub state: WaveState,
-    /// The same in words.
+    /// A description of the state.
     pub text: String,
     pub clusters: Vec<ClusterStatus>,
 }
 
-/// A cluster of a campaign.
+/// A cluster in a fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// The cluster's name.
     pub cluster: ClusterId,
-    /// How it stands.
     pub state: ClusterState,
-    /// What it waits for, where its rollout is, or why it was left out.
+    /// What it waits for, how far its rollout is, or why it was skipped.
     pub text: String,
-    /// The code of what stands in the way.
+    /// The code of the blocker.
     #[serde(default)]
     pub code: Option<Code>,
-    /// Who can clear that.
+    /// Who can clear the blocker.
     #[serde(default)]
     pub who: Option<Responsible>,
-    /// What clears it.
+    /// How to clear the blocker.
     #[serde(default)]
     pub remedy: String,
     /// Until when it waits, where that is known; milliseconds since 1970.
@@ -411,10 +407,10 @@ pub struct ClusterStatus {
     /// When it ended.
     #[serde(default)]
     pub ended_ms: Option<u64>,
-    /// How long its hosts were to take together, as predicted before the first one; milliseconds.
+    /// The total duration of its hosts, as predicted before the first one; milliseconds.
     #[serde(default)]
     pub predicted_ms: Option<u64>,
-    /// How long they took.
+    /// The actual duration.
     #[serde(default)]
     pub took_ms: Option<u64>,
 }
@@ -429,19 +425,19 @@ pub struct ActionRecord {
     /// Serial number of the certificate that was used.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub signed_with: String,
-    /// What: `start`, `pause`, `skip trade`, …
+    /// The action: `start`, `pause`, `skip trade`, …
     pub what: String,
     /// The reason that the operator gave.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }
 
-/// What somebody asks for who plans or starts a campaign.
+/// The request to plan or start a fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetRequest {
     /// The target version as typed.
     pub target: String,
-    /// The strategy's name; empty for the usual one: one cluster first, then one at a time.
+    /// The strategy's name; empty for the default: one cluster first, then one at a time.
     #[serde(default)]
     pub strategy: String,
     /// How each cluster is upgraded.
@@ -449,7 +445,7 @@ pub struct FleetRequest {
     pub terms: RolloutOptions,
 }
 
-/// How each cluster of a campaign is upgraded: what `rollout start` takes as options.
+/// How each cluster of a fleet rollout is upgraded: the options of `rollout start`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutOptions {
     /// `--accept-compat-risk REASON`.
@@ -490,7 +486,7 @@ impl Default for RolloutOptions {
 }
 
 impl RolloutOptions {
-    /// Makes the request for one cluster.
+    /// Builds the request for one cluster.
     pub fn request(&self, cluster: &ClusterId, target: &DdbVersion, by: &str) -> PlanRequest {
         PlanRequest {
             cluster: cluster.clone(),
@@ -515,22 +511,23 @@ impl RolloutOptions {
 /// What `fleet plan` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetPlan {
-    /// When this was so, by the coordinator's clock, milliseconds since 1970.
+    /// The time of this snapshot, by the coordinator's clock, in Unix milliseconds.
     pub at_ms: u64,
     pub target: DdbVersion,
-    /// The strategy's name; empty for the usual one.
+    /// The strategy's name; empty for the default one.
     pub strategy: String,
-    /// What it comes to; if no campaign could start, why.
+    /// A summary; if no fleet rollout could start, the reason.
     pub text: String,
-    /// A campaign could start now.
+    /// A fleet rollout could start now.
     pub ready: bool,
-    /// When the last cluster would be done, with windows and freezes taken into account; none where that
-    /// cannot be told.
+    /// When the last cluster would be done, with windows and freezes taken into account; `None` if that cannot be
+    /// predicted.
     #[serde(default)]
     pub ends_ms: Option<u64>,
     /// The waves in their order.
     pub waves: Vec<WavePlan>,
-    /// Another cluster has proven the versions, and nobody has relied on that yet: whoever starts the campaign is asked.
+    /// Another cluster has proven the versions, and nobody has relied on that yet: the operator who starts the fleet
+    /// rollout is asked to confirm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proven_on: Option<ClusterId>,
     /// Clusters that no wave selects: they stay as they are.
@@ -542,13 +539,13 @@ pub struct FleetPlan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WavePlan {
     pub name: String,
-    /// So many clusters at the same time.
+    /// The number of clusters that are upgraded concurrently.
     pub at_once: u32,
-    /// How long all must be well after it, in milliseconds.
+    /// The soak time after the wave, in milliseconds.
     pub soak_ms: u64,
     /// It waits for a person's approval first. That time is not part of any prediction.
     pub approval: bool,
-    /// So many clusters may fail.
+    /// The number of clusters that may fail.
     pub tolerate: u32,
     /// When its first cluster would begin.
     #[serde(default)]
@@ -559,44 +556,44 @@ pub struct WavePlan {
     pub clusters: Vec<ClusterPlan>,
 }
 
-/// What a cluster's preflight came to.
+/// The result of a cluster's preflight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readiness {
-    /// Nothing stands in the way.
+    /// Nothing blocks it.
     Ready,
     /// Every node runs the target already.
     Done,
-    /// Something stands in the way that may clear by itself.
+    /// It has a blocker that may clear automatically.
     Waits,
-    /// Something stands in the way that a person has to mend.
+    /// It has a blocker that an operator has to fix.
     Blocked,
     /// Some of its host agents are not connected: it waits and blocks nobody.
     Away,
-    /// It was not looked at yet.
+    /// It has not been checked yet.
     Unknown,
     /// Not known to this reader.
     #[serde(other)]
     Other,
 }
 
-/// A cluster before its turn.
+/// The plan for one cluster of a wave.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterPlan {
     /// The cluster's name.
     pub cluster: ClusterId,
     /// How many hosts are to be upgraded.
     pub hosts: usize,
-    /// What its preflight came to.
+    /// The result of its preflight.
     pub readiness: Readiness,
-    /// The same in words, with what stands in the way.
+    /// A description of the result, with any blocker.
     pub text: String,
     #[serde(default)]
     pub code: Option<Code>,
-    /// Who can clear that.
+    /// Who can clear the blocker.
     #[serde(default)]
     pub who: Option<Responsible>,
-    /// What clears it.
+    /// How to clear the blocker.
     #[serde(default)]
     pub remedy: String,
     /// How long its hosts take together, in milliseconds.

@@ -1,4 +1,4 @@
-//! What is told of a host and its nodes, with "unknown" as a value of its own (S9).
+//! The observed facts of a host and its nodes, with "unknown" as a distinct value (S9).
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub struct NodeSpec {
     pub compute_group: String,
 }
 
-/// Which process it is: a pid alone may be another process a moment later (S6).
+/// Identifies a process: a pid alone may be reused a moment later (S6).
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ProcessIdentity {
     /// Process id in the host agent's own PID namespace.
@@ -37,7 +37,7 @@ pub struct ProcessIdentity {
     pub working_directory: String,
 }
 
-/// Whether a node's process is there.
+/// Whether a node's process exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProcessState {
@@ -45,11 +45,11 @@ pub enum ProcessState {
     Running(ProcessIdentity),
     /// No process of it was found, and the whole process table was readable.
     Absent,
-    /// It could not be found out.
+    /// The state could not be determined.
     Unknown(String),
 }
 
-/// What a host agent saw of one node of its own host.
+/// What a host agent observed of one node on its own host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
     /// The node as configured.
@@ -57,9 +57,9 @@ pub struct NodeFacts {
     pub process: ProcessState,
     /// The version it answers with.
     pub version: Observed<DdbVersion>,
-    /// Whether it says that it is initialised and ready.
+    /// Whether the node reports that it is initialised and ready.
     pub ready: Observed<bool>,
-    /// For a DolphinDB controller: which controller it says is the leader.
+    /// For a DolphinDB controller: the controller that it reports as the leader.
     pub leader: Option<Observed<NodeAlias>>,
     /// For a DolphinDB controller: its start marker is in its log, after the process's start. None also
     /// where its `logLevel` leaves the marker out.
@@ -70,23 +70,23 @@ pub struct NodeFacts {
     /// For a DolphinDB controller: `lanCluster`, as it runs. None where that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lan_cluster: Option<bool>,
-    /// Without a process: the error that it ended with, and the log that says so. Empty where there is none.
+    /// If it has no process: the error that it exited with, and the log that contains it. Empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub last_words: String,
 }
 
 impl NodeFacts {
-    /// Says that it has no process, with its own last words.
+    /// The message that the node has no process, with the error that it exited with.
     pub fn no_process(&self) -> String {
         let said = if self.last_words.is_empty() { "" } else { "; " };
         format!("no process{said}{}", self.last_words)
     }
 }
 
-/// Free room on the file system of one directory.
+/// Free disk space on the file system of one directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeFacts {
-    /// The directory asked about.
+    /// The queried directory.
     pub path: String,
     /// What Grayfin would put there: `backup`, `package`, `installation`, `ledger`; or [`Self::DATA`].
     pub purpose: String,
@@ -94,12 +94,12 @@ pub struct VolumeFacts {
     pub device: u64,
     /// Bytes free for the host agent.
     pub free_bytes: u64,
-    /// Bytes in all.
+    /// The volume's size in bytes.
     pub total_bytes: u64,
 }
 
 impl VolumeFacts {
-    /// The purpose of a volume on which data nodes keep their chunks.
+    /// The purpose of a volume on which data nodes store their chunks.
     pub const DATA: &str = "data";
 }
 
@@ -114,11 +114,11 @@ pub struct PackageFacts {
     pub bytes: u64,
     /// SHA-256 in hex; unknown until it has been computed.
     pub sha256: Observed<String>,
-    /// The zip was read through and every entry's CRC held; unknown until checked.
+    /// The whole zip was read and every entry's CRC matched; unknown until checked.
     pub intact: Observed<bool>,
     /// Bytes of all entries unpacked.
     pub unpacked_bytes: Observed<u64>,
-    /// Plugins that it brings, as `name version`; empty until it was read through.
+    /// The bundled plugins, as `name version`; empty until the whole zip has been read.
     #[serde(default)]
     pub plugins: Vec<(String, String)>,
 }
@@ -126,13 +126,13 @@ pub struct PackageFacts {
 /// The licence as DolphinDB reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LicenceFacts {
-    /// Expiry date `YYYY.MM.DD`; an expired licence lets a node run on but not start again.
+    /// Expiry date `YYYY.MM.DD`; with an expired licence a node keeps running but cannot restart.
     pub expires: Observed<String>,
     /// Days until expiry by the host's own calendar, negative when past.
     pub days_left: Observed<i64>,
     /// The highest server version allowed, none for any.
     pub version_cap: Observed<Option<String>>,
-    /// What kind of server the node is, such as `DOLPHIN` or `SHARK`; empty if it does not say so.
+    /// The node's server product, such as `DOLPHIN` or `SHARK`; empty if it does not report one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub product: String,
 }
@@ -144,7 +144,7 @@ pub struct BackupPart {
     pub node: String,
     /// `must`, `should` or `optional`.
     pub class: BackupClass,
-    /// What it is, for people: `controller Raft log and snapshots`.
+    /// A description: `controller Raft log and snapshots`.
     pub what: String,
     /// The source path.
     pub path: String,
@@ -156,15 +156,15 @@ pub struct BackupPart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupClass {
-    /// Without it there is no way back.
+    /// Without it a rollback is impossible.
     Must,
     /// Leaving it out is an override.
     Should,
-    /// It is named and never copied.
+    /// It is listed but never copied.
     Optional,
 }
 
-/// Something that a node holds in memory and that a restart takes away (S13).
+/// Something that a node holds in memory and that a restart loses (S13).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemoryObject {
     pub node: NodeAlias,
@@ -172,18 +172,17 @@ pub struct MemoryObject {
     /// `scheduled_job`.
     pub kind: String,
     pub name: String,
-    /// It is there again after a start: the installation's startup script makes it, or DolphinDB keeps it on
-    /// disk.
+    /// It survives a restart: the installation's startup script recreates it, or DolphinDB persists it.
     pub provided_for: bool,
 }
 
 impl MemoryObject {
-    /// Names it as `--accept-loss` takes it.
+    /// Its name in the form that `--accept-loss` takes.
     pub fn loss_name(&self) -> String {
         format!("{}/{}/{}", self.node, self.kind, self.name)
     }
 
-    /// Those of `before` that are not there now.
+    /// The objects of `before` that are not in `now`.
     pub fn missing<'a>(before: impl IntoIterator<Item = &'a Self>, now: &[Self]) -> Vec<&'a Self> {
         let there: BTreeSet<_> = now.iter().map(|o| (&o.node, &o.kind, &o.name)).collect();
         let gone = |o: &&Self| !there.contains(&(&o.node, &o.kind, &o.name));
@@ -205,7 +204,7 @@ impl MemoryObject {
     }
 }
 
-/// Something wrong with a host that a person has to mend, found while looking.
+/// A problem of a host, found by a probe, that an operator has to fix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     /// The error code.
@@ -216,7 +215,7 @@ pub struct Problem {
     pub detail: String,
 }
 
-/// What host agents say that did not look for settings yet.
+/// The default for host agents that are too old to report settings.
 pub(crate) fn settings_unasked() -> Observed<SettingsFacts> {
     Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
 }
@@ -232,9 +231,9 @@ pub struct AgentStatus {
     pub ledger_id: LedgerId,
     /// Number of entries in the ledger.
     pub ledger_position: u64,
-    /// Tokens up to this one are refused.
+    /// Fencing tokens up to this one are refused.
     pub floor: Token,
-    /// The token of the lock that is open here.
+    /// The fencing token of the lock that is open here.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
 }
@@ -244,19 +243,18 @@ pub struct AgentStatus {
 pub struct HostFacts {
     pub cluster: ClusterId,
     pub host: HostId,
-    /// The kernel's boot id: another one means the machine was restarted.
+    /// The kernel's boot id: a change means that the machine was rebooted.
     pub boot_id: String,
-    /// Grows with each look of one host agent process.
+    /// The probe's sequence number, which grows within one host agent process.
     pub look: u64,
-    /// When the coordinator sent its last request that this host agent had before its last full look began,
-    /// in milliseconds of the coordinator's monotonic clock. So the coordinator knows whether the sizes of
-    /// the backup are newer than its question. 0 if there was none in this session; none from host agents
-    /// that are older than this field.
+    /// The send time of the coordinator's last request that this host agent received before its last full probe began,
+    /// in milliseconds of the coordinator's monotonic clock. It tells the coordinator whether the backup sizes are
+    /// newer than its request. 0 if there was none in this session; `None` from host agents that predate this field.
     #[serde(default)]
     pub asked_ms: Option<u64>,
     /// The host agent itself.
     pub standing: AgentStatus,
-    /// The folder that holds the executable.
+    /// The directory that holds the executable.
     pub server_dir: String,
     /// The version that the executable on disk claims (its package's name or its own answer).
     pub installed: Observed<DdbVersion>,
@@ -268,15 +266,15 @@ pub struct HostFacts {
     pub configured: Vec<NodeSpec>,
     /// Digest of the normalised `cluster.nodes`: equal on all hosts.
     pub nodes_digest: Observed<String>,
-    /// Room on the volumes that matter.
+    /// Disk space on the relevant volumes.
     pub volumes: Vec<VolumeFacts>,
-    /// Packages in the package folder.
+    /// Packages in the package directory.
     pub packages: Vec<PackageFacts>,
     /// What would be backed up.
     pub backup: Vec<BackupPart>,
     pub licence: Observed<LicenceFacts>,
-    /// Installed plugins as `name version`; one outside the installation's own `plugins` folder, which
-    /// a package replaces, has its place behind the name.
+    /// Installed plugins as `name version`. One outside the installation's own `plugins` directory, which a package
+    /// replaces, has its location after the name.
     pub plugins: Observed<Vec<(String, String)>>,
     /// What lives only in memory on this host's nodes.
     pub memory: Observed<Vec<MemoryObject>>,
@@ -285,14 +283,14 @@ pub struct HostFacts {
     pub settings: Observed<SettingsFacts>,
     /// What is wrong.
     pub problems: Vec<Problem>,
-    /// What is worth knowing before nodes are started again. It stands against nothing.
+    /// Warnings worth knowing before nodes are restarted. They block nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<Problem>,
     /// Other tools that are about to take this host down, or change its software.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_tools: Vec<Problem>,
-    /// The temporary settings of this host's controller; none as long as it was not asked, and from a host
-    /// agent that is older than this field.
+    /// The temporary settings of this host's controller; `None` until it was queried, and from a host agent that
+    /// predates this field.
     #[serde(default)]
     pub temporary: Option<TemporaryFacts>,
 }

@@ -4,15 +4,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, Code, HostId, NodeAlias, Token, step::Step};
 
-/// Where a host agent's sequence stands.
+/// The state of a host agent's sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum SequenceState {
     /// It has the order and is working on this step.
     Running { step: Step },
-    /// Another tool has the host, and may take it down. Its end, or a restart of the machine, gives the host back.
+    /// Another tool holds the host, and may take it down. The tool's exit, or a reboot, releases the host.
     Lent,
-    /// The host is up on the new version; the coordinator's gates and the close are left.
+    /// The host is up on the new version; the coordinator's checks and the close remain.
     Up,
     /// A guard refused before anything was disturbed; the host is as it was.
     Refused {
@@ -20,7 +20,7 @@ pub enum SequenceState {
         step: Step,
         /// The error code, which has a page.
         code: Code,
-        /// In a person's words.
+        /// A human-readable message.
         message: String,
     },
     /// A step failed and everything was undone: the host is up on the old version.
@@ -29,25 +29,25 @@ pub enum SequenceState {
         step: Step,
         /// The error code, which has a page.
         code: Code,
-        /// In a person's words.
+        /// A human-readable message.
         message: String,
     },
-    /// A step failed and the host is not as it should be: a person is needed.
+    /// A step failed and left the host in a bad state: an operator is needed.
     Failed {
         step: Step,
         /// The error code, which has a page.
         code: Code,
-        /// In a person's words: what failed, and where things stand.
+        /// A human-readable message: what failed, and the resulting state.
         message: String,
-        /// The first-start intent was recorded: there is no way back by itself (S12).
+        /// The first-start intent was recorded: there is no automatic rollback (S12).
         first_start: bool,
     },
-    /// The token is durably closed; nothing of it is accepted again (S3).
+    /// The fencing token is durably closed; nothing with it is accepted again (S3).
     Closed,
 }
 
 impl SequenceState {
-    /// Returns what the host agent says about it, where it says something.
+    /// The host agent's message, if this state has one.
     pub const fn message_mut(&mut self) -> Option<&mut String> {
         match self {
             Self::Refused { message, .. }
@@ -64,37 +64,37 @@ impl SequenceState {
 pub enum ReportKind {
     /// A step (or, with `undo`, its undoing) began.
     Started,
-    /// It goes on.
+    /// The step has made progress.
     Progress {
         /// Done so far.
         done: u64,
-        /// In all, 0 if not known.
+        /// The total, 0 if unknown.
         total: u64,
         /// `bytes`, `nodes`, `files`.
         unit: String,
     },
-    /// It is done.
+    /// The step is done.
     Finished {
         /// Milliseconds by the host agent's monotonic clock.
         took_ms: u64,
         /// The backup that was taken, where that was the step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backup: Option<VerifiedBackup>,
-        /// Units that systemd had stopped together with a node, and that do not run again.
+        /// Units that systemd stopped together with a node, and that are still down.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
     },
     Failed {
         /// The error code, which has a page.
         code: Code,
-        /// In a person's words.
+        /// A human-readable message.
         message: String,
     },
     /// One node went down or came up.
     Node {
         /// The node's name in its cluster.
         alias: NodeAlias,
-        /// One of [`node_state`], or words about what takes so long.
+        /// One of [`node_state`], or a description of what is taking long.
         state: String,
     },
     /// The sequence's state changed.
@@ -104,13 +104,13 @@ pub enum ReportKind {
     },
 }
 
-/// What [`ReportKind::Node`] says that programs go by.
+/// The machine-readable states of [`ReportKind::Node`].
 pub mod node_state {
-    /// It is told to end.
+    /// The node is being stopped.
     pub const STOPPING: &str = "stopping";
     /// Its process is gone.
     pub const STOPPED: &str = "stopped";
-    /// It is told to start.
+    /// The node is being started.
     pub const STARTING: &str = "starting";
     /// Its process runs.
     pub const STARTED: &str = "started";
@@ -119,7 +119,8 @@ pub mod node_state {
 }
 
 impl ReportKind {
-    /// Tells whether a look at the cluster would find something new. A node on its way up or down changes nothing yet.
+    /// Whether a probe of the cluster would find something new. A node that is still starting or stopping changes
+    /// nothing yet.
     pub fn changes_the_cluster(&self) -> bool {
         use node_state::{READY, STARTED, STOPPED};
         if let Self::Node { state, .. } = self {
@@ -128,7 +129,7 @@ impl ReportKind {
         matches!(self, Self::State { .. })
     }
 
-    /// A step is done, and there is no more to say than how long it took.
+    /// A finished step with nothing to report but its duration.
     pub const fn finished(took_ms: u64) -> Self {
         Self::Finished { took_ms, backup: None, units_down: Vec::new() }
     }
@@ -138,9 +139,9 @@ impl ReportKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub host: HostId,
-    /// The lock's token; 0 for staging, which needs none.
+    /// The lock's fencing token; 0 for staging, which needs none.
     pub token: Token,
-    /// The cluster that is staged for: no token says it. A machine may serve several.
+    /// The cluster of a staging report, which has no fencing token to identify it. A machine may serve several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterId>,
     pub step: Step,
@@ -148,13 +149,12 @@ pub struct Report {
     #[serde(default)]
     pub undo: bool,
     pub happened: ReportKind,
-    /// What was seen, for people: `4 of 4 processes gone after 1.2 s`.
+    /// A human-readable observation: `4 of 4 processes gone after 1.2 s`.
     #[serde(default)]
     pub seen: String,
-    /// Position in the ledger, 0 for a passing progress report that may be lost.
+    /// Position in the ledger, 0 for a transient progress report that may be lost.
     pub position: u64,
-    /// The ledger's running hash at this position ([`crate::lost_state::LedgerMark`]); empty for a
-    /// passing report.
+    /// The ledger's running hash at this position ([`crate::lost_state::LedgerMark`]); empty for a transient report.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub chain: String,
     /// The host's wall clock, milliseconds since 1970; for display only.
@@ -162,7 +162,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the texts that the host agent chose: everything else in a report has a small size of its own.
+    /// The free-form texts from the host agent: everything else in a report has a small, bounded size.
     pub fn texts_mut(&mut self) -> Vec<&mut String> {
         let mut texts = vec![&mut self.seen, &mut self.chain];
         match &mut self.happened {
@@ -182,8 +182,8 @@ impl Report {
 /// The name and size of a backup that was read back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedBackup {
-    /// Its folder's name.
+    /// The name of its directory.
     pub name: String,
-    /// How much it holds.
+    /// Its size.
     pub bytes: u64,
 }

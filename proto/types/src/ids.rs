@@ -34,7 +34,6 @@ macro_rules! text_id {
                 if ok { Ok(Self(text.into())) } else { Err(BadId { what: $what, text }) }
             }
 
-            /// Returns the text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -105,7 +104,7 @@ text_id!(
     "cluster name"
 );
 text_id!(
-    /// One run over many clusters.
+    /// A fleet rollout: one run over many clusters.
     CampaignId,
     "campaign id"
 );
@@ -125,13 +124,13 @@ text_id!(
     "rollout id"
 );
 text_id!(
-    /// The random name that a host agent's ledger got when it was made (S8).
+    /// The random id that a host agent's ledger got when it was created (S8).
     LedgerId,
     "ledger id"
 );
 
 number!(
-    /// The fencing number of a lock. It only ever grows within a group (S2).
+    /// The fencing token of a lock. It only ever grows within a group (S2).
     Token
 );
 number!(
@@ -143,11 +142,11 @@ number!(
     Incarnation
 );
 number!(
-    /// The number of an order to one host agent; each runs once, in turn.
+    /// The number of an order to one host agent; each runs once, in sequence.
     OrderNumber
 );
 number!(
-    /// A place in a rollout's event log; the first event is 1, and there are no gaps.
+    /// A position in a rollout's event log; the first event is 1, and there are no gaps.
     Seq
 );
 number!(
@@ -159,13 +158,13 @@ number!(
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
-    /// A DolphinDB controller: member of the Raft group that keeps the cluster's metadata.
+    /// A DolphinDB controller: member of the Raft group that stores the cluster's metadata.
     Controller,
     /// A DolphinDB agent: starts the data and compute nodes of its host.
     DdbAgent,
-    /// A data node: keeps chunks.
+    /// A data node: stores chunks.
     DataNode,
-    /// A compute node: keeps none.
+    /// A compute node: stores no chunks.
     ComputeNode,
 }
 

@@ -1,8 +1,8 @@
-//! What the vendor's release notes say about upgrades, as data: `releases.toml` beside this file.
+//! The vendor's release notes about upgrades, as data: `releases.toml` next to this file.
 //!
-//! Coordinators judge a path by it, host agents report exactly the settings that it names, and both
-//! know from it how the running version behaves when it is stopped. Nothing here decides: see
-//! `assess` in the coordinator's core.
+//! Coordinators assess an upgrade path with it, host agents report exactly the settings that it names, and both learn
+//! from it how the running version behaves when it is stopped. Nothing here decides: see `assess` in the coordinator's
+//! core.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -10,18 +10,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, DdbVersion, HostId, NodeAlias, ids::NodeRole, proofs::Compatibility};
 
-/// What some nodes are configured with: of all settings exactly those that
-/// a release note names, so that an upgrade path can be judged.
+/// The settings of some nodes: exactly those that a release note names, so that an upgrade path can be assessed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsFacts {
-    /// The settings that were looked for. One that is not among the values is not set.
+    /// The settings that were queried. One that is not among the values is not set.
     pub looked_for: Vec<String>,
     /// What was found.
     pub values: Vec<SettingValue>,
 }
 
 impl SettingsFacts {
-    /// Makes what a host agent reports that looked for every setting and found these.
+    /// The facts of a host agent that queried every setting and found these values.
     pub fn of(values: Vec<SettingValue>) -> Self {
         Self { looked_for: setting_names().map(str::to_owned).collect(), values }
     }
@@ -33,7 +32,7 @@ pub struct SettingValue {
     pub node: NodeAlias,
     /// The setting.
     pub key: String,
-    /// Its value, cut to 200 characters.
+    /// Its value, truncated to 200 characters.
     pub value: String,
     /// The file that sets it, or `getConfig()` for what the node runs with.
     pub place: String,
@@ -43,9 +42,9 @@ pub struct SettingValue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// The new version does not start, or a part of the cluster does not come back.
+    /// The new version does not start, or a part of the cluster does not come back up.
     Blocks,
-    /// It cannot be told. No entry has this: it is said where something needed is not known.
+    /// The severity cannot be determined. No entry has this: it is reported when a needed fact is unknown.
     Unknown,
     /// It can go wrong; what to do about it is known.
     Risk,
@@ -53,21 +52,21 @@ pub enum Severity {
     Note,
 }
 
-/// What part of a rollout an entry speaks of, where code needs to know.
+/// The part of a rollout that an entry concerns, where code needs to know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Topic {
-    /// A DolphinDB controller goes on running after SIGTERM.
+    /// A DolphinDB controller keeps running after SIGTERM.
     ControllerStop,
 }
 
-/// A setting that entries look at.
+/// A setting that entries refer to.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Setting {
     /// The nodes that read it.
     pub nodes: Vec<NodeRole>,
-    /// What counts where it is not set; none where that means off.
+    /// The value if it is not set; `None` if that means off.
     pub default: Option<String>,
     /// Its older names, which still work.
     #[serde(default)]
@@ -78,13 +77,13 @@ pub struct Setting {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseNote {
-    /// A name that stays the same.
+    /// A stable id.
     pub id: String,
     /// How much it matters.
     pub severity: Severity,
-    /// For code that looks for it.
+    /// Lets code find the entry.
     pub topic: Option<Topic>,
-    /// The versions that brought a change: it concerns each path from before to after.
+    /// The versions that introduced a change: it concerns every upgrade path that crosses it.
     #[serde(default)]
     pub change: Vec<DdbVersion>,
     /// The running versions that it concerns.
@@ -95,10 +94,10 @@ pub struct ReleaseNote {
     pub either: Option<VersionRange>,
     /// The build variant that must run, e.g. `JIT`.
     pub variant: Option<String>,
-    /// What must be so in the configuration; all of it.
+    /// Conditions on the configuration, all of which must hold.
     #[serde(default)]
     pub when: Vec<Condition>,
-    /// What it is, in a few words.
+    /// A short description.
     pub what: String,
     /// What happens.
     pub effect: String,
@@ -120,16 +119,16 @@ pub struct ReleaseNotes {
     pub entry: Vec<ReleaseNote>,
 }
 
-// The text is part of the program, and a test reads it as this does.
+// The text is compiled in, and a test parses it the same way.
 static KNOWLEDGE: LazyLock<ReleaseNotes> =
     LazyLock::new(|| toml::from_str(include_str!("releases.toml")).unwrap_or_default());
 
-/// Returns what is known.
+/// The built-in release notes.
 pub fn knowledge() -> &'static ReleaseNotes {
     &KNOWLEDGE
 }
 
-/// Returns the names of all settings that entries look at, older names too: what host agents report.
+/// The names of all settings that entries refer to, aliases included: these are what host agents report.
 pub fn setting_names() -> impl Iterator<Item = &'static str> {
     let settings = knowledge().setting.iter();
     settings
@@ -137,7 +136,7 @@ pub fn setting_names() -> impl Iterator<Item = &'static str> {
         .map(String::as_str)
 }
 
-/// Returns what is known about a running version that a rollout meets, and whether it is certain.
+/// The known problems of a running version, each with whether it is certain.
 pub fn faults_of(
     version: &DdbVersion,
 ) -> impl Iterator<Item = (&'static ReleaseNote, VersionVerdict)> {
@@ -148,8 +147,8 @@ pub fn faults_of(
     })
 }
 
-/// Says why a DolphinDB controller of this version goes on running after SIGTERM. `get` returns the
-/// controller's own settings. Where the vendor's notes leave it open, it is taken to end.
+/// The release note by which a DolphinDB controller of this version keeps running after SIGTERM. `get` returns the
+/// controller's own settings. If the vendor's notes are unclear, the controller is assumed to exit.
 pub fn controller_outlives_sigterm(
     version: &DdbVersion,
     get: &dyn Fn(&str) -> Option<String>,
@@ -178,11 +177,11 @@ pub struct Condition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SettingPredicate {
-    /// Somebody set it.
+    /// It is set explicitly.
     Set,
-    /// Nobody set it, on one node at least.
+    /// It is unset on at least one node.
     Unset,
-    /// Nobody set it on any node.
+    /// It is unset on all nodes.
     UnsetEverywhere,
     /// True or a number above 0, set or by default.
     On,
@@ -201,7 +200,7 @@ pub enum ConditionResult {
     Yes,
     /// It does not.
     No,
-    /// It cannot be told, for this reason.
+    /// It cannot be determined, for this reason.
     Unknown(String),
 }
 
@@ -217,7 +216,7 @@ impl Condition {
         self.names().find_map(get).filter(|text| !text.trim().is_empty())
     }
 
-    /// Tells whether it holds on one node, whose settings `get` returns.
+    /// Evaluates the condition on one node, whose settings `get` returns.
     pub fn outcome(&self, get: &dyn Fn(&str) -> Option<String>) -> ConditionResult {
         let value = self.value(get);
         let default = || knowledge().setting.get(&self.key).and_then(|s| s.default.clone());
@@ -240,8 +239,8 @@ impl Condition {
         }
     }
 
-    /// A size that nobody set is the vendor's own, which fits wherever the memory is not tiny. The manual does not say
-    /// what half of a memory without a limit is.
+    /// An unset size is the vendor's default, which fits unless the memory is tiny. The manual does not define half of
+    /// an unlimited memory.
     fn memory(
         &self,
         value: Option<String>,
@@ -267,7 +266,7 @@ const fn yes_if(holds: bool) -> ConditionResult {
     if holds { ConditionResult::Yes } else { ConditionResult::No }
 }
 
-/// Reads a switch; a number is on unless it is 0.
+/// A number is on unless it is 0.
 fn switch(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" => Some(true),
@@ -286,12 +285,12 @@ fn gigabytes(text: &str) -> Option<f64> {
 pub struct VersionRange {
     /// The oldest version that the vendor's notes connect with it.
     pub since: DdbVersion,
-    /// The first version that it does not speak of, where it ends without a repair.
+    /// The first unaffected version, if the range ends without a fix.
     pub below: Option<DdbVersion>,
-    /// The first repaired version of each release that was repaired.
+    /// The first fixed version of each release that was fixed.
     #[serde(default)]
     pub fixed: Vec<DdbVersion>,
-    /// Releases whose notes name neither fault nor repair, although others around them do.
+    /// Releases whose notes mention neither the fault nor a fix, although neighbouring ones do.
     #[serde(default)]
     pub unclear: Vec<DdbVersion>,
 }
@@ -299,7 +298,7 @@ pub struct VersionRange {
 /// What is known about one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionVerdict {
-    /// It is not concerned.
+    /// It is not affected.
     Clear,
     Affected,
     /// The vendor's notes leave it open.
@@ -307,7 +306,7 @@ pub enum VersionVerdict {
 }
 
 impl VersionRange {
-    /// Says what is known about a version. The build variant makes no difference.
+    /// Whether a version is affected. The build variant makes no difference.
     pub fn status(&self, version: &DdbVersion) -> VersionVerdict {
         if self.unclear.iter().any(|release| release.release() == version.release()) {
             return VersionVerdict::Unclear;
@@ -321,8 +320,8 @@ impl VersionRange {
     }
 }
 
-/// Tells whether a version has what the named ones brought. A release that is named itself has it
-/// from the named fourth number on; any other if it is newer than all that are named of its line.
+/// Whether `version` includes the change that the versions in `brought` introduced. A listed release has it from the
+/// listed fourth number on; any other if it is newer than all listed versions of its line.
 pub fn has_release(brought: &[DdbVersion], version: &DdbVersion) -> bool {
     if let Some(same) = brought.iter().find(|v| v.release() == version.release()) {
         return version.patch() >= same.patch();
@@ -334,8 +333,7 @@ pub fn has_release(brought: &[DdbVersion], version: &DdbVersion) -> bool {
     newest.is_some_and(|newest| version.numbers() > newest.numbers())
 }
 
-// A risk assessment of an upgrade path: what is known to speak against it, with evidence from the
-// cluster.
+// A risk assessment of an upgrade path: its known risks, with evidence from the cluster.
 
 /// The answer to "what can go wrong between these versions, here?"
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -347,28 +345,28 @@ pub struct Assessment {
     pub to: DdbVersion,
     /// What the vendor publishes about the worst pair.
     pub compatibility: Compatibility,
-    /// What was found, the gravest first.
+    /// The risks found, the most severe first.
     pub risks: Vec<Risk>,
-    /// Everything that the judgement needed was known.
+    /// All facts that the assessment needed were known.
     pub complete: bool,
 }
 
 /// One thing that can go wrong.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Risk {
-    /// A name that stays the same.
+    /// A stable id.
     pub id: String,
     /// How much it matters.
     pub severity: Severity,
-    /// What it is, in a few words.
+    /// A short description.
     pub what: String,
     /// What happens.
     pub effect: String,
-    /// What this cluster has of it.
+    /// The evidence that this cluster is affected.
     pub evidence: Vec<Evidence>,
     /// What to do.
     pub remedy: String,
-    /// The vendor's page; empty where Grayfin found it out by itself.
+    /// The vendor's page; empty if the finding is Grayfin's own.
     pub source: String,
 }
 

@@ -1,10 +1,9 @@
-//! The words that every part of Grayfin shares: ids, versions, facts, plans, steps, gates, events
-//! and error codes.
+//! The types that every part of Grayfin shares: ids, versions, facts, plans, steps, checks, events and error codes.
 //!
 //! Nothing here decides or acts. The types are plain data with `serde` forms; the documents among them
 //! ([`host::HostFacts`], [`cluster::ClusterFacts`], [`plan::Plan`], [`host_sequence::Report`], [`events::Event`],
-//! [`rollout::RolloutStatus`]) travel inside the gRPC envelope as JSON, are stored as evidence exactly as they came,
-//! and are what `--json` prints. [`SCHEMA`] numbers their form.
+//! [`rollout::RolloutStatus`]) travel inside the gRPC envelope as JSON, are stored verbatim as evidence, and are what
+//! `--json` prints. [`SCHEMA`] is their schema version.
 
 pub mod cluster;
 pub mod events;
@@ -36,9 +35,9 @@ pub use ids::{
 pub use reason::Code;
 pub use version::DdbVersion;
 
-/// The form of the JSON documents; a reader refuses a larger one.
+/// The schema version of the JSON documents; a reader refuses a higher one.
 pub const SCHEMA: u32 = 1;
 
-/// The most bytes of foreign text that an error carries along: enough to find the place, and not so
-/// much that an input of megabytes fills terminal, ledger and event log with itself.
+/// The maximum bytes of foreign text in an error: enough to find the place, but an input of megabytes cannot flood
+/// terminal, ledger and event log.
 pub const FOREIGN_MAX: usize = 500;

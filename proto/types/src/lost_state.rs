@@ -1,4 +1,4 @@
-//! What coordinators and host agents say to each other about a ledger (S8).
+//! The messages that coordinators and host agents exchange about a ledger (S8).
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, Incarnation, OrderNumber, Token};
 
-/// What a ledger held at a position: two ledgers that differ in any entry up to it differ in it.
+/// A digest of a ledger up to a position: two ledgers that differ in any entry up to there have different marks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerMark {
     /// Number of entries.
@@ -15,25 +15,24 @@ pub struct LedgerMark {
     pub chain: String,
 }
 
-/// An operator's word that a host's state is proven, and from where its ledger goes on.
+/// An operator's statement that a host's state is proven, and from where its ledger continues.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readmit {
-    /// Names the act.
+    /// Identifies the act.
     pub act: String,
-    /// Tokens up to this one are refused from then on: the largest of the coordinators' log and of
-    /// all other host agents.
+    /// Fencing tokens up to this one are refused from then on: the largest in the coordinators' log and of all other
+    /// host agents.
     pub floor: Token,
     /// The lock that is open there, which nobody can close otherwise.
     pub closes: Option<Token>,
     /// Orders up to these numbers are refused.
     pub orders: BTreeMap<ClusterId, OrderNumber>,
-    /// The ledger is an old copy or a new one: what it says of staging and the canary is not true
-    /// any more.
+    /// The ledger is an old copy or a new one: its staging and canary records are no longer valid.
     pub forget: bool,
 }
 
 impl Readmit {
-    /// Tells whether an operator vouched for the host's state; an enrolment only takes a floor over.
+    /// Whether an operator vouched for the host's state; an enrolment only takes over a floor.
     pub const fn proven(&self) -> bool {
         self.forget || self.closes.is_some()
     }
@@ -44,7 +43,7 @@ impl Readmit {
 pub struct RecoveryAct {
     /// The group's random id.
     pub group: String,
-    /// The incarnation of the state that goes on.
+    /// The incarnation of the state that is continued.
     pub from: Incarnation,
     /// The new incarnation.
     pub to: Incarnation,
@@ -63,6 +62,6 @@ pub struct SignedRecoveryAct {
     pub text: String,
     /// The operator's certificate, DER in hex.
     pub certificate: String,
-    /// ECDSA over P-256 with SHA-256, or what else the key does, in hex.
+    /// The signature in hex: ECDSA over P-256 with SHA-256, or another scheme that the key supports.
     pub signature: String,
 }

@@ -1,54 +1,54 @@
-//! What a site is told of its rollouts, so that nobody has to watch.
+//! Notifications about a site's rollouts, so that nobody has to watch.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{ClusterId, Code, DdbVersion, HostId, RolloutId, rollout::RolloutState};
 
-/// The form of a [`Notice`]. It grows by new fields only; a change of an old one would raise this.
+/// The format version of a [`Notice`]. New fields keep it; a change to an existing field would raise it.
 pub const NOTICE_FORM: u32 = 1;
 
 /// The occasion of a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoticeKind {
-    /// A rollout has halted: a person decides how it goes on.
+    /// A rollout has halted: an operator decides how it continues.
     Halted,
     /// A rollout has waited for a person for a while.
     Waiting,
-    /// A rollout has ended, well or not.
+    /// A rollout has ended, successfully or not.
     Ended,
-    /// Somebody tries whether notices arrive.
+    /// A test of whether notifications arrive.
     Test,
 }
 
-/// The document that the site's command reads, and that its webhook is sent. Every field is always there.
+/// The document that the site's command reads and its webhook receives. Every field is always present.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// [`NOTICE_FORM`].
     pub form: u32,
-    /// Names the event: one that is told twice has the same id both times.
+    /// Identifies the event, for deduplication: a notification that is sent twice has the same id.
     pub id: String,
     /// What happened.
     pub event: NoticeKind,
-    /// It in a plain sentence.
+    /// The event in a plain sentence.
     pub text: String,
     /// What to do, with the exact command where there is one; empty where nothing is to be done.
     pub remedy: String,
     pub cluster: Option<ClusterId>,
     pub rollout: Option<RolloutId>,
-    /// Where the rollout stands.
+    /// The rollout's state.
     pub state: Option<RolloutState>,
     pub target: Option<DdbVersion>,
-    /// The host whose turn it is.
+    /// The host that is being worked on.
     pub host: Option<HostId>,
-    /// The code of what stands against it.
+    /// The code of the blocker.
     pub code: Option<Code>,
     /// When it happened, milliseconds since 1970.
     pub at_ms: u64,
 }
 
 impl Notice {
-    /// Makes one that only tries the way.
+    /// A notification that only tests the channel.
     pub fn test(id: String, text: String, at_ms: u64) -> Self {
         Self {
             form: NOTICE_FORM,

@@ -1,4 +1,4 @@
-//! Packages: the vendor's file names, and how far each one is on its way to the hosts.
+//! Packages: the vendor's file names, and the progress of their distribution to the hosts.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub enum Platform {
 }
 
 impl Platform {
-    /// As it stands in file names.
+    /// The spelling in file names.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Linux64 => "Linux64",
@@ -28,8 +28,8 @@ pub fn file_name(version: &DdbVersion, platform: Platform) -> String {
     format!("DolphinDB_{}_V{version}.zip", platform.name())
 }
 
-/// Reads a package's name; none if it is no such name. Whatever has one is a plain file name: it leads
-/// nowhere.
+/// Parses a package's file name; `None` if it is not one. A name that parses is a plain file name, so it allows no path
+/// traversal.
 pub fn parse_name(name: &str) -> Option<(Platform, DdbVersion)> {
     let rest = name.strip_prefix("DolphinDB_")?.strip_suffix(".zip")?;
     let (platform, version) = rest.split_once("_V")?;
@@ -41,8 +41,8 @@ pub fn parse_name(name: &str) -> Option<(Platform, DdbVersion)> {
     Some((platform, version.parse().ok()?))
 }
 
-/// Reads the name of a download. Browsers and file managers add to it, as in `… (1).zip` or `… - 副本.ZIP`. An addition
-/// with a word of its own may name another build, and is not guessed at.
+/// Parses the name of a download. Browsers and file managers add suffixes, as in `… (1).zip` or `… - 副本.ZIP`. A suffix
+/// with any other word may name another build, and is rejected.
 pub fn parse_download_name(name: &str) -> Option<(Platform, DdbVersion)> {
     let (stem, _) = name.rsplit_once('.').filter(|(_, end)| end.eq_ignore_ascii_case("zip"))?;
     let (stem, added) = stem.split_once([' ', '(', '（']).unwrap_or((stem, ""));
@@ -59,21 +59,21 @@ pub fn parse_download_name(name: &str) -> Option<(Platform, DdbVersion)> {
 pub enum TransferState {
     /// A file of this name and size is there.
     There,
-    /// So much of it is there.
+    /// The download is in progress.
     Coming {
-        /// How many bytes are there.
+        /// The bytes received so far.
         bytes: u64,
     },
-    /// It does not come before a person has mended something.
+    /// The download is stuck until an operator fixes something.
     Stuck {
-        /// What, in a person's words.
+        /// A human-readable reason.
         why: String,
     },
-    /// It is for another kind of processor.
+    /// The package is for another CPU architecture.
     OtherPlatform,
     /// The host runs this version, a newer one or another build.
     NotNeeded,
-    /// Nobody has said yet.
+    /// No status has been reported yet.
     #[serde(other)]
     Unknown,
 }
@@ -85,7 +85,7 @@ pub struct PackageTransfer {
     pub cluster: ClusterId,
     /// The package.
     pub file: String,
-    /// How far it is.
+    /// The state of the download.
     #[serde(flatten)]
     pub arrival: TransferState,
 }
@@ -114,11 +114,11 @@ pub struct PackageLine {
 /// A coordinator's copy of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoordinatorCopy {
-    /// Its number.
+    /// The coordinator's id.
     pub id: u64,
     /// Bytes that it has; none if it did not answer.
     pub bytes: Option<u64>,
-    /// Why it does not have all of it; empty if it has, or is just fetching it.
+    /// Why its copy is incomplete; empty if it is complete or being fetched.
     pub why: String,
 }
 
@@ -130,7 +130,7 @@ pub struct HostCopy {
     pub cluster: ClusterId,
     /// Its host agent is connected.
     pub connected: bool,
-    /// How far it is.
+    /// The state of the download.
     #[serde(flatten)]
     pub arrival: TransferState,
 }

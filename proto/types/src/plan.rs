@@ -20,10 +20,10 @@ pub enum UpgradeMode {
     Script,
 }
 
-/// A gate that an operator set aside.
+/// A check that an operator overrode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Override {
-    /// The gate's name.
+    /// The check's name.
     pub gate: String,
     /// The operator's reason.
     pub reason: String,
@@ -37,7 +37,7 @@ pub struct Override {
 pub enum CanarySpec {
     /// None; the report says so.
     Off,
-    /// A database of its own, made on first use.
+    /// A database of its own, created on first use.
     New { rows_per_second: u32 },
     /// A table that the site provides: `dfs://db` and table name, with the columns
     /// `epoch LONG, seq LONG, attempt INT, part INT, sent TIMESTAMP`.
@@ -63,11 +63,11 @@ pub struct Window {
     pub to: String,
 }
 
-/// When the rollout pauses by itself.
+/// When the rollout pauses automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PauseAfter {
-    /// It goes on until it ends.
+    /// It runs to the end.
     Never,
     /// After the first host.
     First,
@@ -89,11 +89,10 @@ pub enum RecoveryPolicy {
     Suspend,
 }
 
-/// Services that look after nodes look every some seconds; one that a person wrote, once a minute.
+/// Node supervisors poll every few seconds; a hand-written one, once a minute.
 const STAGE_WATCH_MS: u64 = 60_000;
 
-/// The default is not written, so that older plans keep their hash. Older host agents would refuse a field
-/// that they do not know.
+/// The default is not serialized, so that older plans keep their hash. Older host agents would refuse an unknown field.
 const fn is_shipped_watch(stage_watch_ms: &u64) -> bool {
     *stage_watch_ms == STAGE_WATCH_MS
 }
@@ -102,14 +101,14 @@ const fn is_shipped_watch(stage_watch_ms: &u64) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// How long everything must be well after a host before the next (S7).
+    /// How long everything must be healthy after a host before the next (S7).
     pub soak_ms: u64,
     /// How long a majority must have named the same leader: two election ticks, which are 8 s each
     /// by default (S4, "caught up").
     pub leader_settled_ms: u64,
     /// Facts older than this make the rollout wait (S9).
     pub fact_age_max_ms: u64,
-    /// Between two looks that must show the same CONSTRUCTING chunk and version (S7).
+    /// The interval between two probes that must show the same CONSTRUCTING chunk and version (S7).
     pub constructing_look_ms: u64,
     /// The longest baseline of chunks that already differ (S7).
     pub baseline_max: u32,
@@ -117,7 +116,7 @@ pub struct Policy {
     pub recovery: RecoveryPolicy,
     /// SIGKILL may follow when a process outlives `stop_timeout_ms`.
     pub allow_kill: bool,
-    /// For one process to go, and for the data nodes of a host together.
+    /// The timeout for one process to exit, and for the data nodes of a host together.
     pub stop_timeout_ms: u64,
     pub backup_timeout_ms: u64,
     /// For the upgrade itself.
@@ -126,16 +125,15 @@ pub struct Policy {
     pub start_timeout_ms: u64,
     /// For all nodes of a host to become ready.
     pub join_timeout_ms: u64,
-    /// Ignored. It stays, so that the plans and configurations that name it are read, and a stored plan
-    /// keeps its hash.
+    /// Ignored. It stays so that plans and configurations that name it still parse, and a stored plan keeps its hash.
     pub late_stop_ms: u64,
     /// For the cluster to recover after a host, before the rollout is held with a reason.
     pub recover_timeout_ms: u64,
-    /// For how long the nodes of the host that is prepared first must go on undisturbed before other hosts
-    /// are prepared; 0 prepares all at once (S15).
+    /// How long the nodes of the first prepared host must run undisturbed before other hosts are prepared; 0 prepares
+    /// all concurrently (S15).
     #[serde(skip_serializing_if = "is_shipped_watch")]
     pub stage_watch_ms: u64,
-    /// How often a node that died at start is started again after the first start.
+    /// How often a node that died at startup is restarted after the first start.
     pub start_attempts: u32,
     /// How many backups per installation are kept.
     pub backups_kept: u32,
@@ -150,13 +148,13 @@ impl Default for Policy {
             // Four times the longest election (16 s): a leader that is going to be lost is lost by then.
             soak_ms: 60_000,
             leader_settled_ms: 16_000,
-            // Three looks at the default interval of 5 s.
+            // Three probes at the default interval of 5 s.
             fact_age_max_ms: 15_000,
             constructing_look_ms: 60_000,
             baseline_max: 100,
             recovery: RecoveryPolicy::Allow,
             allow_kill: false,
-            // A loaded node flushes and waits for transactions; unbounded in the vendor's words.
+            // A loaded node flushes and waits for transactions; the vendor gives no bound.
             stop_timeout_ms: 600_000,
             backup_timeout_ms: 1_800_000,
             upgrade_timeout_ms: 600_000,
@@ -177,7 +175,7 @@ impl Default for Policy {
 /// The package, the same on every host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
-    /// File name in each host's package folder.
+    /// File name in each host's package directory.
     pub file: String,
     /// SHA-256 in hex.
     pub sha256: String,
@@ -188,13 +186,13 @@ pub struct Package {
 /// The controllers, data nodes and replicas that stay up while one host is down.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemainingCapacity {
-    /// DolphinDB controllers that stay, of all configured.
+    /// DolphinDB controllers that stay up.
     pub controllers: u32,
-    /// All configured.
+    /// All configured controllers.
     pub controllers_of: u32,
-    /// Data nodes that stay, of all configured.
+    /// Data nodes that stay up.
     pub data_nodes: u32,
-    /// All configured.
+    /// All configured data nodes.
     pub data_nodes_of: u32,
     /// The fewest current replicas that any chunk keeps on live nodes of other hosts.
     pub replicas_min: Option<u32>,
@@ -206,7 +204,7 @@ pub struct RemainingCapacity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostPlan {
     pub host: HostId,
-    /// Why it stands at this place.
+    /// Why the host has this position in the order.
     pub reason: String,
     /// What it runs now.
     pub from: Option<DdbVersion>,
@@ -214,7 +212,7 @@ pub struct HostPlan {
     pub already_done: bool,
     /// Every node of the host; all are stopped.
     pub nodes: Vec<NodeSpec>,
-    /// It keeps the leading DolphinDB controller at planning time.
+    /// It has the leading DolphinDB controller at planning time.
     pub has_leader: bool,
     /// What stays alive meanwhile.
     pub stays: RemainingCapacity,
@@ -224,8 +222,8 @@ pub struct HostPlan {
     pub backup_dir: String,
     /// What would be lost from memory.
     pub memory: Vec<MemoryObject>,
-    /// DolphinDB controllers that may not end on SIGTERM in their version, and that an operator gave up by
-    /// name: SIGKILL follows, whatever `allow_kill` says.
+    /// DolphinDB controllers whose version may not exit on SIGTERM, and whose kill an operator accepted by name:
+    /// SIGKILL follows, regardless of `allow_kill`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub may_kill: Vec<NodeAlias>,
     /// How its software is replaced, where that differs from [`Plan::mode`].
@@ -234,8 +232,7 @@ pub struct HostPlan {
 }
 
 impl HostPlan {
-    /// Makes the part of a host without nodes, of which nothing is known: tests and tools fill in what
-    /// they need.
+    /// A host plan without nodes or facts: tests and tools fill in what they need.
     pub fn bare(host: HostId) -> Self {
         Self {
             host,
@@ -259,10 +256,10 @@ impl HostPlan {
 pub struct MaintenanceTurn {
     /// The host that the tool may take down.
     pub host: HostId,
-    /// The name of its program. Its arguments may be secrets.
+    /// The name of the tool's executable, without its arguments, which may be secrets.
     pub tool: String,
     /// The boot ID of the machine that runs the tool. A plan keeps it only if that machine is `host`: then a reboot
-    /// proves that the tool has ended.
+    /// proves that the tool has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_id: Option<String>,
     /// The client calls `RenewTurn` for as long as it waits or runs the tool. An older one only polls the status.
@@ -276,7 +273,7 @@ impl std::fmt::Display for MaintenanceTurn {
     }
 }
 
-/// A plan. It is never changed; its hash names it.
+/// A plan. It is immutable, and identified by its hash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// SHA-256 over the plan's JSON with this field empty.
@@ -288,12 +285,12 @@ pub struct Plan {
     pub package: Package,
     /// What the vendor publishes about this pair.
     pub compatibility: Compatibility,
-    /// Hosts in order; the place of the leader's host is read again before each choice.
+    /// Hosts in order; which host has the leader is read again before each choice.
     pub hosts: Vec<HostPlan>,
-    /// Gates set aside.
+    /// The overridden checks.
     pub overrides: Vec<Override>,
-    /// Nodes that were down when this was planned, where an operator set `nodes-up` aside: the override
-    /// covers these alone. Older plans have none, and there it covers any node at any time.
+    /// Nodes that were down at planning time, if an operator overrode `nodes-up`: the override covers only these. Older
+    /// plans have `None`, and there it covers any node at any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down: Option<Vec<NodeAlias>>,
     /// Memory-only objects accepted by name, as `node/kind/name`.
@@ -304,18 +301,18 @@ pub struct Plan {
     /// Always empty; readers of older documents know the field.
     #[serde(default)]
     pub windows: Vec<Window>,
-    /// When to pause by itself.
+    /// When to pause automatically.
     pub pause_after: PauseAfter,
-    /// The step after which there is no way back by itself.
+    /// The step after which there is no automatic rollback.
     pub point_of_no_return: String,
-    /// It is no upgrade, but this; `target` is what the host runs.
+    /// Set if the plan is a maintenance turn, not an upgrade; `target` is then the version that the host runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
 }
 
 impl Plan {
-    /// Makes a plan without canary, overrides or windows, with shipped limits and no package's digest:
-    /// tests and tools fill in what they need.
+    /// A plan without canary, overrides, windows or package digest, and with the default policy: tests and tools fill
+    /// in what they need.
     pub fn bare(cluster: ClusterId, target: DdbVersion, hosts: Vec<HostPlan>) -> Self {
         let package = Package { file: "p.zip".to_owned(), sha256: String::new(), bytes: 0 };
         Self {
@@ -362,7 +359,7 @@ impl Plan {
     }
 }
 
-/// What an operator asks for when planning or starting.
+/// An operator's request to plan or start a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanRequest {
     pub cluster: ClusterId,
@@ -370,7 +367,7 @@ pub struct PlanRequest {
     pub target: String,
     /// How the software is replaced.
     pub mode: UpgradeMode,
-    /// Nobody chose that: each host is upgraded the way that its agent is configured for.
+    /// No mode was chosen: each host is upgraded in the mode that its agent is configured for.
     #[serde(default)]
     pub mode_of_hosts: bool,
     /// `--accept-compat-risk REASON`.
@@ -397,7 +394,7 @@ pub struct PlanRequest {
     pub allow_kill: bool,
     /// `--pause-after`.
     pub pause_after: PauseAfter,
-    /// Who asks; set by the coordinator from the certificate.
+    /// The requester; set by the coordinator from the certificate.
     #[serde(default)]
     pub by: String,
     /// `grayfin turn`. It has no `target`, so older coordinators refuse it.
@@ -406,7 +403,7 @@ pub struct PlanRequest {
 }
 
 impl PlanRequest {
-    /// A request with nothing but what is needed: native, without canary, nothing set aside.
+    /// A minimal request: native mode, no canary, no overrides.
     pub fn new(cluster: ClusterId, target: impl Into<String>) -> Self {
         Self {
             cluster,
@@ -428,7 +425,7 @@ impl PlanRequest {
     }
 }
 
-/// What a host agent is told about the canary that it is to write, stop or check.
+/// An order to a host agent to write, stop or check a canary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryOrder {
     /// The rollout it belongs to.
@@ -447,30 +444,30 @@ pub struct CanaryOrder {
 }
 
 impl CanaryOrder {
-    /// Makes an order for the full rate that removes nothing.
+    /// An order for the full rate that removes no rows.
     pub const fn new(rollout: RolloutId, epoch: u64, spec: CanarySpec) -> Self {
         Self { rollout, epoch, spec, idle: false, reset: false }
     }
 
-    /// Tells whether both orders are about the same writer.
+    /// Whether both orders are about the same writer.
     pub fn is_same_writer(&self, other: &Self) -> bool {
         (&self.rollout, self.epoch, &self.spec) == (&other.rollout, other.epoch, &other.spec)
     }
 }
 
-/// Answer to a plan or preflight request.
+/// The response to a plan or preflight request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanResponse {
     /// The plan, where one could be made.
     pub plan: Option<Plan>,
-    /// Every gate that was looked at.
+    /// Every check that was evaluated.
     pub findings: Vec<Finding>,
     /// A rollout could start now.
     pub ready: bool,
-    /// What is known to speak against the path; none from coordinators that cannot assess one.
+    /// The known risks of the upgrade path; `None` from coordinators that cannot assess one.
     #[serde(default)]
     pub assessment: Option<crate::known_problems::Assessment>,
-    /// What all of it comes to, in words; none from coordinators that do not make it.
+    /// A readable summary of all results; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<crate::status_view::Preflight>,
 }
@@ -481,10 +478,10 @@ impl HasReasons for PlanResponse {
     }
 }
 
-/// On top of each step's limit, for what surrounds it: listing processes, a stop permit (30 s).
+/// Added to each step's timeout for the work around it: listing processes, a stop permit (30 s).
 const MARGIN_MS: u64 = 60_000;
 
-/// The time limit of a step, or of its rollback, on a host with so many nodes.
+/// The timeout of a step, or of its rollback, on a host with this many nodes.
 pub fn step_limit_ms(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
     // Nodes start in parallel, except that the DolphinDB agent waits for the controller and data nodes for both.
     let waves = u64::try_from(nodes).unwrap_or(u64::MAX).clamp(1, 3);

@@ -1,4 +1,4 @@
-//! Whether two versions are known to work side by side, and what of DolphinDB a cluster uses.
+//! Whether two versions are known to work side by side, and which DolphinDB features a cluster uses.
 
 use std::collections::BTreeSet;
 
@@ -24,9 +24,9 @@ pub struct Compatibility {
 /// Why two versions may run side by side in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// Whose word it is.
+    /// Who vouches for it.
     pub kind: EvidenceKind,
-    /// Where it stands: a page of the vendor, a cluster of this site, or who accepted the risk and why.
+    /// The source: a page of the vendor, a cluster of this site, or who accepted the risk and why.
     pub source: String,
     /// It is a cluster of this site, and nobody has relied on its proof before.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -46,19 +46,19 @@ impl std::fmt::Display for Evidence {
     }
 }
 
-/// Whose word it is that two versions may run side by side.
+/// Who vouches that two versions may run side by side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EvidenceKind {
-    /// The vendor's, for all releases that differ in the fourth number alone.
+    /// The vendor, for all releases that differ only in the fourth number.
     Patch,
-    /// The vendor's, by the published level.
+    /// The vendor, by the published level.
     Level,
-    /// The vendor's, whose own tutorial upgrades these releases host by host.
+    /// The vendor, whose own tutorial upgrades these releases host by host.
     Tutorial,
-    /// This site's: another cluster was upgraded so, and everything went well for a day.
+    /// This site: another cluster had the same upgrade, and stayed healthy for a day.
     Site,
-    /// An operator's, who accepted the risk.
+    /// An operator, who accepted the risk.
     Operator,
 }
 
@@ -70,7 +70,7 @@ pub struct FeaturesInUse {
     pub engines: BTreeSet<String>,
     /// Names of [`features`].
     pub features: BTreeSet<String>,
-    /// Its nodes are the stand-in for tests, so nothing that happens there is proof for a real cluster.
+    /// Its nodes are simulated servers for tests, so nothing that happens there is proof for a real cluster.
     pub stand_in: bool,
 }
 
@@ -86,7 +86,7 @@ pub mod features {
     pub const REPLICATION: &str = "replication";
 }
 
-/// What host agents say that did not look for it yet.
+/// The default for host agents that are too old to report the features in use.
 pub(crate) fn unasked() -> Observed<FeaturesInUse> {
     Observed::Unknown(
         "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),

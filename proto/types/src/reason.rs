@@ -1,4 +1,4 @@
-//! Why something waits, is refused or is not known: [`Code`], [`Reason`], [`Observed`], and what a gate says.
+//! Why something waits, is refused or is unknown: [`Code`], [`Reason`], [`Observed`], and the results of checks.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Observed<T> {
-    /// It was seen.
+    /// The observed value.
     Known(T),
-    /// It could not be found out; the text says why, in a person's words.
+    /// It could not be determined; the text is a human-readable reason.
     Unknown(String),
 }
 
@@ -38,11 +38,11 @@ impl<T> Observed<T> {
 pub enum Responsible {
     /// Nobody has to do anything.
     Itself,
-    /// Whoever runs the rollout.
+    /// The operator who runs the rollout.
     You,
-    /// Whoever administers the host.
+    /// The host's administrator.
     HostAdmin,
-    /// Whoever administers DolphinDB.
+    /// The DolphinDB administrator.
     DatabaseAdmin,
     /// The vendor of DolphinDB.
     Vendor,
@@ -52,7 +52,7 @@ pub enum Responsible {
 }
 
 impl Responsible {
-    /// Returns it in words.
+    /// A human-readable label.
     pub const fn describe(self) -> &'static str {
         match self {
             Self::Itself => "by itself",
@@ -65,11 +65,10 @@ impl Responsible {
     }
 }
 
-// Error codes. Each has a page `docs/errors/GFnnnn.md`; a test compares this list with the folder.
+// Error codes. Each has a page `docs/errors/GFnnnn.md`; a test compares this list with the directory.
 //
-// Groups: 01 configuration and identity, 02 looking (facts), 03 gates before a rollout, 04 gates
-// during it, 05 host steps, 06 lock and fencing, 07 coordinator and wire, 08 backup and restore, from
-// GF0811 on fleets, 09 canary.
+// Groups: 01 configuration and identity, 02 probing (facts), 03 checks before a rollout, 04 checks during it, 05 host
+// steps, 06 lock and fencing, 07 coordinator and wire, 08 backup and restore, from GF0811 on fleets, 09 canary.
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $who:ident, $title:literal;)*) => {
@@ -88,17 +87,18 @@ macro_rules! codes {
                 match self { $(Self::$name => $code,)* }
             }
 
-            /// Says who can clear a reason with this code.
+            /// Who can clear a reason with this code.
             pub const fn who(self) -> Responsible {
                 match self { $(Self::$name => Responsible::$who,)* }
             }
 
-            /// Returns one line that says what it means.
+            /// A one-line description of the code.
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$name => $title,)* }
             }
 
-            /// Returns its page, for servers have no `docs`. A code without a page does not compile.
+            /// The code's help page, compiled in because servers have no `docs`. A code without a page does not
+            /// compile.
             pub const fn page(self) -> &'static str {
                 match self {
                     $(Self::$name => {
@@ -107,7 +107,7 @@ macro_rules! codes {
                 }
             }
 
-            /// Returns the same in Chinese.
+            /// The code's help page in Chinese.
             pub const fn chinese_page(self) -> &'static str {
                 match self {
                     $(Self::$name => {
@@ -257,20 +257,20 @@ impl Serialize for Code {
 impl<'de> Deserialize<'de> for Code {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        // A newer party may know codes that we do not; its words still count.
+        // A newer peer may send codes that we do not know; its texts are still usable.
         Ok(Self::from_text(&text).unwrap_or(Self::Internal))
     }
 }
 
-// Gates: named checks that pass, wait or block, always with reasons.
+// Named checks that pass, wait or block, always with reasons.
 //
-// What is done about a reason depends on its `Code` and on what is seen, never on its texts: those are for people.
+// Decisions about a reason depend on its `Code` and on the observed facts, never on its texts: those are for people.
 
 /// Why something waits or is refused: the one object that every surface shows.
 ///
-/// The texts travel with the code, and are not made from it where they are shown. Coordinators, host agents and command
-/// lines of different versions work together: each must be able to show a reason whose code it does not know. It reads
-/// such a code as [`Code::Internal`].
+/// The texts are sent with the code, not derived from it for display. Coordinators, host agents and CLIs of different
+/// versions work together: each must be able to show a reason whose code it does not know. It reads such a code as
+/// [`Code::Internal`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     /// The code, with a page in `docs/errors`.
@@ -281,15 +281,15 @@ pub struct Reason {
     pub evidence: String,
     /// What clears it, with the exact command where there is one.
     pub remedy: String,
-    /// The facts of which evidence and remedy are made, by name. A coordinator names them when it hands the reason out.
-    /// They are not stored: what a command makes of the state must not depend on a build's catalogue.
+    /// The placeholder values of evidence and remedy, by name. A coordinator adds them when it sends the reason out.
+    /// They are not stored: the effect of a command on the state must not depend on a build's catalogue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<BTreeMap<String, String>>,
 }
 
 /// A document with reasons in it.
 pub trait HasReasons {
-    /// Returns all of them.
+    /// All reasons in the document.
     fn reasons_mut(&mut self) -> Vec<&mut Reason>;
 }
 
@@ -315,7 +315,6 @@ impl<T: HasReasons> HasReasons for Vec<T> {
 pub struct ReasonKey<'a>(&'a str);
 
 impl Reason {
-    /// Makes one.
     pub fn new(
         code: Code,
         subject: impl Into<String>,
@@ -326,20 +325,20 @@ impl Reason {
         Self { code, subject, evidence, remedy, facts: None }
     }
 
-    /// Returns what it is about, to tell it from others with the same code.
+    /// The subject, as a key that distinguishes reasons with the same code.
     pub const fn about(&self) -> ReasonKey<'_> {
         ReasonKey(self.subject.as_str())
     }
 }
 
-/// The answer of a gate.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "decision")]
 pub enum Decision {
-    /// Nothing stands against it.
+    /// Nothing blocks.
     #[serde(rename = "go")]
     Pass,
-    /// Wait and look again: it may clear by itself.
+    /// Wait and check again: it may clear automatically.
     #[serde(rename = "hold")]
     Wait {
         /// Why; never empty.
@@ -354,7 +353,6 @@ pub enum Decision {
 }
 
 impl Decision {
-    /// Tells whether the way is free.
     pub const fn passes(&self) -> bool {
         matches!(self, Self::Pass)
     }
@@ -368,17 +366,17 @@ impl Decision {
     }
 }
 
-/// One gate's result, as preflight and `explain` list it.
+/// One check's result, as preflight and `explain` list it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The gate's name, e.g. `controller-quorum`.
+    /// The check's name, e.g. `controller-quorum`.
     pub gate: String,
     /// The safety rule it serves, e.g. `S4`.
     pub rule: String,
     pub decision: Decision,
-    /// An operator set it aside, with this reason.
+    /// An operator overrode the check, with this reason.
     pub overridden: Option<String>,
-    /// What people should know although the gate passes.
+    /// What the operator should know although the check passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }

@@ -12,17 +12,17 @@ use crate::{
     vouch::Vouch,
 };
 
-/// Where a rollout stands.
+/// The state of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutState {
-    /// The package is checked and unpacked on every host; nothing is disturbed.
+    /// The package is being checked and unpacked on every host; nothing is disrupted.
     Staging,
     /// Hosts are done one by one.
     Running,
     /// An operator, or `--pause-after`, paused it: it stops between hosts.
     Paused,
-    /// A step failed or a limit was passed: the lock stays and a person decides.
+    /// A step failed or timed out: the lock stays and an operator decides.
     Halted,
     /// An operator aborted it; the held host is being brought up.
     Aborting,
@@ -30,8 +30,7 @@ pub enum RolloutState {
     Verifying,
     /// Final: every node is proven to run the target version.
     Succeeded,
-    /// Final: every node is proven to run the target version, but for those of hosts that an operator
-    /// left out.
+    /// Final: every node is proven to run the target version, except on hosts that an operator skipped.
     Incomplete,
     /// Final: aborted; no host is held.
     Aborted,
@@ -40,7 +39,6 @@ pub enum RolloutState {
 }
 
 impl RolloutState {
-    /// Tells whether nothing follows.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Incomplete | Self::Aborted | Self::Failed)
     }
@@ -63,15 +61,15 @@ impl std::fmt::Display for RolloutState {
     }
 }
 
-/// Where one host of a rollout stands.
+/// The phase of one host in a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "phase")]
 pub enum HostPhase {
-    /// Its turn has not come.
+    /// It has not started yet.
     Waiting,
     /// Its package is checked and unpacked.
     Staged,
-    /// Promises are asked for.
+    /// Promises are being requested.
     Granting,
     /// Its sequence runs.
     Working { step: Step },
@@ -81,9 +79,9 @@ pub enum HostPhase {
     Closing,
     /// It runs the new version, and its lock is released.
     Done,
-    /// Left out: on the target already, or by an operator.
+    /// Skipped: on the target already, or by an operator.
     Skipped,
-    /// A person is needed.
+    /// An operator is needed.
     Failed,
 }
 
@@ -91,9 +89,8 @@ pub enum HostPhase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
     pub host: HostId,
-    /// Where it stands.
     pub phase: HostPhase,
-    /// What its agent said last.
+    /// The state that its agent last reported.
     pub sequence: Option<SequenceState>,
     /// When its lock took effect, milliseconds since 1970.
     pub started_ms: Option<u64>,
@@ -112,18 +109,18 @@ pub struct HostStatus {
 /// Rows of the canary that DolphinDB acknowledged, and that could not be read back (S11).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataLoss {
-    /// The most that were missing at a time.
+    /// The maximum that were missing at one time.
     pub rows: u64,
-    /// Some of them, for people.
+    /// Some of the rows, for messages.
     pub examples: Vec<String>,
     /// Until an operator has acknowledged it, no host of the cluster goes down.
     pub acknowledged: Option<LossAcknowledgement>,
 }
 
-/// An operator knows of lost rows, and lets maintenance go on.
+/// An operator has acknowledged the lost rows, and lets maintenance continue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossAcknowledgement {
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
     /// The operator's reason.
     pub reason: String,
@@ -152,7 +149,7 @@ pub struct CanaryStatus {
     pub duplicates: u64,
     /// Rows sent again after an unknown outcome.
     pub retries: u64,
-    /// Longest time between two acknowledgements, milliseconds; the writer's own outages apart.
+    /// Longest time between two acknowledgements, milliseconds; excludes the writer's own outages.
     pub longest_gap_ms: u64,
     /// Longest time that the writer itself was not running, milliseconds.
     pub writer_outage_ms: u64,
@@ -160,11 +157,11 @@ pub struct CanaryStatus {
     pub p50_ms: u64,
     /// Latency of acknowledged rows, milliseconds.
     pub p99_ms: u64,
-    /// Sequence ranges of missing rows, for people; bounded.
+    /// Sequence ranges of missing rows, for messages; bounded.
     pub lost_examples: Vec<String>,
     /// Why it can't write, if it can't.
     pub problem: Option<String>,
-    /// The same for each storage engine that it writes to. Empty from host agents that know one table only.
+    /// The results per storage engine that it writes to. Empty from host agents that support only one table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub engines: Vec<EngineRows>,
 }
@@ -182,7 +179,7 @@ pub struct EngineRows {
     pub lost: u64,
     /// Rows found more than once.
     pub duplicates: u64,
-    /// Longest time between two acknowledgements, milliseconds; the writer's own outages apart.
+    /// Longest time between two acknowledgements, milliseconds; excludes the writer's own outages.
     pub longest_gap_ms: u64,
     /// Why no row is written to it, if so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -190,7 +187,7 @@ pub struct EngineRows {
 }
 
 impl EngineRows {
-    /// Returns the entry of an engine, made if there is none.
+    /// Returns the entry of an engine, inserting one if there is none.
     pub fn of<'a>(engines: &'a mut Vec<Self>, name: &str) -> &'a mut Self {
         let at = engines.iter().position(|it| it.engine == name).unwrap_or_else(|| {
             engines.push(Self { engine: name.to_owned(), ..Self::default() });
@@ -208,16 +205,16 @@ pub struct RolloutStatus {
     pub target: DdbVersion,
     /// The plan's hash.
     pub plan_hash: String,
-    /// Where the rollout as a whole stands.
+    /// The state of the rollout as a whole.
     pub state: RolloutState,
     /// Hosts in order.
     pub hosts: Vec<HostStatus>,
-    /// What it waits for; empty when it goes on.
+    /// What it waits for; empty while it makes progress.
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.
     pub waiting_since_ms: Option<u64>,
     pub canary: CanaryStatus,
-    /// The rows that it has found missing, if any.
+    /// The rows that the canary has found missing, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_loss: Option<DataLoss>,
     /// Changes of the leading DolphinDB controller since the start.
@@ -230,18 +227,17 @@ pub struct RolloutStatus {
     pub started_ms: u64,
     /// When it ended.
     pub ended_ms: Option<u64>,
-    /// This answer comes from a coordinator that does not lead: it may be old.
+    /// This response comes from a coordinator that is not the leader: it may be stale.
     pub stale: bool,
-    /// It is no upgrade, but this.
+    /// Set if this is a maintenance turn, not an upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
-    /// What is going on, in words; none from coordinators that do not make it.
+    /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,
 }
 
 impl RolloutStatus {
-    /// Returns the loss that no operator has acknowledged yet.
     pub fn open_loss(&self) -> Option<&DataLoss> {
         self.data_loss.as_ref().filter(|loss| loss.acknowledged.is_none())
     }
@@ -267,16 +263,16 @@ pub struct HostLine {
     pub boot_id: Option<String>,
     /// Age of its last facts, milliseconds.
     pub facts_age_ms: Option<u64>,
-    /// Each node: alias, role in words, `up`/`down`/`unknown`, version or why unknown.
+    /// Each node: alias, role as text, `up`/`down`/`unknown`, version or why it is unknown.
     pub nodes: Vec<(String, String, String, String)>,
-    /// The token of a lock open there.
+    /// The fencing token of a lock that is open there.
     #[serde(rename = "open_hold")]
     pub open_lock: Option<Token>,
     /// What is wrong.
     pub problems: Vec<crate::host::Problem>,
 }
 
-/// A token with which somebody may join. Its secret is not known.
+/// A join token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokenLine {
     pub id: String,
@@ -284,9 +280,9 @@ pub struct JoinTokenLine {
     pub admits: String,
     /// `open`, `expired`, or who used it.
     pub state: String,
-    /// Who made it.
+    /// Who created it.
     pub by: String,
-    /// Until when it is good, milliseconds since 1970.
+    /// When it expires, in Unix milliseconds.
     pub until_ms: u64,
 }
 
@@ -294,7 +290,7 @@ pub struct JoinTokenLine {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockStatus {
     pub cluster: ClusterId,
-    /// The last token allotted.
+    /// The last fencing token allotted.
     pub token: Token,
     /// The held host, or the host that is about to be held.
     pub host: Option<HostId>,
@@ -310,7 +306,7 @@ pub struct LockStatus {
     pub debts: Vec<String>,
 }
 
-/// Answer of `explain`.
+/// The response of `explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     pub rollout: RolloutId,
@@ -319,16 +315,16 @@ pub struct Explanation {
     pub waiting: Vec<Reason>,
     /// Which host is next and why.
     pub next: Option<(HostId, String)>,
-    /// Whether there is a way back for the held host, and why.
+    /// Whether the held host can be rolled back, and why.
     pub way_back: String,
-    /// Where there is none: what remains possible, node by node (S12).
+    /// If it cannot be rolled back: what remains possible, node by node (S12).
     #[serde(default)]
     pub way_forward: Vec<String>,
     /// Commands that make sense now.
     pub commands: Vec<String>,
-    /// All gates as they stand.
+    /// The current results of all checks.
     pub gates: Vec<Finding>,
-    /// What is going on, in words; none from coordinators that do not make it.
+    /// The human-readable status; `None` from coordinators that do not produce one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub situation: Option<StatusView>,
 }

@@ -1,26 +1,25 @@
-//! The safety rules, where code keeps them. [`check_rule`] names one beside its condition. Tests break it by this name, to show
-//! that somebody notices.
+//! Marks where the code enforces the safety rules. [`check_rule`] names a rule next to its condition. Mutation tests
+//! disable the rule by this name, to show that the violation is detected.
 //!
-//! All test switches are read here ([`TestSwitch`]). This file uses nothing but `std`: `tidy` compiles it alone, as a release
-//! build does, to show that they do nothing there.
+//! All test switches are read here ([`TestSwitch`]). This file uses only `std`: `tidy` compiles it alone, as a release
+//! build does, to show that they have no effect there.
 
 /// An environment variable by which tests make a debug build misbehave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TestSwitch {
-    /// Rules that are broken in the whole process: their names, with commas between them.
+    /// Rules that are disabled in the whole process: their names, comma-separated.
     Breaks,
-    /// Places at which the process ends.
+    /// Fail points at which the process exits.
     FailPoint,
-    /// Places at which the process stands still.
+    /// Fail points at which the process suspends itself.
     StopPoints,
-    /// How wrong the wall clock is.
+    /// The skew of the wall clock.
     ClockOffset,
 }
 
 impl TestSwitch {
     pub const ALL: [Self; 4] = [Self::Breaks, Self::FailPoint, Self::StopPoints, Self::ClockOffset];
 
-    /// Returns the variable's name.
     pub const fn variable(self) -> &'static str {
         match self {
             Self::Breaks => "GRAYFIN_BREAKS",
@@ -38,7 +37,7 @@ impl TestSwitch {
         None
     }
 
-    /// Lists those that are in force, as `NAME=VALUE`.
+    /// Lists the switches that are set, as `NAME=VALUE`.
     pub fn in_force() -> Vec<String> {
         #[cfg(debug_assertions)]
         return Self::ALL
@@ -53,17 +52,17 @@ impl TestSwitch {
 /// The variable of [`TestSwitch::Breaks`].
 pub const VARIABLE: &str = TestSwitch::Breaks.variable();
 
-/// Rules can be broken in this build. Tests ask this, and not for the debug assertions of their own crate: crates that
-/// are optimised for tests do without them.
+/// Whether rules can be disabled in this build. Tests check this, not the debug assertions of their own crate: crates
+/// that are optimised for tests do without them.
 pub const BREAKABLE: bool = cfg!(debug_assertions);
 
-/// Tells whether a rule is kept: its condition is met, or a test breaks this rule on purpose.
+/// Whether a rule holds: its condition is met, or a test has disabled the rule.
 #[inline]
 pub fn check_rule(name: &str, kept: bool) -> bool {
     kept || mutant_active(name)
 }
 
-/// Tells whether a test breaks a rule on purpose, where that takes more than a condition. Never in a release build.
+/// Whether a test has disabled a rule, for mutants that need more than a condition. Always false in a release build.
 #[inline]
 pub fn mutant_active(name: &str) -> bool {
     #[cfg(debug_assertions)]
@@ -75,7 +74,7 @@ pub fn mutant_active(name: &str) -> bool {
     }
 }
 
-/// Breaks these rules in this thread, and no others any more. Does nothing in a release build.
+/// Disables exactly these rules in this thread. Does nothing in a release build.
 pub fn set(rules: &'static [&'static str]) {
     #[cfg(debug_assertions)]
     switch::choose(rules);

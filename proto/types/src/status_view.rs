@@ -1,7 +1,7 @@
 //! A rollout's status as the coordinator words it, so that all screens and pages agree.
 //!
-//! Each text is complete: a view adds nothing to it. The numbers beside the texts are for bars, colours
-//! and alarms. A choice that a reader does not know yet is read as the last one of its list.
+//! Each text is complete: a view adds nothing to it. The numbers next to the texts are for bars, colours and alarms. An
+//! enum variant that a reader does not know is read as the enum's last variant.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,56 +12,56 @@ use crate::{Code, HostId, reason::Responsible};
 #[serde(rename_all = "snake_case")]
 pub enum RolloutHealth {
     Works,
-    /// It waits for something that clears by itself.
+    /// It waits for something that clears automatically.
     Waits,
     /// It waits for a person. Nothing failed.
     NeedsPerson,
     /// It was stopped by a failure and waits for a decision.
     Halted,
-    /// Nothing follows.
+    /// It is in a final state.
     Ended,
     /// Not known to this reader.
     #[serde(other)]
     Other,
 }
 
-/// How far something is.
+/// The progress of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// Done so far.
     pub done: u64,
-    /// In all, 0 if not known.
+    /// The total, 0 if unknown.
     pub total: u64,
     /// `ms`, `bytes`, or what is counted: `files`, `hosts`.
     pub unit: String,
 }
 
-/// A length of time that is not measured yet.
+/// An estimated duration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Estimate {
     /// How long, in milliseconds.
     pub ms: u64,
-    /// What it is taken from.
+    /// What the estimate is based on.
     pub basis: String,
 }
 
-/// What stands in the way.
+/// A blocker that the rollout waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
     /// The code, with a page of its own: `grayfin help CODE`.
     pub code: Code,
-    /// What is waited for, and how far it is.
+    /// What is waited for, and its progress.
     pub text: String,
-    /// The same as numbers, where it has some.
+    /// The progress as numbers, if there are any.
     #[serde(default)]
     pub progress: Option<Progress>,
     /// Who can clear it.
     pub who: Responsible,
-    /// How, with the exact command where there is one.
+    /// How to clear it, with the exact command if there is one.
     pub remedy: String,
 }
 
-/// What may be done now.
+/// An action that the operator can take now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperatorAction {
     /// The whole command.
@@ -70,17 +70,17 @@ pub struct OperatorAction {
     pub effect: String,
 }
 
-/// Where a host stands, for colours and sums.
+/// A host's coarse status, for colours and totals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HostGroup {
-    /// Its turn is to come.
+    /// It has not started yet.
     ToCome,
-    /// Its turn is now.
+    /// It is being worked on.
     InTurn,
     /// It runs the new version.
     Done,
-    /// Left out: on the target already, or by an operator.
+    /// Skipped: on the target already, or by an operator.
     LeftOut,
     /// It needs a person.
     Failed,
@@ -94,20 +94,20 @@ pub enum HostGroup {
 pub struct HostSummary {
     /// Its name.
     pub host: HostId,
-    /// Where it stands.
+    /// Its coarse status.
     pub group: HostGroup,
-    /// What is done there, and how far it is: `backing up, 1.2 of 3.4 GiB`.
+    /// The current step and its progress: `backing up, 1.2 of 3.4 GiB`.
     pub step: String,
-    /// The same as numbers.
+    /// The progress as numbers.
     #[serde(default)]
     pub progress: Option<Progress>,
-    /// When its turn began, milliseconds since 1970.
+    /// When work on the host began, in Unix milliseconds.
     #[serde(default)]
     pub started_ms: Option<u64>,
     /// When it ended.
     #[serde(default)]
     pub ended_ms: Option<u64>,
-    /// How long it will still take, or take in all where its turn is to come.
+    /// The estimated remaining time; the total if it has not started yet.
     #[serde(default)]
     pub left_ms: Option<u64>,
     /// It has the leading DolphinDB controller.
@@ -118,17 +118,17 @@ pub struct HostSummary {
 /// A rollout's status, worded by the coordinator, for every screen and page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusView {
-    /// When this was so, by the coordinator's clock: all times here are to be compared with it, and not with
-    /// the reader's own clock. Milliseconds since 1970.
+    /// The time of this snapshot by the coordinator's clock, in Unix milliseconds. Compare all times here with it, not
+    /// with the reader's own clock.
     pub at_ms: u64,
-    /// How the rollout stands.
+    /// The rollout's health.
     pub standing: RolloutHealth,
     /// What happens now.
     pub now: String,
-    /// Since when that has been so.
+    /// When the current activity began.
     #[serde(default)]
     pub since_ms: Option<u64>,
-    /// After how many milliseconds of it the rollout halts by itself.
+    /// The timeout of the current activity in milliseconds, after which the rollout halts automatically.
     #[serde(default)]
     pub limit_ms: Option<u64>,
     /// How long the whole rollout still takes.
@@ -143,19 +143,19 @@ pub struct StatusView {
     /// What the canary found.
     #[serde(default)]
     pub canary: String,
-    /// What stands in the way, the most important first.
+    /// The blockers, the most important first.
     #[serde(default)]
     pub waits: Vec<Wait>,
     /// What may be done now, the most likely first.
     #[serde(default)]
     pub actions: Vec<OperatorAction>,
-    /// Notices that did not go out: by which way, and why.
+    /// Notifications that could not be sent: the channel, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsent: Vec<String>,
 }
 
-// What a preflight comes to: made by the coordinator, drawn by every view in the same words. See
-// the head of this file for what that means.
+// The result of a preflight: worded by the coordinator, and rendered alike by every view. See the top of this file for
+// what that means.
 
 /// Whether a rollout can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ pub enum PreflightOutcome {
     Ready,
     /// Every node runs the target version.
     NothingToDo,
-    /// Something must clear first, and does so by itself.
+    /// Something must clear first, and does so automatically.
     Wait,
     /// Somebody has to do something first.
     Block,
@@ -174,17 +174,17 @@ pub enum PreflightOutcome {
     Other,
 }
 
-/// What a check came to.
+/// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckResult {
     /// Somebody has to do something first.
     Block,
-    /// It may clear by itself.
+    /// It may clear automatically.
     Wait,
-    /// An operator set it aside.
+    /// An operator overrode it.
     SetAside,
-    /// All is well.
+    /// The check passes.
     Pass,
     /// Not known to this reader.
     #[serde(other)]
@@ -194,9 +194,8 @@ pub enum CheckResult {
 /// One cluster check and its result, as status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// The gate's name, as `--override` takes it.
+    /// The check's name, as `--override` takes it.
     pub name: String,
-    /// What it came to.
     pub result: CheckResult,
     /// What was seen, in one line.
     pub seen: String,
@@ -206,7 +205,7 @@ pub struct Check {
     /// Who can clear it, where it does not pass.
     #[serde(default)]
     pub who: Option<Responsible>,
-    /// How, with the exact command where there is one.
+    /// How to clear it, with the exact command if there is one.
     #[serde(default)]
     pub remedy: String,
 }
@@ -220,14 +219,14 @@ pub struct HostTime {
     pub ms: u64,
 }
 
-/// What all checks come to.
+/// The summary of all preflight checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preflight {
     /// Whether a rollout can start.
     pub outcome: PreflightOutcome,
-    /// The same in a sentence.
+    /// The outcome in a sentence.
     pub text: String,
-    /// Every check; those that stand in the way first.
+    /// Every check, the blocking ones first.
     #[serde(default)]
     pub checks: Vec<Check>,
     /// How long a rollout would take.
@@ -236,7 +235,7 @@ pub struct Preflight {
     /// How long each host would take, in the plan's order.
     #[serde(default)]
     pub hosts: Vec<HostTime>,
-    /// What people of the site notice while a host is down, although every check passes.
+    /// What the site's users will notice while a host is down, although every check passes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

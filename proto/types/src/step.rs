@@ -7,7 +7,7 @@ use self::{
     Timeout::{Backup, Fixed, Join, Start, Stop, Upgrade},
 };
 
-/// Makes [`Step`] from the table: a variant for each row, and the row behind [`Step::spec`].
+/// Generates [`Step`] from the table: a variant for each row, and the row behind [`Step::spec`].
 macro_rules! steps {
     ($($(#[$doc:meta])* $step:ident => $spec:expr,)*) => {
         /// One step of a host's upgrade. The variants are in the order in which they run.
@@ -30,7 +30,7 @@ macro_rules! steps {
 }
 
 steps! {
-    /// Verifies and unpacks the package beside the installation, and checks disk space. Needs no lock.
+    /// Verifies and unpacks the package next to the installation, and checks disk space. Needs no lock.
     Stage => StepSpec {
         name: "stage",
         wording: "preparing",
@@ -126,7 +126,7 @@ pub struct StepSpec {
     /// What status shows while it runs.
     pub wording: &'static str,
     pub effect: Effect,
-    /// Its time limit is the sum of these.
+    /// The step's timeout is the sum of these.
     pub timeout: &'static [Timeout],
     pub rollback: Rollback,
     /// The cluster checks that it waits for. Status names those that fail.
@@ -138,7 +138,7 @@ pub struct StepSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     ReadOnly,
-    /// Writes only beside the installation.
+    /// Writes only next to the installation.
     Unpacks,
     StopsDataNodes,
     StopsControllers,
@@ -147,7 +147,7 @@ pub enum Effect {
     StartsNodes,
 }
 
-/// One term of a step's time limit: a timeout of the rollout's policy, or a fixed time.
+/// One term of a step's timeout: a timeout of the rollout's policy, or a fixed time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timeout {
     Stop,
@@ -161,7 +161,7 @@ pub enum Timeout {
     },
 }
 
-/// Whether a step can be undone, and the time limit of that.
+/// Whether a step can be undone, and the timeout for that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rollback {
     /// It leaves nothing to undo.
@@ -180,8 +180,8 @@ pub enum Precondition {
     NodesUp,
 }
 
-/// The oldest storage formats that can hold a step. A new step takes the next version of both, so that an older program
-/// reports a newer format and not a damaged one.
+/// The oldest storage formats that can hold a step. A new step takes the next version of both, so that an older binary
+/// reports a newer format and not corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormatVersions {
     pub ledger: u8,
@@ -207,12 +207,12 @@ impl Step {
         matches!(self.spec().rollback, Rollback::Undo(_))
     }
 
-    /// Tells whether the host still serves when this step has ended.
+    /// Whether the host still serves when this step has ended.
     pub fn precedes_downtime(self) -> bool {
         Self::ALL.into_iter().all(|step| step > self || !step.takes_nodes_down())
     }
 
-    /// Tells whether the new version may have run once this step has begun.
+    /// Whether the new version may have run once this step has begun.
     pub fn is_past_first_start(self) -> bool {
         self >= Self::Start
     }

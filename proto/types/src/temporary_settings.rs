@@ -1,31 +1,31 @@
-//! Temporary settings of DolphinDB's controllers: while a host of their cluster is down, recovery is suspended
-//! and no controller starts what was stopped (S10).
+//! Temporary settings of DolphinDB's controllers: while a host of their cluster is down, recovery is suspended and no
+//! controller restarts stopped nodes (S10).
 //!
-//! DolphinDB keeps both in the memory of each controller's process. The other controllers are not told, and the
-//! next process begins with what is configured. So each host agent sets and restores the controller of its own
-//! host, and writes down what was there before.
+//! DolphinDB keeps both in the memory of each controller's process. They are not replicated to the other controllers,
+//! and a new process starts with the configured values. So each host agent sets and restores the controller of its own
+//! host, and records the original values.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeAlias, Token, reason::Observed};
 
-/// What the controllers of a cluster are to have set.
+/// The desired settings of a cluster's controllers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemporarySettings {
     /// Grows with each change. A host agent ignores an older one.
     pub version: u64,
-    /// The lock whose host needs them; none when every controller is to be as before.
+    /// The lock whose host needs them; `None` when every controller is to be restored.
     #[serde(rename = "hold")]
     pub lock: Option<Token>,
-    /// What is changed, with the values of before as far as the coordinators know them. It is empty when every
-    /// controller is restored.
+    /// The changes, with the original values as far as the coordinators know them. Empty when every controller is
+    /// restored.
     pub changes: Vec<TemporarySetting>,
 }
 
-/// What a host agent says of the controller on its own host.
+/// What a host agent reports about the controller on its own host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemporaryFacts {
-    /// The newest settings that it was asked for.
+    /// The version of the newest settings requested of it.
     pub version: u64,
     #[serde(rename = "hold")]
     pub lock: Option<Token>,
@@ -33,15 +33,15 @@ pub struct TemporaryFacts {
     pub controller: Option<NodeAlias>,
     /// Its `datanodeRestartInterval` now, in seconds.
     pub restart_interval_s: Observed<u64>,
-    /// What is changed there, or may be, with the values of before.
+    /// What is, or may be, changed there, with the original values.
     pub changed: Vec<TemporarySetting>,
-    /// Since when it is as it was asked for, milliseconds since 1970.
+    /// Since when the controller has had the requested settings, in Unix milliseconds.
     pub since_ms: Option<u64>,
-    /// Why it is not.
+    /// Why it does not have them.
     pub problem: Option<String>,
 }
 
-/// Adds changes that are not there yet: what was there before is noted once.
+/// Adds the changes that are not listed yet, so that each original value is recorded once.
 pub fn add(changes: &mut Vec<TemporarySetting>, more: impl IntoIterator<Item = TemporarySetting>) {
     for one in more {
         if !changes.iter().any(|known| known.is_alike(one)) {
@@ -56,15 +56,15 @@ pub fn add(changes: &mut Vec<TemporarySetting>, more: impl IntoIterator<Item = T
 pub enum TemporarySetting {
     /// Recovery is suspended; before, it ran.
     SuspendedRecovery,
-    /// `datanodeRestartInterval` is 0, so that no controller starts what was stopped.
+    /// `datanodeRestartInterval` is 0, so that no controller restarts stopped nodes.
     RestartInterval {
-        /// Seconds before.
+        /// The original interval, in seconds.
         original_s: u64,
     },
 }
 
 impl TemporarySetting {
-    /// Tells whether both change the same thing, whatever it was before.
+    /// Whether both change the same setting, regardless of the original value.
     pub const fn is_alike(self, other: Self) -> bool {
         matches!(
             (self, other),
@@ -73,7 +73,7 @@ impl TemporarySetting {
         )
     }
 
-    /// What a person would run on a DolphinDB controller to undo it.
+    /// The script that an operator would run on a DolphinDB controller to undo it.
     pub fn undone_by_hand(self) -> String {
         match self {
             Self::SuspendedRecovery => "resumeRecovery()".to_owned(),
@@ -95,8 +95,8 @@ impl std::fmt::Display for TemporarySetting {
     }
 }
 
-/// An order that older coordinators gave: one host agent changed a setting on every controller, or restored it.
-/// Ledgers of that time have it.
+/// An order from older coordinators: one host agent changed a setting on every controller, or restored it. Ledgers from
+/// those versions contain it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LegacySettingOrder {
     /// What was changed.

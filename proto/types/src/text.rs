@@ -1,10 +1,10 @@
-//! Amounts, times and letters as people read and type them.
+//! Formats amounts and durations for people, and handles the text that they type.
 
 use std::time::Duration;
 
 use crate::FOREIGN_MAX;
 
-/// Cuts foreign text to [`FOREIGN_MAX`] bytes for an error.
+/// Truncates foreign text to [`FOREIGN_MAX`] bytes for an error.
 pub fn cut(text: &str) -> std::borrow::Cow<'_, str> {
     if text.len() <= FOREIGN_MAX {
         return text.into();
@@ -16,13 +16,12 @@ pub fn cut(text: &str) -> std::borrow::Cow<'_, str> {
 /// Up to this length a time and its limit are both written in seconds: `6 of 16 s`.
 const SECONDS_MAX_MS: u64 = 120_000;
 
-/// Writes a number of bytes.
 pub fn bytes(count: u64) -> String {
     let (number, unit) = scaled(count);
     format!("{number} {unit}")
 }
 
-/// Writes a large number in groups of three digits.
+/// Formats a number with thousands separators.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -35,15 +34,15 @@ pub fn count(number: u64) -> String {
     out
 }
 
-/// Writes a noun with its number: `1 host`, `3 hosts`.
+/// Formats a noun with its number: `1 host`, `3 hosts`.
 pub fn some(number: usize, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{ending}")
 }
 
-/// Writes how far something is. `unit` is `bytes`, `ms` or a plural noun; a total of 0 is not known.
+/// `unit` is `bytes`, `ms` or a plural noun; a total of 0 means unknown.
 pub fn part(done: u64, total: u64, unit: &str) -> String {
-    // A step reads and writes in several passes: past its total there is none to be named.
+    // A step reads and writes in several passes: once it exceeds its total, the total counts as unknown.
     let total = if done > total { 0 } else { total };
     match (unit, total) {
         ("ms", 0) => duration(done),
@@ -59,13 +58,13 @@ pub fn part(done: u64, total: u64, unit: &str) -> String {
     }
 }
 
-/// Writes how much of a time has passed.
+/// Formats the elapsed part of a total time.
 pub fn time(done_ms: u64, total_ms: u64) -> String {
     let done_ms = done_ms.min(total_ms);
     if total_ms > SECONDS_MAX_MS {
         return format!("{} of {}", duration(done_ms), duration(total_ms));
     }
-    // Tenths where a second is much.
+    // Tenths of a second for short totals.
     let seconds = |ms: u64| {
         if total_ms < 10_000 {
             format!("{}.{}", ms / 1_000, ms % 1_000 / 100)
@@ -76,7 +75,7 @@ pub fn time(done_ms: u64, total_ms: u64) -> String {
     format!("{} of {} s", seconds(done_ms), seconds(total_ms))
 }
 
-/// Writes a length of time that was estimated: nobody should take it for a promise.
+/// Formats an estimated duration coarsely, so that nobody takes it for a promise.
 pub fn about(ms: u64) -> String {
     let minutes = ms.div_ceil(60_000);
     match minutes {
@@ -102,12 +101,12 @@ fn scaled(count: u64) -> (String, &'static str) {
     (format!("{}.{}", tenths / 10, tenths % 10), name)
 }
 
-/// Returns whole milliseconds; what does not fit is the largest number.
+/// Whole milliseconds, saturating at the largest number.
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Writes a length of time given in milliseconds.
+/// Formats a duration given in milliseconds.
 pub fn duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
@@ -119,10 +118,10 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-// Letters that only look like those of a command: a Chinese keyboard makes them, and chat programs and word processors
-// put them in the place of what somebody wrote.
+// Lookalikes of the ASCII characters in a command: a Chinese keyboard produces them, and chat clients and word
+// processors substitute them.
 
-/// Returns the letter that is meant, if it is another one.
+/// The intended ASCII character, if `letter` is a lookalike.
 fn meant(letter: char) -> Option<char> {
     Some(match letter {
         '“' | '”' | '„' => '"',
@@ -137,12 +136,12 @@ fn meant(letter: char) -> Option<char> {
     })
 }
 
-/// Writes a text with the letters that are meant.
+/// Replaces lookalike characters with their ASCII equivalents.
 pub fn plain(text: &str) -> String {
     text.chars().map(|letter| meant(letter).unwrap_or(letter)).collect()
 }
 
-/// Says which letter of a text only looks like the right one, if one does.
+/// A message that names the first lookalike character of a text, if there is one.
 pub fn misleading(text: &str) -> Option<String> {
     let (letter, meant) = text.chars().find_map(|letter| Some((letter, meant(letter)?)))?;
     Some(if meant == ' ' {
@@ -152,15 +151,15 @@ pub fn misleading(text: &str) -> Option<String> {
     })
 }
 
-/// Says the same of a line of a configuration, to be added to what is wrong with it; empty if that is not why. Lines
-/// count from 1, and a comment may have any letters.
+/// The lookalike hint for a line of a configuration, to append to its error; empty if the line has no lookalike. Lines
+/// count from 1, and comments are ignored.
 pub fn misleading_in(text: &str, line: usize) -> String {
     let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
     let why = misleading(line.split('#').next().unwrap_or_default());
     why.map_or_else(String::new, |why| format!("; {why}"))
 }
 
-/// Writes a word as somebody has to type it in a shell. Names that others chose may have letters that mean something there.
+/// Quotes a word for a shell, if needed. Names that others chose may contain metacharacters.
 pub fn typed(word: &str) -> String {
     let plain = |letter: char| letter.is_alphanumeric() || "/._-+:,@%=".contains(letter);
     if !word.is_empty() && word.chars().all(plain) {

@@ -17,9 +17,9 @@ pub struct DdbVersion {
     variant: String,
 }
 
-/// The build that compiles scripts; there is none from [`ABI_CONTINUES`] on.
+/// The build that compiles scripts; it is discontinued from [`ABI_CONTINUES`] on.
 const JIT: &str = "JIT";
-/// The build for the newer interface of C++ libraries.
+/// The build for the newer C++ ABI.
 const ABI: &str = "ABI";
 /// From this release on `ABI` compiles scripts too, and is the only build for ARM64 processors.
 const ABI_CONTINUES: [u16; 3] = [3, 0, 6];
@@ -31,8 +31,7 @@ const ABI_CONTINUES: [u16; 3] = [3, 0, 6];
 pub struct BadVersion(pub String);
 
 impl DdbVersion {
-    /// Parses the answer of `version()`: the version, then a date, then perhaps platform, variant and
-    /// processor.
+    /// Parses the result of `version()`: the version, then a date, then perhaps platform, variant and architecture.
     pub fn from_answer(answer: &str) -> Result<Self, BadVersion> {
         let mut words = answer.split_ascii_whitespace();
         let mut version: Self =
@@ -54,8 +53,8 @@ impl DdbVersion {
         Ok(version)
     }
 
-    /// Tells whether this build continues the one that is installed. Variants never mix, but from 3.00.6
-    /// on the `ABI` build continues `JIT`, and on ARM64 processors also the plain one.
+    /// Whether this build's variant can replace the installed one. Variants never mix, but from 3.00.6 on the `ABI`
+    /// build succeeds `JIT`, and on ARM64 also the plain build.
     pub fn continues(&self, installed: &Self, on_arm64: bool) -> bool {
         let into_abi = self.variant == ABI && self.release() >= ABI_CONTINUES;
         let ended = installed.variant == JIT || (on_arm64 && installed.variant.is_empty());
@@ -73,7 +72,7 @@ impl DdbVersion {
         self.numbers[3]
     }
 
-    /// Returns all four numbers: versions are newer or older by them, whatever their variant.
+    /// Returns all four numbers, which decide whether a version is newer or older, regardless of its variant.
     pub const fn numbers(&self) -> [u16; 4] {
         self.numbers
     }
@@ -83,13 +82,13 @@ impl DdbVersion {
         &self.variant
     }
 
-    /// Tells whether both are the same build line: variants never mix in one installation.
+    /// Variants never mix in one installation.
     pub fn same_variant(&self, other: &Self) -> bool {
         self.variant == other.variant
     }
 
-    /// Tells whether a licence with this cap covers the version; none if the cap is no version. One of fewer
-    /// numbers covers all below it.
+    /// Whether a licence with this cap covers the version; `None` if the cap is not a version. A cap with fewer numbers
+    /// covers all versions with that prefix.
     pub fn is_covered_by(&self, cap: &str) -> Option<bool> {
         let first = cap.split(|c: char| c.is_whitespace() || c == '_').next()?;
         let cap: Vec<u16> = first.split('.').map_while(|part| part.parse().ok()).take(4).collect();
@@ -97,7 +96,7 @@ impl DdbVersion {
         (!cap.is_empty()).then(|| own.cmp(&cap) != Ordering::Greater)
     }
 
-    /// Tells whether both name the same numbers, whatever the variant.
+    /// Ignores the variant.
     pub fn same_numbers(&self, other: &Self) -> bool {
         self.numbers == other.numbers
     }

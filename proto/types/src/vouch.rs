@@ -14,13 +14,12 @@ pub enum VouchedFact {
     /// The nodes run the version that Grayfin has installed.
     #[serde(rename = "versions")]
     Version,
-    /// The nodes have finished their start.
+    /// The nodes have finished starting.
     #[serde(rename = "nodes-ready")]
     Readiness,
 }
 
 impl VouchedFact {
-    /// Every one of them.
     pub const ALL: [Self; 3] = [Self::Memory, Self::Version, Self::Readiness];
 
     /// Returns the name that `--override` takes.
@@ -32,12 +31,12 @@ impl VouchedFact {
         }
     }
 
-    /// Finds one by that name.
+    /// Finds a fact by the name that `--override` takes.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|fact| fact.name() == name)
     }
 
-    /// Returns the DolphinDB script with which a person checks it.
+    /// The DolphinDB script with which an operator checks the fact.
     pub const fn query(self) -> &'static str {
         match self {
             Self::Memory => "[objs(true),getStreamingStat(),getStreamEngineStat(),getRecentJobs()]",
@@ -46,12 +45,11 @@ impl VouchedFact {
         }
     }
 
-    /// Returns the command that vouches for it.
     pub fn command(self, rollout: &RolloutId, host: &HostId) -> String {
         format!("grayfin rollout retry {rollout} --host {host} --override {}=REASON", self.name())
     }
 
-    /// Says how to check it by hand, and how to go on then.
+    /// Explains how to check the fact by hand, and how to continue then.
     pub fn remedy(self, rollout: &RolloutId, host: &HostId) -> String {
         format!(
             "if this stays, run `{}` on the nodes of {host} yourself; if all is well, `{}`",
@@ -60,7 +58,7 @@ impl VouchedFact {
         )
     }
 
-    /// Returns the key under which a host agent's open lock has it.
+    /// The key under which a host agent's open lock stores the fact.
     pub fn key(self) -> String {
         format!("vouched/{}", self.name())
     }
@@ -71,10 +69,10 @@ impl VouchedFact {
 pub struct Vouch {
     /// The fact that was unknown.
     pub fact: VouchedFact,
-    /// What Grayfin got instead of an answer that it can read.
+    /// What Grayfin got instead of a parsable response.
     pub answer: String,
     /// The operator's reason.
     pub reason: String,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
 }

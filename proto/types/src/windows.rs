@@ -21,12 +21,12 @@ pub struct Selector(BTreeMap<String, String>);
 pub struct BadSelector(String);
 
 impl Selector {
-    /// Tells whether it selects every cluster.
+    /// Whether it selects every cluster.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Tells whether a cluster with these labels is selected.
+    /// Whether a cluster with these labels is selected.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.0.iter().all(|(label, value)| labels.get(label) == Some(value))
     }
@@ -72,7 +72,7 @@ impl TryFrom<String> for Selector {
 /// A time in which hosts may be taken down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MaintenanceWindow {
-    /// IANA name of the zone that `start` and `days` are told in.
+    /// IANA name of the time zone of `start` and `days`.
     pub zone: String,
     /// Days on which it begins; empty for every day.
     #[serde(default)]
@@ -103,12 +103,12 @@ pub enum Day {
     Sun,
     /// A day on which the market of the cluster's calendar trades.
     Trading,
-    /// A day on which it does not.
+    /// A day on which that market does not trade.
     Closed,
 }
 
 impl Day {
-    /// Returns it as it is written in the settings.
+    /// The spelling in the settings.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Mon => "mon",
@@ -123,7 +123,7 @@ impl Day {
         }
     }
 
-    /// Tells whether a calendar is needed to know such a day.
+    /// Whether a calendar is needed to recognize such a day.
     pub const fn needs_calendar(self) -> bool {
         matches!(self, Self::Trading | Self::Closed)
     }
@@ -209,7 +209,7 @@ pub struct Span {
     pub until_ms: u64,
 }
 
-/// What the DolphinDB of a cluster says of the days on which a market trades.
+/// A market's trading days, as reported by a cluster's DolphinDB.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CalendarFacts {
     pub cluster: ClusterId,

@@ -1,5 +1,5 @@
-//! Calendars of markets, which maintenance windows of a fleet may depend on. The leading coordinator says which it
-//! wants, and DolphinDB is asked only then.
+//! Market calendars, which a fleet's maintenance windows may depend on. DolphinDB is queried only for those that the
+//! leader requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,13 +13,13 @@ use tonic::transport::Channel;
 
 use crate::{coordinator_client::Link, probe::FactSource};
 
-/// Between two questions whether one is wanted: 10,000 host agents put 170 in a second.
+/// The interval between polls for requests: 10,000 host agents make 170 a second.
 const ASK_EVERY: Duration = Duration::from_mins(1);
 
-/// For the coordinator's answer.
+/// The timeout for the coordinator's response.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// Tells the calendars that are wanted, for ever.
+/// Sends the requested calendars. Runs forever.
 pub(crate) async fn send_calendars<L: FactSource>(link: Arc<Link>, look: Arc<L>) {
     let mut connected = link.connected();
     loop {
@@ -49,7 +49,7 @@ async fn once<L: FactSource>(link: &Link, look: &L, channel: Channel) -> Result<
     if said.is_empty() { Ok(()) } else { ask(channel, &said).await.map(drop) }
 }
 
-/// Tells what was found out, and asks what is wanted.
+/// Sends the given calendars, and returns the ones that the coordinator requests.
 pub(super) async fn ask(
     channel: Channel,
     said: &[CalendarFacts],

@@ -1,4 +1,4 @@
-//! Each function of DolphinDB that Grayfin calls, by what it is about.
+//! The DolphinDB functions that Grayfin calls, grouped by topic.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::ddb::{
 pub const OWN_DATABASE: &str = "dfs://grayfin_canary";
 pub const OWN_TABLE: &str = "rows";
 
-/// What these functions have in common.
+/// Defaults for the canary's functions.
 const CANARY: Function = Function {
     on: CallTarget::Workers,
     account: Account::Operate,
@@ -31,7 +31,7 @@ pub static EXISTS_TABLE: Function = Function {
     ..CANARY
 };
 
-/// Makes a database.
+/// Creates a database.
 pub static DATABASE: Function = Function {
     name: "database",
     arguments: "directory, VALUE, partitions",
@@ -42,7 +42,7 @@ pub static DATABASE: Function = Function {
     ..CANARY
 };
 
-/// Makes a table; whoever made the database may.
+/// Creates a table. The database's creator may call it.
 pub static CREATE_PARTITIONED_TABLE: Function = Function {
     name: "createPartitionedTable",
     arguments: "database, table, name, column",
@@ -51,7 +51,7 @@ pub static CREATE_PARTITIONED_TABLE: Function = Function {
     ..DATABASE
 };
 
-/// Removes a table; whoever made the database may.
+/// Drops a table. The database's creator may call it.
 pub static DROP_TABLE: Function = Function {
     name: "dropTable",
     arguments: "database, table",
@@ -72,7 +72,7 @@ pub static LOAD_TABLE: Function = Function {
     ..CANARY
 };
 
-/// Inserts rows and says how many were taken.
+/// Inserts rows and returns how many were accepted.
 pub static TABLE_INSERT: Function = Function {
     name: "tableInsert",
     arguments: "table, rows",
@@ -88,13 +88,13 @@ pub static TABLE_INSERT: Function = Function {
 pub(super) const CANARY_TABLE: &[&Function] =
     &[&EXISTS_TABLE, &DATABASE, &CREATE_PARTITIONED_TABLE, &DROP_TABLE, &LOAD_TABLE, &TABLE_INSERT];
 
-/// Makes the canary's own database and table, with that many partitions. Names become part of the
-/// script: the caller has checked them.
+/// Creates the canary's own database and table, with `partitions` partitions. The names are interpolated into the
+/// script: the caller must have validated them.
 pub fn make_canary_table(database: &str, table: &str, engine: &str, partitions: u32) -> Script {
     let last = partitions.saturating_sub(1);
-    // OLAP is what every version has without being asked for it.
+    // OLAP is the default engine in every version.
     let (chosen, more) = match engine {
-        // Rows of an epoch lie together, in their order.
+        // Stores an epoch's rows together, in order.
         "TSDB" => (", engine=\"TSDB\"", ", sortColumns=`epoch`seq"),
         "PKEY" => (", engine=\"PKEY\"", ", primaryKey=`epoch`seq`part"),
         _ => ("", ""),
@@ -113,8 +113,8 @@ pub fn sample_row(database: &str, table: &str) -> Script {
     Script::new(&LOAD_TABLE, &[], source)
 }
 
-/// Removes the canary's own table, unless it has a row of these epochs. Both are one script: one that the node runs late
-/// sees the rows that were written since.
+/// Drops the canary's own table, unless it has a row of these epochs. Check and drop are one script, so that a script
+/// that the node runs late sees the rows written since.
 pub fn drop_canary_table(database: &str, table: &str, (first, last): (i64, i64)) -> Script {
     let source = format!(
         "grayfin_n = exec count(*) from loadTable(\"{database}\", \"{table}\") where epoch >= {first}l and epoch <= {last}l\n\
@@ -137,15 +137,15 @@ pub fn insert_into(database: &str, table: &str) -> PartialApplication {
     PartialApplication::new(&TABLE_INSERT, &[&LOAD_TABLE], text)
 }
 
-/// Counts the rows of a canary's first partition: a small question that shows whether its table can be read.
+/// Counts the rows of a canary's first partition: a cheap query that shows whether its table is readable.
 pub fn count_first_partition(database: &str, table: &str) -> Script {
     let source =
         format!("exec count(*) from loadTable(\"{database}\", \"{table}\") where part == 0");
     Script::new(&LOAD_TABLE, &[], source)
 }
 
-/// Counts how often each row of an epoch is there: columns `seq` and `n`. Numbers are LONG by their
-/// suffix: the epoch does not fit into an INT.
+/// Counts the copies of each row of an epoch: columns `seq` and `n`. The literals have the LONG suffix, because the
+/// epoch does not fit into an INT.
 pub fn count_canary_rows(database: &str, table: &str, epoch: i64, from: u64, to: u64) -> Script {
     let source = format!(
         "select count(*) as n from loadTable(\"{database}\", \"{table}\") where epoch == {epoch}l and seq >= {from}l and seq < {to}l group by seq"
@@ -153,7 +153,7 @@ pub fn count_canary_rows(database: &str, table: &str, epoch: i64, from: u64, to:
     Script::new(&LOAD_TABLE, &[], source)
 }
 
-/// Without one of these.
+/// The consequence if a cluster function is unavailable.
 const UNKNOWN_CLUSTER: &str = "the cluster's nodes are unknown, and no host goes down";
 
 /// Every node with its state. To be called on the leader alone, never on several controllers at the same
@@ -249,7 +249,7 @@ pub fn recovery_tasks() -> Script {
     Script::new(&GET_RECOVERY_TASK_STATUS, &[], source)
 }
 
-/// Without one of these.
+/// The consequence if a function that lists in-memory objects is unavailable.
 const UNKNOWN_MEMORY: &str = "what lives only in memory is unknown, and no rollout starts";
 
 /// The variables that all sessions share.
@@ -292,7 +292,7 @@ pub static OBJ_BY_NAME: Function = Function {
     ..GROUPED
 };
 
-/// How a persisted stream table is kept. Its `raftGroup` is -1 for one that no Raft group keeps.
+/// A stream table's persistence metadata. `raftGroup` is -1 for a table outside any Raft group.
 pub static GET_PERSISTENCE_META: Function = Function {
     name: "getPersistenceMeta",
     arguments: "table",
@@ -325,7 +325,7 @@ pub static FILTER_STREAMING_STAT: Function = Function { name: "filterStreamingSt
 /// The same for [`GET_STREAM_ENGINE_STAT`].
 pub static FILTER_ENGINE_STAT: Function = Function { name: "filterEngineStat", ..FILTERS };
 
-/// What the two have in common.
+/// Defaults for the two Orca filters.
 const FILTERS: Function = Function {
     arguments: "stat, option=1",
     trial: None,
@@ -337,7 +337,7 @@ const FILTERS: Function = Function {
     ..HELD
 };
 
-/// Plugins that were loaded; versions before it have no way to tell.
+/// The loaded plugins; older versions cannot list them.
 pub static GET_LOADED_PLUGINS: Function = Function {
     name: "getLoadedPlugins",
     may_miss: true,
@@ -347,8 +347,8 @@ pub static GET_LOADED_PLUGINS: Function = Function {
     ..HELD
 };
 
-/// The newest batch jobs. A node tells all that there were since its start, and after months those are too many to
-/// be fetched: [`running_jobs`] has it choose.
+/// The newest batch jobs. A node returns all since its start, which after months are too many to fetch:
+/// [`running_jobs`] filters them on the node.
 pub static GET_RECENT_JOBS: Function = Function {
     name: "getRecentJobs",
     arguments: "top",
@@ -378,7 +378,7 @@ pub static GET_ALL_CHUNKS: Function = Function {
     ..READS
 };
 
-/// Transactions that have not reached the files for good.
+/// Transactions that are not yet flushed to the data files.
 pub static GET_REDO_LOG_GC_STAT: Function = Function {
     name: "getRedoLogGCStat",
     has_fallback: true,
@@ -405,7 +405,7 @@ pub static GET_HA_MVCC_RAFT_GROUPS: Function = Function {
     ..HELD
 };
 
-/// The member that leads a Raft group of stream tables. Only members know it.
+/// The leader of a Raft group of stream tables. Only members know it.
 pub static GET_STREAMING_LEADER: Function =
     Function { name: "getStreamingLeader", needs: "a Raft group of stream tables", ..LED };
 
@@ -417,7 +417,7 @@ pub static GET_HA_MVCC_LEADER: Function = Function {
     ..LED
 };
 
-/// What those about the leaders of Raft groups have in common.
+/// Defaults for the functions that return a Raft group's leader.
 const LED: Function = Function {
     arguments: "groupId",
     trial: None,
@@ -428,7 +428,7 @@ const LED: Function = Function {
     ..HELD
 };
 
-/// What those about Raft groups have in common.
+/// Defaults for the functions that find a stream table's Raft group.
 const GROUPED: Function = Function {
     trial: None,
     needs: "a persisted stream table",
@@ -436,7 +436,7 @@ const GROUPED: Function = Function {
     ..HELD
 };
 
-/// What those that list objects have in common.
+/// Defaults for the functions that list in-memory objects.
 const HELD: Function = Function { on: CallTarget::Workers, without: UNKNOWN_MEMORY, ..READS };
 
 pub(super) const MEMORY: &[&Function] = &[
@@ -464,7 +464,7 @@ pub fn running_jobs() -> Script {
     Script::new(&GET_RECENT_JOBS, &[], source)
 }
 
-/// What `stat` answers, without Orca's rows.
+/// The result of `stat`, without Orca's rows.
 pub fn without_orca(filter: &'static Function, stat: &'static Function) -> Script {
     Script::new(filter, &[stat], format!("{filter}({stat}(), 1)"))
 }
@@ -474,13 +474,13 @@ pub fn count_own_chunks() -> Script {
     Script::new(&GET_ALL_CHUNKS, &[], "exec count(*) from getAllChunks()")
 }
 
-/// The Raft groups of persisted stream tables, in their order. Names become part of the script: the caller
-/// has checked them.
+/// The Raft group of each persisted stream table, in order. The names are interpolated into the script: the caller must
+/// have validated them.
 pub fn groups_of_tables(names: &[&String]) -> Script {
     told_of_tables(names, "raftGroup")
 }
 
-/// The last entry of its Raft group's log that each of these stream tables has.
+/// The last Raft log sequence number of each of these stream tables.
 pub fn numbers_of_tables(names: &[&String]) -> Script {
     told_of_tables(names, "lastLogSeqNum")
 }
@@ -491,10 +491,10 @@ fn told_of_tables(names: &[&String], key: &str) -> Script {
     Script::new(&GET_PERSISTENCE_META, &[&OBJ_BY_NAME], format!("[{}]", all.join(", ")))
 }
 
-/// Without one of these.
+/// The consequence if a node status function is unavailable.
 const UNKNOWN_NODE: &str =
     "a node's version, readiness or leader is unknown, and no host goes down";
-/// Without one of these.
+/// The consequence if a node's directories cannot be queried.
 const UNKNOWN_FOLDERS: &str = "a node's folders are taken from its configuration files";
 
 /// The version that runs.
@@ -556,8 +556,7 @@ pub static IS_NODE_INITIALIZED: Function = Function {
     ..READS
 };
 
-/// The whole running configuration. Guests may ask, but where `enableConfigAccessControl` is on they are told
-/// next to nothing.
+/// The entire running configuration. Guests may call it, but get almost nothing if `enableConfigAccessControl` is on.
 pub static GET_CONFIG: Function = Function {
     name: "getConfig",
     answer: ReturnShape::Dictionary(&[]),
@@ -576,7 +575,7 @@ pub static GET_SETTING: Function = Function {
     ..GET_CONFIG
 };
 
-/// A node's home folder.
+/// A node's home directory.
 pub static GET_HOME_DIR: Function = Function {
     name: "getHomeDir",
     has_fallback: true,
@@ -617,8 +616,8 @@ pub static GET_USER_ACCESS: Function = Function {
     ..READS
 };
 
-/// The days on which a market trades. It answers for the years that its file has holidays of. Asked for a later one,
-/// it takes every weekday for a trading day: so it is asked without dates. 1.30.21 has it as well.
+/// The days on which a market trades, for the years whose holidays are in its file. For a later year it treats every
+/// weekday as a trading day, so it is called without dates. 1.30.21 has it as well.
 pub static GET_MARKET_CALENDAR: Function = Function {
     name: "getMarketCalendar",
     arguments: "market",
@@ -646,11 +645,11 @@ pub(super) const NODE: &[&Function] = &[
     &GET_MARKET_CALENDAR,
 ];
 
-/// Without one of these.
+/// The consequence if data nodes cannot be started.
 const NO_START: &str = "data nodes cannot be started again, and no host goes down";
-/// Without one of these.
+/// The consequence if a cache cannot be flushed.
 const LONG_STOP: &str = "a data node's stop and its next start take longer";
-/// Without one of these.
+/// The consequence if a temporary controller setting cannot be applied.
 const NO_QUIET: &str = "no host goes down: DolphinDB would start its nodes or copy their chunks";
 
 /// Starts data and compute nodes.
@@ -664,13 +663,13 @@ pub static START_DATA_NODE: Function = Function {
     ..CHANGES
 };
 
-/// Writes the cache of the OLAP engine out. It needs `OLAPCacheEngineSize` and `dataSync=1`.
+/// Flushes the OLAP engine's cache. It needs `OLAPCacheEngineSize` and `dataSync=1`.
 pub static FLUSH_OLAP_CACHE: Function = Function { name: "flushOLAPCache", ..FLUSHES };
 
-/// Writes the cache of the TSDB engine out. It needs `TSDBCacheEngineSize`.
+/// Flushes the TSDB engine's cache. It needs `TSDBCacheEngineSize`.
 pub static FLUSH_TSDB_CACHE: Function = Function { name: "flushTSDBCache", ..FLUSHES };
 
-/// Writes the cache of the engine for tables with a primary key out.
+/// Flushes the cache of the primary key engine.
 pub static FLUSH_PKEY_CACHE: Function =
     Function { name: "flushPKEYCache", since: Some([3, 0, 0, 0]), ..FLUSHES };
 
@@ -685,8 +684,8 @@ pub static FLUSH_COMPUTE_NODE_MEM_CACHE: Function = Function {
     ..FLUSHES
 };
 
-/// Writes the log of a Raft group of MVCC tables out. The manual does not say who may, nor whether every member
-/// takes it.
+/// Checkpoints the log of a Raft group of MVCC tables. The manual does not say who may call it, nor whether every
+/// member accepts it.
 pub static CHECKPOINT_HA_MVCC: Function = Function {
     name: "checkpointHaMvcc",
     arguments: "groupId",
@@ -698,7 +697,7 @@ pub static CHECKPOINT_HA_MVCC: Function = Function {
     ..FLUSHES
 };
 
-/// What the three have in common.
+/// Defaults for the flush functions.
 const FLUSHES: Function = Function {
     on: CallTarget::DataNodes,
     right: Privilege::User,
@@ -716,7 +715,7 @@ pub static SUSPEND_RECOVERY: Function = Function {
     ..QUIETS
 };
 
-/// Takes that back.
+/// Reverts `suspendRecovery`.
 pub static RESUME_RECOVERY: Function = Function {
     name: "resumeRecovery",
     changes: Some("lets recovery tasks start again"),
@@ -724,8 +723,8 @@ pub static RESUME_RECOVERY: Function = Function {
     ..QUIETS
 };
 
-/// Sets after how many seconds a controller starts a lost node by itself; 0 is never. It forgets this
-/// when it restarts. The function is younger than the setting: 2.00.9 has only the latter.
+/// Sets after how many seconds a controller automatically restarts a lost node; 0 is never. A controller restart resets
+/// it. The function is newer than the setting: 2.00.9 has only the latter.
 pub static SET_DATANODE_RESTART_INTERVAL: Function = Function {
     name: "setDatanodeRestartInterval",
     may_miss: true,
@@ -736,7 +735,7 @@ pub static SET_DATANODE_RESTART_INTERVAL: Function = Function {
     ..QUIETS
 };
 
-/// After how many seconds a controller starts a lost node by itself, as it is in force there.
+/// The interval in effect, in seconds, after which a controller automatically restarts a lost node.
 pub static GET_DATANODE_RESTART_INTERVAL: Function = Function {
     name: "getDatanodeRestartInterval",
     has_fallback: true,
@@ -747,7 +746,7 @@ pub static GET_DATANODE_RESTART_INTERVAL: Function = Function {
     ..QUIETS
 };
 
-/// What these have in common: every controller keeps them to itself.
+/// Defaults for the temporary settings' functions, which affect only the called controller.
 const QUIETS: Function = Function { on: CallTarget::Controllers, without: NO_QUIET, ..CHANGES };
 
 pub(super) const ORDERS: &[&Function] = &[
@@ -763,28 +762,28 @@ pub(super) const ORDERS: &[&Function] = &[
     &GET_DATANODE_RESTART_INTERVAL,
 ];
 
-/// Notes in the session, by the node's own clock, until when [`in_time`] may begin.
+/// Stores in the session the deadline for [`in_time`] to begin, by the node's own clock.
 pub fn latest(function: &'static Function, from_now: Duration) -> Script {
     let source = format!("grayfinLatest = now() + {}", from_now.as_millis());
     Script::new(function, &[], source)
 }
 
-/// Calls a function unless the moment of [`latest`] has passed.
+/// Calls a function unless the deadline set by [`latest`] has passed.
 pub fn in_time(function: &'static Function, arguments: &str) -> Script {
     let late = "if(now() > grayfinLatest){ throw \"it came too late\" }";
     Script::new(function, &[], format!("{late}\n{function}({arguments})"))
 }
 
-/// Calls a function however late. For tests alone, which break a rule on purpose.
+/// Calls a function without a deadline. Only for tests that break a rule on purpose.
 pub fn whenever(function: &'static Function, arguments: &str) -> Script {
     Script::new(function, &[], format!("{function}({arguments})"))
 }
 
-/// Who a licence of the stand-in for tests was made out to. A cluster with it proves nothing for a real one.
+/// The licensee of the simulated server for tests. A cluster with this licence proves nothing for a real one.
 pub const STAND_IN: &str = "Grayfin's stand-in for tests";
 
-/// What these have in common. Whoever is no administrator is told of some databases only, without a word about the
-/// others.
+/// Defaults for the functions that find the engines in use. A non-administrator sees only some databases; the others
+/// are silently omitted.
 const USES: Function = Function {
     on: CallTarget::Workers,
     account: Account::Operate,
@@ -801,7 +800,7 @@ pub static GET_CLUSTER_DFS_DATABASES: Function = Function {
     ..USES
 };
 
-/// What a database was made with. Where it does not name an engine, that is OLAP.
+/// A database's creation parameters. If they name no engine, it is OLAP.
 pub static SCHEMA: Function = Function {
     name: "schema",
     arguments: "database",
@@ -811,7 +810,7 @@ pub static SCHEMA: Function = Function {
     ..USES
 };
 
-/// A handle of a database that is there, as an argument of [`SCHEMA`].
+/// A handle of an existing database, as an argument of [`SCHEMA`].
 pub static OPEN_DATABASE: Function = Function {
     name: "database",
     arguments: "directory",
@@ -821,8 +820,8 @@ pub static OPEN_DATABASE: Function = Function {
 
 pub(super) const USED: &[&Function] = &[&GET_CLUSTER_DFS_DATABASES, &SCHEMA, &OPEN_DATABASE];
 
-/// The engines of databases, in their order; an empty text is OLAP. Paths become part of the script: the caller has
-/// checked them.
+/// The engine of each database, in order; an empty string is OLAP. The paths are interpolated into the script: the
+/// caller must have validated them.
 pub fn engines_of(databases: &[&str]) -> Script {
     let one = |path: &&str| format!("string(schema(database(\"{path}\"))[\"engineType\"])");
     let all: Vec<String> = databases.iter().map(one).collect();

@@ -1,16 +1,15 @@
 //! The scripts of a chunk scan. They run one after the other in one session.
 //!
-//! The chunk table is built once. What has to look at each of ten million chunks is a handful of plain string
-//! functions: they tell whether all replicas are current, and group the chunks by where they lie. Everything
-//! else works on the groups. Where these are too many to be sent, the nodes' addresses are looked up in them,
-//! and only those are sent that lie at a few addresses; the others are counted by how many that are.
+//! The chunk table is built once. Only a handful of plain string functions touch each of ten million chunks: they
+//! determine whether all replicas are current, and group the chunks by placement. Everything else works on the groups.
+//! If these are too many to send, the nodes' addresses are looked up in them, and only groups with few addresses are
+//! sent; the others are counted by their number of addresses.
 //!
-//! A controller writes replicas as `alias:version:corrupt`, newer ones add `:inResolution:time:volume`; how
-//! many fields there are is learnt from the table itself. Some versions put a volume's number in front of the
-//! alias.
+//! A controller writes replicas as `alias:version:corrupt`, newer ones add `:inResolution:time:volume`; the number of
+//! fields is detected from the table itself. Some versions put a volume's number in front of the alias.
 //!
-//! How `regexReplace` goes from one match to the next is not documented. So no pattern has `^` or can match nothing:
-//! the start of a text is marked with `@`, which no alias has.
+//! How `regexReplace` advances from one match to the next is not documented. So no pattern has `^` or can match the
+//! empty string: the start of a text is marked with `@`, which no alias contains.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +17,10 @@ use grayfin_types::NodeAlias;
 
 use crate::ddb::catalogue::{GET_CLUSTER_CHUNKS_STATUS, Script};
 
-/// Replicas per chunk that are known as "all current" at once; more are told apart one by one.
+/// The most replicas per chunk that one comparison recognizes as all current; more are checked individually.
 const REPLICAS_MAX: usize = 6;
 
-/// Stands where a list of aliases has room left. No alias has this character.
+/// Pads a list of aliases. No alias contains this character.
 const NO_NODE: &str = "?";
 
 fn scan(source: impl Into<String>) -> Script {
@@ -33,9 +32,9 @@ fn scan(source: impl Into<String>) -> Script {
 pub enum ChunkGroups {
     /// All replicas are current.
     Whole,
-    /// Some are not: of so many replicas of each chunk it is told apart, as `c1`, `c2`, ….
+    /// Some replicas are not current. The columns `c1`, `c2`, … flag which ones are.
     Uneven {
-        /// How many.
+        /// The number of flagged replicas per chunk.
         replicas: usize,
     },
 }
@@ -48,7 +47,7 @@ impl ChunkGroups {
         }
     }
 
-    /// How many replicas of each chunk are told apart.
+    /// How many replicas of each chunk have a flag column.
     pub const fn told_apart(self) -> usize {
         match self {
             Self::Whole => 0,
@@ -56,14 +55,14 @@ impl ChunkGroups {
         }
     }
 
-    /// The columns that say which replicas are current, each behind a comma.
+    /// The columns that flag current replicas, each preceded by a comma.
     fn flags(self) -> String {
         (1..=self.told_apart()).map(|at| format!(", c{at}")).collect()
     }
 }
 
-/// Puts the chunk table into a variable of the session, which lives as long as the connection. `volumes` says
-/// that a volume's number in front of an alias can be told from the alias.
+/// Stores the chunk table in a session variable, which lives as long as the connection. Set `volumes` if a volume
+/// number prefix can be distinguished from the alias.
 pub fn fetch_chunks(volumes: bool) -> Script {
     let aside = if volumes { ":[^,]*|P[0-9]+-" } else { ":[^,]*" };
     scan(format!(
@@ -72,20 +71,19 @@ pub fn fetch_chunks(volumes: bool) -> Script {
     ))
 }
 
-/// One text of replicas, to learn its form.
+/// One `replicas` value, to detect its format.
 pub fn sample_replicas() -> Script {
     scan("exec top 1 replicas from grayfin_c where replicas != \"\"")
 }
 
-/// How a replica that is not corrupt is written.
+/// The value of the `corrupt` field for an intact replica, in the sample's format.
 fn sound(sample: &str) -> &'static str {
     let first = sample.split(',').next().unwrap_or_default();
     let corrupt = first.split(':').nth(2).unwrap_or_default();
     if matches!(corrupt, "false" | "true") { "false" } else { "0" }
 }
 
-/// Brings each chunk's replicas into the form `|version:corrupt|version:corrupt;` and notes whether all are
-/// current.
+/// Normalizes each chunk's replicas to `|version:corrupt|version:corrupt;` and records whether all are current.
 pub fn split_replicas(sample: &str) -> Script {
     let first = sample.split(',').next().unwrap_or_default();
     let more = first.split(':').count().saturating_sub(3);
@@ -109,7 +107,7 @@ pub fn split_replicas(sample: &str) -> Script {
     ))
 }
 
-/// Counts chunks whose replicas are all current by where they lie.
+/// Groups the chunks whose replicas are all current by placement, and counts them.
 pub fn group_whole_chunks() -> Script {
     let table = ChunkGroups::Whole.table();
     scan(format!(
@@ -123,19 +121,19 @@ pub fn count_uneven_chunks() -> Script {
     scan("exec count(*) from grayfin_s where whole == 0")
 }
 
-/// Lists them.
+/// Lists the chunks that have a replica that is not current.
 pub fn uneven_chunks(limit: usize) -> Script {
     scan(format!(
         "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where whole == 0"
     ))
 }
 
-/// Says how many commas the longest list of replicas has among them.
+/// The number of commas in the longest replica list among the uneven chunks.
 pub fn widest_uneven_chunk() -> Script {
     scan("exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from grayfin_s where whole == 0")
 }
 
-/// Counts them by where they lie, and by which of the first so many replicas are current.
+/// Groups the uneven chunks by placement and by which of their first `replicas` replicas are current, and counts them.
 pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
     let groups = ChunkGroups::Uneven { replicas };
     let (table, sound) = (groups.table(), sound(sample));
@@ -159,18 +157,17 @@ pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
     scan(lines.join("\n"))
 }
 
-/// Says how many groups there are.
 pub fn count_groups(groups: ChunkGroups) -> Script {
     scan(format!("exec count(*) from {}", groups.table()))
 }
 
-/// Says how many commas the longest list of replicas has in them.
+/// The number of commas in the longest replica list among the groups.
 pub fn widest_group(groups: ChunkGroups) -> Script {
     scan(format!("exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from {}", groups.table()))
 }
 
-/// Notes for each group at how many addresses there is a current replica on one of these nodes, and how many
-/// such replicas there are. Only the first so many replicas are looked at.
+/// Computes for each group how many current replicas are on these nodes, and at how many distinct addresses. Only the
+/// first `replicas` replicas are considered.
 pub fn measure_groups(
     groups: ChunkGroups,
     replicas: usize,
@@ -181,7 +178,7 @@ pub fn measure_groups(
     for (alias, address) in nodes {
         by_address.entry(address).or_default().push(alias.as_str());
     }
-    // Each address has the same number of places in the list: a node's place tells its address.
+    // Each address has the same number of slots in the list, so a node's index identifies its address.
     let room = by_address.values().map(Vec::len).max().unwrap_or(1);
     let mut names = Vec::new();
     for aliases in by_address.values() {
@@ -222,7 +219,7 @@ pub fn measure_groups(
     scan(lines.join("\n"))
 }
 
-/// Counts measured groups, and the chunks in them, by what was measured.
+/// Counts measured groups, and the chunks in them, by state, address count and live replica count.
 pub fn count_measured(groups: ChunkGroups) -> Script {
     scan(format!(
         "select count(*) as places, sum(n) as chunks, first(example) as example from {} \
@@ -231,7 +228,7 @@ pub fn count_measured(groups: ChunkGroups) -> Script {
     ))
 }
 
-/// Lists groups: all, or those that were measured at up to so many addresses.
+/// Lists all groups, or those measured at up to `addresses` addresses.
 pub fn list_groups(groups: ChunkGroups, addresses: Option<u32>) -> Script {
     let which = addresses.map(|most| format!(" where addresses <= {most}")).unwrap_or_default();
     let (table, flags) = (groups.table(), groups.flags());
@@ -241,14 +238,14 @@ pub fn list_groups(groups: ChunkGroups, addresses: Option<u32>) -> Script {
 /// Selects the chunks that may be under-replicated.
 #[derive(Debug, Clone)]
 pub struct ReplicaFilter {
-    /// How many each should have.
+    /// The replication factor.
     pub factor: u32,
     /// The data nodes that are down: replicas there do not count.
     pub down: Vec<NodeAlias>,
 }
 
 impl ReplicaFilter {
-    /// Also finds some that have enough: each one's replicas tell.
+    /// Also matches some chunks with enough replicas; each chunk's replica list decides.
     fn condition(&self) -> String {
         let mut doubtful = "whole == 0".to_owned();
         if !self.down.is_empty() {
@@ -261,7 +258,7 @@ impl ReplicaFilter {
     }
 }
 
-/// The replicas of a chunk whose number alone does not tell how many count; empty for all others.
+/// The expression for a chunk's replica list where the count alone is inconclusive; empty for all other chunks.
 fn doubtful(short: Option<&ReplicaFilter>) -> &'static str {
     if short.is_some_and(|short| !short.down.is_empty()) {
         "iif(state != \"COMPLETE\", \"\", replicas)"
@@ -285,7 +282,7 @@ pub fn incomplete_chunks(limit: usize, short: Option<&ReplicaFilter>) -> Script 
     unsettled(limit, short, &format!("state != \"RECOVERING\" and {other}"))
 }
 
-/// Lists chunks that may have too few replicas.
+/// Lists chunks that may be under-replicated.
 pub fn short_chunks(limit: usize, short: &ReplicaFilter) -> Script {
     unsettled(limit, Some(short), &format!("state != \"RECOVERING\" and {}", short.condition()))
 }
@@ -303,7 +300,7 @@ fn unsettled(limit: usize, short: Option<&ReplicaFilter>, condition: &str) -> Sc
     ))
 }
 
-/// Counts chunks that may have too few replicas, and those of them that are complete.
+/// Counts chunks that may be under-replicated, and those of them that are complete.
 pub fn count_short_chunks(short: &ReplicaFilter) -> Script {
     scan(format!(
         "select count(*) as chunks, sum(iif(state == \"COMPLETE\", 1, 0)) as complete from grayfin_s \
@@ -312,7 +309,7 @@ pub fn count_short_chunks(short: &ReplicaFilter) -> Script {
     ))
 }
 
-/// Puts all of them into a table of the session, sorted by their ids.
+/// Stores the possibly under-replicated chunks in a session table, sorted by id.
 pub fn sort_short_chunks(short: &ReplicaFilter) -> Script {
     scan(format!(
         "grayfin_l = select string(chunkId) as id, file, version, replicaCount, \
@@ -324,12 +321,12 @@ pub fn sort_short_chunks(short: &ReplicaFilter) -> Script {
     ))
 }
 
-/// Says how many are in that table.
+/// Counts the rows of the sorted table.
 pub fn count_sorted_chunks() -> Script {
     scan("exec count(*) from grayfin_l")
 }
 
-/// Tells a part of that table.
+/// Returns one page of the sorted table.
 pub fn sorted_chunks(rows: &std::ops::Range<usize>) -> Script {
     scan(format!(
         "select top {}:{} id, version, replicaCount, complete, told from grayfin_l",
@@ -337,17 +334,17 @@ pub fn sorted_chunks(rows: &std::ops::Range<usize>) -> Script {
     ))
 }
 
-/// Tells the paths of some chunks of that table.
+/// Returns the paths of the given chunks of the sorted table.
 pub fn paths_of_chunks(ids: &[String]) -> Script {
     scan(format!("select id, file from grayfin_l where id in [\"{}\"]", ids.join("\", \"")))
 }
 
-/// Says how many chunks the scan began with.
+/// Counts the chunks that the scan began with.
 pub fn count_scanned_chunks() -> Script {
     scan("exec count(*) from grayfin_s")
 }
 
-/// Lists some chunks as the controller wrote them: of those that the scan takes for whole, or of the others.
+/// Lists some chunks as the controller wrote them: either those that the scan considers fully current, or the others.
 pub fn sample_chunks(limit: usize, whole: bool) -> Script {
     let whole = u8::from(whole);
     scan(format!(
@@ -355,7 +352,7 @@ pub fn sample_chunks(limit: usize, whole: bool) -> Script {
     ))
 }
 
-/// Begins the plain scan: keeps the chunk table as it is, and says how many rows it has.
+/// Starts the plain scan: stores the chunk table unchanged, and returns its row count.
 pub fn fetch_plain_chunks() -> Script {
     scan(
         "grayfin_p = select chunkId, file, version, state, replicaCount, replicas from getClusterChunksStatus()\n\
@@ -363,7 +360,7 @@ pub fn fetch_plain_chunks() -> Script {
     )
 }
 
-/// Tells a part of that table.
+/// Returns one page of the plain scan's table.
 pub fn plain_chunks(rows: &std::ops::Range<usize>) -> Script {
     scan(format!(
         "select top {}:{} chunkId, file, version, state, replicaCount, replicas from grayfin_p",

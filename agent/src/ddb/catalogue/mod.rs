@@ -1,14 +1,12 @@
-//! Everything that Grayfin asks DolphinDB, in one place.
+//! The catalogue of every call that Grayfin makes to DolphinDB.
 //!
-//! A [`Function`] says what a call is named, where and by whom it may be called, since which version,
-//! what it answers, and what a rollout needs it for. A [`Script`] is a text that runs on a node, a
-//! [`PartialApplication`] a function whose first arguments are in its text; both name the functions in them.
-//! Connections take nothing else, and only this folder can make them: a call that is not listed does
-//! not compile. The table of account rights in `docs/operate/security.md` is checked against the list,
-//! and so are the answers of the stand-in.
+//! A [`Function`] has a call's name, where and by whom it may be called, since which version, what it returns, and what
+//! a rollout needs it for. A [`Script`] is source text that runs on a node, a [`PartialApplication`] a function whose
+//! first arguments are in its text; both list the functions in them. Connections accept nothing else, and only this
+//! module can construct them: an unlisted call does not compile. The table of account rights in
+//! `docs/operate/security.md` is checked against the list, and so are the simulated server's responses.
 //!
-//! What is said here follows the vendor's manual. Where that is silent, `since` is none and the right
-//! is the wider one.
+//! The entries follow the vendor's manual. Where that is silent, `since` is `None` and the wider privilege is assumed.
 
 mod calls;
 mod chunk_scan;
@@ -62,7 +60,7 @@ pub enum CallTarget {
 }
 
 impl CallTarget {
-    /// Tells whether a node of this role has the function. Who leads is for the caller to know.
+    /// Whether a node of this role has the function. The caller must check leadership itself.
     pub const fn has(self, role: NodeRole) -> bool {
         match self {
             Self::Every => true,
@@ -80,9 +78,9 @@ impl CallTarget {
 pub enum Privilege {
     /// Anybody, without a login too, even where `enableClientAuth` is on.
     Guest,
-    /// Whoever has logged in; where `enableClientAuth` is off, guests as well.
+    /// Any logged-in user; guests as well, if `enableClientAuth` is off.
     User,
-    /// Whoever was granted this, and administrators.
+    /// Users granted this privilege, and administrators.
     Granted(&'static str),
     /// Administrators only.
     Administrator,
@@ -92,33 +90,33 @@ pub enum Privilege {
 #[derive(Debug)]
 pub struct Function {
     pub name: &'static str,
-    /// Its arguments as Grayfin gives them, in words.
+    /// A description of the arguments that Grayfin passes.
     pub arguments: &'static str,
-    /// Arguments with which it can be tried at any time without changing anything. None if there are no
-    /// such arguments, or if the whole answer could be too large.
+    /// Arguments for a test call that is safe at any time and changes nothing. `None` if there are none, or if the
+    /// response could be too large.
     pub trial: Option<fn() -> Vec<Value>>,
-    /// What must exist before it can be asked at all; empty if nothing must.
+    /// What must exist before it can be called; empty for nothing.
     pub needs: &'static str,
     /// Where it can be called.
     pub on: CallTarget,
     /// The account that Grayfin calls it with.
     pub account: Account,
-    /// The right that this account needs.
+    /// The privilege that this account needs.
     pub right: Privilege,
     /// The first version that has it; none if all versions that we upgrade have it.
     pub since: Option<[u16; 4]>,
     pub answer: ReturnShape,
     /// What it changes; none where it only reads.
     pub changes: Option<&'static str>,
-    /// Some versions do not have it, whatever `since` says. Grayfin does something else there.
+    /// Some versions lack it regardless of `since`. Grayfin uses an alternative there.
     pub may_miss: bool,
-    /// A rollout does without it if its answer is unreadable: there is a fallback, or it is only a convenience.
+    /// A rollout can proceed if its response is unreadable: there is a fallback, or it is only a convenience.
     pub has_fallback: bool,
     /// What a rollout needs it for.
     pub purpose: &'static str,
-    /// What follows if the right is missing, or if the version does not have it.
+    /// The consequence if the privilege is missing, or if the version lacks the function.
     pub without: &'static str,
-    /// Only this folder can fill this in, so nobody else can make a `Function`.
+    /// Private, so that only this module can construct a `Function`.
     _listed: Listed,
 }
 
@@ -127,7 +125,7 @@ pub struct Function {
 struct Listed;
 
 impl Function {
-    /// Tells whether a version has it.
+    /// Whether this DolphinDB version has the function.
     pub fn exists_in(&self, version: &DdbVersion) -> bool {
         let [a, b, c] = version.release();
         self.since.is_none_or(|since| [a, b, c, version.patch()] >= since)
@@ -146,7 +144,7 @@ impl fmt::Display for Function {
     }
 }
 
-/// What a function that reads has in common with the others, for the lists below.
+/// Defaults for read-only functions.
 const READS: Function = Function {
     name: "",
     arguments: "",
@@ -165,7 +163,7 @@ const READS: Function = Function {
     _listed: Listed,
 };
 
-/// The same for one that changes something.
+/// Defaults for functions that change something.
 const CHANGES: Function =
     Function { trial: None, account: Account::Operate, right: Privilege::Administrator, ..READS };
 
@@ -174,7 +172,7 @@ pub fn find(name: &str, arguments: &str) -> Option<&'static Function> {
     functions().find(|function| function.name == name && function.arguments == arguments)
 }
 
-/// Every function that Grayfin calls, by itself or in a script.
+/// Every function that Grayfin calls, directly or in a script.
 pub fn functions() -> impl Iterator<Item = &'static Function> {
     [NODE, CLUSTER, MEMORY, USED, ORDERS, CANARY_TABLE].into_iter().flatten().copied()
 }
@@ -182,15 +180,15 @@ pub fn functions() -> impl Iterator<Item = &'static Function> {
 /// The return type that is expected of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReturnShape {
-    /// Nothing that is read.
+    /// The result is ignored.
     Nothing,
     /// One value.
     One(Shape),
-    /// A vector of texts.
+    /// A vector of strings.
     Texts,
     /// A vector of dates.
     Dates,
-    /// One text or several; null where there is none.
+    /// One string or several; null if unset.
     Setting,
     /// A table with these columns, and perhaps others.
     Table(&'static [Column]),
@@ -201,13 +199,13 @@ pub enum ReturnShape {
     Tables(&'static str, &'static [Column]),
 }
 
-/// What the values of a column or a key are. Versions differ in the exact types, and the manual often
-/// does not name them: whatever can be read as that will do.
+/// The logical type of a column's or key's values. Versions differ in the exact types, and the manual often does not
+/// name them, so any compatible type is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// STRING, SYMBOL; also UUID.
     Text,
-    /// A whole number.
+    /// An integer.
     Whole,
     /// Any number.
     Number,
@@ -220,9 +218,8 @@ pub enum Shape {
 /// A column of a table, or a key of a dictionary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Column {
-    /// Its name, whatever the case.
+    /// Its name, matched case-insensitively.
     pub name: &'static str,
-    /// Its values.
     pub shape: Shape,
     /// Some versions do not have it.
     pub may_miss: bool,
@@ -239,7 +236,7 @@ const fn maybe(name: &'static str, shape: Shape) -> Column {
 }
 
 impl Shape {
-    /// Tells whether values of this type can be read so. Columns without any value may have any type.
+    /// Whether values of this type are compatible with the shape. Empty columns may have any type.
     fn fits(self, found: &Elements) -> bool {
         if found.count == 0 {
             return true;
@@ -276,7 +273,7 @@ impl fmt::Display for Shape {
 }
 
 impl fmt::Display for ReturnShape {
-    /// In a person's words: `a table with jobId, endTime`.
+    /// For example `a table with jobId, endTime`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |columns: &[Column]| {
             let needed = columns.iter().filter(|column| !column.may_miss);
@@ -298,12 +295,12 @@ impl fmt::Display for ReturnShape {
 }
 
 impl ReturnShape {
-    /// Says what a value lacks to be this answer.
+    /// Validates a value against this return type. The error names what is missing.
     pub fn check(&self, value: &Value) -> Result<(), String> {
         self.check_form(&ResponseSchema::of(value))
     }
 
-    /// The same for the form of a value alone.
+    /// Validates a value's schema alone.
     pub fn check_form(&self, form: &ResponseSchema) -> Result<(), String> {
         match self {
             Self::Nothing => Ok(()),
@@ -387,7 +384,7 @@ fn check_table(found: &[SchemaField], columns: &[Column]) -> Result<(), String> 
     Ok(())
 }
 
-/// Names that are told of a table or a dictionary.
+/// The maximum number of column names or keys that are displayed.
 const NAMES_MAX: usize = 12;
 
 /// The structure of a response, without its values.
@@ -411,9 +408,8 @@ pub enum ResponseSchema {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elements {
     pub kind: DataType,
-    /// How many.
     pub count: usize,
-    /// For one value: it is null, or an empty text.
+    /// For a scalar: it is null or an empty string.
     #[serde(default)]
     pub null: bool,
 }
@@ -421,7 +417,7 @@ pub struct Elements {
 /// A table column or dictionary key of a [`ResponseSchema`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaField {
-    /// Its name.
+    /// The column name or key.
     pub column: String,
     pub holds: ResponseSchema,
 }
@@ -433,7 +429,6 @@ impl Elements {
 }
 
 impl ResponseSchema {
-    /// Reads the form of a value.
     pub fn of(value: &Value) -> Self {
         match value {
             Value::Nothing => Self::Nothing,
@@ -464,12 +459,12 @@ impl ResponseSchema {
         values.value(at).map_or_else(plain, Self::of)
     }
 
-    /// Tells whether there is nothing in it.
+    /// Whether the response is absent or a null scalar.
     pub const fn is_null(&self) -> bool {
         matches!(self, Self::Nothing | Self::Scalar(Elements { null: true, .. }))
     }
 
-    /// Finds a column or a key: exactly, or else whatever the case, for versions differ in it.
+    /// Finds a column or a key: exactly, or else case-insensitively, because versions differ in case.
     pub fn find<'a>(entries: &'a [SchemaField], name: &str) -> Option<&'a Self> {
         let exact = entries.iter().find(|entry| entry.column == name);
         let alike = || entries.iter().find(|entry| entry.column.eq_ignore_ascii_case(name));
@@ -478,7 +473,7 @@ impl ResponseSchema {
 }
 
 impl fmt::Display for ResponseSchema {
-    /// In a person's words: `a table with jobId, endTime`.
+    /// For example `a table with jobId, endTime`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |entries: &[SchemaField]| {
             let first = entries.iter().take(NAMES_MAX).map(|entry| entry.column.as_str());
@@ -505,7 +500,7 @@ impl fmt::Display for ResponseSchema {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {
     source: String,
-    /// The one that the script is for comes first.
+    /// The script's main function comes first.
     calls: Vec<&'static str>,
     /// The account to run it with.
     pub account: Account,
@@ -520,13 +515,12 @@ pub struct PartialApplication {
     calls: Vec<&'static str>,
 }
 
-/// The names of the functions in a text.
 fn names(function: &'static Function, more: &[&'static Function]) -> Vec<&'static str> {
     std::iter::once(&function).chain(more).map(|function| function.name).collect()
 }
 
 impl Script {
-    /// Only the catalogue makes scripts.
+    /// Private: only the catalogue constructs scripts.
     fn new(
         function: &'static Function,
         more: &[&'static Function],
@@ -536,7 +530,6 @@ impl Script {
         Self { source: source.into(), calls, account: function.account }
     }
 
-    /// The text.
     pub fn source(&self) -> &str {
         &self.source
     }
@@ -548,12 +541,12 @@ impl Script {
 }
 
 impl PartialApplication {
-    /// Only the catalogue makes them.
+    /// Private: only the catalogue constructs partial applications.
     fn new(function: &'static Function, more: &[&'static Function], text: String) -> Self {
         Self { function, text, calls: names(function, more) }
     }
 
-    /// The text in the place of the function's name.
+    /// The text that is sent in place of the function's name.
     pub fn text(&self) -> &str {
         &self.text
     }

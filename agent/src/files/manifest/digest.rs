@@ -1,5 +1,4 @@
-//! Digests of files, computed while they are read: SHA-256 for manifests, and a quicker one that tells whether a
-//! file still has what it had.
+//! Streaming file digests: SHA-256 for manifests, and the faster BLAKE3 to check whether a file is unchanged.
 
 use std::{collections::BTreeMap, fs::File, path::Path};
 
@@ -8,9 +7,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::files::{Disk, Error, IoControl};
 
-/// Bytes per read: large enough that system calls do not matter, small enough to stay in cache. Less
-/// than the 128 KiB from which glibc asks the kernel for memory of its own: having done so once, it
-/// keeps twice as much in each thread's arena for ever, some 15 MiB in an idle host agent.
+/// Bytes per read: large enough that system calls do not matter, small enough to stay in cache. Below glibc's mmap
+/// threshold of 128 KiB: after one such allocation glibc retains twice as much in each thread's arena forever, some 15
+/// MiB in an idle host agent.
 pub(crate) const BLOCK: usize = 64 << 10;
 
 /// A running SHA-256.
@@ -18,7 +17,6 @@ pub(crate) const BLOCK: usize = 64 << 10;
 pub struct Hasher(Sha256);
 
 impl Hasher {
-    /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -52,7 +50,6 @@ pub struct Digests {
 }
 
 impl Digests {
-    /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         self.sha256.update(bytes);
         self.quick.update(bytes);
@@ -76,7 +73,7 @@ pub fn hash_file(
     hash_open(disk, (&file, path), &mut vec![0; BLOCK], control)
 }
 
-/// The same with the quicker digest.
+/// Hashes a regular file with BLAKE3, without following a link at its name. Returns digest and length.
 pub fn quick_hash_file(
     disk: &dyn Disk,
     path: &Path,
@@ -86,7 +83,7 @@ pub fn quick_hash_file(
     quick_open(disk, (&file, path), &mut vec![0; BLOCK], control)
 }
 
-/// The SHA-256 of an open file.
+/// Returns the SHA-256 and length of an open file.
 pub(super) fn hash_open(
     disk: &dyn Disk,
     file: (&File, &Path),
@@ -98,7 +95,7 @@ pub(super) fn hash_open(
     Ok((hasher.finish(), length))
 }
 
-/// The same with the quicker digest.
+/// Returns the BLAKE3 and length of an open file.
 pub(crate) fn quick_open(
     disk: &dyn Disk,
     file: (&File, &Path),

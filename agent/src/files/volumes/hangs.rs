@@ -1,4 +1,4 @@
-//! Volumes that do not answer. One on another machine may not for hours, and whoever asks it anything hangs as long.
+//! Hung volumes. A network volume may not respond for hours, and any access blocks for as long.
 
 use std::{
     path::Path,
@@ -10,7 +10,7 @@ use super::{DiskSpace, volume_root};
 use crate::threads::blocks;
 use parking_lot::{Condvar, Mutex};
 
-/// Does something on a thread of its own. None if that takes too long: it is not waited for any more.
+/// Runs `work` on its own thread. Returns `None` on timeout, and abandons the thread.
 pub(super) fn with_timeout<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
@@ -35,11 +35,11 @@ impl Drop for InFlightGuard {
     }
 }
 
-/// Work that has not returned after so long hangs, as far as others are concerned. Until then they wait for their turn.
+/// Work that has not returned after this long counts as hung. Until then other callers wait for it.
 const HANGS: Duration = Duration::from_secs(1);
 
 impl HangGuard {
-    /// The same as [`with_timeout`]. None at once while something that was begun earlier hangs.
+    /// Like [`with_timeout`], but returns `None` immediately while earlier work hangs.
     pub(crate) fn with_timeout<T: Send + 'static>(
         &self,
         limit: Duration,
@@ -63,7 +63,7 @@ impl HangGuard {
     }
 }
 
-/// Tells whether the volume of a path answers in time, whatever it says.
+/// Whether the volume of a path responds in time, even with an error.
 pub fn is_responsive(path: &Path, limit: Duration) -> bool {
     let path = path.to_owned();
     with_timeout(limit, move || drop(DiskSpace::of(&volume_root(&path)))).is_some()

@@ -1,4 +1,4 @@
-//! Files of a work folder for tests.
+//! Test fixtures for a work directory.
 
 use super::ConfigPaths;
 
@@ -7,7 +7,7 @@ pub(crate) const NODES: &str = "localSite,mode\n10.0.0.1:8920:c1,controller\n\
     10.0.0.2:8920:c2,controller\n10.0.0.1:8921:a1,agent\n\n10.0.0.1:8922:n1,datanode\n\
     10.0.0.2:8922:n2,computenode,cg1\n";
 
-/// Writes files below `config`.
+/// Writes files into `config` of a temporary directory.
 pub(crate) fn written(files: &[(&str, &str)]) -> (tempfile::TempDir, ConfigPaths) {
     let dir = tempfile::tempdir().unwrap();
     let places = ConfigPaths::below(dir.path());

@@ -1,11 +1,10 @@
 //! The baseline: the chunks that were under-replicated before a rollout (S7).
 //!
 //! Old chunks keep the replicas that they had when the replication factor was raised, and a site can have millions of
-//! them. So the list stays on the disk of a host agent, as a file of ids and counts in the order of the ids. The
-//! controller sorts its chunks in the same way: both are read once, side by side, and neither is ever in memory as a
-//! whole.
+//! them. So the baseline stays on a host agent's disk, as a file of ids and counts sorted by id. The controller sorts
+//! its chunks the same way: both are streamed once, in a merge join, and neither is ever fully in memory.
 //!
-//! A list is made once for a rollout, before its first host, and never changed. Its digest names it.
+//! A baseline is created once per rollout, before its first host, and is immutable. Its digest identifies it.
 
 use std::{
     fs::{self, File},
@@ -34,9 +33,9 @@ use crate::{
     },
 };
 
-/// Chunks that are asked for at once.
+/// Chunks per query.
 const PAGE: usize = 100_000;
-/// Chunks that are named, of those that have fewer replicas than they need.
+/// Maximum number of degraded chunks reported as examples.
 const NAMED_MAX: usize = 10;
 /// Bytes of an entry: the id, and the number of replicas.
 const ENTRY: usize = 17;
@@ -59,7 +58,7 @@ impl BaselineEntry {
 /// A page of entries from the controller, or their end.
 enum BaselinePage {
     Entries(Vec<BaselineEntry>),
-    /// That was all. Without it the scan was broken off.
+    /// All entries were sent. Without this marker the scan was aborted.
     End,
 }
 
@@ -79,7 +78,7 @@ struct BaselineResult {
     examples: Vec<DegradedChunk>,
 }
 
-/// Compares the chunks with a list, or makes it. Counts them exactly in passing.
+/// Compares the chunks with the baseline, or creates it. Also counts them exactly.
 pub(super) async fn compare(
     session: &mut ScanSession<'_>,
     replicas: &Replicas<'_>,
@@ -112,7 +111,7 @@ pub(super) async fn compare(
             break;
         }
     }
-    // Where it has ended early, it says why.
+    // If the worker has exited early, its result has the reason.
     send.send(BaselinePage::End).await.ok();
     let outcome = work.await.map_err(|error| error.to_string())??;
     let examples = named(session, &outcome.examples).await?;
@@ -120,7 +119,7 @@ pub(super) async fn compare(
     Ok(BaselineComparison { rollout, list: outcome.list, fewer: outcome.fewer, examples })
 }
 
-/// The same for the plain scan, which has all entries in memory. `paths` are those of some of the chunks.
+/// Like `compare`, for the plain scan, which has all entries in memory. `paths` covers only some of the chunks.
 pub(super) async fn compare_entries(
     mut entries: Vec<BaselineEntry>,
     paths: &[(String, String)],
@@ -142,7 +141,7 @@ pub(super) async fn compare_entries(
     Ok(BaselineComparison { rollout: wanted.rollout.clone(), list, fewer, examples })
 }
 
-/// Returns where the list is, or is to be made.
+/// Returns the baseline's path. Fails if the request names a digest and the file is missing.
 fn existing_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, String> {
     let path = path(folder, &wanted.rollout);
     if wanted.digest.is_some() && !path.is_file() {
@@ -151,7 +150,6 @@ fn existing_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, Str
     Ok(path)
 }
 
-/// Asks for the paths of chunks.
 async fn named(
     session: &mut ScanSession<'_>,
     fewer: &[DegradedChunk],
@@ -185,12 +183,12 @@ fn path(folder: &Path, rollout: &RolloutId) -> PathBuf {
     folder.join(format!("{rollout}.chunks"))
 }
 
-/// The first line of a list: it says what the file is, and for which rollout.
+/// The first line of a baseline file: names its format and its rollout.
 fn head(rollout: &RolloutId) -> String {
     format!("grayfin: chunks with too few replicas before rollout {rollout}, form 1\n")
 }
 
-/// Compares what comes with the list, or makes a list of it. Blocks.
+/// Compares the incoming pages with the baseline, or creates it from them. Blocks.
 fn run(
     path: &Path,
     wanted: &BaselineRequest,
@@ -207,7 +205,7 @@ fn run(
         Ok(_) => Err(format!("`{}` is not the list that was made then", path.display())),
         Err(BaselineError::Damaged) => {
             if wanted.digest.is_none() {
-                // Nothing depends on it yet: the next scan makes another one.
+                // Nothing depends on it yet: the next scan creates a new one.
                 drop(fs::remove_file(path));
             }
             Err(format!("`{}` is damaged", path.display()))
@@ -220,7 +218,7 @@ fn broken_off() -> String {
     "the scan was broken off".to_owned()
 }
 
-/// Takes what comes, in its order; none at the end.
+/// Receives the next page and checks its sort order; `None` at the end.
 fn next(
     parts: &mut mpsc::Receiver<BaselinePage>,
     last: &mut Option<u128>,
@@ -247,7 +245,7 @@ fn make(
     let folder = path.parent().unwrap_or(path);
     create_dirs_durably(&RealDisk, folder, 0o700).map_err(|error| error_chain(&error))?;
     let fresh = temporary_name(path);
-    // An attempt that ended has left it behind.
+    // An interrupted attempt may have left it behind.
     drop(fs::remove_file(&fresh));
     let failed = |error: io::Error| format!("write `{}`: {error}", fresh.display());
     let written = write(&fresh, rollout, &mut parts, &failed);
@@ -259,7 +257,7 @@ fn make(
         }
     };
     rename_durably(&RealDisk, &fresh, path).map_err(|error| error_chain(&error))?;
-    // Only one rollout of a cluster runs: those of others are of no use.
+    // A cluster has one rollout at a time, so other baselines are obsolete.
     for other in fs::read_dir(folder).into_iter().flatten().flatten() {
         if other.path() != path {
             drop(fs::remove_file(other.path()));
@@ -331,7 +329,7 @@ impl BaselineReader {
         Ok(reader)
     }
 
-    /// Reads as much as there is.
+    /// Reads until the buffer is full or the file ends. Returns the byte count.
     fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, BaselineError> {
         let mut have = 0;
         while let Some(rest) = buffer.get_mut(have..).filter(|rest| !rest.is_empty()) {
@@ -365,8 +363,8 @@ impl BaselineReader {
     }
 }
 
-/// Reads the list beside what comes. A chunk of the list needs as many replicas as it had, any other one as many as
-/// the factor says. One that does not come has enough, or is gone.
+/// Merge-joins the baseline with the incoming pages. A chunk in the baseline needs as many replicas as it had; any
+/// other needs the replication factor. A chunk that is not in the pages has enough, or is gone.
 fn beside(
     path: &Path,
     rollout: &RolloutId,

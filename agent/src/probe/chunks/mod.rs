@@ -1,16 +1,16 @@
-//! Where the cluster's chunks lie: counted on the server, rationed, bounded.
+//! The chunk scan: replica placement, counted on the server, rate-limited and bounded.
 //!
-//! The leading controller builds its whole chunk table for a scan (10 million chunks are
-//! gigabytes), so a scan runs only there, on a connection of its own that is closed afterwards, one
-//! at a time, and not sooner again than twenty times what the last one took, or ten minutes.
+//! The leading controller builds its entire chunk table for a scan (10 million chunks are gigabytes). So scans run only
+//! there, one at a time, on a dedicated connection that is closed afterwards. The cooldown after a scan is twenty times
+//! its duration, at most ten minutes.
 //!
-//! Chunks are counted on the server by where they lie. In a large cluster there are too many such places to be
-//! sent several times a minute: then those come that a few hosts could take away, and of the others how widely
-//! they are spread ([`grayfin_types::cluster`]).
+//! The server groups chunks by placement. A large cluster has too many placements to send several times a minute: then
+//! only those that a few hosts could take offline are listed, and the others are summarized by their spread
+//! ([`grayfin_types::cluster`]).
 //!
-//! Where very many have fewer replicas than they should, the list of them from before a rollout stays on this host.
+//! If very many chunks are under-replicated, their baseline from before a rollout stays on this host.
 //!
-//! Each such scan is compared with a sample that is parsed here. If they differ, or the server refuses a script, the
+//! Each scan is checked against a sample that is parsed here. If they differ, or the server refuses a script, the
 //! [`plain`] scan fetches all rows instead.
 
 mod baseline;
@@ -45,18 +45,18 @@ use crate::ddb::{
     pool::{Pool, PooledConnection},
 };
 
-/// After a scan that took a second the next one waits twenty.
+/// The cooldown after a scan, as a multiple of its duration.
 const RATION: u32 = 20;
-/// And none waits longer: after each host a rollout needs a new one.
+/// Maximum cooldown: a rollout needs a new scan after each host.
 const REST_MAX: Duration = Duration::from_secs(600);
 
-/// Scans of one cluster, seen from this host agent.
+/// Runs and caches this host agent's chunk scans of one cluster.
 #[derive(Debug)]
 pub(crate) struct Scanner {
     last: Mutex<LastScan>,
-    /// Taken while a scan runs.
+    /// Held while a scan runs.
     turn: Arc<Semaphore>,
-    /// How many scans have ended.
+    /// The number of finished scans.
     ended: watch::Sender<u64>,
 }
 
@@ -89,7 +89,7 @@ impl LastScan {
     }
 }
 
-/// What a scan needs to know.
+/// The parameters of a scan.
 #[derive(Debug, Clone)]
 pub(super) struct ScanInput {
     /// The leading controller.
@@ -100,13 +100,13 @@ pub(super) struct ScanInput {
     pub(crate) nodes: Vec<NodeSpec>,
     /// The data nodes that are up, with their addresses.
     pub(super) up: Vec<(NodeAlias, String)>,
-    /// The list that the chunks are to be compared with, if any.
+    /// The baseline to compare the chunks with, if any.
     pub(super) list: Option<BaselineRequest>,
-    /// Where such lists are.
+    /// The directory of the baselines.
     pub(super) lists: PathBuf,
-    /// Why the leader must be spared, if so.
+    /// Why the scan must be skipped to protect the leader, if so.
     pub(super) spare: Option<String>,
-    /// The limit of each single call.
+    /// The timeout of each call.
     pub(crate) deadline: Duration,
 }
 
@@ -120,7 +120,7 @@ impl Scanner {
         self.last_scan().answer()
     }
 
-    /// Takes the turn for a scan; none if one runs, or if the ration does not allow one yet.
+    /// Acquires the permit for a scan; `None` if one is running or the cooldown is not over.
     pub(crate) fn begin(&self) -> Option<OwnedSemaphorePermit> {
         let permit = Arc::clone(&self.turn).try_acquire_owned().ok()?;
         let last = self.last_scan();
@@ -129,8 +129,8 @@ impl Scanner {
         (!early).then_some(permit)
     }
 
-    /// Scans. To be run to its end whoever still waits for it: a scan that is broken off has cost
-    /// the controller as much as one that ended, and would be begun again at once.
+    /// Runs a scan. Must not be cancelled, even if nobody waits for it: an aborted scan costs the controller as much as
+    /// a finished one, and would be restarted immediately.
     pub(super) async fn run(&self, turn: OwnedSemaphorePermit, pool: &Pool, wanted: &ScanInput) {
         let began = Instant::now();
         let facts = match &wanted.spare {
@@ -145,7 +145,7 @@ impl Scanner {
             last.took = began.elapsed();
             last.ended = Some(Instant::now());
             let scan_ms = millis(last.took);
-            // 0 would say that it has no number.
+            // 0 means that a scan has no id.
             let scan = uuid::Uuid::new_v4().as_u64_pair().0 | 1;
             last.facts = Some(facts.map(|facts| ChunkFacts { scan_ms, scan, ..facts }));
         }
@@ -153,28 +153,25 @@ impl Scanner {
         self.ended.send_modify(|count| *count += 1);
     }
 
-    /// Waits, at most this long, until the scan that runs has ended; tells whether one has.
+    /// Waits up to `limit` for the running scan. Returns whether one finished.
     pub(super) async fn wait(&self, limit: Duration) -> bool {
         let mut ended = self.ended.subscribe();
-        // The sender lives in `self`; too late means that the last scan is told with its age.
+        // The sender lives in `self`. After a timeout the last scan is reported with its age.
         self.turn.available_permits() == 0
             && tokio::time::timeout(limit, ended.changed()).await.is_ok()
     }
 }
 
-/// Takes an answer for a table.
 fn table(value: &Value) -> Result<&Table, String> {
     value.table().ok_or_else(|| "the chunk scan answered no table".to_owned())
 }
 
-/// Reads a whole number of a row.
 fn number<T: TryFrom<i64>>(table: &Table, column: &str, at: usize) -> Result<T, String> {
     let value = table.column(column).and_then(|column| column.integer(at));
     let value = value.and_then(|number| T::try_from(number).ok());
     value.ok_or_else(|| format!("row {at} of the chunk scan has no good `{column}`"))
 }
 
-/// Reads a text of a row.
 fn text(table: &Table, column: &str, at: usize) -> Result<String, String> {
     let value = table.column(column).and_then(|column| column.word(at));
     value
@@ -184,7 +181,7 @@ fn text(table: &Table, column: &str, at: usize) -> Result<String, String> {
 
 type PlacementKey = (Vec<NodeAlias>, Vec<NodeAlias>, String, u32);
 
-/// Adds placements up.
+/// Accumulates chunk counts by placement.
 struct Placements<'a> {
     nodes: &'a [NodeSpec],
     total: u64,
@@ -196,8 +193,8 @@ impl<'a> Placements<'a> {
         Self { nodes, total: 0, groups: BTreeMap::new() }
     }
 
-    /// Finds the alias that a replica's text means. Some versions put a volume's number in front
-    /// (`P1-node1`), which may be part of an alias as well: the cluster's nodes tell.
+    /// Resolves the node alias in a replica's text. Some versions prefix a volume number (`P1-node1`), which may also
+    /// be part of an alias: the cluster's node list decides.
     fn alias(&self, text: &str) -> Result<NodeAlias, String> {
         let known = |name: &str| self.nodes.iter().find(|node| node.alias.as_str() == name);
         let bare = || {
@@ -228,8 +225,8 @@ impl<'a> Placements<'a> {
         *count = count.saturating_add(chunks);
     }
 
-    /// Adds rows that were grouped on the server. Of so many replicas it was told apart whether they are current;
-    /// where of none, all are.
+    /// Adds rows that were grouped on the server. `told_apart` is the number of replicas that have an is-current
+    /// column; if it is 0, all replicas are current.
     fn add_groups(&mut self, table: &Table, told_apart: usize) -> Result<(), String> {
         for at in 0..table.rows {
             let (mut on, mut off) = (Vec::new(), Vec::new());
@@ -248,7 +245,7 @@ impl<'a> Placements<'a> {
         Ok(())
     }
 
-    /// Reads a chunk's replicas: the nodes that have a current one, and the others.
+    /// Parses a chunk's replicas into the nodes with a current one, and the others.
     fn replicas(
         &self,
         replicas: &str,
@@ -289,27 +286,27 @@ impl<'a> Placements<'a> {
     }
 }
 
-/// Memory for one answer.
+/// Memory limit for one reply.
 const REPLY_BYTES: usize = 64 << 20;
 /// Chunks of each kind that are parsed here to check a scan.
 const SAMPLE: usize = 200;
-/// Replicas of one chunk that are told apart; more count as if they were not there.
+/// Maximum number of replicas tracked per chunk; further ones count as absent.
 const REPLICAS_MAX: usize = 16;
 
-/// How much of what a scan finds is listed.
+/// Limits on how much a scan lists.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     /// Chunks with outdated or corrupt replicas that are fetched one by one.
     uneven: usize,
     /// Unsettled chunks of each kind.
     unsettled: usize,
-    /// Places. In a cluster with more of them only those are listed that a few hosts could take away.
+    /// Placements. If a cluster has more, only those that a few hosts could take offline are listed.
     places: usize,
 }
 
 impl Default for Bounds {
     fn default() -> Self {
-        // A place has some 200 bytes when it is sent, an unsettled chunk about as many.
+        // A placement is about 200 bytes on the wire, and so is an unsettled chunk.
         Self { uneven: 2_000, unsettled: 2_000, places: 10_000 }
     }
 }
@@ -318,7 +315,7 @@ impl Default for Bounds {
 struct ScanSession<'a> {
     lease: PooledConnection<'a>,
     call: CallOptions,
-    /// A call failed for a reason that other scripts would meet too.
+    /// A call failed for a reason that the fallback scripts would hit too.
     is_hopeless: bool,
 }
 
@@ -434,7 +431,7 @@ async fn fast_scan(
     })
 }
 
-/// Checks that the server's counts account for all chunks, and for each one of a sample as it is parsed here.
+/// Checks that the server's counts account for all chunks, and for each chunk of a sample parsed locally.
 async fn check_sample(
     session: &mut ScanSession<'_>,
     found: &Placements<'_>,
@@ -461,8 +458,8 @@ async fn check_sample(
     Err("the server's count of the chunks differs from a sample".to_owned())
 }
 
-/// Tells whether an alias has something in it that looks like a volume's number: then nothing that does is taken
-/// away from the aliases that replicas have.
+/// Whether an alias contains what looks like a volume prefix. If so, no such prefix is stripped from the replicas'
+/// aliases.
 fn has_volume(node: &NodeSpec) -> bool {
     let mut parts = node.alias.as_str().split('P').skip(1);
     parts.any(|part| {
@@ -475,7 +472,7 @@ fn count(value: &Value) -> usize {
     value.integer().and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
 }
 
-/// From the number of commas in a list of replicas to their number.
+/// Converts the number of commas in a replica list to a replica count.
 fn replicas(commas: &Value) -> usize {
     count(commas).saturating_add(1).min(REPLICAS_MAX)
 }
@@ -505,7 +502,7 @@ impl SpreadGroups {
         sum.1 = sum.1.saturating_add(chunks);
     }
 
-    /// Returns the largest number of addresses up to which all places can be listed.
+    /// Returns the largest address count up to which all placements can be listed.
     fn widest(&self, places_max: usize) -> Option<u32> {
         let mut by_width: BTreeMap<u32, usize> = BTreeMap::new();
         for ((_, addresses, _), (places, ..)) in &self.0 {
@@ -520,7 +517,7 @@ impl SpreadGroups {
         fits.last().map(|(addresses, _)| addresses)
     }
 
-    /// Returns what is not listed.
+    /// Returns the groups that span more addresses than `widest`.
     fn beyond(self, widest: Option<u32>, up: &[(NodeAlias, String)]) -> Option<UnlistedChunks> {
         let left = self.0.into_iter().filter(|((_, addresses, _), _)| Some(*addresses) > widest);
         let spread = |((state, addresses, replicas), (_, chunks, example))| Spread {
@@ -535,7 +532,7 @@ impl SpreadGroups {
     }
 }
 
-/// Of chunks in construction so many times more are looked through than are listed.
+/// How many times more chunks under construction are inspected than are listed.
 const LOOKED_THROUGH: usize = 10;
 
 /// The individual chunks that a scan lists, as in [`ChunkFacts`].
@@ -552,7 +549,7 @@ struct Replicas<'a> {
 }
 
 impl Replicas<'_> {
-    /// Returns how many a chunk has. Where the controller's number does not tell, its replicas are told.
+    /// Returns a chunk's replica count. Where the controller's number is not enough, the row lists the replicas.
     fn of(&self, rows: &Table, at: usize) -> Result<u32, String> {
         let (counted, told) = (number(rows, "replicaCount", at)?, text(rows, "told", at)?);
         if told.is_empty() {
@@ -578,7 +575,7 @@ impl Replicas<'_> {
     }
 }
 
-/// Looks for them. At most `max` of each kind are listed. `before` is the list of the last scan.
+/// Fetches the unsettled and under-replicated chunks, at most `max` of each kind. `before` is the last scan's list.
 async fn ends(
     session: &mut ScanSession<'_>,
     places: &Placements<'_>,
@@ -589,7 +586,7 @@ async fn ends(
     let replicas = Replicas { places, up: wanted.up.iter().map(|(node, _)| node).collect() };
     let short = wanted.factor.map(|factor| ReplicaFilter { factor, down: down(wanted) });
     let limit = max.saturating_add(1);
-    // Those that recover must not be cut off for others.
+    // Recovering chunks must not be truncated in favor of others.
     let mut unsettled = replicas.rows(&session.ask(catalogue::recovering_chunks(limit)).await?)?;
     let mut truncated = unsettled.len() > max;
     unsettled.truncate(max);
@@ -646,15 +643,14 @@ async fn ends(
     Ok(ChunkDetails { unsettled, truncated, short: told })
 }
 
-/// Returns the data nodes that are down.
 fn down(wanted: &ScanInput) -> Vec<NodeAlias> {
     let up = |alias: &NodeAlias| wanted.up.iter().any(|(node, _)| node == alias);
     let data = wanted.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
     data.map(|node| &node.alias).filter(|alias| !up(alias)).cloned().collect()
 }
 
-/// Chooses which chunks in construction are listed if there are too many: those that were listed before and have not
-/// changed since come first. So one that is stuck stays, while others give their places away.
+/// Selects the chunks under construction to list if there are too many. Those listed before and unchanged since come
+/// first, so a stuck chunk stays listed while others rotate out.
 fn longest(
     before: &[UnsettledChunk],
     mut now: Vec<UnsettledChunk>,
@@ -667,7 +663,7 @@ fn longest(
     now
 }
 
-/// Returns the unsettled chunks of the last scan.
+/// Returns the unsettled chunks of the last scan, if its list was truncated.
 fn last(facts: Option<&Result<ChunkFacts, String>>) -> Vec<UnsettledChunk> {
     let facts = facts.and_then(|facts| facts.as_ref().ok()).filter(|facts| facts.truncated);
     facts.map(|facts| facts.unsettled.clone()).unwrap_or_default()

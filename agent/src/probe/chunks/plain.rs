@@ -1,7 +1,7 @@
 //! The fallback scan: fetches the raw rows, page by page, and does all parsing and counting here.
 //!
 //! It is slower than counting on the server, but needs no string function there. If even its scripts are refused, it
-//! calls the function by itself, which works up to the size limit of one reply.
+//! calls the function directly, which works up to the size limit of one reply.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ async fn add_pages(session: &mut ScanSession<'_>, tally: &mut Tally<'_>) -> Resu
     Err("the pages of the chunk table do not add up".to_owned())
 }
 
-/// Returns at how many addresses these nodes are up, and how many of them are.
+/// Returns the number of distinct addresses, and of nodes, that are up among `nodes`.
 pub(super) fn width(nodes: &[NodeAlias], up: &[(NodeAlias, String)]) -> (u32, u32) {
     let address = |node: &NodeAlias| up.iter().find(|(it, _)| it == node).map(|(_, at)| at);
     let live: Vec<&String> = nodes.iter().filter_map(address).collect();
@@ -67,19 +67,19 @@ pub(super) fn width(nodes: &[NodeAlias], up: &[(NodeAlias, String)]) -> (u32, u3
     (small(addresses.len()), small(live.len()))
 }
 
-/// What the rows so far add up to.
+/// Running totals of the rows read so far.
 struct Tally<'a> {
     wanted: &'a ScanInput,
     bounds: &'a Bounds,
     up: BTreeSet<&'a NodeAlias>,
     places: Placements<'a>,
     recovering: Vec<UnsettledChunk>,
-    /// The first chunks with too few replicas.
+    /// The first under-replicated chunks.
     lacking: Vec<UnsettledChunk>,
-    /// The first other ones that are not complete.
+    /// The first other chunks that are not complete.
     constructing: Vec<UnsettledChunk>,
     short: UnderReplicatedChunks,
-    /// All with too few replicas, if a list is wanted.
+    /// All under-replicated chunks, if a baseline is requested.
     entries: Result<Vec<BaselineEntry>, String>,
 }
 
@@ -122,7 +122,7 @@ impl<'a> Tally<'a> {
         Ok(())
     }
 
-    /// Keeps a chunk if it is not settled. Each list gets one more than is told, which shows that it is cut.
+    /// Records a chunk unless it is settled. Each list holds one more than is reported, to detect truncation.
     fn note(&mut self, chunk: UnsettledChunk) {
         let (limit, is_complete) =
             (self.bounds.unsettled.saturating_add(1), chunk.state == "COMPLETE");

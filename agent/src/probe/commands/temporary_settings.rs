@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl Prober {
-    /// Looks at this host's controller. None on a host without one; an error where that is unknown.
+    /// Probes this host's controller. `None` on a host without one; an error if that is unknown.
     pub async fn own_controller(&self) -> Result<Option<LocalController>, String> {
         self.0.pool.credentials().refresh();
         let local = self.0.local().await;
@@ -46,7 +46,7 @@ impl Prober {
         };
         let interval_s = match self.restart_interval(&spec, &local.configured.controller_cfg).await
         {
-            // Then nobody asks for a change: the interlock alone keeps nodes from starting (S6).
+            // Then no change is requested: the interlock alone keeps nodes from starting (S6).
             (Observed::Known(seconds), false) if seconds > 0 => Observed::Unknown(format!(
                 "it is configured as {seconds} s, and this version cannot change it"
             )),
@@ -57,9 +57,9 @@ impl Prober {
 
     /// Changes a setting of this host's controller, or restores it.
     ///
-    /// A call that nobody waits for any more may still wait in a controller that stood still, and there is no way
-    /// to take it back. So it says itself until when it may begin, by the controller's own clock: half of the time
-    /// in which it must have ended. When this returns, nothing of it can come any more.
+    /// An abandoned call may still be queued in a stalled controller, and cannot be cancelled. So it carries its own
+    /// start deadline, by the controller's clock: half of the time in which it must finish. When this returns, the call
+    /// can no longer take effect.
     pub async fn change_controller(
         &self,
         effect: TemporarySetting,
@@ -80,7 +80,8 @@ impl Prober {
         }
         let said = error.server_text().unwrap_or_default();
         let is_unparsed = said.starts_with("Syntax Error");
-        // What it does not know or cannot parse, nobody has changed: there is nothing to restore.
+        // If the controller does not know the function or cannot parse the call, the setting was never changed: there
+        // is nothing to restore.
         if undo && (is_unparsed || error.is_unknown_function() && said.contains(command.name)) {
             return Ok(Applied::Done);
         }
@@ -98,7 +99,7 @@ impl Prober {
         Ok(Applied::Unsupported(why))
     }
 
-    /// Sends a call with its deadline, and waits until it has ended or can no longer begin.
+    /// Sends a call with a start deadline, and waits until it has finished or can no longer start.
     async fn call_in_time(
         &self,
         spec: &NodeSpec,

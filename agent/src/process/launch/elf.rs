@@ -1,23 +1,23 @@
-//! What the file of a program or library says about its start: little-endian ELF64, as on all machines
-//! that DolphinDB runs on.
+//! Reads what an executable or library needs to start. Only little-endian ELF64, as on all machines that DolphinDB runs
+//! on.
 
 use std::io::{Read, Seek, SeekFrom};
 
-/// The program header of what the kernel maps.
+/// `PT_LOAD`: a segment that the kernel maps.
 pub(super) const LOADED: u32 = 1;
-/// That of the dynamic section.
+/// `PT_DYNAMIC`: the dynamic section.
 pub(super) const DYNAMIC: u32 = 2;
-/// That of the loader's path.
+/// `PT_INTERP`: the dynamic loader's path.
 const INTERPRETER: u32 = 3;
 
-/// Entries of the dynamic section: where its names are, and how many bytes.
+/// `DT_STRTAB` and `DT_STRSZ`: the address and size of the dynamic string table.
 pub(super) const NAMES: u64 = 5;
 pub(super) const NAMES_LENGTH: u64 = 10;
 
-/// The names in the largest program are some megabytes.
+/// The string table of the largest executable is a few megabytes.
 const READ_MAX: u64 = 64 << 20;
 
-/// How the versions of the C library are called that something needs.
+/// The prefix of glibc symbol versions.
 const C_LIBRARY: &[u8] = b"GLIBC_2.";
 
 /// A program header.
@@ -29,7 +29,7 @@ struct Segment {
     length: u64,
 }
 
-/// Reads the path of the loader that starts a program; none if it needs none.
+/// Reads the path of an executable's dynamic loader; `None` if it needs none.
 pub(crate) fn loader_of(file: &mut (impl Read + Seek)) -> Option<String> {
     let segments = segments(file)?;
     let path = segments.iter().find(|segment| segment.kind == INTERPRETER)?;
@@ -38,8 +38,7 @@ pub(crate) fn loader_of(file: &mut (impl Read + Seek)) -> Option<String> {
     String::from_utf8(path.to_vec()).ok()
 }
 
-/// Reads the names in a program or library, each with a zero behind it: among them are the libraries that are loaded
-/// with it, and the versions that it needs of them.
+/// Reads the dynamic string table, of NUL-terminated names. It includes the needed libraries and their symbol versions.
 pub(crate) fn names_of(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
     let segments = segments(file)?;
     let dynamic = segments.iter().find(|segment| segment.kind == DYNAMIC)?;
@@ -56,7 +55,7 @@ pub(crate) fn names_of(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
     read(file, place?, length)
 }
 
-/// Finds the newest version of the C library among such names: 28 for 2.28.
+/// Finds the newest glibc version in a dynamic string table: 28 for 2.28.
 pub(crate) fn c_library_in(names: &[u8]) -> Option<u32> {
     let versions = names.split(|byte| *byte == 0).filter_map(|name| name.strip_prefix(C_LIBRARY));
     versions.filter_map(leading_number).max()
@@ -88,7 +87,7 @@ fn segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
     Some(all)
 }
 
-/// Reads a stretch of a file; none if it is not all there.
+/// Reads a byte range of a file; `None` if it is not all there.
 fn read(file: &mut (impl Read + Seek), from: u64, length: u64) -> Option<Vec<u8>> {
     file.seek(SeekFrom::Start(from)).ok()?;
     let mut bytes = Vec::new();

@@ -1,4 +1,5 @@
-//! Accounts of this host: those in its own files, and those of a directory (LDAP, SSSD), which only glibc knows.
+//! Accounts of this host: those in its own files, and those of a directory service (LDAP, SSSD), which only glibc
+//! knows.
 
 use std::{ffi::CString, fs, io, path::Path, sync::mpsc, thread, time::Duration};
 
@@ -9,7 +10,7 @@ use crate::process::Error;
 const ACCOUNTS: &str = "/etc/passwd";
 const GROUPS: &str = "/etc/group";
 
-/// For one answer: the directory may be down.
+/// Timeout for one lookup: the directory service may be down.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// A Unix user, from `/etc/passwd` or a directory service.
@@ -20,7 +21,7 @@ pub(crate) struct Account {
     pub(crate) gid: u32,
     pub(super) home: String,
     pub(super) shell: String,
-    /// It is in a directory, not in this host's files.
+    /// It comes from a directory service, not from this host's files.
     pub(super) is_remote: bool,
 }
 
@@ -38,9 +39,9 @@ impl Account {
         local(|it| it.uid == uid).or_else(|| remote(move || User::from_uid(Uid::from_raw(uid))))
     }
 
-    /// Returns its supplementary groups. Without them a node could not use files that it has always used, so it is an
-    /// error where they are not known. A directory may add groups to an account of this host, too, as a login does. But
-    /// where it does not answer, such an account still has those that are written here: its nodes may be down.
+    /// Returns its supplementary groups. Without them a node could lose access to its files, so unknown groups are an
+    /// error. A directory service may add groups to a local account too, as at a login. If it does not respond, a local
+    /// account still gets those in `/etc/group`, because its nodes may be down.
     pub(crate) fn groups(&self) -> Result<Vec<u32>, Error> {
         let (name, gid) = (CString::new(self.name.as_str()), Gid::from_raw(self.gid));
         let told = name.ok().and_then(|name| in_time(move || getgrouplist(&name, gid)));
@@ -73,7 +74,7 @@ impl Account {
     }
 }
 
-/// The groups that a file gives to an account.
+/// The groups that a group file lists an account in.
 pub(super) fn groups_in(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
     let text = fs::read_to_string(file).map_err(Error::at("read", file))?;
     let groups = text.lines().filter_map(|line| {
@@ -103,8 +104,8 @@ pub(super) fn remote(
     })
 }
 
-/// Returns what a directory answers; none if it fails, or does not answer in time. No program is started for this: it
-/// would have the account's name among its arguments, and stop scripts end whatever has `dolphindb` there.
+/// Runs a directory service lookup; `None` if it fails or times out. No process is spawned for this: it would have the
+/// account's name among its arguments, and stop scripts kill whatever has `dolphindb` there.
 fn in_time<T: Send + 'static>(ask: impl FnOnce() -> nix::Result<T> + Send + 'static) -> Option<T> {
     let (tell, told) = mpsc::sync_channel(1);
     thread::spawn(move || tell.send(ask()));

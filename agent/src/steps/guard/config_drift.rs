@@ -1,9 +1,8 @@
-//! Whether somebody saved other settings since the rollout was prepared.
+//! Detects settings that somebody changed since the rollout was prepared.
 //!
-//! Between two hosts somebody may save a setting that only the new version knows. It does no harm until a
-//! node of the old version has to start with it, and then there is no way back. So what was set when the
-//! rollout was prepared is remembered, and the guard compares before anything is stopped. Whoever retries
-//! after having been told means it.
+//! Between two hosts somebody may save a setting that only the new version knows. It does no harm until a node of the
+//! old version has to start with it, and then there is no rollback. So the settings are snapshotted when the rollout is
+//! prepared, and the guard compares them before anything is stopped. A retry after the report accepts the change.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -18,7 +17,7 @@ use crate::{
     steps::{HostSteps, file_error},
 };
 
-/// What the live `cluster.cfg` is called here: no path begins so.
+/// The key of the live `cluster.cfg` among the files: no path begins like this.
 const LIVE: &str = "the live cluster.cfg";
 
 /// How long a leading controller is waited for.
@@ -32,17 +31,17 @@ pub(super) type SettingDigests = BTreeMap<String, BTreeMap<String, String>>;
 struct ConfigSnapshot {
     rollout: RolloutId,
     settings: SettingDigests,
-    /// Other ones that an operator was told of, under which lock.
+    /// Differing settings that were reported to an operator, with that lock's fencing token.
     told: Option<(Token, SettingDigests)>,
 }
 
-/// Remembers what is set now, once for each rollout: when it is prepared.
+/// Snapshots the current settings, once per rollout: when it is prepared.
 pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.blocking(|ctx| Ok(remembered(ctx))).await?.is_some() {
         return Ok(());
     }
     if ctx.token() != Token(0) {
-        // Today's settings must not pass for those of then: the guard says that they are missing.
+        // The current settings must not pass for the original ones: the guard reports those as missing.
         return Ok(());
     }
     let settings = wait_for_settings(host, ctx).await?;
@@ -50,7 +49,7 @@ pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), St
     save_snapshot(ctx, ConfigSnapshot { rollout, settings, told: None }).await
 }
 
-/// Waits for the live settings: the controllers may be choosing a leader.
+/// Waits for the live settings: the controllers may be electing a leader.
 async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDigests, StepError> {
     let (mut poller, until) = (Poller::default(), ctx.now() + PATIENCE);
     loop {
@@ -67,7 +66,7 @@ async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDig
     }
 }
 
-/// Fails if something was set since, and names it; or if nobody knows any more what was set then.
+/// Fails if a setting has changed since the snapshot, and names it; or if the snapshot is lost.
 pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
     let now = wait_for_settings(host, ctx).await?;
@@ -76,7 +75,7 @@ pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(
         before.unwrap_or(ConfigSnapshot { rollout, settings: SettingDigests::new(), told: None });
     let is_lost = !before.settings.contains_key(LIVE);
     let changed = changes(&before.settings, &now);
-    // A retry goes on under the same lock, or under a newer one.
+    // A retry continues under the same lock, or under a newer one.
     let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
     let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
     if changed.is_empty() && !is_lost {
@@ -84,7 +83,7 @@ pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(
     }
     if let Some((token, _)) = before.told.as_ref().filter(was_told) {
         if *token == ctx.token() {
-            // It stays so if this life of the host agent ends under the same lock.
+            // Keeps the change accepted if the host agent restarts under the same lock.
             save_snapshot(ctx, ConfigSnapshot { told: Some((Token(0), now)), ..before }).await?;
         }
         return Ok(());
@@ -106,7 +105,7 @@ pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(
     Err(StepError::new(Code::SettingsSaved, text))
 }
 
-/// Returns also why the live settings are unknown, if they are.
+/// Also returns why the live settings are unknown, if they are.
 async fn read_digests(
     host: &HostSteps,
     ctx: &Context,
@@ -136,14 +135,14 @@ async fn save_snapshot(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepEr
     .await
 }
 
-/// Bytes of what is remembered, at most: digests of some ten thousand settings.
+/// The size limit of a snapshot: digests of some ten thousand settings.
 const REMEMBERED_MAX: u64 = 4 << 20;
 
 fn place(ctx: &Context) -> PathBuf {
     ctx.input().state_dir.join(format!("settings-{}.json", ctx.installation().cluster))
 }
 
-/// What was remembered for this rollout.
+/// The snapshot of this rollout, if there is one.
 fn remembered(ctx: &Context) -> Option<ConfigSnapshot> {
     let bytes = read_own(&place(ctx), REMEMBERED_MAX).ok()??;
     let found: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
@@ -155,7 +154,7 @@ pub(super) fn digests(pairs: &[(String, String)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| (key.clone(), digest(value))).collect()
 }
 
-/// Names what differs, file by file. One that was not seen before, or is not seen now, says nothing.
+/// Names what differs, file by file. A file that is missing on either side is skipped.
 pub(super) fn changes(before: &SettingDigests, now: &SettingDigests) -> Vec<String> {
     let in_file = |(file, old): (&String, &BTreeMap<String, String>)| {
         let new = now.get(file)?;

@@ -1,8 +1,8 @@
-//! A restore in place: parts of a backup back where they belong, while nothing can be started.
+//! In-place restore: puts parts of a backup back where they belong, while nothing can be started.
 //!
-//! Everything is restored beside its place first, which disturbs nothing and takes long. Then the
-//! interlock goes on, with a note of what is to be done, and folders are only renamed. Who finds the
-//! note after a crash or a power loss starts nothing: the restore has to be done again.
+//! Everything is first restored next to its destination, which is slow but disturbs nothing. Then the interlock is
+//! engaged, with a marker of what is to be done, and directories are only renamed. If the marker is found after a crash
+//! or a power loss, nothing is started: the restore has to be repeated.
 
 use std::path::PathBuf;
 
@@ -25,9 +25,9 @@ pub struct RestoreContext<'a> {
     /// Stop flag and progress.
     pub control: &'a IoControl,
     pub installation: &'a Installation,
-    /// The lock that is open on it.
+    /// The fencing token of its open lock, if any.
     pub lock: Option<Token>,
-    /// The host agent works under it now.
+    /// The host agent is working under that lock now.
     pub at_work: bool,
     /// Opens the backup, or refuses what may be somebody else's.
     pub open: &'a dyn Fn(&BackupStore<'_>, &str) -> Result<Backup, Error>,
@@ -67,7 +67,7 @@ pub fn restore_in_place(
     };
     if before.is_some_and(|before| before.parts.iter().any(|part| !note.parts.contains(part))) {
         how.discard(&all)?;
-        // It names the parts and the command.
+        // Its error names the parts and the command.
         return lock.ensure_no_partial_restore().map(|()| Vec::new());
     }
     fail_point("restore.beside");
@@ -92,7 +92,7 @@ impl RestoreContext<'_> {
         let again = lock.interrupted()?.is_some();
         lock.begin_restore(self.disk, note)?;
         fail_point("restore.locked");
-        // Whoever was quicker than the interlock is seen now; nobody can come after it.
+        // A process that started before the interlock is seen now; none can start after it.
         let running = self.running()?;
         if !running.is_empty() {
             if !again {

@@ -1,10 +1,9 @@
-//! The site's own hooks around the upgrade of this host: `before_stop` takes it out of service (load balancer,
-//! feed handler), `after_join` puts it back.
+//! The site's own hooks around the upgrade of this host: `before_stop` takes it out of service (load balancer, feed
+//! handler), `after_join` puts it back.
 //!
-//! They run like the site's scripts, as the account for those. `before_stop` runs until it ended well once,
-//! before anything is stopped; from the moment in which it begins, `after_join` follows whenever the host is up
-//! again, on the new version or, after an undo, on the old one. Either may run again after a restart of the host
-//! agent or with a retry.
+//! They run like the site's scripts, as the same account. `before_stop` runs until it has succeeded once, before
+//! anything is stopped. Once it has begun, `after_join` follows whenever the host is up again, on the new version or,
+//! after an undo, on the old one. Either may run again after a restart of the host agent or with a retry.
 
 use std::time::Duration;
 
@@ -28,13 +27,13 @@ use crate::{
 /// The journal's key, in `quiesce`.
 const HOOK: Key<HookRecord> = Key::new("hook");
 
-/// What is left of the step's limit for what follows a hook.
+/// The part of the step's timeout that is reserved for what follows a hook.
 const MARGIN: Duration = Duration::from_secs(20);
 
 /// The journal record of the `before_stop` hook; the last one counts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct HookRecord {
-    /// It ended well. Otherwise it was only about to begin, or `after_join` may have run since.
+    /// The hook succeeded. Otherwise it was only about to begin, or `after_join` may have run since.
     ended: bool,
 }
 
@@ -46,7 +45,7 @@ pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepErr
     Ok(none || ran.last().is_some_and(|ran| ran.ended))
 }
 
-/// Takes the host out of service. A failure stops nothing.
+/// Takes the host out of service. If that fails, no node is stopped.
 pub(in crate::steps) async fn take_out_of_service(
     host: &HostSteps,
     ctx: &Context,
@@ -55,7 +54,7 @@ pub(in crate::steps) async fn take_out_of_service(
         return Ok(String::new());
     }
     let hooks = &ctx.installation().hooks;
-    // What may not run, or is not there, must not be found out when the host is down.
+    // A forbidden or missing hook must be detected now, not when the host is down.
     for (name, command) in [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)]
     {
         if !command.is_empty() {
@@ -83,14 +82,14 @@ pub(in crate::steps) async fn back_into_service(
     let Some(last) = ran.last() else { return Ok(seen) };
     let after_join = &ctx.installation().hooks.after_join;
     if last.ended && !after_join.is_empty() {
-        // It may fail, or this life may end. Whoever retries takes the host out of service again.
+        // The hook may fail, or the host agent may crash. A retry then takes the host out of service again.
         ctx.journal(&HOOK, &HookRecord { ended: false })?;
     }
     let said = run_hook(host, ctx, "after_join", after_join, "undone").await?;
     Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
 }
 
-/// Runs one to its end; does nothing for an empty command.
+/// Runs a hook to completion; does nothing for an empty command.
 async fn run_hook(
     host: &HostSteps,
     ctx: &Context,

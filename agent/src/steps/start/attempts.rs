@@ -1,8 +1,8 @@
-//! Starting a controller or a DolphinDB agent until it answers: how often, how far apart, and what is said meanwhile.
+//! Starts a controller or a DolphinDB agent and waits until it responds: retries, backoff and progress reports.
 //!
-//! What keeps a node from starting may pass: a port becomes free, a volume is mounted, somebody corrects a file. So
-//! attempts are spread over minutes. But a start command that ended with an error has started nothing, and waiting for
-//! its node would help nobody.
+//! The cause of a failed start may be transient: a port becomes free, a volume is mounted, somebody corrects a file. So
+//! attempts are spread over minutes. But a start command that exited with an error has started nothing, so its node is
+//! not waited for.
 
 use std::{fs::File, io::BufReader, net::IpAddr, time::Duration};
 
@@ -33,12 +33,12 @@ use crate::{
     },
 };
 
-/// How long a node's process may take to be there once nothing is left of its start command, if that did not fail. The
-/// vendor's scripts return at once and the process is theirs; others hand the start on to somebody else. A second start
-/// meanwhile could bring up two nodes on the same files.
+/// How long a node's process may take to appear after its start command has exited without an error. The vendor's
+/// scripts return immediately and the process is their child; others delegate the start. A second start meanwhile could
+/// bring up two nodes on the same files.
 const APPEAR: Duration = Duration::from_secs(30);
 
-/// Between two looks whether a node's port is free.
+/// Interval between probes of whether a node's port is free.
 const PORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How the wait for a starting node ended.
@@ -48,8 +48,8 @@ enum WaitOutcome {
     Silent(String),
 }
 
-/// Tells whether a controller that answers has come up. Its start marker says so, but versions word it differently: it
-/// is enough that it names a leader and does not deny that it is ready.
+/// Whether a responding controller has come up. Its start marker shows that, but the text differs between versions, so
+/// it is enough that it names a leader and does not report that it is not ready.
 fn has_started(look: &NodeSelfReport) -> bool {
     let names_leader = matches!(look.leader, Some(Observed::Known(_)));
     look.start_marker != Observed::Known(false)
@@ -65,26 +65,26 @@ pub(crate) struct RetrySchedule {
 }
 
 impl RetrySchedule {
-    /// Begins now. `limit` is how long one start may take.
+    /// Starts the schedule. `limit` is the timeout of one start.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
         Self { begun: ctx.now(), limit, backoff: Backoff::starting_at(limit / 300) }
     }
 
-    /// Returns how long it is still tried, at least: as long as a port is taken, a later attempt may go well. What is in
-    /// the way of the old version may pass, and nobody repeats an undoing.
+    /// The minimum time for which retries continue. It is longer while the port is in use, since a later attempt may
+    /// succeed, and during an undo: what blocks the old version may be transient, and an undo is not repeated.
     pub(super) fn left(&self, ctx: &Context, taken: bool) -> Duration {
         let all = if taken || ctx.undoes() { self.limit } else { self.limit / 4 };
         all.saturating_sub(ctx.now().duration_since(self.begun)).min(ctx.remaining())
     }
 
-    /// Returns the next pause; each is longer than the one before.
+    /// Each delay is longer than the one before.
     pub(crate) fn next(&mut self) -> Duration {
         self.backoff.advance(self.limit / 20)
     }
 }
 
-/// Starts one node until it answers. If it dies, it is started again, `start_attempts` times at least, and for a
-/// quarter of the time that a start may take. Never a second time while the first command, or a child of it, lives.
+/// Starts one node and waits until it responds. If it dies, retries for at least `start_attempts` attempts and a
+/// quarter of the start timeout. Never starts it again while the previous command, or a child of it, is alive.
 pub(super) async fn start_until_it_answers(
     host: &HostSteps,
     ctx: &Context,
@@ -97,7 +97,7 @@ pub(super) async fn start_until_it_answers(
     let mut command = last_command(ctx, alias);
     let mut attempt = 1_u32;
     loop {
-        // Before the process: a command that has just ended has brought it up by then.
+        // Checked before the process: a command that has just exited has spawned it by then.
         let goes_on = pending_start(ctx, how, command.as_ref()).await?;
         let mut refused = None;
         if process_of(host, ctx, &how.spec).await?.is_none() && goes_on.is_none() {
@@ -148,7 +148,7 @@ pub(super) async fn start_until_it_answers(
     }
 }
 
-/// Waits before the next attempt; a port that becomes free ends this.
+/// Waits before the next attempt. Returns early if the port becomes free.
 async fn pause_for(
     ctx: &Context,
     how: &LaunchSpec,
@@ -178,7 +178,7 @@ async fn wait_for_answer(
     let (mut poller, mut still) = (host.log_poller(ctx).await?, StartProgress::new(ctx, limit));
     let mut seen: Option<ProcessIdentity> = None;
     let mut why = "it does not answer".to_owned();
-    // When something of the start command was last seen, and whether its last words were passed on.
+    // When the start command was last seen running, and whether its last output was reported.
     let (mut went_on, mut told) = (ctx.now(), false);
     loop {
         let goes_on = match seen {
@@ -190,7 +190,7 @@ async fn wait_for_answer(
             (Some(now), _) => {
                 seen = Some(now.clone());
                 let look = ctx.with_deadline(host.nodes(ctx).look(ctx, &node, marks)).await?;
-                // The step `join` judges the answers, and waits for data nodes.
+                // Step `join` evaluates the responses, and waits for data nodes.
                 let is_up = how.spec.role != NodeRole::Controller || has_started(&look);
                 match &look.version {
                     _ if look.answered && is_up => return Ok(WaitOutcome::Answers),
@@ -218,7 +218,7 @@ async fn wait_for_answer(
                     return Ok(WaitOutcome::Died("no process of it appeared".to_owned()));
                 }
                 None if !std::mem::replace(&mut told, true) => {
-                    // Somebody else may still start it. But it may have said already why that will not be.
+                    // Something else may still start the node. But its log may already show why that will fail.
                     let said = log_excerpt(host, ctx, &how.spec).await;
                     why = format!("it has no process, and its start command has ended{said}");
                     if !said.is_empty() {
@@ -240,20 +240,20 @@ async fn wait_for_answer(
     }
 }
 
-// Who has the port of a node that does not start.
+// Finds the process that holds the port of a node that does not start.
 //
 // It need not be a server: while a node is down, any outgoing connection of the host may get its port, if the kernel
-// gives such ports away.
+// uses it as an ephemeral port.
 
-/// Says who has the port of a node, none if nobody has it. A connection that is closed already has no owner, and is in
-/// nobody's way.
+/// Describes the process that holds a node's port; `None` if it is free. A closed connection has no owner and does not
+/// block the port.
 pub(super) async fn who_has(ctx: &Context, spec: &NodeSpec) -> Result<Option<String>, StepError> {
     let spec = spec.clone();
     let has = ctx.blocking(move |_| Ok(sockets_on(&spec).map(|all| named(spec.port, &all))));
     has.await
 }
 
-/// The sockets in the way of a node, by inode; none if there are none.
+/// The inodes of the sockets that block a node's port; `None` if there are none.
 fn sockets_on(spec: &NodeSpec) -> Option<Vec<u64>> {
     let mut all = Vec::new();
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"] {
@@ -268,7 +268,7 @@ fn socket_on(socket: &TcpNetEntry, spec: &NodeSpec) -> Option<u64> {
         return None;
     }
     let (address, inode) = (socket.local_address.ip().to_canonical(), socket.inode);
-    // A name may mean any address of the host.
+    // A host name may resolve to any address of the host.
     let own = spec.address.parse::<IpAddr>().is_ok_and(|own| own != address);
     (inode != 0 && (address.is_unspecified() || !own)).then_some(inode)
 }

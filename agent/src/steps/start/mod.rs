@@ -1,5 +1,5 @@
-//! Step `start`, and what undoing needs of it: the interlock off, then the controllers, the DolphinDB
-//! agent, and the data and compute nodes through the leader, each the way it ran before.
+//! Step `start`, and the parts of it that undo needs. Releases the interlock, then starts the controllers, the
+//! DolphinDB agent, and the data and compute nodes through the leader, each as it ran before.
 
 mod attempts;
 
@@ -53,38 +53,38 @@ use crate::{
     threads::may_block_in,
 };
 
-/// Tells whether a node that answers with this version may run the wanted one: some servers do not say which build
-/// they are.
+/// Whether a node that reports version `answered` may be running `wanted`. Some servers do not report their build
+/// variant.
 pub(super) fn may_be(answered: &DdbVersion, wanted: &DdbVersion) -> bool {
     answered.same_numbers(wanted)
         && (answered.variant().is_empty() || answered.same_variant(wanted))
 }
 
-/// Where a node's environment is kept.
+/// The file that stores a node's environment.
 pub(super) fn environment_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
     ctx.work_dir().join(format!("environment-{alias}.json"))
 }
 
-/// Between two orders to the leader to start nodes that have not appeared, if it may have taken the
-/// first: its DolphinDB agent has to connect first, which takes a heartbeat or two.
+/// Interval between requests to the leader to start nodes that have not appeared, if it may have accepted the first.
+/// The DolphinDB agent has to connect first, which takes a heartbeat or two.
 const ASK_AGAIN: Duration = Duration::from_secs(3);
 
-/// The same if it did not take it, because nobody leads at that moment or the agent is not connected
-/// yet: at least. A node that it started in spite of its words has a process by then.
+/// Minimum retry interval if the request was rejected, because there is no leader or the agent is not connected yet. A
+/// node that was started despite the rejection has a process by then.
 const NOT_TAKEN_AGAIN: Duration = Duration::from_millis(20);
 
-/// Beyond that it is this part of the time that was waited, up to [`ASK_AGAIN`]; and a quarter of that once a node of this
-/// host has written to its log, as when it has found the leader.
+/// Above the minimum, the interval is the elapsed time divided by this, up to [`ASK_AGAIN`]. It is a quarter of that
+/// once a node of this host has written to its log, as when it has found the leader.
 const NOT_TAKEN_PART: u32 = 8;
 
-/// A node that has lived for so long has its port, though it may load for long before it answers. One whose port is
-/// taken is gone within a moment.
+/// A node that has been alive this long has bound its port, though it may load for long before it responds. A node
+/// whose port is in use exits almost immediately.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// How long data nodes stay down because their controller does not take its temporary settings again.
+/// How long data nodes stay down while their controller's temporary settings cannot be reapplied.
 const SET_AGAIN_MAX: Duration = Duration::from_secs(30);
 
-/// What the logs' ends were before anything was started.
+/// The end positions of the logs before anything was started.
 const LOG_MARKS: Key<Value> = Key::new("log-marks");
 
 /// The step `start`. Starts the nodes on the new version.
@@ -107,7 +107,7 @@ impl HostStep for StartStep {
         let done = start_all(host, ctx).await;
         if let Err(error) = &done {
             note_given_up(ctx, error);
-            // Those that run may do so for days, until somebody has seen to the others.
+            // The nodes that did start may run for days, until somebody has repaired the others.
             move_into_scopes(host, ctx).await;
         }
         done
@@ -134,8 +134,8 @@ impl HostStep for StartStep {
         Ok(format!("{} nodes run", here.len()).into())
     }
 
-    /// Proves that nothing came of a start, and keeps everything held. If that cannot be proven, the executable is back
-    /// in its place: the only way is forward, and people may want to start a node by hand.
+    /// Proves that the start changed nothing, and leaves the interlock engaged. If that cannot be proven, the
+    /// executable is put back: rollback is impossible, and operators may want to start a node by hand.
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let may_have_worked = !records_start_intent(ctx)? || ctx.captured(&START_INTENT)?.is_some();
         if !check_rule("no-data-node-told", !may_have_worked) {
@@ -176,8 +176,7 @@ async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepE
     Ok("every node of this host was started".into())
 }
 
-/// Without its executable bit nothing would start, and nobody would say why: the scripts that
-/// start nodes do so in the background.
+/// Without the executable bit nodes would fail to start silently, because the start scripts run them in the background.
 fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
     let path = interlock_of(ctx).open;
     let mode = path.look_behind().map_or(0, |found| found.mode());
@@ -188,7 +187,7 @@ fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
     Err(StepError::new(Code::StartFailed, text))
 }
 
-/// Tells whether a node runs the executable that is in its place now.
+/// Whether a node runs the currently installed executable.
 pub(super) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
     let open = interlock_of(ctx).open;
     let real = open.real().unwrap_or(open);
@@ -197,7 +196,7 @@ pub(super) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool
     })
 }
 
-/// Controllers first, each until it answers; then the DolphinDB agent.
+/// Starts the controllers, waiting for each to respond, then the DolphinDB agent.
 pub(super) async fn start_controlling_nodes(
     host: &HostSteps,
     ctx: &Context,
@@ -217,15 +216,15 @@ pub(super) async fn start_controlling_nodes(
     };
     let Some(one) = wave(NodeRole::Controller).next() else { return agents.await };
     reapply_settings(ctx, &one.spec.alias).await?;
-    // With a controller that answers the metadata are no longer as they were. So the data nodes, which come next,
-    // need not wait for this write.
+    // Once a controller responds, the metadata have changed anyway. Writing the intent here spares the data nodes,
+    // which come next, the wait for it.
     let (noted, started) = tokio::join!(record_start_intent(ctx), agents);
     noted.and(started)
 }
 
-/// The controller has forgotten with its process that recovery is suspended while this host is down, and
-/// that it starts nothing. It is told again before anything else of the host runs. One that does not take it
-/// keeps the data nodes down for a while, and no longer: they are needed more.
+/// A restarted controller has lost the settings that suspend recovery while this host is down and keep it from starting
+/// nodes. They are reapplied before anything else on the host runs. If that fails, the data nodes are delayed only for
+/// a limited time: they matter more.
 async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepError> {
     let until = ctx.now() + SET_AGAIN_MAX.min(ctx.remaining() / 4);
     let mut poller = Poller::default();
@@ -243,8 +242,8 @@ async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepEr
     }
 }
 
-/// Starts a controller or DolphinDB agent the way it ran: unit, or configured command as the
-/// owner, with the environment, limits, umask and cgroup that it had. Returns what the command began.
+/// Starts a controller or DolphinDB agent as it ran before: through its unit, or with the configured command as the
+/// owner, with its previous environment, limits, umask and cgroup. Returns the command's process session.
 async fn start_one(
     host: &HostSteps,
     ctx: &Context,
@@ -258,7 +257,7 @@ async fn start_one(
         let started = ctx.with_deadline(systemctl_of(ctx).start(&how.unit)).await?;
         let Err(error) = started else { return Ok(None) };
         if matches!(error, crate::process::Error::Timeout { .. }) {
-            // Systemd goes on with it: some start commands return when the node is ready, minutes later.
+            // Systemd continues the start: some start commands only return when the node is ready, minutes later.
             return Ok(None);
         }
         let (unit, why) = (&how.unit, grayfin_proto::client::error_chain(&error));
@@ -277,15 +276,15 @@ async fn start_one(
     started.map(Some).map_err(failed)
 }
 
-/// Data and compute nodes: those with a unit by it, the others through the leader, asked again
-/// while they do not appear.
+/// Starts data and compute nodes: through their unit if they have one, else through the leader, retrying until they
+/// appear.
 pub(super) async fn start_working_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     record_start_intent(ctx).await?;
     let how = launch_specs(ctx)?;
     let working = how.iter().filter(|one| works_on_data(one.spec.role));
     let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
         working.partition(|one| !one.unit.is_empty());
-    // Side by side: each may load for minutes.
+    // Concurrently: each may load for minutes.
     let mut starting = JoinSet::new();
     for one in by_unit {
         let (this, ctx, one, marks) = (host.clone(), ctx.clone(), one.clone(), log_marks(ctx)?);
@@ -396,7 +395,7 @@ async fn all_answer(
     Ok(true)
 }
 
-/// What nodes that are not there said last, and whether somebody else has the port of one.
+/// Returns the log excerpts of the missing nodes, and whether another process holds the port of any of them.
 async fn describe_missing(
     host: &HostSteps,
     ctx: &Context,
@@ -441,7 +440,7 @@ async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if ctx.captured(&LOG_MARKS)?.is_none() {
         let here = host.local_nodes(ctx, |_| true).await?;
         let marks = ctx.with_deadline(host.nodes(ctx).mark_logs(ctx, &here)).await?;
-        // A log that cannot be looked at keeps no node down: that it answers has to do.
+        // An unreadable log must not keep a node down: a response from the node then has to suffice.
         let marks = marks.unwrap_or_else(|error| {
             tracing::warn!(%error, "the start marker is not looked for");
             Value::Null
@@ -456,7 +455,7 @@ pub(super) fn log_marks(ctx: &Context) -> Result<Value, StepError> {
     Ok(ctx.captured(&LOG_MARKS)?.unwrap_or(Value::Null))
 }
 
-/// After an undo: every node of the host answers with the version that it had, and is ready.
+/// After an undo, waits until every node of the host reports its old version and is ready.
 pub(super) async fn wait_for_old_version(
     host: &HostSteps,
     ctx: &Context,
@@ -467,7 +466,7 @@ pub(super) async fn wait_for_old_version(
         let mut waiting = Vec::new();
         let here = host.local_nodes(ctx, |_| true).await?;
         if here.iter().any(|node| node.process.is_none() && works_on_data(node.spec.role)) {
-            // One that was still on its way down when it was counted as up.
+            // A node may still have been shutting down when it was counted as up.
             start_working_nodes(host, ctx).await?;
         }
         for node in here {
@@ -505,7 +504,7 @@ pub(super) async fn wait_for_old_version(
     }
 }
 
-/// What starts a controller or a DolphinDB agent.
+/// The command that starts a controller or a DolphinDB agent.
 pub(super) fn start_command(installation: &Installation, role: NodeRole) -> &[String] {
     match role {
         NodeRole::Controller => &installation.start_controller,
@@ -515,26 +514,25 @@ pub(super) fn start_command(installation: &Installation, role: NodeRole) -> &[St
     }
 }
 
-/// The process of a node if it still lives.
+/// The node's process, if it is still alive.
 fn alive(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
     let Some(identity) = &node.process else { return Ok(None) };
     let alive = is_alive(identity).map_err(|e| process_error(&e, "look at a process"))?;
     Ok(alive.then(|| identity.clone()))
 }
 
-/// Between two words about a node that still starts.
+/// Interval between progress reports on a node that is still starting.
 const STILL: Duration = Duration::from_secs(10);
 
-/// What a start command said: its last lines.
+/// How many trailing lines of a start command's output are quoted.
 const COMMAND_LINES: usize = 3;
 
-/// When a node was last started in this lock, and by which command, if it was one of ours. Not in the
-/// ledger: a node is not left down because there is no room, and no command outlives a power loss.
+/// Records when a node was last started under this lock, and by which command, if the host agent ran one. Not in the
+/// ledger: a full disk must not keep a node down, and no command survives a power loss.
 fn note_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
     ctx.work_dir().join(format!("start-{alias}.json"))
 }
 
-/// Notes that a node is being started.
 fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&ProcessSession>) {
     let bytes = serde_json::to_vec(&command).unwrap_or_default();
     if let Err(error) = std::fs::write(note_file(ctx, alias), bytes) {
@@ -542,18 +540,18 @@ fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&ProcessSession>
     }
 }
 
-/// The command by which a node was last started in this lock, also by an earlier life of the host agent.
+/// The command that last started a node under this lock, even if the host agent has restarted since.
 fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<ProcessSession> {
     let bytes = std::fs::read(note_file(ctx, alias)).ok()?;
     serde_json::from_slice(&bytes).ok()?
 }
 
-/// Where it is noted that starting was given up.
+/// The file that records that starting was abandoned.
 fn given_up_file(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("start-given-up.json")
 }
 
-/// Notes that the nodes had all of their time, and why they did not start.
+/// Records that the nodes used up their start timeout, and why they did not start.
 fn note_given_up(ctx: &Context, error: &StepError) {
     let timed_out = matches!(error.code, Code::StartFailed | Code::StepTimeout);
     if ctx.first_start() && timed_out {
@@ -564,8 +562,8 @@ fn note_given_up(ctx: &Context, error: &StepError) {
     }
 }
 
-/// Returns why starting was given up, until an operator has it tried again. The step is repeated at once, which helps
-/// where a node died later; here it would only keep people waiting.
+/// Returns why starting was abandoned, until an operator orders a retry. The step is repeated immediately, which helps
+/// if a node died later; here it would only add delay.
 fn gave_up(ctx: &Context) -> Option<StepError> {
     let file = given_up_file(ctx);
     if ctx.is_ordered() {
@@ -577,7 +575,8 @@ fn gave_up(ctx: &Context) -> Option<StepError> {
     Some(StepError::new(code, message))
 }
 
-/// The variables that a node ran with; none if it did not run. It starts even if they cannot be read.
+/// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
+/// be read.
 fn environment_of(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
     if how.identity.is_none() {
         return Vec::new();
@@ -590,18 +589,19 @@ fn environment_of(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
     })
 }
 
-/// Tells whether a node without a process wrote an error since it was started: it has come and gone.
+/// Whether a node without a process has logged an error since it was started, which means that it ran and exited.
 fn has_failed(ctx: &Context, node: &LocalNode) -> bool {
     let started = logs::written_ms(&note_file(ctx, &node.spec.alias));
     let log = node.log.as_ref();
     started.zip(log).is_some_and(|(started, log)| {
-        // If the clock was set back since, an error of its last life may seem to be a new one.
+        // If the clock was set back since, an error from the node's previous run may look new.
         logs::written_ms(log).is_some_and(|at| at >= started)
             && logs::has_failed_since(log, started)
     })
 }
 
-/// Adds that the host also waits for nodes that an operator accepted as down. That lets its upgrade begin, and not end.
+/// Adds a hint that the host also waits for nodes that an operator accepted as down. Accepting them lets the upgrade
+/// begin, but not finish.
 pub(super) fn with_accepted(ctx: &Context, mut error: StepError) -> StepError {
     let accepted = ctx.plan().down.as_deref().unwrap_or_default();
     let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
@@ -615,7 +615,7 @@ pub(super) fn with_accepted(ctx: &Context, mut error: StepError) -> StepError {
     error
 }
 
-/// Runs a start command. What will come of it is noted before it runs.
+/// Runs a start command. Its process session is recorded before it runs.
 async fn run_command(
     host: &HostSteps,
     ctx: &Context,
@@ -629,14 +629,14 @@ async fn run_command(
     Ok(family)
 }
 
-/// Says what still goes on of a node's start, none if its process cannot come of it any more.
+/// Describes what is still running of a node's start; `None` if it can no longer produce a process.
 async fn pending_start(
     ctx: &Context,
     how: &LaunchSpec,
     command: Option<&ProcessSession>,
 ) -> Result<Option<String>, StepError> {
     if !how.unit.is_empty() {
-        // Started twice, a unit is started once: not to know is no danger here.
+        // Starting a unit is idempotent, so an unknown state is harmless here.
         let state = ctx.with_deadline(systemctl_of(ctx).show(&how.unit)).await?;
         let goes_on = state.is_ok_and(|state| state.active == "activating");
         return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
@@ -648,7 +648,7 @@ async fn pending_start(
     Ok(living.map(|pid| format!("its start command goes on, {}", installation::describe(pid))))
 }
 
-/// Tells whether a start that does not go on any more has ended with an error.
+/// Whether a start that is no longer pending ended with an error.
 async fn start_has_failed(ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
     if how.unit.is_empty() {
         return Ok(exited_with_error(&output_file(ctx, &how.spec.alias)));
@@ -661,8 +661,8 @@ fn output_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
     ctx.work_dir().join(format!("start-{alias}.log"))
 }
 
-/// The end of every message about a node that ended or does not start: the last error of its log since it
-/// was started here, or what its start command said. Empty if neither said anything.
+/// The suffix of every message about a node that exited or does not start: the last error in its log since it was
+/// started here, or else the output of its start command. Empty if there is neither.
 pub(super) async fn log_excerpt(host: &HostSteps, ctx: &Context, spec: &NodeSpec) -> String {
     let alias = &spec.alias;
     let started = logs::written_ms(&note_file(ctx, alias));
@@ -682,7 +682,7 @@ pub(super) async fn log_excerpt(host: &HostSteps, ctx: &Context, spec: &NodeSpec
     format!("; its start command said: {}", last.join(" | "))
 }
 
-/// Names nodes that are waited for, each with what is missing and its own last words.
+/// Lists the awaited nodes, each with what is missing and its log excerpt.
 pub(super) async fn describe_waiting(
     host: &HostSteps,
     ctx: &Context,
@@ -696,7 +696,7 @@ pub(super) async fn describe_waiting(
     all.join("; ")
 }
 
-/// The vendor's start scripts put what a node says before it has a log into a file beside them.
+/// The vendor's start scripts redirect what a node prints before it has a log to a file next to them.
 fn output_of_script(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
     let name = match spec.role {
         NodeRole::Controller => "controller.nohup",
@@ -717,12 +717,12 @@ pub(crate) struct StartProgress {
 }
 
 impl StartProgress {
-    /// Begins now; `limit` is how long it may take.
+    /// Starts the clock; `limit` is the timeout.
     pub(crate) fn new(ctx: &Context, limit: Duration) -> Self {
         Self { begun: ctx.now(), last: ctx.now(), limit }
     }
 
-    /// Says it of each of these nodes if it is time: what is missing, and the last line of its log.
+    /// If a report is due, reports for each node what is missing and the last line of its log.
     pub(super) fn tell<'a>(
         &mut self,
         ctx: &Context,
@@ -747,17 +747,17 @@ impl StartProgress {
     }
 }
 
-// Whether a start that has failed for good changed anything (S12).
+// Checks whether a start that failed permanently changed anything (S12).
 //
-// A shell that may not write its log, a port that is taken, an expired password: often the new version never ran, and
-// the old one could run again. That no process was seen proves nothing, for one may live for milliseconds. The files
-// do: the executable is held again, and every file of the metadata is compared with the backup. Data are in no backup,
-// so it must also be sure that no data or compute node was told to start.
+// A shell that may not write its log, a port in use, an expired password: often the new version never ran, and the old
+// one could run again. That no process was seen proves nothing, since one may live for milliseconds. The files do prove
+// it: the interlock is engaged again, and every metadata file is compared with the backup. Data are not backed up, so
+// it must also be certain that no start of a data or compute node was requested.
 
-/// Written down before data and compute nodes are told to start in the new version.
+/// Persisted before data and compute nodes are started on the new version.
 const START_INTENT: Key<bool> = Key::new("told-to-start");
 
-/// Makes durable that data and compute nodes may start in the new version from here on.
+/// Durably records that data and compute nodes may start on the new version from here on.
 async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
     if !ctx.first_start() || ctx.captured(&START_INTENT)?.is_some() {
         return Ok(());
@@ -765,7 +765,7 @@ async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
     ctx.blocking(|ctx| ctx.capture(&START_INTENT, &true)).await.map(drop)
 }
 
-/// Somebody else may have started one: a unit of the site, or a colleague.
+/// Something else may have started a data node: one of the site's units, or a colleague.
 async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let marks = log_marks(ctx)?;
     let mut wrote = Vec::new();

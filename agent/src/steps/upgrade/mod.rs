@@ -1,4 +1,4 @@
-//! Step `upgrade`: the software is replaced while nothing runs, and judged by what is on disk.
+//! Step `upgrade`: replaces the software while nothing runs, and verifies the result on disk.
 
 mod operations;
 mod plan;
@@ -43,15 +43,15 @@ use crate::{
     },
 };
 
-/// Differences named in a message; the rest is counted.
+/// How many differences a message lists; the rest are counted.
 const SHOWN_MAX: usize = 3;
 
-/// What is installed, compared with the package.
+/// The result of comparing the installed software with the package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Installed {
-    /// All of it is the package's.
+    /// Everything matches the package.
     Whole(String),
-    /// Something is not.
+    /// Something differs.
     Wrong(String),
 }
 
@@ -64,7 +64,7 @@ impl HostStep for UpgradeStep {
         let this = host.clone();
         ctx.blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            // It is unpacked again.
+            // The package is unpacked again in `execute`.
             if ctx.backup_may_be_old() && this.staged(ctx)?.is_none() {
                 return Ok(Precheck::Ready);
             }
@@ -152,14 +152,13 @@ impl HostStep for UpgradeStep {
     }
 }
 
-/// Tells whether nothing of the old software can be started: the executable is held, or it is in
-/// neither place because a replacement was interrupted between taking the old one away and
-/// bringing the new one.
+/// Whether the old software cannot be started: the executable is held, or it is in neither place because a replacement
+/// was interrupted between moving the old one out and the new one in.
 fn is_locked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     Ok(match interlock_of(ctx).state() {
         InterlockState::On => true,
         InterlockState::Neither if ctx.mode() == UpgradeMode::Native => has_operations(host, ctx)?,
-        // The one that is not held is what an interrupted script had copied by then.
+        // The executable that is not held was copied by an interrupted script.
         InterlockState::Neither | InterlockState::Both if ctx.mode() == UpgradeMode::Script => {
             script_began(ctx)?
         }
@@ -167,7 +166,7 @@ fn is_locked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     })
 }
 
-/// What is to be installed of the unpacked package.
+/// The staged package, without the outdated plugins that are not to be installed.
 fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
     let mut staged = require_staged(host, ctx)?;
     staged.skip_outdated_plugins(&ctx.installation().server_dir);
@@ -225,8 +224,8 @@ fn check_installed(
     Ok(Installed::Wrong(format!("not as in the package: {}{more}", wrong.join("; "))))
 }
 
-/// Tells whether somebody has started the old version, with all of its software in its place. That it runs says
-/// more than its metadata could, which it has changed since; undoing `quiesce` then asks every node.
+/// Whether somebody has started the old version, with all of its software in place. That it runs proves more than its
+/// metadata could, which it has changed since; the undo of `quiesce` then queries every node.
 fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let (running, lock) = (installation_processes(ctx)?, interlock_of(ctx));
     if running.is_empty() || lock.state() != InterlockState::Off {
@@ -246,7 +245,7 @@ fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> 
     Ok(compare_with_backup(host, ctx, &backup, &is_replaced, Code::UndoFailed).is_ok())
 }
 
-/// Says what leads on where somebody has put the executable back, and so may have run the old version.
+/// Adds recovery advice if somebody has put the executable back, and so may have run the old version.
 fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
     if interlock_of(ctx).state() == InterlockState::Off {
         error.message.push_str(
@@ -258,13 +257,13 @@ fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
     error
 }
 
-/// After an undo: software as in the backup, and no metadata has changed (S12).
+/// After an undo, verifies that the software matches the backup and that no metadata has changed (S12).
 fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let Some(backup) = open_manifest(host, ctx)? else {
         let text = "there is no good backup of this sequence to compare with";
         return Err(StepError::new(Code::UndoFailed, text));
     };
-    // The site's own script may have changed what the old version is configured with, and Grayfin ran it.
+    // The site's own script, which Grayfin ran, may have changed the old version's configuration.
     let by_script = script_began(ctx)?;
     let wanted = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
     compare_with_backup(host, ctx, &backup, &wanted, Code::UndoFailed)?;
@@ -300,14 +299,14 @@ pub(super) fn compare_with_backup(
     Err(StepError::new(code, text))
 }
 
-/// Tells whether Grayfin replaces something in this part. Configuration and scripts are the site's: it may change them,
-/// and write logs beside them, while the host is down.
+/// Whether Grayfin replaces anything in this part. Configuration and scripts belong to the site, which may change them,
+/// and write logs next to them, while the host is down.
 fn is_replaced(part: &BackupSource) -> bool {
     matches!(part.id.as_str(), "software" | "executable")
 }
 
-/// Makes sure that the package is there for an operator who retries. If it is not whole, what was installed of it
-/// is taken back, and it is unpacked anew.
+/// Ensures that the package is staged when an operator retries. If it is not intact, the files installed from it are
+/// rolled back, and it is unpacked again.
 async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     if !ctx.backup_may_be_old() {
         return Ok(());
@@ -324,8 +323,8 @@ async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), 
     if whole.await? { Ok(()) } else { unpack_again(host, ctx).await }
 }
 
-/// What the site's script has brought is known from the package alone. Without it the old version could not come
-/// back, so it is unpacked anew.
+/// Only the package shows which files the site's script installed. A rollback needs that, so a missing package is
+/// unpacked again.
 async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let this = host.clone();
     let is_missing = ctx.blocking(move |ctx| {
@@ -335,8 +334,8 @@ async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), S
     if is_missing.await? { unpack_again(host, ctx).await } else { Ok(()) }
 }
 
-/// Tells whether everything of the package that was not installed yet is still unpacked, and as it was. Where the
-/// site's script installs it, the zip has to be there, too.
+/// Whether all files of the package that are not installed yet are still staged and unmodified. In script mode the zip
+/// must exist too.
 fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let Some(mut staged) = host.staged(ctx)? else { return Ok(false) };
     match ctx.mode() {
@@ -357,7 +356,7 @@ fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     }
 }
 
-/// What the old trees' names begin with.
+/// The name prefix of old trees.
 pub(super) const OLD_PREFIX: &str = ".grayfin-old-";
 
 /// The list of operations, in the old tree.
@@ -382,25 +381,25 @@ struct OperationsRecord {
     count: usize,
 }
 
-/// The file operations of an upgrade, stored before the first is carried out.
+/// The file operations of an upgrade, persisted before the first is executed.
 struct OperationList {
     notes: Notes,
     operations: Vec<Operation>,
 }
 
-/// Plans without changing anything: what is in the way is found before anything is stopped.
+/// Plans the operations without changing anything, so that obstacles are found before anything is stopped.
 pub(super) fn dry_run_native(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
 ) -> Result<String, StepError> {
-    // Each attempt reads all of them, whatever was wrong with the one before.
+    // Each attempt rehashes all files, whatever went wrong in the previous one.
     host.hashed.forget();
     let change = plan_operations(host, ctx, staged)?;
     Ok(format!("{} operations; {}", change.operations.len(), change.notes.text()))
 }
 
-/// Tells whether the software is replaced.
+/// Whether the software is already replaced.
 fn check_native(
     host: &HostSteps,
     ctx: &Context,
@@ -411,7 +410,7 @@ fn check_native(
     if !all_done(&ground, &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))? {
         return Ok(false);
     }
-    // Nothing is left to do but to make it durable.
+    // Only the fsyncs are left to do.
     apply(&*host.disk, &ground, &list.operations, &mut |_| true)
         .map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))?;
     let installed = check_installed(host, ctx, staged, &list.notes.kept)?;
@@ -444,12 +443,12 @@ fn native_notes(host: &HostSteps, ctx: &Context) -> Result<Notes, StepError> {
     Ok(load_operations(host, ctx)?.map(|list| list.notes).unwrap_or_default())
 }
 
-/// Tells whether this sequence has made its list of operations.
+/// Whether this sequence has recorded its list of operations.
 fn has_operations(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     Ok(load_operations(host, ctx)?.is_some())
 }
 
-/// Returns which files of the unpacked package are installed.
+/// The files of the staged package that are already installed.
 fn installed_files(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, StepError> {
     let Some(list) = load_operations(host, ctx)? else { return Ok(BTreeSet::new()) };
     placed(&upgrade_paths(ctx), &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))
@@ -464,7 +463,7 @@ fn undo_native(host: &HostSteps, ctx: &Context) -> Result<usize, StepError> {
     Ok(list.operations.len())
 }
 
-/// Removes an old tree that holds no file any more but the list.
+/// Removes the old tree if the operation list is the only file left in it.
 fn drop_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let old = old_tree(ctx);
     if !old.is_folder() {
@@ -477,7 +476,7 @@ fn drop_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError>
     remove_tree(&*host.disk, &old).map_err(|e| file_error(ctx, Code::UndoFailed, &e))
 }
 
-/// Tells whether the old tree holds more than the list.
+/// Whether the old tree contains any file other than the operation list.
 fn old_tree_holds_files(ctx: &Context) -> Result<bool, StepError> {
     let old = old_tree(ctx);
     if !old.is_folder() {
@@ -485,7 +484,7 @@ fn old_tree_holds_files(ctx: &Context) -> Result<bool, StepError> {
     }
     let found = crate::files::walk(&old, &|_| false);
     let found = found.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
-    // Whole, or as a life left it that ended while it was written.
+    // The list may be complete, or a temporary file left by a crash while it was written.
     let list = old.join(OPERATIONS);
     let is_list = |path: &Path| path == list || path == temporary_name(&list);
     Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
@@ -507,13 +506,13 @@ fn upgrade_paths(ctx: &Context) -> UpgradePaths {
     }
 }
 
-/// Reads the list that the ledger knows; none if there is none yet, or none any more.
+/// Reads the list recorded in the ledger; `None` if there is none yet, or none any more.
 fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationList>, StepError> {
     let lines: Vec<OperationsRecord> = ctx.journalled(Step::Upgrade, &JOURNAL)?;
     let Some(line) = lines.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
     let path = old_tree(ctx).join(OPERATIONS);
-    // Taken back and removed, by an undoing that failed later on, or by a life that ended before it could write
-    // that down. The comparison with the backup, or with the package, tells whether that is so.
+    // Rolled back and removed, by an undo that failed later on, or by a host agent that exited before recording it. The
+    // comparison with the backup, or with the package, confirms this.
     if !path.is_there() && !old_tree_holds_files(ctx)? {
         return Ok(None);
     }
@@ -534,7 +533,7 @@ fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationLi
     Ok(Some(OperationList { notes: header.notes, operations }))
 }
 
-/// Makes the list durable, and then known to the ledger; nothing was moved before that.
+/// Persists the list, then records it in the ledger. Nothing is moved before that.
 fn record_operations(
     host: &HostSteps,
     ctx: &Context,
@@ -543,7 +542,8 @@ fn record_operations(
     let disk = &*host.disk;
     let failed = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
     if !ctx.journalled(Step::Upgrade, &JOURNAL)?.is_empty() {
-        // An earlier list was taken back. A life that ends before the next line would leave one that is not its.
+        // An earlier list was rolled back. Revoke its record, or a crash before the next one would leave a list that
+        // does not match the ledger.
         ctx.journal(&JOURNAL, &OperationsRecord::default())?;
     }
     drop_empty_old_tree(host, ctx)?;
@@ -590,7 +590,7 @@ fn plan_operations(
     })
 }
 
-/// The names in the package of the installed version, if it is in the package folder.
+/// The file names in the package of the installed version, if it is in the package directory.
 fn old_names(host: &HostSteps, ctx: &Context) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
     let Some(from) = &ctx.host_plan().from else { return Ok(None) };
     let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {

@@ -32,43 +32,42 @@ use crate::files::{
     encode_path, in_parallel,
 };
 
-/// Folders made durable at the same time.
+/// How many directories are fsynced concurrently.
 const SYNCED_AT_ONCE: usize = 16;
 
-/// One operation. Paths are encoded and relative to the installation's folder, `from` to the staged
-/// package's.
+/// One file operation. Paths are encoded and relative to the installation's directory, `from` to the staged package's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "snake_case")]
 pub(super) enum Operation {
-    /// Makes a folder that only the new package has.
+    /// Creates a directory that only the new package has.
     MakeFolder { path: String, attributes: Attributes },
     /// Moves a file of the old software into the old tree.
     Retire { path: String },
-    /// Moves a file of the new software into its place, with the owner and mode of the one before.
+    /// Moves a file of the new software into place, with the owner and mode of the file that it replaces.
     Place { path: String, from: String, attributes: Attributes },
 }
 
 /// The directories between which an upgrade moves files: installed, staged and old software.
 #[derive(Debug, Clone)]
 pub(super) struct UpgradePaths {
-    /// The installation's folder.
+    /// The installation's directory.
     pub(super) server: PathBuf,
-    /// The staged package's folder, with `server/` in it.
+    /// The staged package's directory, which contains `server/`.
     pub(super) stage: PathBuf,
     /// The old tree.
     pub(super) old: PathBuf,
-    /// The executable's name, and where it is kept while nothing may be started.
+    /// The executable's file name.
     pub(super) executable: String,
-    /// See `executable`.
+    /// Where the executable is held while nothing may be started.
     pub(super) held: PathBuf,
 }
 
-/// Folders whose entries changed, and which need an fsync.
+/// Directories whose entries changed, and which need an fsync.
 #[derive(Debug, Default)]
 struct DirtyFolders {
-    /// Something came into these.
+    /// Directories that gained an entry.
     into: BTreeSet<PathBuf>,
-    /// Something left these.
+    /// Directories that lost an entry.
     from: BTreeSet<PathBuf>,
 }
 
@@ -78,9 +77,8 @@ impl DirtyFolders {
         self.from.extend(from.parent().map(Path::to_path_buf));
     }
 
-    /// The order in which they become durable. Where a name came to goes before where it left: a power loss
-    /// in between could else leave a file in neither. An installation's folder is both: old files left it
-    /// for the old tree, and new ones came from the package.
+    /// The fsync order: destinations before sources, or a power loss in between could leave a file in neither. An
+    /// installation's directory is both: old files left it for the old tree, and new ones came from the package.
     fn in_order(&self) -> [Vec<&PathBuf>; 3] {
         [
             self.into.difference(&self.from).collect(),
@@ -96,7 +94,7 @@ pub(super) enum OperationError {
     /// A file could not be moved.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// What is on disk is neither before nor after the operation.
+    /// The state on disk matches neither before nor after the operation.
     #[error("{0}: somebody else changed it; put it right by hand and retry")]
     Conflict(String),
     #[error("the list of operations has a bad path `{0}`")]
@@ -106,7 +104,7 @@ pub(super) enum OperationError {
 }
 
 impl UpgradePaths {
-    /// Where a file of the installation lies now.
+    /// The current location of a file of the installation.
     pub(super) fn in_place(&self, path: &Path) -> PathBuf {
         if path == Path::new(&self.executable) { self.held.clone() } else { self.server.join(path) }
     }
@@ -119,8 +117,8 @@ impl UpgradePaths {
     }
 }
 
-/// Does the operations, skipping those that are done. `each` is called before each with its number
-/// and says whether to go on. Everything is durable after `Ok`.
+/// Applies the operations, skipping those that are done. `each` is called before each one with its index, and returns
+/// whether to continue. Everything is durable after `Ok`.
 pub(super) fn apply(
     disk: &dyn Disk,
     ground: &UpgradePaths,
@@ -154,7 +152,7 @@ fn do_one(
         Operation::MakeFolder { path, attributes } => {
             let path = ground.server.join(UpgradePaths::parse(path)?);
             if !path.is_folder() {
-                // At once: whoever does it again after a crash only sees that it is there.
+                // Created together with its attributes: a rerun after a crash only checks that it exists.
                 disk.make(NewEntry::Folder, &path, attributes, OwnerPolicy::WhereAllowed)
                     .map_err(at("create", &path))?;
             }
@@ -197,8 +195,7 @@ fn do_one(
     }
 }
 
-/// Takes the operations back, last one first, skipping those that never happened. Everything is
-/// durable after `Ok`.
+/// Undoes the operations in reverse order, skipping those that never happened. Everything is durable after `Ok`.
 pub(super) fn take_back(
     disk: &dyn Disk,
     ground: &UpgradePaths,
@@ -221,8 +218,8 @@ pub(super) fn take_back(
     Ok(())
 }
 
-/// Returns the names at which the old file still is, or is again. Without the staged package, which somebody may have
-/// removed, nothing else tells it from the new one.
+/// The paths at which the old file still is, or is again. Without the staged package, which somebody may have removed,
+/// nothing else distinguishes it from the new one.
 fn still_old<'a>(
     ground: &UpgradePaths,
     operations: &'a [Operation],
@@ -283,7 +280,7 @@ fn undo_one(
             touched.into.extend(path.parent().map(Path::to_path_buf));
             match disk.remove_dir(&path) {
                 Ok(()) => Ok(()),
-                // Somebody put something there, or it was never made.
+                // The directory is not empty, or was never created.
                 Err(e) if is_harmless(&e) => Ok(()),
                 Err(e) => Err(at("remove the folder", &path)(e).into()),
             }
@@ -291,7 +288,7 @@ fn undo_one(
     }
 }
 
-/// Returns which files of the staged package are in their places, as the package calls them.
+/// The files of the staged package that are in place, by their names in the package.
 pub(super) fn placed(
     ground: &UpgradePaths,
     operations: &[Operation],
@@ -313,7 +310,6 @@ fn is_placed(ground: &UpgradePaths, path: &str, from: &str) -> Result<bool, Oper
         && exists(&ground.in_place(&UpgradePaths::parse(path)?))?)
 }
 
-/// Tells whether every operation is done.
 pub(super) fn all_done(
     ground: &UpgradePaths,
     operations: &[Operation],
@@ -333,7 +329,6 @@ pub(super) fn all_done(
     Ok(true)
 }
 
-/// A retire operation for a path.
 pub(super) fn retire(path: &Path) -> Operation {
     Operation::Retire { path: encode_path(path) }
 }
@@ -349,8 +344,7 @@ fn move_file(
     Ok(())
 }
 
-/// Makes the folders above `path` that are missing below `root`; those that are there count as just
-/// made, too.
+/// Creates the missing ancestors of `path` below `root`. Existing ones are marked dirty too.
 fn make_folders(
     disk: &dyn Disk,
     root: &Path,
@@ -369,7 +363,7 @@ fn make_folders(
     Ok(())
 }
 
-/// Makes the names in folders durable, several at a time: the file system's journal takes them together.
+/// Fsyncs the directories, several at a time, so that the file system's journal commits them together.
 fn sync(disk: &dyn Disk, touched: &DirtyFolders) -> Result<(), OperationError> {
     for folders in touched.in_order() {
         let folders: Vec<&PathBuf> =

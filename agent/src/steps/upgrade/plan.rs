@@ -1,4 +1,4 @@
-//! Which operations turn the installed software into the staged one.
+//! Computes the file operations that turn the installed software into the staged one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,12 +21,11 @@ use crate::{
     steps::upgrade::operations::{Operation, UpgradePaths, retire},
 };
 
-/// What the package holds and an upgrade never touches: the site's configuration, licence and work
-/// folder.
+/// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
 const NEVER: [&str; 3] = ["clusterDemo", "dolphindb.cfg", "dolphindb.lic"];
 
-/// Folders to which sites add things of their own. Links and mounts there are kept, and said to be; so is what a new
-/// package does not bring any more, for a node may load it when it starts.
+/// Directories to which sites add their own files. Links and mounts there are kept and reported. So are files that a
+/// new package no longer ships, since a node may load them at startup.
 const SITES_OWN: [&str; 4] = ["plugins", "modules", "dict", "tzdb"];
 
 /// Names listed in a report; the rest is counted.
@@ -39,7 +38,7 @@ pub(super) struct UpgradeDiff {
     pub(super) notes: Notes,
 }
 
-/// What a person should know.
+/// The findings of an [`UpgradeDiff`] that are reported to the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notes {
     /// Files that are the same in both.
@@ -48,15 +47,15 @@ pub(super) struct Notes {
     pub(super) kept: Vec<String>,
     /// Files that only the old package had.
     pub(super) retired: Vec<String>,
-    /// Other files, and whole folders, that the new package does not have: the site's own, plugins that it may use, or
-    /// what the old package brought if that is not there.
+    /// Other files, and entire directories, that the new package lacks: the site's own, plugins that it may use, or
+    /// files of the old package if that is unavailable.
     pub(super) unknown: Vec<String>,
-    /// The old package was there to compare with.
+    /// The old package was available for comparison.
     pub(super) old_known: bool,
 }
 
 impl Notes {
-    /// One line for people.
+    /// A human-readable line.
     pub(super) fn text(&self) -> String {
         let mut text = format!("{} files unchanged", self.unchanged);
         for (what, list) in [
@@ -78,13 +77,13 @@ impl Notes {
     }
 }
 
-/// Why there is no way from one to the other.
+/// Why the file operations cannot be planned.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Obstacle {
     /// A file could not be read.
     #[error(transparent)]
     Files(#[from] FilesError),
-    /// Something is in the way that an upgrade must not move.
+    /// The path is occupied by something that an upgrade must not move.
     #[error("`{path}` is {what}, but the package has a file there: replace it by hand")]
     InTheWay {
         /// Relative to the installation.
@@ -93,14 +92,13 @@ pub(super) enum Obstacle {
     },
 }
 
-/// The digests of installed files as they were read before the nodes stopped, when the list was made as a trial. One
-/// that nobody has touched since is not read again for the list. That proves nothing: afterwards every file is read, and
-/// compared with the package.
+/// Digests of the installed files, read during the dry run before the nodes stopped. An unmodified file is not hashed
+/// again for the operation list. Nothing is proven by this: afterwards every file is read and compared with the
+/// package.
 #[derive(Debug, Default)]
 pub(in crate::steps) struct Hashed(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
 
 impl Hashed {
-    /// Forgets all of them.
     pub(in crate::steps) fn forget(&self) {
         self.all().clear();
     }
@@ -121,18 +119,18 @@ pub(super) struct DiffInput<'a> {
     pub(super) executable: &'a Path,
     /// The staged package's entries.
     pub(super) entries: &'a [TreeEntry],
-    /// Their quicker digests.
+    /// Their BLAKE3 digests, which are faster to compute.
     pub(super) quick: &'a Blake3BySha256,
-    /// Names in the old package, if it is there.
+    /// File names in the old package, if it is available.
     pub(super) old_names: Option<&'a BTreeSet<PathBuf>>,
-    /// The folder of scripts, configuration and data, if it lies in the installation.
+    /// The directory of scripts, configuration and data, if it is inside the installation.
     pub(super) work_dir: &'a Path,
-    /// Where something is mounted in the installation.
+    /// Mount points inside the installation.
     pub(super) mounts: &'a [PathBuf],
 }
 
 impl DiffInput<'_> {
-    /// Makes the list. Changes nothing.
+    /// Computes the operation list. Changes nothing.
     pub(super) fn change(&self) -> Result<UpgradeDiff, Obstacle> {
         let mut change = UpgradeDiff::default();
         change.notes.old_known = self.old_names.is_some();
@@ -159,7 +157,7 @@ impl DiffInput<'_> {
         Ok(change)
     }
 
-    /// Where an entry of the package belongs; none if an upgrade never touches it.
+    /// Where a package entry is installed; `None` if an upgrade never touches it.
     fn installed_path(&self, entry: &TreeEntry) -> Option<PathBuf> {
         let relative = entry.relative()?;
         let path = relative.strip_prefix(TOP).ok()?;
@@ -223,13 +221,13 @@ impl DiffInput<'_> {
                     attributes: entry.attributes.clone(),
                 });
             }
-            // The unpacker makes none.
+            // Unpacking creates no special files.
             FileKind::Special => {}
         }
         Ok(())
     }
 
-    /// Tells whether a file has the content with this SHA-256.
+    /// Whether the file's content has this SHA-256.
     fn has(&self, file: &Path, metadata: &Metadata, sha256: &String) -> Result<bool, FilesError> {
         let quick = self.quick.get(sha256);
         let expected = quick.unwrap_or(sha256);
@@ -244,8 +242,8 @@ impl DiffInput<'_> {
         Ok(is_same)
     }
 
-    /// Files that are not in the new package: software of the old one is retired, others are noted. A folder that
-    /// neither has is noted as a whole: a site may keep data there, in millions of files.
+    /// Handles files that are not in the new package: those of the old one are retired, others are only listed. A
+    /// directory that neither package has is listed as one entry: a site may store data there, in millions of files.
     fn leftovers(&self, new: &BTreeSet<PathBuf>, change: &mut UpgradeDiff) -> Result<(), Obstacle> {
         let work = self.work_dir.strip_prefix(&self.ground.server).ok();
         let names = new.iter().chain(self.old_names.into_iter().flatten());
@@ -277,7 +275,7 @@ impl DiffInput<'_> {
         Ok(())
     }
 
-    /// What stands against installing an entry here, if anything.
+    /// What prevents installing an entry at `path`, if anything.
     fn obstacle(&self, path: &Path, entry: &TreeEntry) -> Result<Option<&'static str>, Obstacle> {
         if let Some(what) = self.crossing(path)? {
             return Ok(Some(what));
@@ -285,7 +283,8 @@ impl DiffInput<'_> {
         let Some(metadata) = metadata_if_exists(&self.now(path))? else { return Ok(None) };
         let is_dir = metadata.is_dir();
         let wants_dir = entry.kind == FileKind::Folder;
-        // A link that stays inside is taken for that of an earlier package; any other one is the site's.
+        // A link that points inside the installation is assumed to come from an earlier package; any other belongs to
+        // the site.
         let is_vendors_link = matches!(entry.kind, FileKind::Link { .. })
             && self.now(path).points_to().is_ok_and(|target| stays_inside(path, &target));
         Ok(match () {
@@ -299,7 +298,7 @@ impl DiffInput<'_> {
         })
     }
 
-    /// A link or mount on the way to a path.
+    /// Finds a link, file or mount among the ancestors of `path`.
     fn crossing(&self, path: &Path) -> Result<Option<&'static str>, Obstacle> {
         for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
             let Some(metadata) = metadata_if_exists(&self.ground.server.join(above))? else {
@@ -330,7 +329,7 @@ impl DiffInput<'_> {
         Ok(metadata.dev() != server.dev())
     }
 
-    /// Where a file of the installation is at this moment.
+    /// The current location of a file of the installation.
     fn now(&self, path: &Path) -> PathBuf {
         if *path == *self.ground.executable {
             self.executable.to_path_buf()
@@ -359,8 +358,8 @@ fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
     }
 }
 
-/// The package's files and links as they should lie in the installation, to be compared by hash: path relative
-/// to the installation and the entry.
+/// The package's files and links as they should be installed, for comparison by hash: the path relative to the
+/// installation, and the entry.
 pub(super) fn expected(
     entries: &[TreeEntry],
     executable: &str,

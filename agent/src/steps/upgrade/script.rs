@@ -1,9 +1,9 @@
-//! Script mode: the site's own upgrade script, driven through all its traps.
+//! Script mode: runs the site's own upgrade script, and works around its pitfalls.
 //!
-//! The vendor's script asks three questions, needs bash and a terminal type, says success while nodes
-//! run, exits 0 on several failures, deletes the package, and leaves a new executable without its
-//! executable bit. Sites change it, or write their own. So it gets a copy of the package, its answers and a
-//! `TERM`; it runs under a supervisor with a limit; and whatever it says, the disk decides.
+//! The vendor's script asks three questions, needs bash and a terminal type, reports success while nodes run, exits 0
+//! on several failures, deletes the package, and leaves a new executable without its executable bit. Sites change it,
+//! or write their own. So it gets a copy of the package, its answers and a `TERM`; it runs under a supervisor with a
+//! timeout; and whatever it prints, the result is verified on disk.
 
 use std::{
     collections::BTreeSet,
@@ -45,27 +45,27 @@ use crate::{
 /// The journal's key.
 const JOURNAL: Key<ScriptRecord> = Key::new("script");
 
-/// What is left of the step's limit for judging and cleaning up behind the script.
+/// Time reserved from the step's timeout for verification and cleanup after the script.
 const MARGIN: Duration = Duration::from_secs(20);
 
-/// How long what the script leaves running may take to end. Some scripts start the nodes, which then write out what
-/// they hold.
+/// How long processes that the script leaves running may take to exit. Some scripts start the nodes, which then flush
+/// their data.
 const LEFT_MAX: Duration = Duration::from_secs(30);
 
-/// How much of what a script said is put into an error.
+/// How many characters of the script's output an error quotes.
 const SAID_MAX: usize = 1500;
 
-/// The same in bytes.
+/// The same limit in bytes.
 const SAID_BYTES_MAX: u64 = 4 * SAID_MAX as u64;
 
-/// The journal record of what was in the work folder before the script ran.
+/// The journal record of what was in the work directory before the script ran.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ScriptRecord {
     /// The package was there already.
     package_was_there: bool,
 }
 
-/// Finds what would keep the script from being run, before anything is stopped for it.
+/// Finds anything that would prevent running the script, before any node is stopped.
 pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepError> {
     let installation = ctx.installation();
     let refused = |text: String| Err(StepError::new(Code::ScriptFailed, text));
@@ -88,7 +88,7 @@ pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepErro
     Ok("the site's script will replace the software".to_owned())
 }
 
-/// Tells whether the script has replaced the software.
+/// Whether the script has already replaced the software.
 pub(super) fn check_script(
     host: &HostSteps,
     ctx: &Context,
@@ -104,7 +104,7 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
     let this = host.clone();
     let program = ctx.blocking(move |ctx| prepare_script(&this, ctx)).await?;
     let answers = format!("y\n2\n{}\n", ctx.plan().target);
-    // The policy's limit is the script's own; the step's is longer, for what surrounds it.
+    // The policy's timeout applies to the script alone; the step's is longer, for the work around it.
     let own = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
     let limit = ctx.remaining().saturating_sub(MARGIN).min(own).max(Duration::from_secs(1));
     let mut helper = host.helper(ctx);
@@ -120,7 +120,7 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
     }
     let this = host.clone();
     ctx.blocking(move |ctx| {
-        // For the verification. Without it only these words are missing there.
+        // Best effort: only used for the error message of `verify`.
         drop(write_durably(&RealDisk, &said_file(ctx), said.as_bytes(), 0o600));
         restore_package(&this, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
         adopt_executable(&this, ctx, &said)
@@ -129,20 +129,20 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
     Ok("the upgrade script ended well".into())
 }
 
-/// Tells whether the script may have been run in this sequence.
+/// Whether the script may have been run in this sequence.
 pub(super) fn script_began(ctx: &Context) -> Result<bool, StepError> {
     Ok(!ctx.journalled(Step::Upgrade, &JOURNAL)?.is_empty())
 }
 
-/// Removes what an earlier run left and puts a copy of the package beside the script.
+/// Removes the leftovers of an earlier run and puts a copy of the package next to the script.
 fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError> {
     let disk = &*host.disk;
     let installation = ctx.installation();
     let folder = script_dir(ctx);
     let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
-    // With leftovers the script's unzip would ask a question that nobody sees.
+    // With leftovers, the script's unzip would show a prompt that nobody sees.
     remove_tree(disk, &script_unpack_dir(ctx)).map_err(failed)?;
-    // An earlier run that broke off may have copied its executable already, or more.
+    // An interrupted earlier run may already have copied its executable, or more.
     restore_executable(host, ctx).map_err(failed)?;
     let script = installation.upgrade_script.to_string_lossy().into_owned();
     let owner = script_account(ctx, &["bash".to_owned(), script])?;
@@ -156,11 +156,11 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
         ctx.journal(&JOURNAL, &ScriptRecord { package_was_there: there })?;
     }
     if there && is_same_file(&package.path, &target) {
-        // Some keep their packages beside the script, which removes what it has unpacked.
+        // Some sites store their packages next to the script, which deletes the package that it unpacks.
         source = kept_package(ctx);
         rename_durably(disk, &target, &source).map_err(failed)?;
     } else if there {
-        // A folder of that name is not ours to remove.
+        // A directory of that name is not ours to remove.
         disk.remove_file(&target).map_err(FilesError::at("remove", &target)).map_err(failed)?;
     }
     let attributes =
@@ -172,8 +172,8 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
     Ok(Program { umask: Some(0o022), ..program })
 }
 
-/// Writes the zip that the script unpacks. That is a copy wherever it will do, for a site's script may compare its
-/// checksum. The script knows only the vendor's layout, and installs all of it: else it gets a repacked one.
+/// Writes the zip that the script unpacks. It is a plain copy where possible, since a site's script may compare its
+/// checksum. Otherwise it is repacked: the script knows only the vendor's layout, and installs everything in it.
 fn give_package(
     host: &HostSteps,
     ctx: &Context,
@@ -185,7 +185,7 @@ fn give_package(
     let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
     let mut staged = require_staged(host, ctx)?;
     let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
-    // The checksum of the copy tells what is wrong with one that cannot be opened any more.
+    // A package that can no longer be opened is copied, so that the checksum reports what is wrong.
     if !skipped.is_empty() || packages::is_plain(disk, source).is_ok_and(|is_plain| !is_plain) {
         return staged.repack(disk, &control, target, attributes).map_err(failed);
     }
@@ -198,8 +198,8 @@ fn give_package(
     Ok(())
 }
 
-/// The script has put the new executable where the old one was: takes it into the interlock, as
-/// the old one was, and the old one into the old tree.
+/// The script has put the new executable in the old one's place. Moves the new one into the interlock, and the old one
+/// into the old tree.
 fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), StepError> {
     let lock = interlock_of(ctx);
     if lock.state() != InterlockState::Both {
@@ -213,8 +213,8 @@ fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), S
         .map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))
 }
 
-/// First of all the new one goes from where it could be started; only behind the interlock does it become
-/// executable.
+/// First moves the new executable away from where it could be started. It gets its executable bit only behind the
+/// interlock.
 fn swap_executables(host: &HostSteps, lock: &Interlock, kept: &Path) -> Result<(), FilesError> {
     let disk = &*host.disk;
     let look = |path: &Path| path.look().map_err(FilesError::at("look at", path));
@@ -232,8 +232,7 @@ fn swap_executables(host: &HostSteps, lock: &Interlock, kept: &Path) -> Result<(
     rename_durably(disk, &incoming, &lock.held)
 }
 
-/// Makes durable what the script wrote and removed, and so did whoever ended before that: nobody
-/// else does it.
+/// Fsyncs what the script wrote and removed, including the changes of an interrupted earlier run. Nothing else does.
 pub(super) fn sync_software(
     host: &HostSteps,
     ctx: &Context,
@@ -251,9 +250,9 @@ pub(super) fn sync_software(
     all.extend([interlock_of(ctx).held, old_tree(ctx).join(BINARY)]);
     let mut folders: BTreeSet<PathBuf> =
         all.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
-    // The copy of the package is gone from here.
+    // The copy of the package was removed from here.
     folders.insert(script_dir(ctx));
-    // The old tree may be gone, too: then the folder above it says so.
+    // The old tree may have been removed too, which its parent directory records.
     let old = old_tree(ctx);
     let ours = |folder: &Path| {
         folder.starts_with(server) || *folder == old || Some(folder) == old.parent()
@@ -263,7 +262,7 @@ pub(super) fn sync_software(
     make_names_durable(&*host.disk, &all, &folders).map_err(|e| file_error(ctx, code, &e))
 }
 
-/// Puts the software back from the backup.
+/// Restores the software from the backup.
 pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let begun: Vec<ScriptRecord> = ctx.journalled(Step::Upgrade, &JOURNAL)?;
     let Some(begun) = begun.first() else {
@@ -292,12 +291,12 @@ pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, Ste
     Ok(format!("{restored} files restored from the backup, {removed} removed"))
 }
 
-/// Where the package is while the script has a copy in its place.
+/// Where the original package is stored while the script has a copy in its place.
 fn kept_package(ctx: &Context) -> PathBuf {
     script_dir(ctx).join(format!(".grayfin-kept-{}", ctx.plan().package.file))
 }
 
-/// The package is where it was, whatever became of the copy.
+/// Moves the original package back, whatever became of the copy.
 fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
     let (kept, place) = (kept_package(ctx), script_dir(ctx).join(&ctx.plan().package.file));
     if kept.look().is_err() {
@@ -307,7 +306,7 @@ fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
     sync_rename(&*host.disk, &kept, &place)
 }
 
-/// The old executable is in the interlock again, whatever became of the new one.
+/// Moves the old executable back into the interlock, whatever became of the new one.
 fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
     let disk = &*host.disk;
     let lock = interlock_of(ctx);
@@ -323,7 +322,7 @@ fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError>
     remove_tree(disk, &incoming(&lock))
 }
 
-/// Replaces every file of the software that is not as in the backup.
+/// Restores every software file that differs from the backup.
 fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<usize, FilesError> {
     let control = control(ctx);
     let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*host.disk, &control) };
@@ -338,7 +337,7 @@ fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<
         for entry in &entries {
             let Some(relative) = entry.relative() else { continue };
             let target = root.join(&relative);
-            // Where a link was in a folder's place, what it led to was compared.
+            // If a link had replaced a directory, the comparison followed the link.
             let is_gone = made.iter().any(|folder| target.starts_with(folder));
             if relative.as_os_str().is_empty() || !is_gone && !wrong.contains(&target) {
                 continue;
@@ -369,7 +368,7 @@ fn restore_entry(
     let at = FilesError::at;
     match &entry.kind {
         FileKind::Folder => {
-            // A link has no place where a folder was, whatever it leads to.
+            // A link must not stand in for a directory, whatever it points to.
             if target.look().is_ok_and(|found| found.is_dir()) {
                 return host
                     .disk
@@ -399,7 +398,7 @@ fn restore_entry(
     }
 }
 
-/// Removes files and folders that the package has and the backup has not.
+/// Removes files and directories that are in the package but not in the backup.
 fn remove_new_files(
     host: &HostSteps,
     ctx: &Context,
@@ -429,7 +428,7 @@ fn remove_new_files(
     for folder in folders.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
         let work = folder.starts_with("clusterDemo");
         if !work && !old.contains(&encode_path(folder)) {
-            // One that holds something else stays, and the comparison with the backup says so.
+            // A non-empty directory stays, and the comparison with the backup reports it.
             drop(host.disk.remove_dir(&server.join(folder)));
         }
     }
@@ -446,25 +445,26 @@ fn script_unpack_dir(ctx: &Context) -> PathBuf {
     script_dir(ctx).join(format!("v{}", ctx.plan().target))
 }
 
-/// Tells whether a file is another one by a second way; a link to it is not.
+/// Whether two paths name the same inode. If `other` is a symlink to the file, they do not.
 fn is_same_file(file: &Path, other: &Path) -> bool {
     let of = |found: Metadata| (found.dev(), found.ino());
     let (file, other) = (file.look_behind().map(of), other.look().map(of));
     matches!((file, other), (Ok(file), Ok(other)) if file == other)
 }
 
-/// Where the new executable is on its way into the interlock.
+/// The temporary path of the new executable while it moves into the interlock.
 fn incoming(lock: &Interlock) -> PathBuf {
     lock.held.with_file_name(format!("{BINARY}.new"))
 }
 
-/// The software's names in a backup.
+/// The entries of a backup's software part.
 fn software(backup: &Backup) -> impl Iterator<Item = TreeEntry> {
     let parts = backup.present().filter(|(_, copied)| copied.part.id == "software");
     parts.flat_map(|(number, _)| backup.entries(number))
 }
 
-/// Names the limit if that was too short: a site's own script may check and copy far more than the vendor's.
+/// Names the timeout setting if the script timed out: a site's own script may check and copy far more than the
+/// vendor's.
 fn script_error(error: &ProcessError) -> StepError {
     let mut failed = process_error(error, "drive the upgrade script");
     if matches!(error, ProcessError::Timeout { .. }) {
@@ -480,14 +480,14 @@ fn said_file(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("upgrade-script.log")
 }
 
-/// What the script said last in this lock, for the end of a message. Empty if there was none.
+/// The script's last output under this lock, as a message suffix. Empty if there is none.
 pub(super) fn last_words(ctx: &Context) -> String {
     let said = read_own(&said_file(ctx), SAID_BYTES_MAX).ok().flatten();
     let said = said.map(|said| String::from_utf8_lossy(&said).into_owned());
     said.map(|said| format!("; the upgrade script said: {said}")).unwrap_or_default()
 }
 
-/// The end of what was said.
+/// The end of the script's output, on one line.
 fn tail(said: &str) -> String {
     let count = said.chars().count();
     let text: String = said.chars().skip(count.saturating_sub(SAID_MAX)).collect();

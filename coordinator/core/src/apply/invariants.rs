@@ -1,8 +1,8 @@
-//! What must hold in every state, whatever happened. Checked in tests, in the simulator, and after
-//! each command in production (the driver reports a violation and stops deciding).
+//! The invariants of every state. Checked in tests, in the simulator, and after each command in production (the driver
+//! reports a violation and stops deciding).
 //!
-//! With each host agent that connects a command comes, so a check must not look at all hosts: it costs what is
-//! under way, not what there is. Of a rollout that has ended nothing can change any more but that it is forgotten.
+//! Every host agent that connects causes a command, so a check must not iterate over all hosts: its cost must scale
+//! with the work in progress, not with the fleet. A finished rollout can no longer change, except by being evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +54,7 @@ impl InvariantChecker {
     }
 }
 
-/// Checks a state by itself.
+/// Checks the invariants of a single state.
 pub fn check_invariants(state: &State) -> Vec<Violation> {
     let mut checker = InvariantChecker { found: Vec::new() };
     check_locks(state, &mut checker);
@@ -63,7 +63,7 @@ pub fn check_invariants(state: &State) -> Vec<Violation> {
     checker.found
 }
 
-/// Checks a step from a state whose last token was `before`.
+/// Checks the transition from a state whose last fencing token was `before`.
 pub fn check_step(before: Token, state: &State) -> Vec<Violation> {
     let mut checker = InvariantChecker { found: Vec::new() };
     checker.expect("I3", state.last_token >= before, || {

@@ -1,4 +1,4 @@
-//! Following the host that is in turn, from the grant to the release, and an abort.
+//! Follows the host that is in turn from the grant to the release of its lock, and handles an abort.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,11 @@ use crate::{
     vouching,
 };
 
-/// How long the answer to a canary's check may take before it is asked for again: reading back a
-/// million rows takes seconds.
+/// Timeout for the response to a canary check, after which it is requested again. Reading back a million rows takes
+/// seconds.
 const CHECK_PATIENCE_MS: u64 = 60_000;
 
-/// After how long rows that could not be read are asked for again. The host agent tries for a while
-/// by itself first.
+/// Delay before rows that could not be read are requested again. The host agent first retries for a while on its own.
 const CHECK_AGAIN_MS: u64 = 5_000;
 
 impl RolloutDecider<'_> {
@@ -84,14 +83,14 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// A tool has given the host back. No timeout halts this wait, so it is recorded: the site gets a notice.
+    /// A tool has given the host back. No timeout halts this wait, so it is recorded and the site gets a notification.
     fn wait_for_nodes(&mut self, run: &HostRun) {
         let findings = gates::after(self.state, self.view, self.rollout, &run.host, self.now_ms);
         let against = gates::failures(&findings).into_iter();
         self.waiting.extend(against.filter(|why| why.code == Code::NodeDown));
     }
 
-    /// The host is up: waits until the cluster is whole, and has been for the soak time (S7).
+    /// The host is up: waits until the cluster has been healthy for the soak time (S7).
     fn recovering(&mut self, run: &HostRun) {
         self.canary(Some(&run.host));
         let soak = self.view.soaks.get(&self.rollout.id).filter(|soak| {
@@ -108,8 +107,8 @@ impl RolloutDecider<'_> {
             self.recovery_limit(run, soak);
             return;
         };
-        // Rows that were read back before a bad sample, or under an earlier leader, may be lost since:
-        // they are read again at the end of the soak that counts.
+        // Rows that were read back before a bad sample, or under an earlier leader, may have been lost since. They are
+        // read again at the end of the final soak.
         let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
         let (token, attempt, restarts) = (soak.token, run.attempt, soak.restarts);
         if !self.rows_are_there(&format!("{}:{token}:{attempt}:{term}:{restarts}", run.host)) {
@@ -123,9 +122,9 @@ impl RolloutDecider<'_> {
         });
     }
 
-    /// Returns how long all has been well, once that is long enough.
+    /// Returns how long the cluster has been healthy, once that is long enough.
     fn soaked(&mut self, run: &HostRun, soak: &Soak) -> Option<u64> {
-        // Judged again now: the last sample may have gone stale.
+        // Re-evaluated here: the last sample may have gone stale.
         let findings = gates::after(self.state, self.view, self.rollout, &run.host, self.now_ms);
         let against = gates::failures(&findings);
         if !against.is_empty() {
@@ -148,7 +147,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// A cluster that does not recover in time is a person's affair.
+    /// A cluster that does not recover in time needs an operator.
     fn recovery_limit(&mut self, run: &HostRun, soak: &Soak) {
         let limit_ms = self.rollout.plan.policy.recover_timeout_ms;
         let passed_ms = self.now_ms.saturating_sub(soak.began_ms);
@@ -156,7 +155,7 @@ impl RolloutDecider<'_> {
             return;
         }
         if run.must_soak() && !mutant_active("turn-never-times-out") {
-            // Not even an abort skips these checks, so the only other way out is named.
+            // Not even an abort skips these checks, so the remedy names the only other option.
             let first = self.waiting.first_mut().filter(|why| why.code != Code::Soaking);
             if let Some((why, lock)) = first.zip(self.state.lock_of(&self.rollout.id)) {
                 let breaks = operator_actions::break_command(self.state, lock);
@@ -185,7 +184,7 @@ impl RolloutDecider<'_> {
         self.commands.push(Cmd::Halt { rollout, reason: why });
     }
 
-    /// Has every row that was acknowledged read back, once per purpose. True when all are there.
+    /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all were found.
     fn rows_are_there(&mut self, purpose: &str) -> bool {
         let canary = &self.rollout.canary;
         if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
@@ -250,7 +249,7 @@ impl RolloutDecider<'_> {
         false
     }
 
-    /// Says that a host's answer about its rows is awaited, and what it takes: nobody else can read them back.
+    /// The reason for waiting on a host's read-back, with its remedy. No other host can read those rows back.
     fn awaited_rows(&self, host: &HostId) -> Reason {
         let why = |evidence: &str, remedy: String| {
             let evidence = format!("the canary's rows that it wrote {evidence}");
@@ -273,7 +272,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// Brings the held host up, stops the canary, and ends.
+    /// Brings the held host up, stops the canary, and ends the rollout.
     pub(super) fn aborting(&mut self, in_turn: Option<&HostRun>) {
         if let Some(run) = in_turn {
             self.canary_rate(false);
@@ -320,13 +319,13 @@ fn soaking(run: &HostRun, evidence: String) -> Reason {
     )
 }
 
-/// A wait is told when it has lasted so long: promises come and looks follow within milliseconds,
-/// and nobody wants to read about these.
+/// A wait is recorded only after it has lasted this long: promises and probes arrive within milliseconds, and such
+/// waits are noise.
 const WAIT_TOLD_AFTER_MS: u64 = 400;
 
 impl View {
-    /// Takes a host agent's facts about its own host. Dropped unless it is connected. Returns whether anybody
-    /// waits for something to be seen of its cluster.
+    /// Stores a host agent's facts about its own host; they are dropped unless it is connected. Returns whether its
+    /// cluster is being watched.
     pub fn host_facts(&mut self, state: &State, facts: HostFacts, now_ms: u64) -> bool {
         let cluster = facts.cluster.clone();
         if !self.keep_host(facts, now_ms) {
@@ -336,8 +335,8 @@ impl View {
         self.is_watched(state, &cluster)
     }
 
-    /// Takes an observer's facts about a cluster. Dropped unless it is the designated one (S9). Returns whether
-    /// they were taken.
+    /// Stores an observer's facts about a cluster; they are dropped unless it is the designated observer (S9). Returns
+    /// whether they were accepted.
     pub fn cluster_facts(&mut self, state: &State, facts: ClusterFacts, now_ms: u64) -> bool {
         let cluster = facts.cluster.clone();
         let newer = self.keep_cluster(state, facts, now_ms);
@@ -347,7 +346,7 @@ impl View {
         newer
     }
 
-    /// Notices what time alone changes. Call it before each [`crate::decide::decide()`].
+    /// Applies the changes caused by time alone. Call it before each [`crate::decide::decide()`].
     pub fn tick(&mut self, state: &State, now_ms: u64) {
         self.advance_clock(state, now_ms);
         for rollout in state.unfinished() {
@@ -355,7 +354,7 @@ impl View {
         }
     }
 
-    /// Holds back what a rollout waits for until that has lasted for a moment. Call it after each
+    /// Holds back a rollout's wait reasons until the wait has lasted a moment. Call it after each
     /// [`crate::decide::decide()`] whose commands are proposed.
     pub fn debounce(&mut self, decision: &mut Decision, now_ms: u64) {
         let mut since = BTreeMap::new();
@@ -368,7 +367,7 @@ impl View {
         self.waits_since = since;
     }
 
-    /// Judges one sample: every look counts, so that a bad one between two good ones is not missed.
+    /// Evaluates one soak sample. Every probe counts, so that a bad one between two good ones is not missed.
     fn sample(&mut self, state: &State, cluster: &ClusterId, now_ms: u64, look: bool) {
         let Some(rollout) = state.active(cluster) else { return };
         let waiting =
@@ -377,8 +376,8 @@ impl View {
             self.soaks.remove(&rollout.id);
             return;
         };
-        // A soak that is over may still wait for a scan of the chunks. That makes no sample a bad one, so the gates are
-        // asked here without it.
+        // A completed soak may still wait for a chunk scan. That must not make a sample bad, so the checks run here
+        // with the soak removed.
         let before = self.soaks.remove(&rollout.id).filter(|soak| {
             soak.host == run.host && soak.token == token && soak.attempt == run.attempt
         });
@@ -400,7 +399,7 @@ impl View {
             restarts: 0,
             findings: Vec::new(),
         });
-        // A leader change or a hole in the looks begins it anew as well as a bad sample does.
+        // A leader change or a gap between probes restarts the soak, as a bad sample does.
         let hole = soak
             .last_look_ms
             .is_some_and(|last| now_ms.saturating_sub(last) > rollout.plan.policy.fact_age_max_ms);
@@ -418,8 +417,8 @@ impl View {
     }
 }
 
-// The end: every configured node of every role answers with the target version, by its own host
-// agent's fresh facts.
+// The final check: every configured node of every role reports the target version, according to fresh facts from its
+// own host agent.
 
 impl RolloutDecider<'_> {
     pub(super) fn verifying(&mut self) {
@@ -427,7 +426,7 @@ impl RolloutDecider<'_> {
             return;
         }
         let rollout = self.rollout;
-        // Hosts that an operator left out are not on the target, and one that was declared dead never answers.
+        // Hosts that an operator skipped are not on the target, and a host that was declared dead never responds.
         let mut passed_over = rollout.left_out();
         passed_over.extend(self.state.gone_from(&rollout.cluster));
         let hosts = rollout.hosts.iter().map(|run| run.host.clone());
@@ -443,7 +442,7 @@ impl RolloutDecider<'_> {
             .get(&rollout.id)
             .map_or(0, |seen| self.now_ms.saturating_sub(seen.at_ms));
         let over = waited_ms > rollout.plan.policy.recover_timeout_ms;
-        // Nobody knows what an agent would say that is away. Without it, nobody claims its nodes either.
+        // The state of a disconnected host agent's host is unknown, and no other host agent claims its nodes.
         let unseen =
             |code: Code| matches!(code, Code::AgentMissing | Code::FactStale | Code::FactUnknown);
         if !against.is_empty() && (!over || against.iter().any(|why| unseen(why.code))) {
@@ -466,8 +465,7 @@ impl RolloutDecider<'_> {
         all.filter(|host| rollout.host(host).is_none()).filter(has_nodes).cloned().collect()
     }
 
-    /// Lists every node with its role and the version that it answers with, or what was seen
-    /// instead.
+    /// Lists every node with its role and the version that it reports, or what was observed instead.
     fn versions(&self) -> Vec<(String, String, String)> {
         let planned = self.rollout.plan.hosts.iter();
         let mut hosts: Vec<(HostId, Vec<NodeSpec>)> =

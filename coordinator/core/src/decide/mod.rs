@@ -1,31 +1,32 @@
-//! What should happen next. Pure: the same state, view and time give the same decision.
+//! Decides what should happen next. Pure: the same state, view and time give the same decision.
 //!
-//! For each rollout that has not ended, [`decide`] finds out where it stands and takes it one step on:
+//! For each unfinished rollout, [`decide`] determines its position and advances it by one step:
 //!
-//! 1. **Prepare.** Record which chunks lack replicas already. Have one host unpack the package, watch its
-//!    nodes for a while, then have the other hosts do the same. Nothing is stopped.
-//! 2. **Choose** the next host, that of the leading DolphinDB controller last. Move the canary to another
-//!    host. When all gates pass, allot a token. When no host is left, go to 6.
-//! 3. **Grant.** Wait until every other host agent has promised the token. Ask the gates again. Then the
-//!    lock is in force, and the host agent is ordered to upgrade its host.
-//! 4. **Follow.** The host agent works by itself. Before it stops nodes it asks for permission, which
-//!    [`crate::permit()`] gives or denies.
-//! 5. **Verify** the host once it is up: the gates must pass for the whole soak time, and every row of the
-//!    canary must be there. Then the host agent closes the lock. Back to 2.
-//! 6. **End** when every node answers with the target version.
+//! 1. **Prepare.** Record which chunks already lack replicas. Have one host unpack the package, watch its nodes for a
+//!    while, then have the other hosts do the same. Nothing is stopped.
+//! 2. **Choose** the next host, that of the DolphinDB leader controller last. Move the canary to another host. When all
+//!    checks pass, allocate a fencing token. When no host is left, go to 6.
+//! 3. **Grant.** Wait until every other host agent has promised the token. Run the checks again. Then the lock is in
+//!    force, and the host agent is ordered to upgrade its host.
+//! 4. **Follow.** The host agent works autonomously. Before it stops nodes it requests a permit, which
+//!    [`crate::permit()`] grants or denies.
+//! 5. **Verify** the host once it is up: the checks must pass for the entire soak time, and every canary row must be
+//!    present. Then the host agent closes the lock. Back to 2.
+//! 6. **End** when every node reports the target version.
 //!
-//! What is missing becomes a reason, and the rollout waits. A limit that is passed halts it, and an operator
-//! decides. A paused rollout goes on with 4 and 5 and begins no other host.
+//! An unmet condition becomes a reason, and the rollout waits. A timeout halts it, and an operator decides. A paused
+//! rollout continues with 4 and 5 and begins no other host.
 //!
 //! # What the driver does with a [`Decision`]
 //!
 //! In this order:
 //!
-//! 1. Send what is [`wanted`](Decision::wanted) to the host agents, again and again until they answer. It
-//!    follows from what is committed already, so it needs no further commit.
-//! 2. Propose the [`commands`](Decision::commands), in their order. Nothing that follows from them may be
-//!    sent before they are committed and applied.
-//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for people, and says how soon to look.
+//! 1. Send the [`wanted`](Decision::wanted) requests to the host agents, and resend them until they respond. They
+//!    follow from committed state, so they need no further commit.
+//! 2. Propose the [`commands`](Decision::commands), in order. Nothing that follows from them may be sent before they
+//!    are committed and applied.
+//! 3. Decide again, on the new state. [`waiting`](Decision::waiting) is for operators, and determines how soon to
+//!    probe.
 
 mod follow;
 pub mod next_host;
@@ -56,11 +57,11 @@ use crate::{
     view::View,
 };
 
-/// A host's passing progress is recorded at most this often; by the host's own clock.
+/// Minimum interval between records of a host's transient progress, by the host's own clock.
 const PROGRESS_RECORD_MS: u64 = 2_000;
 
-/// A canary's passing report is recorded when this many seconds' worth of rows have been
-/// acknowledged since the last one: 720 events an hour.
+/// A canary's transient report is recorded when this many seconds' worth of rows have been acknowledged since the last
+/// one: 720 events an hour.
 const CANARY_RECORD_SECS: u64 = 5;
 
 /// At most this many reasons are recorded for one wait.
@@ -69,31 +70,30 @@ const REASONS_MAX: usize = 20;
 /// The requests that the driver should send to host agents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DesiredRequests {
-    /// Looks, one per host and cluster; ask each look interval while they are wanted. Host agents
-    /// look at their own host by themselves; an entry says what is wanted beyond that.
+    /// Probes, one per host and cluster; request them every probe interval while they are listed. Host agents probe
+    /// their own host automatically; an entry asks for more than that.
     pub looks: Vec<ProbeDemand>,
-    /// Promises that are missing; ask again until they are there.
+    /// Missing promises; resend until they are given.
     pub promises: Vec<PendingPromise>,
-    /// The oldest order without an answer of each host and cluster; send it again until answered.
-    /// Only for hosts that are connected.
+    /// The oldest unanswered order of each host and cluster; resend until answered. Only for connected hosts.
     pub orders: Vec<PendingOrder>,
-    /// Temporary settings of which a host agent does not know yet; ask again until it does.
+    /// Temporary settings that a host agent has not received yet; resend until it has.
     pub temporary: Vec<DesiredSettings>,
 }
 
 /// A probe that a host agent should run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeDemand {
-    /// Who should look.
+    /// The host whose agent probes.
     pub host: HostId,
     pub cluster: ClusterId,
-    /// Also at the cluster as a whole: this host is the observer.
+    /// Also probe the entire cluster: this host is the observer.
     pub whole_cluster: bool,
-    /// A scan of the chunks is wanted.
+    /// Also scan the chunks.
     pub chunks: bool,
-    /// The list that this scan is to compare them with, or to make.
+    /// The baseline list that the scan compares the chunks with, or creates.
     pub list: Option<BaselineRequest>,
-    /// Also check packages of this version and weigh the backup.
+    /// Also check packages of this version and measure the backup's size.
     pub package: Option<DdbVersion>,
 }
 
@@ -119,7 +119,7 @@ pub struct DesiredSettings {
 /// An order that a host agent has yet to answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingOrder {
-    /// To whom.
+    /// The recipient.
     pub host: HostId,
     pub cluster: ClusterId,
     /// The order. Its plan, if it needs one, is the rollout's.
@@ -131,13 +131,13 @@ pub struct PendingOrder {
 pub struct Decision {
     /// Commands to propose, in order. The next decision is made after they were applied.
     pub commands: Vec<Cmd>,
-    /// What to ask for. It follows from the durable state, so it may be sent at once.
+    /// Requests to send. They follow from durable state, so they may be sent immediately.
     pub wanted: DesiredRequests,
-    /// Why nothing happens, for each rollout that waits.
+    /// The wait reasons of each rollout that waits.
     pub waiting: BTreeMap<RolloutId, Vec<Reason>>,
 }
 
-/// Decides. Only the leader calls it, after [`View::tick`], whenever the state or the view changed,
+/// Computes the next decision. Only the leader calls it, after [`View::tick`], whenever the state or the view changed,
 /// and at least once a second.
 pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     let mut decision = Decision::default();
@@ -220,12 +220,12 @@ impl<'a> RolloutDecider<'a> {
         }
     }
 
-    /// Puts the decision together: what is proposed, and what the rollout waits for.
+    /// Adds this rollout's commands and wait reasons to the decision.
     fn finish(mut self, decision: &mut Decision) {
         self.waiting.truncate(REASONS_MAX);
         let moves_on = !self.commands.is_empty();
         self.record_passing();
-        // A rollout that moves on tells so itself; what it waits for is told when it stands.
+        // A rollout that advances emits its own events; wait reasons are recorded only when it stalls.
         if !moves_on && !same(&self.waiting, &self.rollout.waiting) {
             self.commands.push(Cmd::Waiting {
                 rollout: self.rollout.id.clone(),
@@ -238,7 +238,7 @@ impl<'a> RolloutDecider<'a> {
         decision.commands.append(&mut self.commands);
     }
 
-    /// Has passing observations recorded now and then: the leader, progress, the canary.
+    /// Proposes, at a limited rate, to record transient observations: the leader, progress, the canary.
     fn record_passing(&mut self) {
         let id = &self.rollout.id;
         if let Ok(leader) = self.input(GatePhase::Grant, None).leader()
@@ -248,7 +248,7 @@ impl<'a> RolloutDecider<'a> {
         }
         for run in &self.rollout.hosts {
             let Some(report) = self.view.progress.get(&run.host) else { continue };
-            // What would not be taken is not proposed: it would be proposed for ever.
+            // Do not propose a report that would be ignored: it would be proposed for ever.
             let known = self.state.hosts.get(&run.host);
             let heard = known.is_some_and(|known| known.stale_ledger.is_none());
             let here = report.cluster.as_ref().is_none_or(|of| of == &self.rollout.cluster);
@@ -271,7 +271,7 @@ impl<'a> RolloutDecider<'a> {
         }
         let before = canary.writers.iter().find(|w| w.epoch == live.epoch).map(|w| &w.status);
         if before.is_some_and(|before| live.status.sent < before.sent) {
-            // Older than what the writer said when it was stopped.
+            // Older than the report that the writer sent when it was stopped.
             return None;
         }
         let rows = rate(self.rollout).saturating_mul(CANARY_RECORD_SECS);
@@ -300,7 +300,7 @@ impl<'a> RolloutDecider<'a> {
 
     pub(crate) fn wait_for_agent(&mut self, host: &HostId, what: &str) {
         let mut remedy = format!("{}; the rollout goes on by itself then", start_agent(host));
-        // Nobody else can bring a locked host to its end.
+        // No other host agent can finish a locked host's sequence.
         if let Some(lock) = self.state.in_force(host) {
             let breaks = operator_actions::break_command(self.state, lock);
             remedy.push_str(&format!(". Only if the machine never comes back: `{breaks}`"));
@@ -309,8 +309,8 @@ impl<'a> RolloutDecider<'a> {
         self.wait(Reason::new(Code::AgentMissing, host.to_string(), evidence, remedy));
     }
 
-    /// Waits for an operator where the host's agent is read-only (S8): nothing that it said counts.
-    /// False where it may work.
+    /// Waits for an operator if the host's agent is read-only (S8), in which case none of its reports count. Returns
+    /// false if it may work.
     fn wait_for_readmission(&mut self, host: &HostId) -> bool {
         let read_only =
             operator_actions::why_read_only(self.state, &self.rollout.cluster, host, true);
@@ -321,7 +321,7 @@ impl<'a> RolloutDecider<'a> {
         true
     }
 
-    /// Waits for an operator where a host is declared dead: it does not come by itself. False where it may come.
+    /// Waits for an operator if the host is declared dead, since it will not return. Returns false otherwise.
     pub(crate) fn wait_to_leave_out(&mut self, host: &HostId) -> bool {
         let known = self.state.hosts.get(host);
         let Some(gone) = known.and_then(|known| known.gone.as_ref()) else { return false };
@@ -337,19 +337,19 @@ impl<'a> RolloutDecider<'a> {
         true
     }
 
-    /// Tells whether our lock is in force, or only asked for.
+    /// The stage of this rollout's lock, if it has one.
     fn stage(&self) -> Option<LockStage> {
         self.state.lock_of(&self.rollout.id).map(|held| held.stage)
     }
 }
 
-/// Tells whether two lists of reasons say the same; evidence with numbers that grow does not count.
+/// Whether two lists of reasons are equivalent. Evidence, with its growing numbers, is ignored.
 pub(crate) fn same(a: &[Reason], b: &[Reason]) -> bool {
     kinds(a) == kinds(b)
 }
 
-/// What the reasons are about, without what changes from look to look. Chunks come and go by the
-/// dozen while a host catches up: which ones is told once, with the first of them.
+/// The codes and subjects of the reasons, without what changes between probes. Dozens of chunks come and go while a
+/// host catches up, so they are named only once, with the first such reason.
 fn kinds(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonKey<'_>>)> {
     reasons
         .iter()
@@ -360,7 +360,7 @@ fn kinds(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonK
         .collect()
 }
 
-/// Returns the canary's rows a second, 0 when it is off.
+/// 0 when the canary is off.
 fn rate(rollout: &Rollout) -> u64 {
     use grayfin_types::plan::CanarySpec;
     match rollout.plan.canary {
@@ -371,16 +371,15 @@ fn rate(rollout: &Rollout) -> u64 {
     }
 }
 
-/// Tells whether every host agent that a lock concerns has said hello to this leader. Each one's hello
-/// says for whom it has promised tokens away: only when all have spoken is it known that none of those
-/// who are asked is a host that was held while these coordinators, or its ledger, were restored (S8). All
-/// must promise in any case.
+/// Whether every host agent that a lock concerns has sent its hello to this leader. Each hello lists the hosts for
+/// which it has promised fencing tokens. Only with all of them is it known that no host that is asked to promise was
+/// held while these coordinators, or its ledger, were restored (S8). All must promise in any case.
 fn all_have_spoken(state: &State, view: &View, held: &HostLock) -> bool {
     let required = locks::required(state, &held.host, &held.covers);
     required.iter().all(|(host, _)| view.is_connected(host)) && view.is_connected(&held.host)
 }
 
-/// Tells whether a host agent is there, and may do more than look.
+/// Whether a host agent is connected, and neither read-only nor declared dead.
 fn may_be_told(view: &View, enrolment: &Enrolment) -> bool {
     let may = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
     may && view.is_connected(&enrolment.host)
@@ -402,7 +401,7 @@ fn wanted_of(state: &State, view: &View) -> DesiredRequests {
         for enrolment in state.hosts_of(cluster).filter(|it| may_be_told(view, it)) {
             let facts = view.facts(&enrolment.host, cluster);
             let said = facts.and_then(|facts| facts.value.temporary.as_ref());
-            // One that has restored its controller need not hear that all others have, too.
+            // A host agent that has restored its controller need not learn that all others have, too.
             let news = said.is_none_or(|it| {
                 it.version < asked.version && (it.lock.is_some() || !asked.changes.is_empty())
             });
@@ -414,8 +413,8 @@ fn wanted_of(state: &State, view: &View) -> DesiredRequests {
     }
     for enrolment in state.hosts.with_orders().filter(|it| may_be_told(view, it)) {
         for (cluster, outbox) in &enrolment.outboxes {
-            // One at a time: a host agent remembers its last answer alone, and refuses an order that
-            // comes after a later one.
+            // One at a time: a host agent remembers only its last response, and refuses an order that arrives after a
+            // later one.
             wanted.orders.extend(outbox.pending.first().map(|order| PendingOrder {
                 host: enrolment.host.clone(),
                 cluster: cluster.clone(),
@@ -428,7 +427,7 @@ fn wanted_of(state: &State, view: &View) -> DesiredRequests {
         let active = state.active(&cluster);
         let observer = view.clusters.get(&cluster).and_then(|c| c.observer.as_ref());
         let package = demand.and_then(|d| d.package.clone());
-        // A scan costs the leading DolphinDB controller memory: none while nothing depends on it.
+        // A scan costs memory on the DolphinDB leader controller, so none is requested while nothing depends on it.
         let chunks = demand.is_some_and(|d| d.package.is_some())
             || active.into_iter().chain(state.turns_beside(&cluster)).any(|r| match r.state {
                 RolloutState::Staging => r.baseline.is_none(),

@@ -47,7 +47,7 @@ impl RolloutDecider<'_> {
         let mut findings =
             gates::before(self.state, self.view, self.rollout, &choice.host, self.now_ms);
         if is_postponed(&gates::failures(&findings)) {
-            // It is the canary that waits for the rollout now, not the other way round.
+            // The rollout is postponed, so it does not wait for the canary.
             findings.retain(|finding| finding.gate != Gate::Canary.name());
             self.canary_waits(Some(&choice.host));
         } else {
@@ -89,7 +89,7 @@ impl RolloutDecider<'_> {
         !self.commands.is_empty() || !self.waiting.is_empty()
     }
 
-    /// Before anything is written, so that it shows what was there without us.
+    /// Taken before anything is written, so that it shows the cluster without Grayfin's influence.
     pub(crate) fn take_baseline(&mut self) {
         let input = self.input(GatePhase::Grant, None);
         let against = gates::failures(&gates::ask([Gate::ReplicasWhole], &input));
@@ -105,10 +105,10 @@ impl RolloutDecider<'_> {
                 let mut short = short_of_replicas(chunks, *factor);
                 let mut lists = BTreeMap::new();
                 if input.replicas_given_up() {
-                    // What only lacks the replicas of a host that is down has all of them afterwards.
+                    // Chunks that only lack the replicas of a down host have all of them afterwards.
                     short.clear();
                 } else if !short.is_empty() {
-                    // One that is being recovered is not on the list, though it may have too few afterwards as well.
+                    // A chunk that is being recovered is not on the list, though it may still lack replicas afterwards.
                     let unsettled = gates::failures(&gates::ask([Gate::ChunksSettled], &input));
                     if !unsettled.is_empty() {
                         self.waiting.extend(unsettled);
@@ -133,7 +133,7 @@ impl RolloutDecider<'_> {
         }
     }
 
-    /// A token is allotted: waits for promises, looks again, grants.
+    /// With a fencing token allocated: waits for promises, runs the checks again, and grants the lock.
     pub(super) fn granting(&mut self, host: &HostId, token: Token) {
         let Some(held) = self.state.lock_of(&self.rollout.id) else { return };
         let rollout = self.rollout.id.clone();
@@ -141,8 +141,8 @@ impl RolloutDecider<'_> {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
-        // A machine may have come to serve both clusters since: two that wait for each other would do so
-        // for ever, so the later one gives way.
+        // A machine may since have come to serve both clusters. Two locks that wait for each other would deadlock, so
+        // the later one yields.
         let earlier = locks::conflict(self.state, &self.rollout.cluster, &held.covers)
             .filter(|other| other.stage == LockStage::Asking && other.token < token);
         if earlier.is_some() {
@@ -168,7 +168,7 @@ impl RolloutDecider<'_> {
         self.missing_promises(held);
         let findings = gates::before(self.state, self.view, self.rollout, host, self.now_ms);
         let against = gates::failures(&findings);
-        // Nothing is to stay changed for days.
+        // Temporary settings must not stay applied for days.
         if is_postponed(&against) || self.recovery_is_waited_for(token, &against) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
@@ -190,7 +190,7 @@ impl RolloutDecider<'_> {
 
     fn missing_promises(&mut self, held: &HostLock) {
         let mut missing = locks::missing(self.state, held);
-        // Those that a person has to bring back come first.
+        // Disconnected hosts, which need an operator, come first.
         missing.sort_by_key(|(other, _)| self.view.is_connected(other));
         for (other, cluster) in missing.into_iter().take(REASONS_MAX) {
             let refusal = held
@@ -233,12 +233,12 @@ impl RolloutDecider<'_> {
     }
 }
 
-// Which host is next: first those without the leading DolphinDB controller, last the one that has it. If
-// nodes of a host are down and an operator wants it upgraded as it is, it comes before all others, for
-// beside it no other host may go down.
+// The order of hosts: first those without the DolphinDB leader controller, last the one that has it. A host with nodes
+// down that an operator wants upgraded as it is comes before all others, since no other host may go down at the same
+// time.
 //
-// The leader moves, so it is read again before each choice. Then a rollout changes the leadership once at
-// most, if nothing else goes wrong.
+// The leader can move, so it is read again before each choice. A rollout thus causes at most one failover, if nothing
+// else goes wrong.
 
 /// Why a host comes before all others.
 pub(crate) const DOWN: &str =
@@ -249,11 +249,11 @@ pub(crate) const DOWN: &str =
 pub struct HostChoice {
     /// The host that is next.
     pub host: HostId,
-    /// Why, in a person's words.
+    /// A human-readable reason.
     pub reason: String,
 }
 
-/// Chooses among the hosts that are left. None when none is left.
+/// Chooses among the remaining hosts; `None` if none remains.
 pub fn next_in_order(
     state: &State,
     view: &View,
@@ -280,7 +280,7 @@ pub fn next_in_order(
     Ok(Some(HostChoice { host: (*choice).clone(), reason: reason(choice) }))
 }
 
-/// Says why a host stands where it stands.
+/// Explains a host's position in the upgrade order.
 pub fn why_in_order(leads: bool, leader: &NodeAlias, left: usize) -> String {
     match (leads, left) {
         (true, 1) => format!("last, because it has the leading DolphinDB controller, {leader}"),

@@ -1,6 +1,6 @@
-//! What is seen of upgrades that may prove that two versions work side by side ([`crate::gates::proofs`]).
+//! Observes upgrades that may prove that two versions work side by side ([`crate::gates::proofs`]).
 //!
-//! A process that is still the same after a day has not restarted, however long its host agent was away.
+//! A process that is still the same after a day has not restarted, however long its host agent was disconnected.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +20,15 @@ use crate::{
     view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
 
-/// Time side by side is recorded in such parts.
+/// Side-by-side time is recorded in increments of this size.
 const SIDE_BY_SIDE_PART_MS: u64 = 60 * 1_000;
 
-/// Time of the day afterwards is recorded in such parts: a leader that dies loses no more.
+/// The day of watching afterwards is recorded in increments of this size; a leader that dies loses at most one.
 const WATCHED_PART_MS: u64 = 10 * 60 * 1_000;
 
 impl View {
-    /// Notes since when time counts for a trial: since the last part was recorded, and, while its rollout is under
-    /// way, as long as both versions run.
+    /// Tracks since when time counts for each trial: since the last increment was recorded and, while its rollout is in
+    /// progress, only as long as both versions run.
     pub(crate) fn note_trials(&mut self, state: &State, now_ms: u64) {
         let mut known = BTreeMap::new();
         for (cluster, trial) in state.proofs.trials.iter().filter(|(_, trial)| trial.is_open()) {
@@ -43,7 +43,7 @@ impl View {
     }
 }
 
-/// Tells whether nodes of both versions run.
+/// Whether nodes of both versions run.
 fn is_side_by_side(
     state: &State,
     view: &View,
@@ -63,7 +63,7 @@ fn is_side_by_side(
     old && new
 }
 
-/// Says what is to be recorded of every trial.
+/// The commands that record new observations of every trial.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let trials = state.proofs.trials.iter();
     let said = trials.filter_map(|(cluster, trial)| {
@@ -93,13 +93,13 @@ fn side_by_side(
 
 /// Whether a watched host's nodes still have the same processes.
 enum WatchedNodes {
-    /// Every process is the one of before.
+    /// Every process is unchanged.
     Same,
-    /// Not everything is seen.
+    /// Some process's state is unknown.
     Unseen,
-    /// The machine was rebooted, and these run now.
+    /// The machine was rebooted, and these processes run now.
     Rebooted(Processes),
-    /// One ended or was restarted, and the machine was not.
+    /// A process exited or was restarted without a reboot.
     Restarted(String),
 }
 
@@ -175,7 +175,7 @@ fn processes(facts: &HostFacts) -> Option<Processes> {
     Some(Processes { boot_id: facts.boot_id.clone(), nodes })
 }
 
-/// Names the processes of a rollout's hosts at its end, if it may prove something.
+/// The command that records the processes of a rollout's hosts at its end, if the rollout is an open trial.
 pub(super) fn at_the_end(state: &State, view: &View, rollout: &Rollout) -> Option<Cmd> {
     let trial = state.proofs.trials.get(&rollout.cluster)?;
     if trial.rollout != rollout.id || !trial.is_open() {

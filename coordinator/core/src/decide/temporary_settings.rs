@@ -2,7 +2,7 @@
 //!
 //! - No host goes down before the host agents have confirmed that every controller has them.
 //! - No next host follows, and no rollout succeeds, before every controller is restored.
-//! - What host agents know that these coordinators do not, because their state was restored, is taken over.
+//! - Settings that host agents know of but these coordinators do not, because their state was restored, are adopted.
 
 use grayfin_types::{
     ClusterId, Code, Token,
@@ -21,8 +21,8 @@ use crate::{
 };
 
 impl RolloutDecider<'_> {
-    /// Tells whether chunks must recover before a host may go down for which recovery is suspended already:
-    /// another one was away for a moment since. They never will, unless the token is given up.
+    /// Whether a host waits for chunks to recover while recovery is already suspended for it, because another host was
+    /// briefly away since. They never will, unless the fencing token is abandoned.
     pub(super) fn recovery_is_waited_for(&self, token: Token, against: &[Reason]) -> bool {
         let asked = self.state.asked(&self.rollout.cluster);
         let suspended =
@@ -36,9 +36,9 @@ impl RolloutDecider<'_> {
         asked.lock == Some(token) && suspended && against.iter().any(recovers)
     }
 
-    /// Tells whether the settings of a token were given up, and only another token has them made again. That one
-    /// comes after as long a time again: what kept this one back may keep it back too, and nothing is to stay
-    /// changed all the time.
+    /// Whether a fencing token's settings were abandoned, so that only a new token applies them again. That one is
+    /// allocated after an equally long backoff: what blocked this token may block it too, and settings must not stay
+    /// applied all the time.
     pub(super) fn settings_are_given_up(&self, token: Token) -> bool {
         let pause_ms = longest_ms(&self.rollout.plan.policy).saturating_mul(2);
         self.state.asked(&self.rollout.cluster).lock != Some(token)
@@ -46,7 +46,7 @@ impl RolloutDecider<'_> {
     }
 }
 
-/// Says what is due for every cluster, whatever became of its rollout.
+/// The settings commands that are due for every cluster, whatever became of its rollout.
 pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let known = state.temporary.keys().chain(state.locks.keys()).cloned();
     let heard = view.hosts.values().flat_map(|host| &host.facts).filter(|(_, facts)| {
@@ -83,7 +83,7 @@ fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<C
         add(&mut next.changes, needed(state, view, rollout));
         next.lock = next.lock.filter(|_| !next.changes.is_empty());
     }
-    // Host agents know of settings that these coordinators never made: their state was restored, or copied.
+    // Host agents know of settings that these coordinators never made: the coordinators' state was restored, or copied.
     let newest = said.iter().map(|it| it.version).max().unwrap_or_default();
     let other = |it: &&TemporaryFacts| it.version == asked.version && it.lock != asked.lock;
     let foreign = newest > asked.version || said.iter().any(other);
@@ -95,9 +95,9 @@ fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<C
     (foreign || !same).then_some(Cmd::Temporary { cluster, asked: next, copies })
 }
 
-/// Tells whether the host of a lock needs the settings: it is about to go down, or is down. One that is up or was
-/// not touched does not, even if it failed; nor one of which nothing came for so long that its replicas are better copied, if the
-/// others have room for them.
+/// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or untouched does not,
+/// even if it failed. Nor does one that has made no progress for so long that its replicas are better copied, if the
+/// other hosts have disk space for them.
 fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
     let Some(rollout) = state.rollouts.get(&held.rollout) else { return false };
     let sequence = rollout.host(&held.host).and_then(|run| run.sequence());
@@ -110,7 +110,7 @@ fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
                 | SequenceState::Closed
         )
     );
-    // Somebody looks for the cause, perhaps until the morning: its replicas catch up meanwhile.
+    // Finding the cause may take until the morning; the host's replicas catch up meanwhile.
     let runs_again = matches!(sequence, Some(SequenceState::Failed { .. }))
         && is_up(view, &rollout.cluster, &held.host, now_ms);
     let works = match held.stage {
@@ -122,7 +122,7 @@ fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
     works && (is_recent || fills_others(state, view, &rollout.cluster, &held.host))
 }
 
-/// Returns how long taking a host down and up again may last.
+/// How long taking a host down and up again may last.
 fn longest_ms(policy: &Policy) -> u64 {
     let steps_ms = [
         policy.stop_timeout_ms,
@@ -134,7 +134,7 @@ fn longest_ms(policy: &Policy) -> u64 {
     steps_ms.into_iter().fold(0, u64::saturating_add)
 }
 
-/// Returns for how long nothing has come of a rollout's lock.
+/// How long a rollout's lock has made no progress.
 fn idle_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
     let since_ms = view.held.get(&rollout.id).map_or(now_ms, |seen| seen.at_ms);
     now_ms.saturating_sub(since_ms)

@@ -1,4 +1,4 @@
-//! What changes the state of a fleet: operators' commands, and campaigns that go on.
+//! Changes to the fleet's state: operators' commands, and the progress of fleet rollouts.
 
 use grayfin_types::{
     CampaignId, ClusterId, Code, RolloutId,
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// What is recorded of operators in one campaign: a year of daily acts.
+/// How many operator actions a fleet rollout retains: a year of daily ones.
 const ACTS_KEPT: usize = 400;
 
 impl Applier<'_> {
@@ -51,7 +51,7 @@ impl Applier<'_> {
         done
     }
 
-    /// Writes an act into the campaign that is under way.
+    /// Records an operator's action in the active fleet rollout.
     fn record(&mut self, what: &str, wish: &FleetChangeRequest) {
         let id = self.state.fleet.active().map(|campaign| campaign.id.clone());
         let act = self.act(what, wish);
@@ -85,7 +85,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// Takes a market's calendar, or why DolphinDB does not tell it: then the one of before stays good.
+    /// Stores a market's calendar, or the reason why DolphinDB did not return it; the previous one then stays valid.
     fn calendar(&mut self, said: &CalendarFacts) -> Response {
         let (asked_ms, fleet) = (self.at_ms, &mut self.state.fleet);
         if fleet.market(&said.cluster) != Some(said.market.as_str()) {
@@ -233,7 +233,7 @@ impl Applier<'_> {
             CampaignAction::Skip { cluster } => self.skip_cluster(&id, cluster, wish),
             CampaignAction::Retry { cluster } => self.retry_cluster(&id, cluster, wish),
             CampaignAction::Stop => {
-                // Recorded first: nothing is written into a campaign that has ended.
+                // Recorded first: nothing is written to a fleet rollout that has ended.
                 self.record(&steer.describe(), wish);
                 return self.stop_campaign(&id, wish);
             }
@@ -263,7 +263,7 @@ impl Applier<'_> {
         self.change(id, |campaign| {
             campaign.paused = false;
             campaign.against = None;
-            // Whatever is watched is watched from the beginning.
+            // Any soak restarts from the beginning.
             campaign.stage_ms = at_ms;
         })
     }
@@ -354,7 +354,7 @@ impl Applier<'_> {
         })
     }
 
-    /// Ends a campaign. What it has begun stays in people's hands.
+    /// Ends a fleet rollout. The rollouts that it has begun are left to operators.
     fn stop_campaign(&mut self, id: &CampaignId, wish: &FleetChangeRequest) -> Response {
         let at_ms = self.at_ms;
         self.change(id, |campaign| {
@@ -367,13 +367,13 @@ impl Applier<'_> {
         let rollouts: Vec<_> =
             under_way.filter(|it| it.is_under_way()).filter_map(|it| it.rollout.clone()).collect();
         for rollout in rollouts {
-            // One that has halted, or is at its end, stays as it is.
+            // A rollout that has halted, or is finishing, is unaffected.
             self.control_for(&rollout, ControlAction::Pause, wish, "its campaign was stopped");
         }
         Response::Done
     }
 
-    /// Does with a rollout what an operator could do, in that person's name.
+    /// Applies a control action to a rollout in the requester's name.
     fn control_for(
         &mut self,
         rollout: &RolloutId,
@@ -393,10 +393,10 @@ impl Applier<'_> {
     }
 }
 
-/// What may clear by itself is looked at again after this time.
+/// Delay before a cluster with a transient problem is checked again.
 const AGAIN_MS: u64 = 60_000;
 
-/// What a person has to mend, after this one.
+/// The same delay for a problem that an operator has to fix.
 const BLOCKED_AGAIN_MS: u64 = 300_000;
 
 impl Applier<'_> {
@@ -430,7 +430,7 @@ impl Applier<'_> {
             return Response::ignored("the cluster does not wait any more");
         };
         let known_ms = std::mem::take(&mut member.found.hosts_ms);
-        // That it is done is its state.
+        // Being done is recorded in the member's state instead.
         member.found = CheckOutcome { done: false, ..found.clone() };
         if found.hosts_ms.is_empty() {
             member.found.hosts_ms = known_ms;
@@ -448,7 +448,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// A cluster's turn: its rollout starts, if the campaign still wants that.
+    /// Starts a cluster's rollout, if the fleet rollout still allows it.
     fn begin(&mut self, id: &CampaignId, start: &RolloutStart, hosts_ms: &[u64]) -> Response {
         let cluster = &start.plan.cluster;
         let campaign = self.state.fleet.campaigns.get(id);
@@ -491,7 +491,7 @@ impl Applier<'_> {
         if campaign.stage != from || campaign.paused || campaign.against.is_some() {
             return Response::ignored("the campaign is not there any more");
         }
-        // One that came after its own wave was over is watched until the end.
+        // A cluster that was upgraded after its own wave was over soaks until the end.
         let let_go = |it: &&mut CampaignMember| {
             it.state == ClusterState::Soaking
                 && (to == CampaignStage::Over || from == CampaignStage::Soaking { wave: it.wave })
@@ -507,7 +507,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    /// A rollout has just come to a state: its campaign takes note.
+    /// Propagates a rollout's state change to its fleet rollout.
     pub(crate) fn emit_campaign_event(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let Some(campaign) = self.state.fleet.active().map(|campaign| campaign.id.clone()) else {
@@ -557,7 +557,7 @@ impl Applier<'_> {
     }
 }
 
-/// The first word counts: what follows is often the same.
+/// The first failure wins: later ones are often the same.
 fn speak_against(campaign: &mut Campaign, cluster: &ClusterId, reason: &Reason) {
     let against = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
     campaign.against.get_or_insert_with(against);

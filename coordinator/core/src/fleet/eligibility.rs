@@ -1,4 +1,4 @@
-//! Whether a cluster of a campaign may start, and when it is predicted to.
+//! Whether a cluster of a fleet rollout may start, and when it is predicted to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ use crate::{
     },
 };
 
-/// A cluster whose host agents have been gone for so long is offline: nobody waits for it. Until then they
-/// may be on their way back.
+/// A cluster whose host agents have been disconnected this long is offline, and is not waited for. Until then they may
+/// reconnect.
 const AWAY_AFTER_MS: u64 = 300_000;
 
 /// Whether a cluster's host agents are connected.
@@ -30,29 +30,29 @@ const AWAY_AFTER_MS: u64 = 300_000;
 pub(super) enum Reachability {
     /// Every host agent is connected.
     There,
-    /// One was there a moment ago, or may come.
+    /// A host agent was connected recently, or may still connect.
     Unsure,
-    /// One has been gone for a while, or the cluster has none any more.
+    /// A host agent has been disconnected for a while, or the cluster has none any more.
     Away,
 }
 
-/// Why a cluster of a campaign cannot start yet. [`CampaignView::describe`] words it on demand: decisions need no text,
-/// and there are hundreds of clusters.
+/// Why a cluster of a fleet rollout cannot start yet. [`CampaignView::describe`] renders it on demand: decisions need
+/// no text, and there are hundreds of clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blocker<'a> {
     /// Some of its host agents are not connected.
     Away,
     /// Its last check found this, and the next one is not due.
     Found(&'a Reason),
-    /// This keeps every cluster from beginning.
+    /// This blocks every cluster.
     All(&'a Reason),
     /// Every cluster is checked first.
     Checks,
     /// This wave comes first.
     Wave(usize),
-    /// A person has to approve its wave.
+    /// An operator has to approve its wave.
     Approval,
-    /// It has a rollout that is not the campaign's.
+    /// It has a rollout outside the fleet rollout.
     Busy,
     /// This partner is being upgraded, or has a host that may be down.
     Partner(&'a ClusterId),
@@ -60,7 +60,7 @@ pub(crate) enum Blocker<'a> {
     Closed,
 }
 
-/// A campaign, with the state and view that decide which clusters are eligible.
+/// A fleet rollout, with the state and view that decide which clusters are eligible.
 pub(crate) struct CampaignView<'a> {
     pub(super) state: &'a State,
     pub(super) view: &'a View,
@@ -70,7 +70,7 @@ pub(crate) struct CampaignView<'a> {
     pub(super) busy: BTreeSet<&'a ClusterId>,
     /// Clusters with a host agent that is not connected.
     missing: BTreeMap<&'a ClusterId, Reachability>,
-    /// What keeps every cluster from beginning.
+    /// The reason that blocks every cluster, if any.
     against_all: Option<Reason>,
 }
 
@@ -101,9 +101,9 @@ impl<'a> CampaignView<'a> {
         self.missing.get(cluster).copied().unwrap_or(Reachability::There)
     }
 
-    /// Tells whether a cluster went offline between two of its hosts. Its rollout goes on by itself when the host
-    /// agents are back, and until then nobody waits for it. What has become of a host that is in turn is not
-    /// known, so that such a cluster counts as under way.
+    /// Whether a cluster went offline between two of its hosts. Its rollout resumes automatically when the host agents
+    /// reconnect, and is not waited for until then. The state of a host that is in turn is unknown, so such a cluster
+    /// counts as in progress.
     pub(super) fn is_cut_off(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         let Some(rollout) = rollout.filter(|_| member.state == ClusterState::Running) else {
@@ -112,7 +112,7 @@ impl<'a> CampaignView<'a> {
         let unseen = |why: &Reason| {
             matches!(why.code, Code::AgentMissing | Code::FactStale | Code::FactUnknown)
         };
-        // When a command is applied the state alone has to do.
+        // While a command is applied there is no view, so the state alone must suffice.
         let bare = self.view.fleet.since_ms.is_none();
         rollout.waiting.iter().any(unseen)
             && !rollout.hosts.iter().any(HostRun::in_turn)
@@ -134,8 +134,7 @@ impl<'a> CampaignView<'a> {
         usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(under_way.count())
     }
 
-    /// Returns since when the clusters of a wave are watched, and for how long they have to be. One that came late
-    /// is watched as long as the others.
+    /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as the others.
     pub(super) fn soak(&self, wave: usize) -> (u64, u64) {
         let campaign = self.campaign;
         let soaking = campaign.of_wave(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
@@ -144,12 +143,12 @@ impl<'a> CampaignView<'a> {
         (ended.fold(campaign.stage_ms, u64::max), soak_ms)
     }
 
-    /// Says what keeps every cluster of the campaign from beginning.
+    /// The reason that blocks every cluster of the fleet rollout.
     pub(super) const fn against_all(&self) -> Option<&Reason> {
         self.against_all.as_ref()
     }
 
-    /// Says why it is not a waiting cluster's turn; none if it is, as far as the others leave room.
+    /// Why a waiting cluster cannot start; `None` if it can, given a free slot in its wave.
     pub(crate) fn against<'s>(
         &'s self,
         cluster: &ClusterId,
@@ -190,7 +189,7 @@ impl<'a> CampaignView<'a> {
         (opens != Some(WindowFit::Now)).then_some(Blocker::Closed)
     }
 
-    /// Puts into words what [`Self::against`] says, and until when it is so, where that is known.
+    /// Renders the result of [`Self::against`] as a reason, with the time until which it applies, if known.
     pub(super) fn describe(
         &self,
         cluster: &ClusterId,
@@ -239,7 +238,7 @@ impl<'a> CampaignView<'a> {
     }
 }
 
-/// Tells whether whoever asks for a campaign sets maintenance windows and freezes aside.
+/// Whether the fleet rollout's options override maintenance windows and freezes.
 fn is_anytime(terms: &RolloutOptions) -> bool {
     terms.overrides.iter().any(|(gate, _)| gate == Gate::Window.name())
 }
@@ -249,8 +248,8 @@ fn next_host_ms(member: &CampaignMember) -> u64 {
     member.found.hosts_ms.first().copied().unwrap_or_default()
 }
 
-/// Finds the clusters with a host agent that is not connected. It goes once through all hosts and through what is seen
-/// of them, which are in the same order: this is asked every second, and there are thousands.
+/// Finds the clusters with a disconnected host agent. A single merge pass over the enrolled hosts and the view's hosts,
+/// which are sorted alike: this runs every second, for thousands of hosts.
 fn missing<'a>(
     state: &'a State,
     view: &View,
@@ -278,10 +277,10 @@ fn missing<'a>(
     missing
 }
 
-/// What is known of a cluster before a campaign starts.
+/// What is known of a cluster before a fleet rollout starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Candidate {
-    /// It was looked at.
+    /// It was checked.
     Checked(CheckOutcome),
     /// Some of its host agents are not connected.
     Away,
@@ -290,25 +289,25 @@ pub enum Candidate {
 /// The predicted start and end of a cluster's upgrade, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PredictedTimes {
-    /// Its first host would go down; none if it never could.
+    /// When its first host would go down; `None` if it never could.
     begins_ms: Option<u64>,
-    /// Its last one would be done.
+    /// When its last host would be done.
     pub(super) ends_ms: Option<u64>,
     /// Between two hosts it waits for another window.
     is_split: bool,
 }
 
-/// Simulates the waves of a campaign. Clusters without predicted times are left out.
+/// Simulates the waves of a fleet rollout. Clusters without predicted times are omitted.
 pub(crate) struct ScheduleForecast<'a> {
     state: &'a State,
     view: &'a View,
-    /// Windows and freezes are set aside.
+    /// Windows and freezes are overridden.
     anytime: bool,
     pub(super) times: BTreeMap<&'a ClusterId, PredictedTimes>,
 }
 
 impl<'a> ScheduleForecast<'a> {
-    /// Plays `waves`, each with its clusters and their hosts' times, from `now_ms` on.
+    /// Simulates the waves, each with its clusters and their hosts' durations, from `now_ms` on.
     pub(crate) fn new<'h>(
         state: &'a State,
         view: &'a View,
@@ -323,12 +322,12 @@ impl<'a> ScheduleForecast<'a> {
             let at_once = usize::try_from(wave.at_once).unwrap_or(usize::MAX);
             let of_wave =
                 clusters.clone().filter(|(_, of, hosts)| *of == number && !hosts.is_empty());
-            // As many lanes as clusters at once; each takes the next cluster when it is free.
+            // One lane per concurrent cluster; each takes the next cluster when it is free.
             let mut lanes = vec![begins_ms; at_once.min(of_wave.clone().count())];
             for (cluster, _, hosts) in of_wave {
                 let Some(lane) = lanes.iter_mut().min() else { continue };
                 let times = outlook.of_cluster(cluster, hosts, *lane);
-                // One that never fits keeps nobody waiting here: a person has to decide about it.
+                // A cluster that never fits a window delays no other here: an operator has to decide about it.
                 *lane = times.ends_ms.unwrap_or(*lane);
                 outlook.times.insert(cluster, times);
             }
@@ -350,7 +349,7 @@ impl<'a> ScheduleForecast<'a> {
             None if bounded => Vec::new(),
             None => vec![Span { from_ms: 0, until_ms: u64::MAX }],
         };
-        // The host that is in turn is finished, whatever its window says.
+        // The host that is in turn is finished regardless of the window.
         let rollout = self.state.active(cluster);
         let mut in_turn = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::in_turn));
         let (mut begins_ms, mut is_split) = (None, false);
@@ -372,10 +371,10 @@ impl<'a> ScheduleForecast<'a> {
         PredictedTimes { begins_ms, ends_ms: Some(now_ms), is_split }
     }
 
-    /// Tells whether a cluster's windows do not suffice even if it begins at once. One that comes late in a long
-    /// campaign has windows that are not known yet.
+    /// Whether a cluster's windows do not suffice even if it begins immediately. Its predicted start is not used: late
+    /// in a long fleet rollout the windows are not known yet.
     fn never_ends(&self, cluster: &ClusterId, hosts: &[u64], now_ms: u64) -> bool {
-        // Partners that come first are no fault of its windows either.
+        // Waiting for partners is not the fault of its windows either.
         let alone = Self { times: BTreeMap::new(), ..*self };
         self.view.fleet.openings.contains_key(cluster)
             && alone.of_cluster(cluster, hosts, now_ms).ends_ms.is_none()
@@ -392,7 +391,7 @@ impl<'a> ScheduleForecast<'a> {
     }
 }
 
-/// Says what a campaign would do.
+/// Predicts what a fleet rollout would do.
 pub fn plan(
     state: &State,
     view: &View,
@@ -436,7 +435,7 @@ pub fn plan(
             readiness,
             text,
             code: reason.as_ref().map(|reason| reason.code),
-            // What blocks does not clear by itself, whatever else the code is used for.
+            // A blocker does not clear automatically, whatever its code means elsewhere.
             who: reason
                 .as_ref()
                 .map(|reason| reason.code.who())
@@ -490,7 +489,7 @@ pub fn plan(
     }
 }
 
-/// Names partners that have no hosts. Such a cluster may have been renamed, and is not protected then.
+/// Names partners that have no hosts. Such a cluster may have been renamed, and is then not protected.
 fn strange_partners<'a>(state: &'a State, clusters: impl Iterator<Item = &'a ClusterId>) -> String {
     let partners = clusters.flat_map(|cluster| state.fleet.partners(cluster));
     let strange = partners.filter(|partner| state.hosts_of(partner).next().is_none());

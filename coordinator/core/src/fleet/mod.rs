@@ -1,9 +1,9 @@
-//! Fleets: which cluster is upgraded when. Pure, as all of this crate.
+//! Fleet rollouts: which cluster is upgraded when. Pure, like the rest of this crate.
 //!
-//! A campaign checks every cluster, and then goes from wave to wave. [`decide()`] says what comes next.
-//! Making a plan needs fresh looks at the cluster, so it only *wants* one ([`PendingPlan`]): the driver makes it, and
-//! proposes a rollout, which is checked once more when it is applied. [`crate::gates`] keep a host from its turn
-//! outside of windows, and stop every cluster when something speaks against the new version.
+//! A fleet rollout checks every cluster, and then proceeds wave by wave. [`decide()`] computes what comes next. A plan
+//! needs fresh probes of the cluster, so it only *requests* one ([`PendingPlan`]): the driver builds it, and proposes a
+//! rollout, which is checked once more when it is applied. [`crate::gates`] keep a host from starting outside of
+//! windows, and stop every cluster when a failure is attributed to the new version.
 
 mod changes;
 mod eligibility;
@@ -41,11 +41,11 @@ pub use status::{shown, status};
 pub struct Waves {
     /// The number of each cluster's wave; the first is 0.
     pub of: BTreeMap<ClusterId, usize>,
-    /// Those that no wave selects.
+    /// Clusters that no wave selects.
     pub left_out: Vec<ClusterId>,
 }
 
-/// Finds a strategy by its name; the usual one has none.
+/// Finds a strategy by name; the empty name selects the default one.
 pub fn strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strategy, String> {
     if name.is_empty() {
         return Ok(Strategy::usual());
@@ -60,8 +60,8 @@ pub fn strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strategy, 
     Err(format!("there is no strategy `{}`; {known}", grayfin_types::text::cut(name)))
 }
 
-/// Assigns every cluster that has hosts to the first wave that selects it. A wave that takes only some
-/// takes the smallest: less is at stake there.
+/// Assigns every cluster that has hosts to the first wave that selects it. A wave with a size limit takes the smallest
+/// clusters: less is at stake there.
 pub fn waves(state: &State, strategy: &Strategy) -> Waves {
     let hosts = |cluster: &ClusterId| state.hosts_of(cluster).count();
     let mut left: Vec<(usize, ClusterId)> = state
@@ -92,15 +92,15 @@ pub fn waves(state: &State, strategy: &Strategy) -> Waves {
 /// Whether a failure counts against the new version or against the site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureBlame {
-    /// The new version: no other cluster should get it before a person has looked.
+    /// The new version: no other cluster should get it before an operator has investigated.
     AgainstVersion,
-    /// The site: others are not concerned.
+    /// The site: other clusters are not affected.
     AgainstSite,
 }
 
-/// Says what a rollout's halt speaks against. `started` tells whether the new version may have been started
-/// on the host in question: before that it can hardly be its fault, and afterwards only what certainly is
-/// the site's affair is no word against it.
+/// Attributes a rollout's halt to the new version or to the site. `started` is whether the new version may have been
+/// started on the host: before that it is hardly at fault, and afterwards it is blamed for everything that is not
+/// certainly the site's fault.
 pub const fn speaks(code: Code, started: bool) -> FailureBlame {
     let version = matches!(
         code,
@@ -134,28 +134,28 @@ pub const fn speaks(code: Code, started: bool) -> FailureBlame {
     }
 }
 
-/// A node of an upgraded host that has been gone for so long did not only restart.
+/// A node of an upgraded host that has been down this long did not merely restart.
 const NODE_GONE_AFTER_MS: u64 = 60_000;
 
-/// What comes next.
+/// The next actions of a fleet rollout.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FleetDecision {
     /// Commands to propose.
     pub commands: Vec<Cmd>,
-    /// Clusters that are to be looked at, the most urgent first.
+    /// Clusters to be planned, the most urgent first.
     pub wanted: Vec<PendingPlan>,
 }
 
-/// A plan that the driver should make.
+/// A plan that the driver should build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingPlan {
-    /// Of which cluster, to which version, with which terms.
+    /// The cluster, the target version and the options.
     pub request: PlanRequest,
-    /// If nothing stands against it, its rollout starts. Otherwise it is only checked.
+    /// Start the rollout if the checks pass. If false, the cluster is only checked.
     pub start: bool,
 }
 
-/// Decides. Only the leader calls it, after [`View::supervise`].
+/// Computes the next decision. Only the leader calls it, after [`View::supervise`].
 pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     let Some(campaign) = state.fleet.active() else { return FleetDecision::default() };
     let look = CampaignView::new(state, view, campaign, now_ms);
@@ -173,12 +173,11 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     FleetDecision { commands: Vec::new(), wanted: look.wanted() }
 }
 
-/// Says what a preflight came to.
 pub fn found(answer: &PlanResponse) -> CheckOutcome {
     let Some(preflight) = &answer.preflight else { return CheckOutcome::default() };
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
     let package = answer.findings.iter().find(|it| it.gate == Gate::Package.name());
-    // Some checks may wait while a rollout starts: what keeps it from that is named.
+    // Some checks may still be waiting when a rollout starts; name one that prevents the start.
     let stops = |name: &str| answer.findings.iter().any(|it| it.gate == name && !allows_start(it));
     let stopping = preflight.checks.iter().find(|check| stops(&check.name));
     let first = stopping.or_else(|| preflight.checks.first()).filter(|_| !answer.ready);
@@ -197,8 +196,8 @@ pub fn found(answer: &PlanResponse) -> CheckOutcome {
     }
 }
 
-/// Names a host whose data nodes are down, and that may have the only current copies of some chunks. Whoever accepted
-/// for a whole fleet that nodes are down does not know of them, and there is no way back once the new version has
+/// Names a host whose data nodes are down, and that may have the only current copies of some chunks. An operator who
+/// accepted down nodes for an entire fleet does not know of them, and there is no rollback once the new version has
 /// started.
 fn last_copies(plan: &Plan) -> Option<Reason> {
     let down = plan.down.as_ref()?;
@@ -223,7 +222,7 @@ fn last_copies(plan: &Plan) -> Option<Reason> {
 }
 
 impl View {
-    /// Notices which nodes went down after their upgrade.
+    /// Tracks which nodes went down after their upgrade.
     pub fn supervise(&mut self, state: &State, now_ms: u64) {
         self.fleet.since_ms.get_or_insert(now_ms);
         let members = state.fleet.active().into_iter().flat_map(|campaign| &campaign.members);
@@ -231,8 +230,8 @@ impl View {
             .filter_map(|(cluster, member)| {
                 let nodes = self.down_since_upgrade(state, cluster, member, now_ms);
                 let known = self.fleet.down.get(cluster).filter(|(node, _)| nodes.contains(node));
-                // Where a machine was restarted, somebody may have to start its nodes. The watch waits for that,
-                // but they do not speak against the version: their time begins anew with each look.
+                // After a reboot, somebody may have to start a machine's nodes. The soak waits for that, but they do
+                // not count against the version: their timer restarts on every call.
                 let idle = || {
                     let watched = member.state == ClusterState::Soaking;
                     watched.then(|| self.ended_in(state, cluster, true))?.into_iter().next()
@@ -274,8 +273,8 @@ impl View {
         down
     }
 
-    /// Lists the nodes of a cluster that have no process: on machines that were restarted since all their nodes ran, or
-    /// on the others.
+    /// Lists a cluster's nodes that have no process. With `restarted`, on the machines that were rebooted since all
+    /// their nodes ran; otherwise on the others.
     fn ended_in(&self, state: &State, cluster: &ClusterId, restarted: bool) -> Vec<NodeAlias> {
         let was_restarted = |host: &HostId| {
             let before = self.hosts.get(host).and_then(|known| known.ran_in.get(cluster));
@@ -287,7 +286,7 @@ impl View {
         hosts.flat_map(|host| self.ended(host, cluster)).collect()
     }
 
-    /// Lists the nodes of a host that have no process. Its host agent tells that unasked.
+    /// Lists a host's nodes that have no process. Its host agent reports that without being asked.
     fn ended(&self, host: &HostId, cluster: &ClusterId) -> Vec<NodeAlias> {
         let nodes = self.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
         let ended = nodes.filter(|node| node.process == ProcessState::Absent);
@@ -296,7 +295,7 @@ impl View {
 }
 
 impl CampaignView<'_> {
-    /// Finds a node that was upgraded, and has gone since.
+    /// Finds a node that was upgraded, and has gone down since.
     fn node_gone(&self) -> Option<(ClusterId, Reason)> {
         let gone = |cluster: &ClusterId, node: &NodeAlias| {
             let hosts = self.state.hosts_of(cluster);
@@ -311,7 +310,7 @@ impl CampaignView<'_> {
             let remedy = format!("find out why (its log says more), and start `{node}`");
             (cluster.clone(), Reason::new(Code::NodeDown, node.as_str(), text, remedy))
         };
-        // Whoever upgrades a cluster once more takes its nodes down on purpose.
+        // Another rollout of the cluster takes its nodes down on purpose.
         let again = |cluster: &ClusterId| {
             let own = self.campaign.members.get(cluster).is_some_and(CampaignMember::is_under_way);
             self.busy.contains(cluster) && !own
@@ -323,7 +322,7 @@ impl CampaignView<'_> {
         Some(gone(cluster, node))
     }
 
-    /// Says how far the campaign is now, if that has changed.
+    /// The stage that the fleet rollout should advance to, if any.
     fn next_stage(&self) -> Option<CampaignStage> {
         let campaign = self.campaign;
         if campaign.against.is_some() || campaign.paused {
@@ -359,7 +358,7 @@ impl CampaignView<'_> {
                 let over = self.wall_ms() >= since_ms.saturating_add(soak_ms);
                 let watched = |it: &ClusterId| campaign.members.get(it).is_some_and(soaks);
                 let well = !self.view.fleet.down.keys().any(watched) && self.is_done(wave);
-                // Those of the last wave are let go, although others may still be away.
+                // Clusters of the last wave finish their soak, although others may still be offline.
                 let next = || after(wave).unwrap_or(CampaignStage::Wave { wave });
                 (over && well && self.sees_all(wave)).then(next)
             }
@@ -367,8 +366,8 @@ impl CampaignView<'_> {
         }
     }
 
-    /// Every cluster that can be reached was looked at, and its package is there. Nobody waits for one that is away,
-    /// nor for one that a person has left out.
+    /// Whether every reachable cluster was checked and has its package. Offline and skipped clusters are not waited
+    /// for.
     fn all_checked(&self) -> bool {
         self.campaign.members.iter().all(|(cluster, member)| {
             member.state != ClusterState::Waiting
@@ -377,9 +376,9 @@ impl CampaignView<'_> {
         })
     }
 
-    /// Nothing more is done in a wave: whoever is away does not count, and failures only as far as the wave
-    /// does not tolerate them. Before a person has approved it, nobody is passed over: the next wave would begin
-    /// without that person's word.
+    /// Whether a wave has nothing left to do. Offline clusters do not count, and failures only beyond the wave's
+    /// tolerance. No cluster is passed over before the wave is approved, or the next wave would begin without that
+    /// approval.
     fn is_done(&self, wave: usize) -> bool {
         let passed_over = |cluster: &ClusterId, member: &CampaignMember| {
             member.has_failed()
@@ -395,7 +394,7 @@ impl CampaignView<'_> {
             && self.campaign.of_wave(wave).all(done)
     }
 
-    /// Tells whether a cluster that came after its wave was over has been watched as long as the others of it.
+    /// Whether a cluster that was upgraded after its wave was over has soaked as long as the rest of the wave.
     fn has_soaked(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
         let soak_ms = self.campaign.planned(member.wave).map_or(0, |planned| planned.soak_ms);
         let until_ms = member.ended_ms.unwrap_or_default().saturating_add(soak_ms);
@@ -404,19 +403,19 @@ impl CampaignView<'_> {
             && self.reach(cluster) != Reachability::Unsure
     }
 
-    /// A coordinator that has just taken the lead has not seen yet whether all is well.
+    /// A coordinator that has just become the leader does not know yet whether the soaking clusters are healthy.
     fn sees_all(&self, wave: usize) -> bool {
         let soaking = |it: &CampaignMember| it.state == ClusterState::Soaking;
         let mut clusters = self.campaign.of_wave(wave).filter(|(_, member)| soaking(member));
         clusters.all(|(cluster, _)| self.reach(cluster) != Reachability::Unsure)
     }
 
-    /// Lists the clusters that are to be looked at now.
+    /// Lists the clusters to be planned now.
     fn wanted(&self) -> Vec<PendingPlan> {
         let campaign = self.campaign;
         let waiting = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
         let mut waiting: Vec<(&ClusterId, &CampaignMember)> = waiting.collect();
-        // Within a wave nobody is kept waiting by those that are refused again and again.
+        // Within a wave, clusters that are refused repeatedly must not starve the others.
         waiting.sort_by_key(|(cluster, member)| (member.wave, member.again_ms, *cluster));
         let waves = 0..campaign.strategy.waves.len();
         let mut room: Vec<usize> = waves.map(|wave| self.room(wave)).collect();
@@ -442,8 +441,8 @@ impl CampaignView<'_> {
         wanted
     }
 
-    /// Before the first wave every cluster is checked. Later only those are that a person had to fix: whoever stands in
-    /// the way of all others must be able to leave it.
+    /// Before the first wave every cluster is checked. Later only those that an operator had to fix are: a cluster that
+    /// blocks all others must be able to clear.
     fn is_check_due(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
         let unknown = self.campaign.stage == CampaignStage::Checking && !member.found.supplied;
         (unknown || member.found.blocked)
@@ -453,12 +452,12 @@ impl CampaignView<'_> {
     }
 }
 
-/// Tells whether a campaign still wants a cluster's rollout to start, as far as the state alone says it.
+/// Checks, from the state alone, that a fleet rollout still allows a cluster's rollout to start.
 fn still_wants(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Result<(), String> {
     let Some(member) = campaign.members.get(cluster) else {
         return Err(format!("`{cluster}` is not part of the campaign"));
     };
-    // What only a view can tell was asked before: a bare one lets all of that pass.
+    // Conditions that need a view were checked earlier; an empty view passes them all.
     let view = View::default();
     let look = CampaignView::new(state, &view, campaign, 0);
     let open = matches!(campaign.stage, CampaignStage::Wave { wave } | CampaignStage::Soaking { wave } if member.wave <= wave);

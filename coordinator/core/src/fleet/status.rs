@@ -1,4 +1,4 @@
-//! Where a fleet and its campaigns stand, in words.
+//! Human-readable status of the fleet and its fleet rollouts.
 
 use grayfin_types::{
     ClusterId, Code,
@@ -18,10 +18,10 @@ use crate::{
     windows::{self, closed, wave_name},
 };
 
-/// So many openings are shown of each cluster.
+/// How many upcoming window openings are shown per cluster.
 const OPENINGS_SHOWN: usize = 10;
 
-/// Says what is declared, and what follows from it now.
+/// The declared fleet configuration, and its current effect.
 pub fn shown(state: &State, view: &View) -> FleetOverview {
     let (fleet, now_ms) = (&state.fleet, view.fleet.wall_ms);
     let mut clusters = state.hosts.clusters();
@@ -58,7 +58,6 @@ pub fn shown(state: &State, view: &View) -> FleetOverview {
     }
 }
 
-/// Says where a campaign stands.
 pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> CampaignStatus {
     let look = CampaignView::new(state, view, campaign, now_ms);
     let count = campaign.strategy.waves.len();
@@ -84,7 +83,7 @@ pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> C
 }
 
 impl CampaignView<'_> {
-    /// Says what a person has to do before anything goes on.
+    /// What an operator has to do before the fleet rollout can continue.
     fn stands(&self) -> Option<Reason> {
         let campaign = self.campaign;
         if campaign.ended_ms.is_some() {
@@ -101,7 +100,7 @@ impl CampaignView<'_> {
         Some(Reason::new(Code::ApprovalMissing, name, text, "`grayfin fleet approve`"))
     }
 
-    /// Names a cluster for which the first wave waits, because its package does not come by itself.
+    /// Names a cluster that delays the first wave because its package cannot be supplied automatically.
     fn without_package(&self) -> Option<Reason> {
         let waits = |(cluster, member): &(&ClusterId, &CampaignMember)| {
             let (state, found) = (member.state, &member.found);
@@ -117,7 +116,7 @@ impl CampaignView<'_> {
         Some(Reason::new(why.code, cluster.as_str(), text, remedy))
     }
 
-    /// Says what happens now.
+    /// One line on the current activity.
     fn headline(&self) -> String {
         let campaign = self.campaign;
         let all = || campaign.members.values();
@@ -166,7 +165,7 @@ impl CampaignView<'_> {
         }
     }
 
-    /// Names a node for which the watch does not end.
+    /// Names a down node that keeps the soak from ending.
     fn node_down(&self) -> String {
         let down = self.view.fleet.down.first_key_value();
         down.map(|(cluster, (node, _))| format!("; `{node}` of `{cluster}` does not run"))
@@ -207,7 +206,7 @@ impl CampaignView<'_> {
                     rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done).count();
                 (done, rollout.hosts.iter().filter(|run| run.phase() != HostPhase::Skipped).count())
             }
-            // It has none, or it is forgotten by now.
+            // It has no rollout, or that has been evicted.
             None => {
                 let all = member.found.hosts_ms.len();
                 let done = member.is_settled() && member.skipped.is_none();
@@ -245,7 +244,7 @@ impl CampaignView<'_> {
         WaveStatus { name: wave_name(campaign, wave), state, text, clusters }
     }
 
-    /// Says where a cluster stands. `next` is said of one that only waits for others of its wave.
+    /// `next` is the text for a cluster that only waits for others of its wave.
     fn cluster_status(
         &self,
         cluster: &ClusterId,
@@ -259,7 +258,7 @@ impl CampaignView<'_> {
         let hindrance = if waiting { self.against(cluster, member) } else { None };
         let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
         let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
-        // No window comes by itself where none is to be seen.
+        // If no window is in sight, none will open without an operator.
         let windows_known = self.view.fleet.openings.contains_key(cluster);
         let never = hindrance.is_some() && until_ms.is_none() && windows_known;
         let who = |why: &Reason| {

@@ -1,4 +1,4 @@
-//! The gates of S7: the cluster is whole again before the next host.
+//! The checks of S7: the cluster is healthy again before the next host.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::{
     temporary_settings::{CANCEL, copies_elsewhere},
 };
 
-/// Tells whether a version is the target.
+/// Whether a version matches the target in numbers and variant.
 pub(crate) fn is_target(version: &DdbVersion, target: &DdbVersion) -> bool {
     version.same_numbers(target) && version.same_variant(target)
 }
@@ -31,8 +31,7 @@ fn settled_after_ms(input: &GateInput<'_>) -> Result<u64, Reason> {
     Ok(settled_ms.saturating_mul((*tick).max(DEFAULT_ELECTION_TICK)) / DEFAULT_ELECTION_TICK)
 }
 
-/// Returns for how long controllers have named the leader that have not done so for long enough, and how
-/// long that is.
+/// For each controller that has not named the leader for long enough, how long it has; and the required time.
 pub(crate) fn settling(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), Reason> {
     let (leader, controllers) = (input.leader()?, input.controllers()?);
     let needed_ms = settled_after_ms(input)?;
@@ -46,8 +45,8 @@ pub(crate) fn settling(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), Reason>
     Ok((times.collect(), needed_ms))
 }
 
-/// Every DolphinDB controller runs and has named the same leader for two election ticks. One that says that it is not
-/// ready also needs its start marker. Evidence, not proof.
+/// Every DolphinDB controller runs and has named the same leader for two election ticks. One that reports that it is
+/// not ready also needs its start marker. Evidence, not proof.
 pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     let (leader, controllers) = (input.leader()?, input.controllers()?);
     let needed_ms = settled_after_ms(input)?;
@@ -87,7 +86,7 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     for enrolment in input.state.hosts_of(input.cluster) {
         let Some(seen) = input.view.facts(&enrolment.host, input.cluster) else { continue };
         let own = seen.value.nodes.iter().filter(|n| n.spec.role == NodeRole::Controller);
-        // Versions word the marker differently, so the node's own answer goes first.
+        // The marker's text differs between versions, so the node's own response takes precedence.
         let own = own.filter(|node| node.ready == Observed::Known(false));
         for node in own.filter(|node| !gone.contains(&node.spec.alias)) {
             match &node.start_marker {
@@ -108,8 +107,9 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// No chunk is RECOVERING: the state of each one is counted. CONSTRUCTING is normal under load, in whatever number; it
-/// counts only if the same chunk and version are seen in two scans far enough apart. Of very many only some are looked at.
+/// No chunk is RECOVERING: the state of each one is counted. Any number of CONSTRUCTING chunks is normal under load;
+/// one counts only if the same chunk and version are seen in two scans far enough apart. If there are very many, only
+/// some are inspected.
 pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     let chunks = input.chunks()?;
     let mut verdict = GateVerdict::default();
@@ -172,7 +172,7 @@ pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     Err(Reason::new(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
 }
 
-/// Every node of the hosts answers with the target version, by its own host agent.
+/// Every node of the hosts reports the target version, according to its own host agent.
 pub(super) fn versions(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| host_versions(input, host, facts, verdict)))
 }
@@ -192,7 +192,7 @@ fn host_versions(
             "Grayfin asks it again by itself; if this stays, see the node's log",
         )
     };
-    // It would need a rollout of its own.
+    // A host that joined late would need a rollout of its own.
     let late = input.rollout.is_some_and(|rollout| rollout.host(host).is_none());
     let joined = if late { ", and its host joined after the rollout began" } else { "" };
     for alias in input.nodes_of(host)? {

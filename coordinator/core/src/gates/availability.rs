@@ -1,5 +1,5 @@
-//! The gates of S4: what must stay alive while a host is down. They have no override, save the one
-//! about new partitions.
+//! The checks of S4: what must stay alive while a host is down. They have no override, except the one about new
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub(super) fn leader_clear(input: &GateInput<'_>) -> GateResult {
     input.leader().map(|_| GateVerdict::default())
 }
 
-/// Returns the hosts that would go down, each with its nodes. What is unknown of one is waited for.
+/// Returns the hosts that would go down, each with its nodes. A host whose nodes are unknown adds a wait to `verdict`.
 fn going_down<'a>(
     input: &GateInput<'a>,
     verdict: &mut GateVerdict,
@@ -91,8 +91,8 @@ pub(super) fn raft_groups(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Every running member of a Raft group of data nodes has what its leader had when it was asked. Where DolphinDB does not
-/// tell that, the plan says so.
+/// Every running member of a Raft group of data nodes has what its leader had when it was queried. Where DolphinDB does
+/// not report that, the plan says so.
 pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let groups = input.known(&facts.raft_groups, "the list of Raft groups")?;
@@ -102,7 +102,7 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
         let group = groups.iter().find(|group| (&group.kind, &group.id) == (&one.kind, &one.id));
         let members = group.map_or(&[][..], |group| &group.members);
         if members.iter().filter(|member| alive.contains(*member)).count() <= members.len() / 2 {
-            // It can have no leader, and that is said where a majority is asked for.
+            // Without a quorum it can have no leader; the majority check reports that.
             continue;
         }
         let name = format!("{} group {}", one.kind, one.id);
@@ -129,8 +129,8 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host of which nothing runs
-/// takes none away: it may even have the one that is missing, and only its upgrade may bring that back.
+/// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which nothing runs takes
+/// no replica away: it may even have the missing one, which only its upgrade may bring back.
 pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     let (chunks, alive) = (input.chunks()?, input.alive()?);
     let placed = chunks.placed();
@@ -181,9 +181,9 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Tells whether a person may end what still runs on a host whose data nodes have ended. Whatever would be lost with it
-/// must be gone already, and the other hosts must keep their majorities. While a host agent stops nodes itself, nobody
-/// else does.
+/// Whether an operator may stop the remaining nodes of a host whose data nodes have exited. Every replica that would be
+/// lost with it must be down already, and the other hosts must keep their quorums. Never while a host agent is stopping
+/// nodes itself.
 fn may_end(
     input: &GateInput<'_>,
     host: &HostId,
@@ -200,7 +200,7 @@ fn may_end(
         && Gate::RaftGroups.evaluate(input).passes()
 }
 
-/// Tells whether some chunks have no current replica on a running node.
+/// Whether some chunks have no current replica on a running node.
 pub(crate) fn copies_are_down(input: &GateInput<'_>) -> bool {
     let (Ok(chunks), Ok(alive)) = (input.chunks(), input.alive()) else { return false };
     let is_up = |node: &NodeAlias| alive.contains(node);
@@ -209,7 +209,7 @@ pub(crate) fn copies_are_down(input: &GateInput<'_>) -> bool {
         || others.any(|group| group.replicas == 0)
 }
 
-/// Says what is at stake when a host is upgraded that may have the only current replicas of some chunks.
+/// The warning for upgrading a host that may have the only current replicas of some chunks.
 pub(crate) fn at_stake(input: &GateInput<'_>, host: &HostId) -> String {
     format!(
         "Some chunks have no current copy on a running node, and `{host}` may have the only one. Once {} has started there, there is no way back",
@@ -217,8 +217,8 @@ pub(crate) fn at_stake(input: &GateInput<'_>, host: &HostId) -> String {
     )
 }
 
-/// Enough data nodes stay for new partitions: as many as the replication factor, on as many hosts
-/// where replicas must lie on different ones.
+/// Enough data nodes stay up for new partitions: as many as the replication factor, and on as many hosts if replicas
+/// must be on different ones.
 pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
     let factor = *input.known(&facts.replication_factor, "dfsReplicationFactor")?;
@@ -250,8 +250,8 @@ pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Says why a DolphinDB controller of a cluster with several goes on running after SIGTERM; none if it ends.
-/// Where `lanCluster` is unknown, either value counts.
+/// The release note by which a DolphinDB controller of a cluster with several keeps running after SIGTERM; `None` if it
+/// exits. If `lanCluster` is unknown, either value counts.
 fn outlives(version: &DdbVersion, lan_cluster: Option<bool>) -> Option<&'static ReleaseNote> {
     let with = |lan: bool| {
         let get = |key: &str| (key == "lanCluster").then(|| u8::from(lan).to_string());
@@ -260,7 +260,7 @@ fn outlives(version: &DdbVersion, lan_cluster: Option<bool>) -> Option<&'static 
     lan_cluster.map_or_else(|| with(true).or_else(|| with(false)), with)
 }
 
-/// Returns a host's controllers that may not end on SIGTERM, with the reason.
+/// Returns a host's controllers that may not exit on SIGTERM, with the reason.
 fn deaf(facts: &HostFacts) -> impl Iterator<Item = (&NodeAlias, String)> {
     let controllers = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
     controllers.filter_map(|node| {
@@ -280,7 +280,7 @@ pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
         return Ok(verdict);
     }
     for host in input.hosts {
-        // Without facts, `facts-fresh` holds.
+        // Without facts, `facts-fresh` holds the rollout back.
         for (alias, why) in input.host_facts(host).ok().into_iter().flat_map(deaf) {
             verdict.block(Reason::new(
                 Code::StopFailed,
@@ -293,7 +293,7 @@ pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Returns the controllers of a host that an operator allowed to be killed with that override.
+/// A host's controllers that an operator allowed to be killed, by overriding `controllers-end`.
 pub(crate) fn may_kill(input: &GateInput<'_>, host: &HostId) -> Vec<NodeAlias> {
     let gate = Gate::ControllersEnd.name();
     let seen = input.view.facts(host, input.cluster);

@@ -1,4 +1,4 @@
-//! Gates about who takes part: host agents, their facts, the nodes that they claim.
+//! Checks of the participants: host agents, their facts, the nodes that they claim.
 
 use std::{cell::LazyCell, collections::BTreeSet};
 
@@ -126,7 +126,7 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Says why a host agent reports a lock as open, and what ends it.
+/// Explains why a host agent reports a lock as open, and what closes it.
 fn lock_open(
     input: &GateInput<'_>,
     cluster: &ClusterId,
@@ -144,7 +144,7 @@ fn lock_open(
             "it ends by itself when the host is up and checked; `grayfin lock show` says more";
         return why(works, remedy.to_owned());
     }
-    // The close is reported at once, and the facts that show it only with the next look.
+    // The close is reported immediately, but the facts show it only after the next probe.
     let seen = input.view.facts(host, cluster).map(|seen| seen.value.standing.ledger_position);
     let outdated = seen.is_none_or(|position| position < enrolment.ledger_position);
     if token == enrolment.allotted && outdated && enrolment.stale_ledger.is_none() {
@@ -179,11 +179,12 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     for node in nodes {
         topology.configured.entry(node.spec.alias.clone()).or_insert_with(|| node.spec.clone());
     }
-    // Nobody claims the nodes of a host that an operator declared dead. If one of them is alive, it is not.
+    // No host agent claims the nodes of a host that an operator declared dead. If one of them is alive, the host is not
+    // dead.
     let gone = input.state.nodes_gone(input.cluster);
     topology.configured.retain(|alias, _| !gone.contains(alias));
     let unclaimed = topology.unclaimed(&live);
-    // Nobody is to join a server again whose host agent is only away.
+    // Do not advise joining a server again if its host agent is merely disconnected.
     if let Some(away) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
         input.host_facts(away)?;
     }
@@ -260,10 +261,10 @@ pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for enrolment in input.state.hosts_of(input.cluster) {
         let Ok(facts) = input.host_facts(&enrolment.host) else {
-            // `facts-fresh` says so.
+            // `facts-fresh` reports this.
             continue;
         };
-        // Gate `package` judges the target's package, and no other one matters.
+        // Check `package` covers the target's package, and no other package matters.
         for problem in facts.problems.iter().filter(|it| parse_name(&it.subject).is_none()) {
             verdict.block(Reason::new(
                 problem.code,
@@ -276,8 +277,8 @@ pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Before a host goes down all count, but one whose turn it is for just that. Afterwards it alone does: a tool that has
-/// only planned its reboot is not done.
+/// Before a host goes down, other tools on every host count, except on the host that has the turn. Afterwards only that
+/// host counts: a tool that has only scheduled its reboot is not done.
 pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
@@ -285,7 +286,7 @@ pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
         if has_turn != (input.moment == GatePhase::After) {
             continue;
         }
-        // Other gates say that nothing is known of it.
+        // Other checks report missing facts.
         let Ok(facts) = input.host_facts(host) else { continue };
         for tool in &facts.other_tools {
             let remedy =
@@ -301,8 +302,8 @@ pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Says how a host is upgraded whose nodes do not start any more, for example because those that are new
-/// already refuse them. None where it is not to be upgraded, or its turn has begun.
+/// Explains how to upgrade a host whose nodes no longer start, for example because upgraded nodes refuse them. `None`
+/// if it is not to be upgraded, or its upgrade has begun.
 fn upgrade_next(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.turn.is_some() {
         return None;
@@ -334,7 +335,7 @@ pub(crate) struct DownNode {
     role: NodeRole,
     /// What was seen.
     evidence: String,
-    /// It runs, and the leading controller does not see it.
+    /// It runs, but the leader controller does not see it.
     apart: bool,
 }
 
@@ -348,7 +349,7 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
     };
     let down = nodes_missing(input)?;
     let owners = input.hosts_of_nodes();
-    // All places of chunks are looked through for it.
+    // Lazy, because it scans all chunk placements.
     let copies_down = LazyCell::new(|| copies_are_down(input));
     let mut verdict = GateVerdict::default();
     for DownNode { alias, role, evidence, apart } in down {
@@ -410,7 +411,7 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
             let evidence = match &node.process {
                 ProcessState::Running(_) => continue,
                 ProcessState::Absent => {
-                    // Said instead of what the leading controller sees: it has the end of the node's log.
+                    // Replaces the leader controller's evidence: this one includes the end of the node's log.
                     down.retain(|it| it.alias != *alias);
                     format!("has {}", node.no_process())
                 }
@@ -433,7 +434,7 @@ fn start_it(alias: &NodeAlias) -> String {
     format!("start `{alias}` and see its log; every node must be up before a host is taken down")
 }
 
-/// For a node that runs: starting it would help nobody.
+/// For a node that already runs, so that starting it would not help.
 fn join_it(alias: &NodeAlias) -> String {
     format!(
         "find out why `{alias}` and the leading controller do not hear each other: a network or firewall \

@@ -1,4 +1,4 @@
-//! What gates judge by: the state, the view, the time, and what is asked for.
+//! The input of checks: the state, the view, the time, and the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::{
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
 };
 
-/// The point of a rollout at which a gate is evaluated.
+/// The point of a rollout at which a check is evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GatePhase {
     /// Before a rollout starts.
@@ -34,44 +34,44 @@ pub enum GatePhase {
     Permit,
     /// After a host, in every sample of the soak (S7).
     After,
-    /// When every host is done: each node of each host is proven.
+    /// When every host is done: each node of each host is verified.
     End,
 }
 
-/// All that a gate may read.
+/// All that a check may read.
 #[derive(Debug, Clone, Copy)]
 pub struct GateInput<'a> {
-    /// What is agreed.
+    /// The replicated state.
     pub state: &'a State,
-    /// What is seen.
+    /// The leader's observations.
     pub view: &'a View,
     /// Now, by the view's clock.
     pub now_ms: u64,
-    /// When it is asked.
+    /// The phase in which the check runs.
     pub moment: GatePhase,
     pub cluster: &'a ClusterId,
-    /// The limits.
+    /// Limits and timeouts.
     pub policy: &'a Policy,
     pub target: &'a DdbVersion,
     /// The hosts that would go down, one after the other; one alone except before the start.
     pub hosts: &'a [HostId],
-    /// Gates set aside.
+    /// Overridden checks.
     pub overrides: &'a [Override],
     /// Memory-only objects accepted by name.
     pub accepted_losses: &'a [String],
-    /// Why a missing vendor's support is accepted.
+    /// The reason for accepting that the vendor does not support this path.
     pub compat_accepted: Option<&'a str>,
-    /// What another cluster of this site has proven is enough, though nobody has relied on it yet.
+    /// Accept a proof from another cluster of this site, even if nobody has relied on it yet.
     pub proof_accepted: bool,
     pub canary: &'a CanarySpec,
-    /// What another tool wants, where nothing is upgraded.
+    /// Another tool's turn, in which nothing is upgraded.
     pub turn: Option<&'a MaintenanceTurn>,
     /// The rollout; none before the start.
     pub rollout: Option<&'a Rollout>,
 }
 
 impl<'a> GateInput<'a> {
-    /// Makes the input for a running rollout and one host.
+    /// Creates the input for a running rollout and one host.
     pub fn of_rollout(
         state: &'a State,
         view: &'a View,
@@ -100,7 +100,7 @@ impl<'a> GateInput<'a> {
         }
     }
 
-    /// Returns the rollout if its plan is about this cluster: a turn is judged by the other clusters of its host, too.
+    /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.
     fn planned(&self) -> Option<&'a Rollout> {
         self.rollout.filter(|rollout| rollout.cluster == *self.cluster)
     }
@@ -132,7 +132,7 @@ impl<'a> GateInput<'a> {
         Ok(&seen.value)
     }
 
-    /// Returns the observer's last look at the cluster, or why it does not count.
+    /// Returns the observer's latest facts about the cluster, or why they do not count.
     pub fn cluster_facts(&self) -> Result<&'a ClusterFacts, Reason> {
         let seen = self.view.clusters.get(self.cluster).and_then(|c| c.facts.as_ref());
         let Some(seen) = seen else {
@@ -156,7 +156,7 @@ impl<'a> GateInput<'a> {
         Ok(nodes)
     }
 
-    /// Returns the last scan of the chunks. It may be older than other facts, for scans are rationed.
+    /// Returns the latest chunk scan. It may be older than other facts, since scans are rate-limited.
     pub fn chunks(&self) -> Result<&'a ChunkFacts, Reason> {
         let facts = self.cluster_facts()?;
         let seen = self.view.clusters.get(self.cluster).and_then(|c| c.chunks.as_ref());
@@ -177,8 +177,8 @@ impl<'a> GateInput<'a> {
         Ok(&seen.facts)
     }
 
-    /// Tells whether a host whose soak is over would be done by a scan from before it was up: that knows nothing of
-    /// what its replicas missed. In a large cluster scans are further apart than a host is down.
+    /// Whether a host whose soak is over would pass on a scan that began before it was up, and so cannot show what its
+    /// replicas missed. In a large cluster the interval between scans is longer than a host's downtime.
     fn misses_the_host(&self, seen: &ChunkScan) -> bool {
         let soak = self.rollout.and_then(|rollout| self.view.soaks.get(&rollout.id));
         let Some(soak) = soak.filter(|_| self.moment == GatePhase::After) else { return false };
@@ -227,7 +227,7 @@ impl<'a> GateInput<'a> {
         Ok(all)
     }
 
-    /// Returns the nodes that count as alive: the leader says so, and they answered the observer.
+    /// The nodes that count as alive: the leader reports them as up, and they responded to the observer.
     pub fn alive(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
         self.nodes().map(cluster::up)
     }
@@ -262,7 +262,7 @@ impl<'a> GateInput<'a> {
         down
     }
 
-    /// Returns the nodes of a host that have no process, as its own agent sees it.
+    /// A host's nodes that have no process, according to its own host agent.
     pub fn without_process(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
         let facts = self.host_facts(host).ok();
         let nodes = facts.iter().flat_map(|facts| &facts.nodes);
@@ -270,19 +270,17 @@ impl<'a> GateInput<'a> {
         absent.map(|node| (node.spec.alias.clone(), node.spec.role)).collect()
     }
 
-    /// Tells whether data nodes of a host have no process.
     pub fn has_ended_data_nodes(&self, host: &HostId) -> bool {
         self.without_process(host).values().any(|role| *role == NodeRole::DataNode)
     }
 
-    /// Returns the nodes of a host that have no process, where an operator accepted that. Only the upgrade
-    /// may be able to start them again, beside nodes that run the new version. So this host is the next
-    /// one, and nobody waits for its nodes.
+    /// A host's nodes that have no process, where an operator accepted that. It may take the upgrade to start them
+    /// again next to nodes that run the new version. So this host goes next, and its nodes are not waited for.
     pub fn given_up(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
         let planning =
             self.rollout.is_none() && self.overrides.iter().any(|o| o.gate == Gate::NodesUp.name());
         let mut ended = self.without_process(host);
-        // This is asked for each of thousands of hosts, and hardly any has such a node.
+        // This runs for each of thousands of hosts, and hardly any has such a node.
         if !planning && !ended.is_empty() {
             let accepted = self.accepted_down();
             ended.retain(|alias, _| accepted.contains(alias));
@@ -290,8 +288,8 @@ impl<'a> GateInput<'a> {
         ended
     }
 
-    /// Returns the hosts that the cluster must be able to do without. Before a start these are all hosts.
-    /// If one is down already, it is that one alone: the others are judged when it is up again.
+    /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
+    /// already, it is only that one: the others are checked when it is up again.
     pub fn to_go_down(&self) -> Vec<&'a HostId> {
         let down: Vec<&HostId> =
             self.hosts.iter().filter(|host| !self.given_up(host).is_empty()).collect();
@@ -301,8 +299,8 @@ impl<'a> GateInput<'a> {
         self.hosts.iter().collect()
     }
 
-    /// Tells whether a host that is accepted as down, and not done yet, has replicas. They come back with
-    /// it, and are counted then.
+    /// Whether a host that is accepted as down, and not done yet, has replicas. They come back with it, and are counted
+    /// then.
     pub fn replicas_given_up(&self) -> bool {
         let left =
             self.rollout.iter().flat_map(|rollout| &rollout.hosts).filter(|run| !run.ended());
@@ -310,12 +308,12 @@ impl<'a> GateInput<'a> {
             .any(|run| self.given_up(&run.host).values().any(|role| *role == NodeRole::DataNode))
     }
 
-    /// Puts together who claims which node.
+    /// Computes which host agent claims which node.
     pub fn topology(&self) -> Topology {
         Topology::read(self.state, self.view, self.cluster)
     }
 
-    /// Returns the nodes of every host of the cluster whose agent has spoken.
+    /// Maps each node to its host, for the cluster's hosts whose agent has reported.
     pub fn hosts_of_nodes(&self) -> BTreeMap<NodeAlias, HostId> {
         self.topology()
             .owners
@@ -332,7 +330,7 @@ impl<'a> GateInput<'a> {
         }
     }
 
-    /// Makes the reason for a fact that is unknown.
+    /// The reason for an unknown fact of the cluster.
     pub fn unknown(&self, what: &str, why: &str) -> Reason {
         Reason::new(
             Code::FactUnknown,
@@ -342,7 +340,7 @@ impl<'a> GateInput<'a> {
         )
     }
 
-    /// Makes the reason for a fact of one host that is unknown.
+    /// The reason for an unknown fact of one host.
     pub fn unknown_at(host: &HostId, what: &str, why: &str) -> Reason {
         Reason::new(
             Code::FactUnknown,
@@ -352,7 +350,7 @@ impl<'a> GateInput<'a> {
         )
     }
 
-    /// Returns the host whose agent looks at the cluster as a whole.
+    /// The host whose agent probes the entire cluster.
     fn observer(&self) -> Option<&'a HostId> {
         let cluster = self.view.clusters.get(self.cluster)?;
         cluster.observer.as_ref().map(|observer| &observer.host)
@@ -385,12 +383,12 @@ impl<'a> GateInput<'a> {
     }
 }
 
-/// Returns the version that a host runs: its nodes' answers, which must agree, before the file's.
+/// The version that a host runs: as reported by its nodes, which must agree, or else that of the installed file.
 pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion, Reason> {
     let mut found: Option<DdbVersion> = None;
     for node in &facts.nodes {
         match (&node.version, &found) {
-            // Of one that does not run the file says it.
+            // For a node that does not run, the installed file's version counts.
             (Observed::Unknown(_), _) if node.process == ProcessState::Absent => {}
             (Observed::Unknown(why), _) => {
                 let what = format!("the version of `{}`", node.spec.alias);

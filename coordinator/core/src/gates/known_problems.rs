@@ -20,24 +20,24 @@ use crate::gates::{GateInput, version_of};
 /// What to do where a cluster cannot be upgraded host by host.
 pub(crate) const WHOLE_CLUSTER: &str = "stop writing, stop every node in good order, back up the metadata of all hosts, replace the software everywhere and start again; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
 
-/// Tells whether servers of the two versions refuse to talk to each other: they do if the first
-/// number differs (error S00014).
+/// Whether servers of the two versions refuse each other's connections, as they do if the first number differs (error
+/// S00014).
 pub fn is_other_line(from: &DdbVersion, to: &DdbVersion) -> bool {
     from.release()[0] != to.release()[0]
 }
 
-/// Returns the newest release of a version's line whose notes were read.
+/// The newest release of a version's line whose release notes the known problems cover.
 pub(crate) fn read_of_line(version: &DdbVersion) -> Option<&'static DdbVersion> {
     let line = |version: &DdbVersion| [version.release()[0], version.release()[1]];
     knowledge().covers.iter().find(|read| line(read) == line(version))
 }
 
-/// Tells whether the notes of a version were read.
+/// Whether the known problems cover a version's release notes.
 pub(crate) fn is_read(version: &DdbVersion) -> bool {
     read_of_line(version).is_some_and(|read| version.release() <= read.release())
 }
 
-/// Tells whether an entry concerns a path.
+/// Whether a release note applies to an upgrade path.
 fn concerns(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
     if from.same_numbers(to) {
         return VersionVerdict::Clear;
@@ -108,8 +108,8 @@ fn next_clear<'a>(
 
 /// The settings of every node of the cluster.
 pub(crate) struct ClusterNodeSettings<'a> {
-    /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key. It has the
-    /// settings of every node, and each node is asked for.
+    /// The live `cluster.cfg`, with which data and compute nodes start next time, by node and key. Indexed because it
+    /// has the settings of every node, and each node is looked up.
     cluster: BTreeMap<(&'a NodeAlias, &'a str), &'a SettingValue>,
     nodes: Vec<NodeWithSettings<'a>>,
     unreported: Vec<Evidence>,
@@ -123,7 +123,7 @@ struct NodeWithSettings<'a> {
 }
 
 impl NodeWithSettings<'_> {
-    /// Tells whether its host agent looked for a setting: an older one knows fewer.
+    /// Whether the node's host agent looked for a setting: an older one knows fewer.
     fn reports(&self, condition: &Condition) -> bool {
         self.own.looked_for.contains(&condition.key)
     }
@@ -131,11 +131,11 @@ impl NodeWithSettings<'_> {
 
 /// Whether the settings meet the condition of a release note.
 pub(crate) enum ConditionMatch {
-    /// It does not concern this cluster.
+    /// The note does not apply to this cluster.
     No,
-    /// It does, and this shows it; nothing where it needs no setting.
+    /// It applies, with this evidence; empty if it needs no setting.
     Yes(Vec<Evidence>),
-    /// It may, for these reasons.
+    /// It may apply, for these reasons.
     Unknown(Vec<Evidence>),
     /// A host agent does not report what is needed.
     Unreported,
@@ -173,7 +173,7 @@ impl<'a> ClusterNodeSettings<'a> {
         settings
     }
 
-    /// Why settings are missing that entries need, host by host.
+    /// Why settings that `entries` need are missing, host by host.
     fn unreported(&self, entries: &[&ReleaseNote]) -> Vec<Evidence> {
         let mut missing = self.unreported.clone();
         let mut told = BTreeSet::new();
@@ -201,7 +201,7 @@ impl<'a> ClusterNodeSettings<'a> {
         for condition in &entry.when {
             let (yes, open) = self.holds(condition);
             if yes.is_empty() && open.is_empty() {
-                // A host whose settings are missing may be the one.
+                // The condition may hold on a host whose settings are missing.
                 let whole = self.unreported.is_empty()
                     && self.readers(condition).all(|node| node.reports(condition));
                 return if whole { ConditionMatch::No } else { ConditionMatch::Unreported };
@@ -236,7 +236,7 @@ impl<'a> ClusterNodeSettings<'a> {
         (yes, open)
     }
 
-    /// What the node starts with next time: the live `cluster.cfg` goes before what it runs with.
+    /// The value that the node starts with next time: the live `cluster.cfg` takes precedence over its running value.
     fn value(&self, node: &NodeWithSettings<'a>, key: &str) -> Option<&'a SettingValue> {
         let alias = &node.spec.alias;
         let worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
@@ -272,13 +272,13 @@ fn unreported_by(host: &HostId, why: &str) -> Evidence {
 
 // What DolphinDB publishes about rolling upgrade between two versions, as data.
 //
-// DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling
-// upgrade, 1 to 3 may not. The level of a path is the minimum over its steps. Where a document
-// gives two levels for a release, the lower one counts. A change of the fourth number alone has no
-// published level; it is class `patch`: allowed, and shown as not published.
+// DolphinDB gives each release a compatibility level with the one before: 4 and 5 support rolling upgrade, 1 to 3 may
+// not. The level of a path is the minimum over its steps. Where a document gives two levels for a release, the lower
+// one counts. A change of the fourth number alone has no published level; it is class `patch`: allowed, and shown as
+// not published.
 //
-// The level is not the vendor's only word: it says "may not", and a tutorial of theirs upgrades one such
-// pair host by host.
+// The level is not the vendor's only statement: it says "may not", and a vendor tutorial upgrades one such pair host by
+// host.
 
 /// The level from which on rolling upgrade is supported.
 pub const ROLLING_LEVEL: u8 = 4;
@@ -312,7 +312,7 @@ pub const LEVELS: &[([u16; 3], u8)] = &[
 /// Where the levels are explained; each release's own notes give its level.
 const LEVELS_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_def.html";
 
-/// Where it says that releases of one third number mostly reach level 4 or 5.
+/// The page that states that releases with the same third number mostly reach level 4 or 5.
 const PATCH_PAGE: &str = "https://docs.dolphindb.cn/zh/rn/compat_lv.html";
 
 /// Releases that a tutorial of the vendor upgrades host by host while clients write, and that tutorial. It
@@ -326,11 +326,11 @@ const TUTORIALS: &[([u16; 3], [u16; 3], &str)] = &[(
 /// The level of a step from 1.30 to 2.00: "1, sometimes 2".
 const MAJOR_LEVEL: u8 = 1;
 
-/// The longest path that is looked at: beyond it nothing is published anyway.
+/// The longest path that is considered: beyond it nothing is published anyway.
 const STEPS_MAX: u16 = 64;
 
-/// Says what is published about the path from one version to another, and whether the vendor's word is
-/// enough for it.
+/// What is published about the path from one version to another, and whether that is sufficient evidence for a rolling
+/// upgrade.
 pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     let found = published(from, to);
     let evidence = |kind, source: &str| {
@@ -381,7 +381,7 @@ fn published(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
             }
         }
     }
-    // Below 1 there is nothing: one step of level 1 settles the path, whatever the others are.
+    // Level 1 is the lowest: one such step settles the path, whatever the others are.
     if lowest == Some(1) {
         level = Some(1);
     }
@@ -392,7 +392,7 @@ fn published(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     Compatibility { level, patch: false, why: words.join(", "), evidence: None }
 }
 
-/// Adds the operator's word where the vendor's is not enough.
+/// Adds the operator's acceptance of the risk as evidence, if the vendor provides none.
 pub(crate) fn accepted(found: Compatibility, request: &PlanRequest) -> Compatibility {
     let word = request.accept_compat_risk.as_ref().map(|reason| proofs::Evidence {
         kind: EvidenceKind::Operator,
@@ -428,13 +428,12 @@ fn push(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
     steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
 }
 
-// Assesses the risk of an upgrade path: what the vendor's notes say about it, held against what this
-// cluster is configured with.
+// Assesses the risk of an upgrade path: the vendor's release notes, matched against this cluster's configuration.
 //
-// What the notes say is data (`grayfin_types::known_problems`). Here it is decided which of it concerns
-// the versions and settings at hand; `blockers` is what a gate makes of it.
+// The notes are data (`grayfin_types::known_problems`). This code decides which of them apply to the versions and
+// settings at hand; `blockers` turns them into a check's reasons.
 
-/// What was seen and cannot be assessed.
+/// The id of the risk that unreported settings cannot be assessed.
 const UNREPORTED: &str = "settings-unreported";
 
 /// A risk, and whether it blocks a rollout.
@@ -443,7 +442,7 @@ pub(crate) struct AssessedRisk {
     blocks: bool,
 }
 
-/// Returns what keeps a node from starting with the target, or may and cannot be told.
+/// Returns what keeps a node from starting with the target, or may do so and cannot be determined.
 pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
     let (versions, _) = versions(input);
     let blocking = assessed(input, &versions).into_iter().filter(|found| found.blocks);
@@ -465,7 +464,7 @@ pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
         .collect()
 }
 
-/// The first few different ones, and how many more there are.
+/// Joins the first few distinct texts, and counts the rest.
 fn few<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
     const SHOWN: usize = 3;
     let all: BTreeSet<&str> = texts.collect();
@@ -501,7 +500,7 @@ pub(crate) fn versions(input: &GateInput<'_>) -> (BTreeMap<DdbVersion, Vec<HostI
     (versions, risk.into_iter().collect())
 }
 
-/// Shows which hosts run a version.
+/// Evidence that these hosts run a version.
 pub(crate) fn runs(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
     let of = |host: &HostId| Evidence {
         host: Some(host.clone()),
@@ -511,7 +510,7 @@ pub(crate) fn runs(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
     hosts.iter().map(of).collect()
 }
 
-/// Compares every entry with the versions and the settings.
+/// Matches every release note against the versions and the settings.
 pub(crate) fn assessed(
     input: &GateInput<'_>,
     versions: &BTreeMap<DdbVersion, Vec<HostId>>,
@@ -573,7 +572,7 @@ fn unreported(
     settings: &ClusterNodeSettings<'_>,
     unassessed: &[&ReleaseNote],
 ) -> Option<AssessedRisk> {
-    // What is only different afterwards is no reason to hold anybody up.
+    // A mere change of behaviour is no reason to hold up a rollout.
     let grave: Vec<&ReleaseNote> =
         unassessed.iter().copied().filter(|e| e.severity != Severity::Note).collect();
     if grave.is_empty() {

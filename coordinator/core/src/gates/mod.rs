@@ -1,7 +1,7 @@
-//! Gates: named checks with reasons. They wait where facts are unknown, stale or contradict each other (S9).
+//! Named cluster checks with reasons. They wait where facts are unknown, stale or contradictory (S9).
 //!
-//! Each gate is one function from a [`GateInput`] to a `GateResult`. This file has the one list of them, which says
-//! when each is asked.
+//! Each check is one function from a [`GateInput`] to a `GateResult`. This file has the only list of them, which
+//! defines when each runs.
 
 mod after_host;
 mod availability;
@@ -34,11 +34,11 @@ pub(crate) use input::version_of;
 pub use input::{GateInput, GatePhase};
 pub(crate) use software::{WITHOUT_SHOULD, mismatches, package_of};
 
-/// How many reasons one gate gives; beyond, it says how many more there are.
+/// How many reasons one check gives; the rest are counted.
 const REASONS_MAX: usize = 10;
 
 impl Gate {
-    /// Returns the name that people see and that `--override` takes.
+    /// The name that operators see and that `--override` takes.
     pub const fn name(self) -> &'static str {
         self.row().name
     }
@@ -48,27 +48,25 @@ impl Gate {
         self.row().rule
     }
 
-    /// Tells whether an operator may set it aside with a reason.
+    /// Whether an operator may override it with a reason.
     pub fn overridable(self) -> bool {
         self.row().overridable || mutant_active("some-gates-stay")
     }
 
-    /// Finds a gate by its name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|gate| gate.name() == name)
     }
 
-    /// Returns the gates that are asked at a moment, in their order.
+    /// The checks that run in a phase, in order.
     pub fn asked(moment: GatePhase) -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().filter(move |gate| gate.row().moments.contains(&moment))
     }
 
-    /// Asks the gate.
     pub fn evaluate(self, input: &GateInput<'_>) -> Decision {
         self.look(input).0
     }
 
-    /// Asks the gate, and what people should know although it passes.
+    /// Evaluates the check, and returns any note that operators should see although it passes.
     fn look(self, input: &GateInput<'_>) -> (Decision, Option<String>) {
         if mutant_active(self.name()) {
             return (Decision::Pass, None);
@@ -89,12 +87,12 @@ impl Gate {
     }
 }
 
-/// Asks several gates and lays the operator's overrides beside what they say.
+/// Evaluates several checks, and attaches the operator's overrides to their findings.
 pub fn ask(gates: impl IntoIterator<Item = Gate>, input: &GateInput<'_>) -> Vec<Finding> {
     gates.into_iter().map(|gate| finding(gate, gate.look(input), input)).collect()
 }
 
-/// Asks every gate of the input's moment.
+/// Evaluates every check of the input's phase.
 pub fn ask_all(input: &GateInput<'_>) -> Vec<Finding> {
     let counts = |gate: &Gate| input.turn.is_none() || !gate.row().for_upgrades;
     let mut findings = ask(Gate::asked(input.moment).filter(counts), input);
@@ -104,11 +102,11 @@ pub fn ask_all(input: &GateInput<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Returns what stands against a turn in another cluster of its host. Nobody has accepted that a node of that is down.
+/// The findings against a turn in another cluster on the same host. No down node of that cluster has been accepted.
 fn against_beside(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp.name());
-    // These are about the lock, which is one over all of them.
+    // These concern the lock, which covers all of the host's clusters.
     let of_the_lock = [Gate::LocksClosed, Gate::Campaign];
     let gates = Gate::asked(input.moment)
         .filter(|gate| !gate.row().for_upgrades && !of_the_lock.contains(gate));
@@ -129,9 +127,9 @@ fn finding(
     (decision, note): (Decision, Option<String>),
     input: &GateInput<'_>,
 ) -> Finding {
-    // The gate itself knows which nodes are meant, once a rollout has begun.
+    // Once a rollout has begun, the check itself knows which nodes the override covers.
     let by_name = gate == Gate::NodesUp && input.rollout.is_some_and(|r| r.plan.down.is_some());
-    // The host agent refuses it all the same before it stops a node.
+    // Not overridable: the host agent would still refuse before it stops a node.
     let stays = decision.reasons().iter().any(|why| why.code == Code::StopScriptTooWide);
     let may_be = gate.overridable() && !by_name && !stays && !decision.passes();
     let set_aside = input.overrides.iter().find(|o| may_be && o.gate == gate.name());
@@ -144,12 +142,12 @@ fn finding(
     }
 }
 
-/// Tells whether a finding lets pass: the gate passes, or an operator set it aside.
+/// Whether the check passes, or an operator overrode it.
 pub fn passes(finding: &Finding) -> bool {
     finding.overridden.is_some() || finding.decision.passes()
 }
 
-/// Tells whether a finding lets a rollout start: it passes, or it only waits.
+/// Whether a finding lets a rollout start: it passes, or it only waits.
 pub fn allows_start(finding: &Finding) -> bool {
     let waits = matches!(finding.decision, Decision::Wait { .. })
         && Gate::named(&finding.gate).is_some_and(|gate| gate.row().may_wait);
@@ -161,7 +159,7 @@ pub fn failures(findings: &[Finding]) -> Vec<Reason> {
     findings.iter().filter(|f| !passes(f)).flat_map(|f| f.decision.reasons().to_vec()).collect()
 }
 
-/// The gates after a host (S7).
+/// The checks after a host (S7).
 pub fn after(
     state: &State,
     view: &View,
@@ -172,7 +170,7 @@ pub fn after(
     ask_all(&GateInput::of_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
-/// The gates before a host is held.
+/// The checks before a host is held.
 pub fn before(
     state: &State,
     view: &View,
@@ -183,10 +181,10 @@ pub fn before(
     ask_all(&GateInput::of_rollout(state, view, rollout, Grant, Some(host), now_ms))
 }
 
-/// A gate's result. An error is a missing fact, or the gate's only finding; either makes it wait.
+/// A check's result. An error is a missing fact, or the check's only finding; either makes it wait.
 type GateResult = Result<GateVerdict, Reason>;
 
-/// Asks something of every host in question; what cannot be seen of one is waited for.
+/// Runs a check on every host of the input. Missing facts of a host become a wait.
 fn each_host(
     input: &GateInput<'_>,
     ask: impl Fn(&HostId, &HostFacts, &mut GateVerdict) -> Result<(), Reason>,
@@ -201,44 +199,45 @@ fn each_host(
     verdict
 }
 
-/// The reasons to wait or block that a gate has collected.
+/// The reasons to wait or block that a check has collected.
 #[derive(Debug, Default)]
 pub(crate) struct GateVerdict {
     waits: Vec<Reason>,
     blocks: Vec<Reason>,
-    /// Reasons like these that were only counted.
+    /// The number of similar reasons that were only counted.
     more: usize,
-    /// What people should know although nothing stands against it.
+    /// A note for operators that does not fail the check.
     note: Option<String>,
 }
 
 impl GateVerdict {
-    /// It may clear by itself.
+    /// Adds a reason that may clear automatically.
     pub(crate) fn wait(&mut self, reason: Reason) {
         self.waits.push(reason);
     }
 
-    /// It will not clear without a person.
+    /// Adds a reason that needs an operator.
     fn block(&mut self, reason: Reason) {
         self.blocks.push(reason);
     }
 
-    /// Returns the first reason that stands against it.
+    /// Blocking reasons come before waits.
     pub(crate) fn first(&self) -> Option<&Reason> {
         self.blocks.first().or_else(|| self.waits.first())
     }
 
-    /// Before a rollout starts a person is there to fix it; later it may clear by itself.
+    /// Blocks before a rollout starts, when an operator is there to fix it; later it waits, since it may clear
+    /// automatically.
     fn block_at_start(&mut self, input: &GateInput<'_>, reason: Reason) {
         if input.moment == Start { self.block(reason) } else { self.wait(reason) }
     }
 
-    /// People should know this, although it does not stand against it.
+    /// Sets a note for operators that does not fail the check.
     pub(crate) fn note(&mut self, text: String) {
         self.note = Some(text);
     }
 
-    /// There are so many more like those that were given.
+    /// Counts further similar reasons without listing them.
     const fn more(&mut self, count: usize) {
         self.more = self.more.saturating_add(count);
     }
@@ -261,13 +260,13 @@ impl GateVerdict {
     }
 }
 
-// The one list of gates. A row says everything about a gate: its comment, what people read when it passes, its name,
-// the safety rule that it serves, when it is asked, its function, and whether it can be set aside or waited for.
+// The only list of checks. A row fully defines a check: its comment, the text shown when it passes, its name, the
+// safety rule that it serves, when it runs, its function, and whether it can be overridden or waited for.
 
-/// A row of the table of gates.
+/// A row of the table of checks.
 #[derive(Clone, Copy)]
 struct GateSpec {
-    /// What people see and `--override` takes.
+    /// The name that operators see and `--override` takes.
     name: &'static str,
     rule: &'static str,
     moments: &'static [GatePhase],
@@ -287,18 +286,18 @@ const fn row(
 }
 
 impl GateSpec {
-    /// An operator may set it aside with a reason. S1, S2, S3, S6, S8, S12 and the quorum and replica parts of S4
-    /// have no override.
+    /// An operator may override it with a reason. S1, S2, S3, S6, S8, S12 and the quorum and replica parts of S4 have
+    /// no override.
     const fn overridable(self) -> Self {
         Self { overridable: true, ..self }
     }
 
-    /// It is not asked for the turn of another tool: it is about software, or about how Grayfin stops and starts nodes.
+    /// Skipped for another tool's turn: it concerns software, or how Grayfin stops and starts nodes.
     const fn for_upgrades(self) -> Self {
         Self { for_upgrades: true, ..self }
     }
 
-    /// A rollout may start while it waits: it is asked again before each host, and clears by itself.
+    /// A rollout may start while it waits: it runs again before each host, and clears automatically.
     const fn may_wait(self) -> Self {
         Self { may_wait: true, ..self }
     }
@@ -306,17 +305,17 @@ impl GateSpec {
 
 macro_rules! gates {
     ($($(#[$doc:meta])+ $gate:ident: $proves:literal => $row:expr,)+) => {
-        /// The gates, in the order in which they are asked.
+        /// The checks, in the order in which they run.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Gate {
             $($(#[$doc])+ $gate,)+
         }
 
         impl Gate {
-            /// Every gate.
+            /// Every check.
             pub const ALL: [Self; [$(stringify!($gate)),+].len()] = [$(Self::$gate),+];
 
-            /// Says what is true when it passes.
+            /// Describes what is true when the check passes.
             pub(crate) const fn proves(self) -> &'static str {
                 match self {
                     $(Self::$gate => $proves,)+
@@ -345,13 +344,13 @@ gates! {
     /// Every host agent of the cluster is connected and may work.
     AgentsConnected: "every host agent is connected"
         => row("agents-connected", "S2", &[Start, Grant], host_agents::agents_connected),
-    /// No host agent has a lock open beside ours.
+    /// No host agent has an open lock other than this rollout's.
     LocksClosed: "no other host is locked"
         => row("holds-closed", "S3", &[Start, Grant, FirstPermit], host_agents::locks_closed),
     /// Every DolphinDB controller has its own settings again.
     DebtsPaid: "every temporary setting is restored"
         => row("debts-paid", "S10", &[After, End], start_options::debts_paid),
-    /// The facts of every host and of the cluster are there and fresh.
+    /// The facts of every host and of the cluster are present and fresh.
     FactsFresh: "what is known of hosts and cluster is new enough"
         => row("facts-fresh", "S9", &[Start, Grant, After, End], host_agents::facts_fresh),
     /// Every live node is claimed by exactly one host agent.
@@ -366,10 +365,10 @@ gates! {
     /// Every node is up and answers.
     NodesUp: "every node is up and answers"
         => row("nodes-up", "S4", &[Start, Grant, FirstPermit, After], host_agents::nodes_up).overridable(),
-    /// No reboot is planned on a host of the cluster, and no package manager is at work there.
+    /// No reboot is scheduled on a host of the cluster, and no package manager is running there.
     OtherTools: "no other tool is about to take a host down"
         => row("other-tools", "S4", &[Start, Grant, FirstPermit, After], host_agents::other_tools).overridable().may_wait(),
-    /// Nodes answer with the target version.
+    /// Nodes report the target version.
     Versions: "every node runs the new version"
         => row("versions", "S7", &[After, End], after_host::versions).for_upgrades(),
     /// A majority of the configured DolphinDB controllers names the same leader.
@@ -414,10 +413,10 @@ gates! {
     /// The target has the installed variant.
     Variant: "the package fits the installed build"
         => row("variant", "S5", &[Start], software::variant).for_upgrades(),
-    /// The package is there, intact and the same everywhere.
+    /// The package is present, intact and the same everywhere.
     Package: "every host has the same complete package"
         => row("package", "S5", &[Start], software::package).for_upgrades(),
-    /// There is room for backup, upgrade and ledger.
+    /// There is disk space for backup, upgrade and ledger.
     Room: "there is room for backup and upgrade"
         => row("room", "S5", &[Start], software::disk_space).overridable().for_upgrades(),
     /// Installed plugins match the target.
@@ -429,16 +428,16 @@ gates! {
     /// What lives only in memory is provided for or accepted by name.
     MemoryLoss: "nothing that lives only in memory is lost"
         => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_upgrades(),
-    /// The predicted time down is within DolphinDB's recovery wait, or more is allowed.
+    /// The predicted downtime is within DolphinDB's recovery wait, or more is allowed.
     RecoveryWait: "DolphinDB copies nothing while a host is down, or has room for it"
         => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_upgrades(),
-    /// Every DolphinDB controller ends when it is told to, or may be killed.
+    /// Every DolphinDB controller exits on SIGTERM, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
         => row("controllers-end", "S5", &[Start], availability::controllers_end).overridable().for_upgrades(),
     /// A maintenance window is open.
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
-    /// The campaign that the rollout belongs to goes on.
+    /// The fleet rollout that this rollout belongs to may continue.
     Campaign: "no paused campaign stops it"
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::campaign),
     /// The canary writes, and not on the host that is to go down.

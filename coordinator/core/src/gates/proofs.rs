@@ -1,16 +1,16 @@
-//! Whether two versions are known to work side by side: by the vendor's word, or because another cluster of this
-//! site went the same way.
+//! Whether two versions are known to work side by side: because the vendor says so, or because another cluster of this
+//! site took the same upgrade path.
 //!
 //! An upgrade for which an operator has to accept the risk is a [`Trial`]. It proves its pair of versions if
 //!
 //! - its rollout never halted, and took every host of the cluster from the one version to the other,
-//! - nodes of both versions ran at the same time for an hour at least,
+//! - nodes of both versions ran at the same time for at least an hour,
 //! - the canary's rows were read back from every storage engine in use, and none was lost,
-//! - no node restarted by itself for a day afterwards,
-//! - and the cluster is no stand-in for tests.
+//! - no node restarted unexpectedly for a day afterwards,
+//! - and the cluster is not a simulated one.
 //!
-//! It counts for clusters that use nothing else. Time is counted by the clocks of coordinators that lead, so one in
-//! which none did does not count; nor do jumps of the time of day.
+//! The proof counts for clusters that use no other engines or features. Time is measured by the leader coordinator's
+//! clock, so time without a leader does not count; nor do jumps of the wall clock.
 
 use std::collections::BTreeSet;
 
@@ -33,26 +33,26 @@ use crate::{
     view::View,
 };
 
-/// For so long both versions must have run at the same time.
+/// How long both versions must have run at the same time.
 pub const SIDE_BY_SIDE_MS: u64 = 60 * 60 * 1_000;
 
-/// For so long no node may restart by itself afterwards.
+/// How long no node may restart unexpectedly afterwards.
 pub const WATCHED_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// At most so many clusters are named.
+/// The maximum number of clusters named.
 const NAMED_MAX: usize = 3;
 
 /// The evidence that an upgrade path is safe for one cluster.
 pub(crate) struct PathEvidence<'a> {
-    /// With the evidence that is enough, if some is.
+    /// Includes the sufficient evidence, if there is any.
     pub(crate) compatibility: Compatibility,
-    /// This cluster has proven it, and no operator has agreed yet to rely on that.
+    /// A cluster that has proven the path, while no operator has agreed yet to rely on that.
     pub(crate) ask: Option<&'a ClusterId>,
-    /// Other clusters that went this way, and why that is no proof for this one yet.
+    /// Other clusters that took this path, and why that is no proof for this one yet.
     pub(crate) lacking: Vec<(&'a ClusterId, String)>,
 }
 
-/// Says what is known of the path from a version to the target on the input's cluster.
+/// The evidence for the path from a version to the target on the input's cluster.
 pub(crate) fn known<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
     let compatibility = known_problems::compatibility_between(from, input.target);
     let mut known = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
@@ -95,7 +95,7 @@ pub(crate) fn known<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidenc
     known
 }
 
-/// Returns what is known of the input's hosts that is worst: they may run different versions.
+/// The worst compatibility among the input's hosts, which may run different versions.
 pub(crate) fn worst(input: &GateInput<'_>) -> Compatibility {
     let versions = input.hosts.iter().filter_map(|host| {
         let facts = &input.view.facts(host, input.cluster)?.value;
@@ -107,8 +107,8 @@ pub(crate) fn worst(input: &GateInput<'_>) -> Compatibility {
         .unwrap_or_else(|| known_problems::compatibility_between(input.target, input.target))
 }
 
-/// Finds a cluster whose proof a campaign over these clusters would rely on, though no operator has agreed yet. Nobody
-/// is to be asked in the middle of the night what could have been asked at its start.
+/// Finds a proof that a fleet rollout over these clusters would rely on, and that no operator has accepted yet. The
+/// operator can then be asked at the start, not in the middle of the night.
 pub fn unasked<'a>(
     state: &'a State,
     view: &View,
@@ -131,7 +131,7 @@ pub fn unasked<'a>(
     )
 }
 
-/// Names what a cluster uses and another one did not when it proved its pair.
+/// The engines and features that a cluster uses and that the proving cluster did not.
 fn lacks(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
     let engines = uses.engines.difference(&proven.engines);
     let features = uses.features.difference(&proven.features);
@@ -139,7 +139,7 @@ fn lacks(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
     if check_rule("proof-covers-all-in-use", lacks.is_empty()) { Vec::new() } else { lacks }
 }
 
-/// Says how far another cluster is on its way to a proof.
+/// Describes another cluster's progress towards a proof.
 fn standing(trial: &Trial) -> String {
     match &trial.stage {
         TrialStage::Upgrading => format!(
@@ -157,7 +157,6 @@ fn standing(trial: &Trial) -> String {
     }
 }
 
-/// Begins a trial.
 pub(crate) fn trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
     let froms: BTreeSet<&DdbVersion> =
         plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
@@ -180,7 +179,7 @@ pub(crate) fn trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
     }
 }
 
-/// Says what a rollout that has succeeded lacks to prove its pair after a day.
+/// Why a successful rollout cannot prove its pair after the day of watching; `None` if it can.
 pub(crate) fn lacking(trial: &Trial, rollout: &Rollout) -> Option<String> {
     let Some(uses) = &trial.uses else {
         return Some("it was not known what it uses of DolphinDB".to_owned());

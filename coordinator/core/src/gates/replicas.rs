@@ -1,9 +1,9 @@
-//! Whether every chunk has its replicas (S7): as many as the factor says or, if it had fewer before the rollout, as many as
-//! then.
+//! Whether every chunk has its replicas (S7): as many as the replication factor or, if it had fewer before the rollout,
+//! as many as then.
 //!
-//! Chunks are compared one by one, never by sums: a sum would let a loss hide behind a repair. Coordinators list a few such
-//! chunks themselves. Where the factor was raised, or a zone was added, there are millions: then some host agents keep the
-//! list and compare, and the rollout knows the digest of each one's.
+//! Chunks are compared one by one, never by sums: a sum would let a loss hide behind a repair. Coordinators list a few
+//! under-replicated chunks themselves. Where the factor was raised, or a zone was added, there are millions: then some
+//! host agents store the list and compare, and the rollout records the digest of each one's list.
 
 use grayfin_types::{
     Code,
@@ -25,7 +25,7 @@ const REMEDY: &str = "recovery brings them back by itself; if this stays, have t
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
 pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
     if input.moment == GatePhase::Grant && input.replicas_given_up() {
-        // That each chunk has one elsewhere is another gate's affair.
+        // Another check ensures that each chunk has a replica elsewhere.
         return Ok(GateVerdict::default());
     }
     let facts = input.cluster_facts()?;
@@ -34,7 +34,7 @@ pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
     let alive = input.alive()?;
     let short = short_of_replicas(chunks, factor);
     let mut verdict = GateVerdict::default();
-    // No list is kept of the other clusters of a host in turn: there, each chunk needs all of its copies.
+    // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of its replicas.
     let before = match input.rollout {
         Some(rollout) if rollout.cluster != *input.cluster => Some((None, &[][..])),
         Some(rollout) => {
@@ -68,7 +68,7 @@ pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
         }
         short.iter().filter(|c| c.state == "COMPLETE" && allowed(c)).count() as u64
     };
-    // Nodes may have gone down since the chunks were looked at. This can only find more.
+    // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
     let (found, example) = match chunks.short_of(factor, |node| alive.contains(node)) {
         Ok(found) => found,
         Err(node) => {
@@ -99,7 +99,7 @@ fn missing(path: &str, id: &str, has: u32, needed: u32) -> Reason {
     )
 }
 
-/// Chunks that already have too few need no more than they have. Somebody must be able to list them.
+/// Chunks that are already under-replicated need no more replicas than they have, but it must be possible to list them.
 fn before_the_first_host(
     input: &GateInput<'_>,
     chunks: &ChunkFacts,
@@ -128,7 +128,7 @@ fn before_the_first_host(
     }
 }
 
-/// Returns how the chunks stand beside the list from before the rollout, or why no host agent tells.
+/// The comparison of the chunks with the baseline list, or why no host agent reports one.
 fn compared<'a>(
     input: &GateInput<'a>,
     rollout: &Rollout,

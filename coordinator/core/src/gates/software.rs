@@ -1,4 +1,4 @@
-//! Gates about the software: versions, package, room, plugins, licence.
+//! Checks of the software: versions, package, disk space, plugins, licence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use crate::{
     view::View,
 };
 
-/// Tells whether an installation could be upgraded to a package. None before anything was seen of it.
+/// Whether an installation could be upgraded to a package; `None` before any facts about it have arrived.
 pub(crate) fn is_needed(
     view: &View,
     host: &HostId,
@@ -31,7 +31,7 @@ pub(crate) fn is_needed(
 ) -> Option<bool> {
     let (platform, target) = parse_name(file)?;
     let facts = &view.facts(host, cluster)?.value;
-    // A package too many does no harm; one too few does.
+    // A surplus package does no harm; a missing one does.
     let Ok(from) = version_of(host, facts) else { return Some(true) };
     Some(
         from.numbers() < target.numbers()
@@ -40,7 +40,7 @@ pub(crate) fn is_needed(
     )
 }
 
-/// How far a package is at an installation.
+/// The state of a package's transfer to an installation.
 pub(crate) fn arrival(
     view: &View,
     host: &HostId,
@@ -52,7 +52,7 @@ pub(crate) fn arrival(
     if said == TransferState::Unknown && past { TransferState::NotNeeded } else { said }
 }
 
-/// Returns the packages of a version that were added: there is one for each kind of processor.
+/// The added packages of a version: there is one per CPU architecture.
 pub(crate) fn of_version<'a>(
     state: &'a State,
     target: &'a DdbVersion,
@@ -61,7 +61,7 @@ pub(crate) fn of_version<'a>(
     state.packages.iter().filter(move |(file, _)| is_of(file))
 }
 
-/// Room beside what is known to be needed: logs, the ledger, journals.
+/// Disk space on top of the known needs: logs, the ledger, journals.
 const SPARE_BYTES: u64 = 64 << 20;
 
 pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
@@ -86,7 +86,7 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
         if found.evidence.is_some() || input.compat_accepted.is_some() {
             return Ok(());
         }
-        // No word of the vendor's helps there.
+        // The vendor's support does not help with a downgrade.
         if let Some(why) = older(input, host, facts, &from) {
             verdict.block(why);
             return Ok(());
@@ -136,7 +136,7 @@ pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
     }))
 }
 
-/// Says that the target is older than what a host runs, if it is.
+/// The reason to block if the target is older than what a host runs.
 fn older(
     input: &GateInput<'_>,
     host: &HostId,
@@ -162,7 +162,7 @@ fn older(
     Some(Reason::new(Code::Downgrade, host.to_string(), evidence, remedy))
 }
 
-/// What a licence calls the server for graphics processors. `version()` tells it from no other one.
+/// The licence's product name for the GPU server. `version()` does not distinguish it from other builds.
 const SHARK: &str = "SHARK";
 
 pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
@@ -177,7 +177,7 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
             ));
             return Ok(());
         }
-        // What the machine is stands in the name of its package. Without one `package` stops.
+        // The architecture is in the package's name. Without a package, check `package` blocks.
         let on_arm64 = package_of(facts, input.target)
             .is_none_or(|found| matches!(parse_name(&found.file), Some((Platform::Arm64, _))));
         if !input.target.continues(&from, on_arm64) {
@@ -220,7 +220,7 @@ pub(super) fn package(input: &GateInput<'_>) -> GateResult {
         match &found.intact {
             Observed::Known(true) => {}
             Observed::Known(false) => {
-                // What is wrong with it: it need not be damaged to be the wrong one.
+                // Report the specific problem: a package can be the wrong one without being damaged.
                 let problem = facts.problems.iter().find(|problem| {
                     matches!(problem.code, Code::PackageCorrupt | Code::PackageWrongVersion)
                         && parse_name(&problem.subject) == parse_name(&found.file)
@@ -313,11 +313,10 @@ fn another_than_added(
     ))
 }
 
-/// An override that is no check's name: parts that should be backed up are left out.
+/// An override that names no check: it omits backup parts of class *should*.
 pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 
-/// Adds up what would be written on each volume: the backup, and the package unpacked beside the
-/// installation.
+/// Sums what would be written on each volume: the backup, and the package unpacked next to the installation.
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let without = input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD);
     let least = if without { BackupClass::Must } else { BackupClass::Should };
@@ -325,7 +324,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         let found = package_of(facts, input.target);
         let unpacked = match found.map(|p| &p.unpacked_bytes) {
             Some(Observed::Known(bytes)) => *bytes,
-            // `package` says that it is no good.
+            // Check `package` reports that it is invalid.
             Some(Observed::Unknown(_))
                 if found.is_some_and(|p| p.intact == Observed::Known(false)) =>
             {
@@ -334,7 +333,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
             Some(Observed::Unknown(why)) => {
                 return Err(GateInput::unknown_at(host, "the package's unpacked size", why));
             }
-            // `package` says that there is none.
+            // Check `package` reports that it is missing.
             None => 0,
         };
         let (mut backup, mut should) = (0u64, 0u64);
@@ -410,7 +409,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     }))
 }
 
-/// From this release on nodes tell which plugins they have loaded.
+/// From this release on, nodes report which plugins they have loaded.
 const LISTS_LOADED_PLUGINS: [u16; 3] = [3, 0, 2];
 
 /// Tells whether a plugin's version is of a release.
@@ -458,10 +457,10 @@ pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
         }
         let package = package_of(facts, input.target);
         if package.is_none() && of_version(input.state, input.target).next().is_some() {
-            // It is on its way, and what it brings is not known before it is there.
+            // The package is being transferred, and its plugins are unknown until it arrives.
             return Ok(());
         }
-        // Without a package that was read nobody knows what it brings; that is said where it is missed.
+        // An uninspected package's plugins are unknown; the check that needs the package reports that.
         let is_read = package.is_some_and(|package| package.sha256.known().is_some());
         let misfits = mismatches(host, facts, input.target);
         for (name, version) in misfits.filter(|(_, version)| is_read || !version.is_empty()) {
@@ -495,7 +494,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
     Ok(each_host(input, |host, facts, verdict| {
         let licence = match &facts.licence {
             Observed::Known(licence) => licence,
-            // Nothing runs there that could tell it, or that could fail to come back.
+            // No node runs there that could report the licence, or that could fail to restart.
             Observed::Unknown(_) if !input.given_up(host).is_empty() => return Ok(()),
             Observed::Unknown(why) => return Err(GateInput::unknown_at(host, "the licence", why)),
         };
@@ -547,10 +546,10 @@ fn numbers(text: &str) -> Vec<u16> {
     first.split('.').map_while(|part| part.parse().ok()).collect()
 }
 
-/// For people; packages have some hundred of them.
+/// For display; packages are a few hundred MiB.
 const MIB: u64 = 1 << 20;
 
-/// So many versions are named.
+/// The maximum number of versions named.
 const NAMED_MAX: usize = 5;
 
 /// Names the versions of which there is a package: perhaps the target was mistyped.
@@ -562,7 +561,7 @@ fn others(input: &GateInput<'_>, there: &[PackageFacts]) -> String {
     if named.is_empty() { String::new() } else { format!("; there is {}", named.join(", ")) }
 }
 
-/// Says why the package of the target is not on a host yet, and what is to be done.
+/// Adds to `verdict` why the target's package is not on a host yet, with the remedy.
 fn missing(
     input: &GateInput<'_>,
     host: &HostId,
@@ -574,7 +573,7 @@ fn missing(
         of_version(input.state, input.target)
             .map(|(file, added)| (file, added, arrival(file)))
             .collect();
-    // The one for this host's processor, if there is one.
+    // Prefer the package for this host's architecture.
     found.sort_by_key(|(_, _, arrival)| *arrival == TransferState::OtherPlatform);
     let Some((file, added, arrival)) = found.into_iter().next() else {
         let target = input.target;

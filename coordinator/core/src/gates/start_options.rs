@@ -1,4 +1,4 @@
-//! Gates about what the rollout was started with: losses, recovery, the canary.
+//! Checks of the options that the rollout was started with: losses, recovery, the canary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,7 @@ fn would_vanish(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut Ga
     }
 }
 
-/// After a host, what was provided for must be there again.
+/// After a host, the in-memory objects that were provided for must exist again.
 fn missing_after(
     input: &GateInput<'_>,
     host: &HostId,
@@ -91,7 +91,7 @@ fn missing_after(
 pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     let blocks = data_loss::of_cluster(input.state, input.cluster).collect();
     let mut verdict = GateVerdict { blocks, ..GateVerdict::default() };
-    // The event log of the rollout that lost them is closed, so that of the next one says who let it start.
+    // The event log of the rollout that lost the rows is closed, so the next one's records who acknowledged them.
     let before = input.state.newest(Some(input.cluster)).filter(|_| input.rollout.is_none());
     if let Some(rollout) = before
         && let Some(loss) = &rollout.loss
@@ -107,8 +107,8 @@ pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
 
 pub(super) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
     match input.policy.recovery {
-        // It goes on before the host counts as done (S10). Whether DolphinDB then makes copies that it no longer needs is
-        // not known: people should know what that would come to.
+        // Recovery resumes before the host counts as done (S10). It is not known whether DolphinDB then makes copies
+        // that it no longer needs, so operators are told if those would not fit.
         RecoveryPolicy::Suspend => {
             let mut verdict = GateVerdict::default();
             let room = room_for_copies(input).ok();
@@ -125,8 +125,8 @@ pub(super) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
     }
 }
 
-/// DolphinDB copies the replicas of a host that stays away to the others, until their volumes are full and
-/// their data nodes end.
+/// DolphinDB copies the replicas of a host that stays down to the other hosts, until their volumes are full and their
+/// data nodes exit.
 fn room_for_copies(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let facts = input.cluster_facts()?;
@@ -202,15 +202,15 @@ fn refused_wait(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-/// Every DolphinDB controller is restored before the gates after a host count (S10).
+/// Every DolphinDB controller's settings are restored before the checks after a host count (S10).
 pub(super) fn debts_paid(input: &GateInput<'_>) -> GateResult {
     let waits = unrestored(input.state, input.view, input.cluster, None, input.now_ms);
     Ok(GateVerdict { waits, ..GateVerdict::default() })
 }
 
-/// Says why a canary that makes partitions would soon halt its own rollout: all replicas of a new
-/// one may come to lie on one host. Without an answer where a fact is unknown, because the gate of
-/// the partitions' capacity needs the same facts and holds for them.
+/// Why a canary that creates partitions would soon halt its own rollout: all replicas of a new partition may be placed
+/// on one host. `None` if a fact is unknown, because the partition capacity check needs the same facts and waits for
+/// them.
 fn in_its_own_way(input: &GateInput<'_>) -> Option<Reason> {
     let facts = input.cluster_facts().ok()?;
     let (level, factor) = (*facts.reliability_level.known()?, *facts.replication_factor.known()?);
@@ -240,7 +240,7 @@ fn in_its_own_way(input: &GateInput<'_>) -> Option<Reason> {
     ))
 }
 
-/// Tells whether the canary's writer has yet to show that it writes at its full rate, in every storage engine.
+/// Whether the canary's writer has yet to show that it writes at its full rate, in every storage engine.
 fn is_slow(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
     let enrolment = input.state.hosts.get(&live.host);
     let untold =
@@ -333,10 +333,10 @@ fn pass_unless(against: Option<Reason>) -> GateResult {
     against.map_or_else(|| Ok(GateVerdict::default()), Err)
 }
 
-/// A window is open, and what the next host is predicted to take fits into what is left of it.
+/// A window is open, and the next host's predicted duration fits into the rest of it.
 pub(super) fn window(input: &GateInput<'_>) -> GateResult {
     if !input.state.fleet.is_bounded(input.cluster) {
-        // Every rollout asks this all the time, and a prediction looks at all that went before.
+        // Fast path: every rollout runs this constantly, and a prediction scans all earlier rollouts.
         return Ok(GateVerdict::default());
     }
     // Once the host has its lock, only the window itself must still be open.
@@ -349,8 +349,9 @@ pub(super) fn window(input: &GateInput<'_>) -> GateResult {
     pass_unless(closed.map(|(why, _)| why))
 }
 
-/// No partner of the cluster is being upgraded, nor left with a host that may be down. Partners may have been declared
-/// when both were upgraded: then the one that began first goes on, as soon as the other one's host is up.
+/// No partner of the cluster is being upgraded, or was left with a host that may be down. Partners may have been
+/// declared while both were being upgraded: then the one that began first continues, as soon as the other one's host is
+/// up.
 pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
     let place = |rollout: &Rollout| (rollout.started_ms, rollout.id.clone());
     let first = |other: &Rollout| input.rollout.is_none_or(|own| place(other) < place(own));
@@ -361,8 +362,8 @@ pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
         let active = state.active(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
         let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
-        // The partner waits for the lock of a host that was begun, so that host is finished. Undoing it may have
-        // failed: turned back once more, both would wait for ever.
+        // The partner waits for the lock of a host that was begun, so that host is finished first. Its undo may have
+        // failed: if it were turned back again, the two would deadlock.
         let is_finished_first = is_begun && !is_locked;
         let goes_first = !is_finished_first && active.is_some_and(first);
         if goes_first || state.left_broken(partner).is_some() {
@@ -372,13 +373,13 @@ pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
     pass_unless(beside_partner(input, first))
 }
 
-/// Says which host must be done first, because a partner is disturbed with it. A machine that serves several clusters
+/// Names a host that must finish first, because its lock covers a partner. A machine that serves several clusters
 /// counts for each of them (S1), whichever is upgraded there.
 fn beside_partner(input: &GateInput<'_>, first: impl Fn(&Rollout) -> bool) -> Option<Reason> {
     let (state, cluster, host) = (input.state, input.cluster, input.host()?);
     let own = input.rollout.map(|rollout| &rollout.id);
     let is_ahead = |lock: &HostLock| {
-        // Of two that ask for their locks at the same time, the one whose rollout began first goes first.
+        // Of two rollouts that request their locks at the same time, the one that began first goes first.
         let asks_first = || {
             input.moment == GatePhase::Grant
                 && state.rollouts.get(&lock.rollout).is_some_and(&first)
@@ -411,7 +412,7 @@ fn beside_partner(input: &GateInput<'_>, first: impl Fn(&Rollout) -> bool) -> Op
     None
 }
 
-/// The campaign that the rollout belongs to goes on.
+/// The fleet rollout that this rollout belongs to may continue.
 pub(super) fn campaign(input: &GateInput<'_>) -> GateResult {
     pass_unless(input.rollout.and_then(|rollout| held(input.state, rollout)))
 }

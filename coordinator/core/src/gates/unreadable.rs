@@ -1,4 +1,4 @@
-//! Facts that a node does not tell although it answers, and whether an operator has vouched for them (S9).
+//! Facts that a responding node does not report, and whether an operator has vouched for them (S9).
 
 use grayfin_types::{
     HostId,
@@ -11,7 +11,8 @@ use grayfin_types::{
 use crate::gates::GateInput;
 
 impl GateInput<'_> {
-    /// Tells whether every node of a host runs and answers. A silent node is known to be bad: nobody vouches for it.
+    /// Whether every node of a host runs and responds. An unresponsive node is known to be bad, and cannot be vouched
+    /// for.
     fn all_answer(&self, host: &HostId) -> bool {
         let (Ok(facts), Ok(alive)) = (self.host_facts(host), self.alive()) else { return false };
         let answers = |node: &NodeFacts| {
@@ -20,7 +21,7 @@ impl GateInput<'_> {
         check_rule("vouch-needs-answer", facts.nodes.iter().all(answers))
     }
 
-    /// Returns what a host's nodes have said instead of a fact; none if it is known, or if a node does not answer.
+    /// What a host's nodes returned instead of a fact; `None` if the fact is known, or if a node does not respond.
     pub(crate) fn unreadable(&self, host: &HostId, fact: VouchedFact) -> Option<String> {
         let facts = self.host_facts(host).ok()?;
         let of_nodes = |why: fn(&NodeFacts) -> Option<&str>| {
@@ -34,13 +35,13 @@ impl GateInput<'_> {
         answer.filter(|_| self.all_answer(host))
     }
 
-    /// Tells whether an unknown fact of a host counts as well.
+    /// Whether an operator's vouch stands in for an unknown fact of a host.
     pub(crate) fn is_vouched(&self, host: &HostId, fact: VouchedFact) -> bool {
         let run = self.rollout.and_then(|rollout| rollout.host(host));
         run.is_some_and(|run| run.vouches.iter().any(|it| it.fact == fact)) && self.all_answer(host)
     }
 
-    /// Gives the reason of an unknown fact the remedy that vouches for it, where that would be accepted.
+    /// Replaces the remedy of an unknown fact's reason with the command to vouch for it, where that would be accepted.
     pub(super) fn offer_vouch(&self, host: &HostId, fact: VouchedFact, unknown: Reason) -> Reason {
         if !self.all_answer(host) {
             return unknown;

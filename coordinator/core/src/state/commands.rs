@@ -1,7 +1,7 @@
 //! Commands: everything that may change [`crate::state::State`].
 //!
-//! A command carries its times and ids. It is proposed by the leader, becomes true when it is
-//! applied, and is checked again then: what no longer fits is answered [`Response::Ignored`].
+//! A command carries its timestamps and ids. The leader proposes it; it takes effect when it is applied, and is
+//! validated again then. A command that no longer applies gets [`Response::Ignored`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,10 +35,11 @@ pub(crate) fn wrong(why: String) -> Response {
 pub struct StampedCmd {
     /// Milliseconds since 1970; for display only.
     pub at_ms: u64,
-    /// Serial number of the certificate of the person who wishes it; empty if nobody does.
+    /// Serial number of the requester's certificate; empty if no person requested the command.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub signed_with: String,
-    /// Binds a request ID to what was asked under it. Empty if nobody asked, and in the log of earlier releases.
+    /// Binds a request ID to the request made under it. Empty if there was no request, and in the log of earlier
+    /// releases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request_digest: String,
     /// The command.
@@ -46,7 +47,7 @@ pub struct StampedCmd {
 }
 
 impl StampedCmd {
-    /// Stamps a command that no person has wished.
+    /// Stamps a command that no person requested.
     pub const fn new(at_ms: u64, cmd: Cmd) -> Self {
         Self { at_ms, signed_with: String::new(), request_digest: String::new(), cmd }
     }
@@ -67,30 +68,30 @@ pub enum Cmd {
         /// 1 for a new group; larger after a restore (S2).
         incarnation: Incarnation,
     },
-    /// A coordinator has taken the lead.
+    /// A coordinator has become the leader.
     Lease {
-        /// The coordinator that leads now.
+        /// The new leader.
         coordinator: u64,
         /// Its Raft term.
         term: Term,
     },
     /// An operator changes the group of coordinators; recorded before it is done.
     Coordinators(GroupChangeRequest),
-    /// Something about who may join, or who leaves.
+    /// A change to join tokens, or a join or leave.
     Admission(Admission),
     /// An operator adds or removes a package.
     Package(PackageRequest),
-    /// The site is to be told of something, or was told.
+    /// A notification is to be sent, or was sent.
     Notice(NoticeAction),
-    /// Something about many clusters.
+    /// A command about the fleet.
     Fleet(FleetCmd),
-    /// A host agent said hello.
+    /// A host agent sent its hello.
     Enrol(Enrol),
     /// An operator starts a rollout.
     Start(Box<RolloutStart>),
     /// An operator acts on a rollout or a lock.
     Control(Control),
-    /// Something was seen of an upgrade that may prove that two versions work side by side.
+    /// An observation of an upgrade that may prove that two versions work side by side.
     Trial(TrialObservation),
     /// The coordinators act on the turn of another tool.
     Turn {
@@ -99,41 +100,41 @@ pub enum Cmd {
         /// What they do.
         change: TurnChange,
     },
-    /// Hosts are to be prepared: their packages are checked and unpacked (S15).
+    /// Hosts are to be staged: their packages are checked and unpacked (S15).
     Stage {
         rollout: RolloutId,
-        /// The hosts that are prepared now, side by side.
+        /// The hosts to stage now, concurrently.
         hosts: Vec<HostId>,
-        /// What runs on the one that is prepared alone.
+        /// The processes on the host that is staged alone.
         #[serde(default)]
         watched: Option<StagingWatch>,
     },
-    /// Nodes were restarted where a host was prepared: a person has to look.
+    /// Nodes restarted on a host that was staged: an operator has to investigate.
     StagingDisturbed {
         rollout: RolloutId,
-        /// What runs there now.
+        /// The processes that run there now.
         watched: StagingWatch,
         /// What was seen.
         reason: Reason,
     },
-    /// A token for this host is wanted; the number is given when this is applied.
+    /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {
         rollout: RolloutId,
-        /// The host that is to be held.
+        /// The host to lock.
         host: HostId,
     },
     /// The token is not going to be used: no order ever carried it.
     AbandonToken { rollout: RolloutId, token: Token },
     /// A host agent answered a promise request.
     RecordPromise(PromiseAnswered),
-    /// All have promised and the gates pass: the lock takes effect.
+    /// All hosts have promised and the checks pass: the lock takes effect.
     Grant {
         rollout: RolloutId,
         host: HostId,
         token: Token,
         /// Why this host is next.
         reason: String,
-        /// What the gates said.
+        /// The results of the checks.
         findings: Vec<Finding>,
         /// The temporary settings that a DolphinDB controller cannot take.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -146,14 +147,14 @@ pub enum Cmd {
         /// The report, exactly as it came.
         report: Report,
     },
-    /// A host agent asked for a permit to stop nodes, and this is the answer.
+    /// The decision on a host agent's request for a permit to stop nodes.
     Go(PermitDecision),
-    /// The gates passed after a host: its lock is to be closed.
+    /// The checks passed after a host: its lock is to be closed.
     Close {
         rollout: RolloutId,
         host: HostId,
         token: Token,
-        /// How long everything had been well.
+        /// How long everything had been healthy.
         soaked_ms: u64,
     },
     /// A broken lock's host is settled: its agent is to close the token.
@@ -170,7 +171,7 @@ pub enum Cmd {
         rollout: RolloutId,
         /// The list.
         chunks: Vec<UnsettledChunk>,
-        /// The hosts whose agents keep it, where it is too long.
+        /// The hosts whose agents store the list, if it is too long.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         lists: BTreeMap<HostId, BaselineRef>,
     },
@@ -178,7 +179,7 @@ pub enum Cmd {
     CanaryStart {
         rollout: RolloutId,
         host: HostId,
-        /// It writes only a row now and then.
+        /// The writer only writes an occasional row.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         idle: bool,
     },
@@ -188,7 +189,7 @@ pub enum Cmd {
         /// It will not be started again in this rollout.
         end: bool,
     },
-    /// The writer is lost with its host: it is given up, so that another may start.
+    /// The writer was lost with its host: it is abandoned, so that another may start.
     CanaryGiveUp { rollout: RolloutId },
     /// Every host that wrote reads its rows back.
     CanaryCheck {
@@ -201,29 +202,29 @@ pub enum Cmd {
     /// Other temporary settings are needed on a cluster's DolphinDB controllers (S10).
     Temporary {
         cluster: ClusterId,
-        /// What every host agent is asked for from here on.
+        /// The settings requested of every host agent from here on.
         asked: TemporarySettings,
-        /// How many copies of chunks to other hosts wait when recovery goes on.
+        /// How many copies of chunks to other hosts are pending when recovery resumes.
         #[serde(default, skip_serializing_if = "is_zero")]
         copies: u64,
     },
-    /// A command about a debt in the log of older coordinators. Nothing comes of it: what host agents changed,
-    /// they say themselves.
+    /// A command about a debt in the log of older coordinators. It is a no-op: host agents report themselves what they
+    /// changed.
     #[serde(alias = "record_debt", alias = "order_debt")]
     Former {},
-    /// The leading DolphinDB controller is another one.
+    /// The leader of the DolphinDB controllers has changed.
     LeaderSeen {
         rollout: RolloutId,
-        /// The controller that leads now.
+        /// The new leader.
         leader: NodeAlias,
     },
     /// What a rollout waits for changed.
     Waiting {
         rollout: RolloutId,
-        /// Why; empty when it goes on.
+        /// The reasons; empty when the rollout continues.
         reasons: Vec<Reason>,
     },
-    /// A limit was passed, or something was found that only a person can judge.
+    /// A limit was exceeded, or something was found that only an operator can judge.
     Halt {
         rollout: RolloutId,
         /// What was found, and how an operator clears it.
@@ -234,12 +235,12 @@ pub enum Cmd {
     /// The final check was made.
     Finish {
         rollout: RolloutId,
-        /// Node, its role in words, version or what was seen instead.
+        /// For each node: its alias, its role as text, and its version or what was observed instead.
         versions: Vec<(String, String, String)>,
-        /// All are on the target, but for those of hosts that an operator left out.
+        /// All nodes are on the target, except those of hosts that an operator skipped.
         ok: bool,
     },
-    /// An aborted rollout holds nothing any more.
+    /// An aborted rollout no longer holds a lock.
     FinishAbort { rollout: RolloutId },
 }
 
@@ -300,16 +301,16 @@ kinds! {
     FinishAbort => "finish_abort",
 }
 
-/// What the coordinators do about the turn of another tool by themselves.
+/// What the coordinators do automatically about the turn of another tool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TurnChange {
     /// The turn is tied to its tool from here on. The log of an older build lacks this command, and so replays as it
     /// did there.
     Track,
-    /// Nobody waits for it, and its host is not lent yet.
+    /// Nobody waits for the turn, and its host is not lent yet.
     Withdraw,
-    /// The tool ran on the lent host, and that has rebooted.
+    /// The tool ran on the lent host, which has rebooted.
     Rebooted,
 }
 
@@ -319,31 +320,31 @@ pub enum TurnChange {
 pub enum ControlAction {
     /// Grant nothing new.
     Pause,
-    /// Go on.
+    /// Continue the rollout.
     Resume,
-    /// End it; the held host is brought up.
+    /// End the rollout; the locked host is brought up.
     Abort,
-    /// Try again what failed.
+    /// Retry what failed.
     Retry,
-    /// Leave a host out that was not disturbed; the one that is held or failed if none is named.
+    /// Skip a host that was not disturbed; by default the one that is locked or failed.
     Skip {
-        /// The host to leave out.
+        /// The host to skip.
         host: Option<HostId>,
     },
-    /// Undo what was done on the held host (S12 allowing).
+    /// Undo what was done on the locked host (S12 allowing).
     RollbackHost,
-    /// Vouch for facts of a host that are unknown, and go on after a halt.
+    /// Vouch for unknown facts of a host, and resume after a halt.
     Vouch {
-        /// The host whose nodes do not tell them.
+        /// The host whose nodes do not report those facts.
         host: HostId,
         /// The facts, each with what was seen and the operator's reason.
         vouches: Vec<Vouch>,
-        /// Go on after a pause, too.
+        /// Resume after a pause, too.
         resume: bool,
     },
-    /// Let maintenance go on although this rollout has lost rows.
+    /// Let maintenance continue although this rollout has lost rows.
     AcknowledgeLoss,
-    /// The tool that had the turn of the host has ended.
+    /// The tool that had the host's turn has exited.
     GiveBack,
     /// Break the lock; fails if the token has changed.
     #[serde(rename = "break_hold")]
@@ -351,14 +352,14 @@ pub enum ControlAction {
         /// The token that the operator saw.
         token: Token,
     },
-    /// The host is switched off for good (S2): by name and reason, never by guess.
+    /// The host is permanently powered off (S2): attested with a name and a reason, never guessed.
     AttestPoweredOff {
         /// The host that is switched off.
         host: HostId,
         /// The token that the operator saw (`lock show`).
         token: Token,
     },
-    /// The host's state is proven: its agent goes on, with this ledger (S8).
+    /// The host's state is proven: its agent resumes with this ledger (S8).
     Readmit {
         /// The host that may be worked on again.
         host: HostId,
@@ -372,7 +373,7 @@ pub enum ControlAction {
 }
 
 impl ControlAction {
-    /// Returns the word for the event log.
+    /// Returns the action's name in the event log.
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Pause => "pause",
@@ -391,51 +392,51 @@ impl ControlAction {
     }
 }
 
-/// An operator's act.
+/// An operator's request to act on a rollout or a lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Control {
-    /// Unique per wish.
+    /// Unique per request.
     pub request_id: String,
     pub rollout: RolloutId,
     /// What the operator wants.
     pub action: ControlAction,
     /// The operator's reason, for the event log.
     pub reason: String,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
 }
 
-/// The recorded answer to a request to stop nodes.
+/// The recorded decision on a request to stop nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitDecision {
     pub rollout: RolloutId,
-    /// Who asked.
+    /// The requesting host.
     pub host: HostId,
     pub token: Token,
     /// The request's number.
     pub request: u64,
-    /// For what, in words: `data nodes node43`, `controller HActl43`.
+    /// What the permit is for, as text: `data nodes node43`, `controller HActl43`.
     pub action: String,
     /// True if the nodes may be stopped now.
     pub allowed: bool,
-    /// Why not.
+    /// The reasons for a denial.
     pub reasons: Vec<Reason>,
 }
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "response")]
 pub enum Response {
     Done,
-    /// It no longer fits; nothing was changed.
+    /// The command no longer applies; nothing was changed.
     Ignored {
         /// What had changed in the meantime.
         why: String,
     },
-    /// Refused for a reason that the asker can act on.
+    /// Refused for a reason that the caller can act on.
     Refused {
         code: Code,
-        /// In a person's words.
+        /// A human-readable message.
         why: String,
     },
     /// The host agent is enrolled.
@@ -445,7 +446,7 @@ pub enum Response {
         stale_ledger: Option<String>,
         /// Reports up to here are committed.
         committed_position: u64,
-        /// An operator readmitted it: to be taken in, and then to say hello again.
+        /// An operator readmitted the host: the agent applies this, then sends its hello again.
         #[serde(default)]
         readmit: Option<Readmit>,
     },
@@ -461,22 +462,21 @@ pub enum Response {
     Committed {
         position: u64,
     },
-    /// The answer to a request for a permit, as it now stands.
+    /// The final decision on a permit request.
     Go {
         /// True if the nodes may be stopped now.
         allowed: bool,
-        /// Why not.
+        /// The reasons for a denial.
         reasons: Vec<Reason>,
     },
 }
 
 impl Response {
-    /// Makes a refusal.
     pub(crate) fn refused(code: Code, why: impl Into<String>) -> Self {
         Self::Refused { code, why: why.into() }
     }
 
-    /// Makes an "it no longer fits".
+    /// Builds the response to a command that no longer applies.
     pub(crate) fn ignored(why: impl Into<String>) -> Self {
         Self::Ignored { why: why.into() }
     }
@@ -485,15 +485,15 @@ impl Response {
 /// An operator's request to add or remove a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackageRequest {
-    /// Unique per wish.
+    /// Unique per request.
     pub request_id: String,
     /// The package's file name.
     pub file: String,
-    /// What is to happen to it.
+    /// What to do with the package.
     pub what: PackageAction,
     /// The operator's reason.
     pub reason: String,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
 }
 
@@ -501,14 +501,14 @@ pub struct PackageRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "act")]
 pub enum PackageAction {
-    /// It is there, checked, on the disk of the coordinator that proposes this.
+    /// The package is verified and stored on the coordinator that proposes this.
     Add {
         /// SHA-256 in hex.
         sha256: String,
         /// Size in bytes.
         bytes: u64,
     },
-    /// Nobody is to have it any more.
+    /// The package is to be removed everywhere.
     Remove,
 }
 
@@ -516,13 +516,13 @@ pub enum PackageAction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "notice")]
 pub enum NoticeAction {
-    /// A rollout has waited for a person for too long.
+    /// A rollout has waited for an operator for too long.
     Overdue {
         rollout: RolloutId,
         /// When the wait began, milliseconds since 1970.
         since_ms: u64,
     },
-    /// These were told, or given up.
+    /// These notifications were delivered, or given up on.
     Told { ids: Vec<String> },
 }
 
@@ -543,7 +543,7 @@ pub struct Enrol {
     pub agent_version: String,
     /// The last order that it ran, by cluster.
     pub last_orders: BTreeMap<ClusterId, OrderNumber>,
-    /// What S8 needs beyond id and position; none from a host agent that does not know of it.
+    /// What S8 needs beyond id and position; `None` from a host agent that does not support it.
     #[serde(default)]
     pub ledger: Option<LedgerClaims>,
 }
@@ -553,8 +553,8 @@ pub struct Enrol {
 pub struct LedgerClaims {
     /// The running hash at its position.
     pub chain: String,
-    /// What it holds at the position that it was asked for, which is that of the mark that was known
-    /// then; none if it was not asked.
+    /// The ledger's content at the requested position, which is that of the mark known at the time; `None` if it was
+    /// not requested.
     pub proof: Option<LedgerMark>,
     /// Tokens up to this one are refused.
     pub floor: Token,
@@ -566,35 +566,35 @@ pub struct LedgerClaims {
     /// The largest token that it accounts for: opened or closed there, or covered by a readmission.
     #[serde(default)]
     pub own: Token,
-    /// For each host that a token was promised away for: the largest one.
+    /// For each host: the largest token that this agent promised for a lock on it.
     #[serde(default)]
     pub promised_for: BTreeMap<HostId, Token>,
-    /// Why it cannot be the newest one, as its host agent knows by itself.
+    /// Why the ledger cannot be the newest one, if the host agent itself knows that.
     #[serde(default)]
     pub lost: Option<String>,
 }
 
-/// A host agent's answer to a promise request.
+/// A host agent's response to a promise request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromiseAnswered {
     /// The host whose agent answers.
     pub host: HostId,
     pub cluster: ClusterId,
     pub token: Token,
-    /// Durably given.
+    /// The promise is durably recorded.
     pub promised: bool,
-    /// Why not.
+    /// The code of a refusal.
     pub code: Option<Code>,
-    /// Why not, in a person's words.
+    /// The human-readable reason for a refusal.
     pub why: String,
     /// The ledger's position then.
     pub ledger_position: u64,
-    /// Its running hash there; empty from a host agent that does not know of it.
+    /// The ledger's running hash at that position; empty from a host agent that does not support it.
     #[serde(default)]
     pub chain: String,
 }
 
-/// A host agent's answer to an order.
+/// A host agent's response to an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderAnswered {
     /// The host whose agent answers.
@@ -604,18 +604,18 @@ pub struct OrderAnswered {
     pub number: OrderNumber,
     /// The order's token.
     pub token: Token,
-    /// Taken up.
+    /// The agent accepted the order.
     pub accepted: bool,
-    /// Why not.
+    /// The code of a refusal.
     pub code: Option<Code>,
-    /// Why not, in a person's words.
+    /// The human-readable reason for a refusal.
     pub why: String,
     /// The ledger's position then.
     pub ledger_position: u64,
-    /// Its running hash there; empty from a host agent that does not know of it.
+    /// The ledger's running hash at that position; empty from a host agent that does not support it.
     #[serde(default)]
     pub chain: String,
-    /// Where the sequence stood then.
+    /// The sequence's state at that time.
     pub state: Option<SequenceState>,
 }
 
@@ -627,7 +627,7 @@ pub struct CanaryReported {
     pub host: HostId,
     /// Which writer.
     pub epoch: u64,
-    /// The order that it answers, 0 for a passing report.
+    /// The order that it responds to; 0 for an unsolicited report.
     pub order: OrderNumber,
     pub status: CanaryStatus,
 }

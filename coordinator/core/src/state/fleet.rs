@@ -1,4 +1,4 @@
-//! What a site declares of its clusters, and the campaigns that upgrade them.
+//! A site's declared fleet settings, and the fleet rollouts that upgrade its clusters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,22 +17,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{SharedMap, rollout::RolloutStart};
 
-/// How many campaigns are kept that have ended.
+/// How many finished fleet rollouts are retained.
 pub const CAMPAIGNS_KEPT: usize = 20;
 
-/// Freezes at the same time: a year has a handful.
+/// The maximum number of freezes at a time; a year has a handful.
 pub const FREEZES_MAX: usize = 100;
 
 /// A calendar changes once a year.
 const CALENDAR_AGAIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Somebody may have mended what kept DolphinDB from telling one.
+/// Somebody may have fixed what kept DolphinDB from returning a calendar.
 const PROBLEM_AGAIN_MS: u64 = 10 * 60 * 1_000;
 
 /// The replicated state that spans clusters: fleet settings, freezes and trading calendars.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fleet {
-    /// What was applied last. It is shared, for each command that is applied copies the state.
+    /// The settings applied last. They are shared, because applying a command copies the state.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "shared")]
     pub declared: Option<Arc<AppliedSettings>>,
     /// Freezes that were not ended.
@@ -41,10 +41,10 @@ pub struct Fleet {
     /// Raised by each change of settings, freezes and calendars. Freezes take their numbers from it.
     #[serde(default)]
     pub changes: u64,
-    /// Calendars of markets, as the DolphinDB of each cluster told them.
+    /// Market calendars, as each cluster's DolphinDB returned them.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub calendars: SharedMap<ClusterId, MarketCalendar>,
-    /// Campaigns by id; one of them at most has not ended.
+    /// Fleet rollouts by id; at most one is unfinished.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub campaigns: SharedMap<CampaignId, Campaign>,
 }
@@ -52,7 +52,7 @@ pub struct Fleet {
 /// The fleet's configuration, and who applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedSettings {
-    /// All of them.
+    /// The complete settings.
     pub settings: FleetConfig,
     /// Who applied them.
     pub by: String,
@@ -60,22 +60,22 @@ pub struct AppliedSettings {
     pub at_ms: u64,
 }
 
-/// What a cluster's DolphinDB told of a market's trading days.
+/// A market's trading days, as a cluster's DolphinDB returned them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarketCalendar {
     pub market: String,
-    /// When DolphinDB was asked last, milliseconds since 1970; 0 to ask at once.
+    /// When DolphinDB was last queried, milliseconds since 1970; 0 to query immediately.
     pub asked_ms: u64,
-    /// Why it told nothing then.
+    /// Why that query returned nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// What it told last, `YYYY-MM-DD`. It stays good when the cluster cannot be asked.
+    /// The days last returned, `YYYY-MM-DD`. They stay valid while the cluster cannot be queried.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub trading_days: BTreeSet<String>,
 }
 
 impl MarketCalendar {
-    /// Tells whether DolphinDB is to be asked again.
+    /// Returns whether DolphinDB is due to be queried again.
     fn is_due(&self, wall_ms: u64) -> bool {
         let rest_ms = if self.problem.is_none() { CALENDAR_AGAIN_MS } else { PROBLEM_AGAIN_MS };
         wall_ms.abs_diff(self.asked_ms) >= rest_ms
@@ -86,7 +86,7 @@ impl MarketCalendar {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "stage")]
 pub enum CampaignStage {
-    /// Every cluster is checked, and packages are on their way.
+    /// Every cluster is checked, and packages are being distributed.
     Checking,
     /// Clusters up to this wave may be upgraded.
     Wave {
@@ -98,16 +98,16 @@ pub enum CampaignStage {
         /// The first is 0.
         wave: usize,
     },
-    /// Nothing follows.
+    /// The fleet rollout has ended.
     Over,
 }
 
-/// One run over many clusters.
+/// A fleet rollout: one upgrade across many clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Campaign {
     pub id: CampaignId,
     pub target: DdbVersion,
-    /// The strategy's name; empty for the usual one.
+    /// The strategy's name; empty for the default.
     pub strategy_name: String,
     pub strategy: Strategy,
     /// How each cluster is upgraded.
@@ -120,9 +120,9 @@ pub struct Campaign {
     pub started_ms: u64,
     /// When it ended.
     pub ended_ms: Option<u64>,
-    /// How far it is.
+    /// The current stage.
     pub stage: CampaignStage,
-    /// Since when.
+    /// When that stage began.
     pub stage_ms: u64,
     /// An operator paused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -130,7 +130,7 @@ pub struct Campaign {
     /// An operator stopped it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// What speaks against the new version: no host of any cluster begins.
+    /// A failure that counts against the new version: no host of any cluster begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub against: Option<VersionFailure>,
     /// Waves that were approved.
@@ -150,17 +150,17 @@ pub struct VersionFailure {
     pub reason: Reason,
 }
 
-/// One cluster's state within a campaign.
+/// One cluster's state within a fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CampaignMember {
     /// The number of its wave; the first is 0.
     pub wave: usize,
-    /// How it stands.
+    /// The cluster's state.
     pub state: ClusterState,
-    /// What came of its last check. Once its rollout has begun, the reason says why that halted or failed.
+    /// The result of its last check. Once its rollout has begun, the reason says why that halted or failed.
     #[serde(flatten)]
     pub found: CheckOutcome,
-    /// It is not looked at again before this time, milliseconds since 1970.
+    /// It is not checked again before this time, milliseconds since 1970.
     #[serde(default)]
     pub again_ms: u64,
     /// Its newest rollout.
@@ -175,13 +175,13 @@ pub struct CampaignMember {
     /// How long its hosts took together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
-    /// Who left it out, and why.
+    /// Who skipped it, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
 }
 
 impl CampaignMember {
-    /// Makes one whose turn is to come.
+    /// Creates a member that is waiting for its upgrade.
     pub(crate) fn new(wave: usize) -> Self {
         Self {
             wave,
@@ -196,7 +196,7 @@ impl CampaignMember {
         }
     }
 
-    /// Tells whether it runs the target, or is not meant to.
+    /// Returns whether the cluster runs the target, or is not meant to.
     pub const fn is_settled(&self) -> bool {
         matches!(
             self.state,
@@ -204,29 +204,29 @@ impl CampaignMember {
         )
     }
 
-    /// Tells whether a person has to do something about it.
+    /// Returns whether the cluster needs an operator.
     pub const fn has_failed(&self) -> bool {
         self.found.blocked || matches!(self.state, ClusterState::Halted | ClusterState::Failed)
     }
 
-    /// Tells whether its rollout has begun and not ended.
+    /// Returns whether its rollout has begun and not ended.
     pub const fn is_under_way(&self) -> bool {
         matches!(self.state, ClusterState::Running | ClusterState::Halted)
     }
 }
 
 impl Fleet {
-    /// Tells whether there is nothing to store.
+    /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Returns what was applied last.
+    /// Returns the settings applied last.
     pub fn settings(&self) -> Option<&FleetConfig> {
         self.declared.as_ref().map(|declared| &declared.settings)
     }
 
-    /// Returns the campaign that has not ended.
+    /// Returns the unfinished fleet rollout.
     pub fn active(&self) -> Option<&Campaign> {
         self.campaigns.values().find(|campaign| campaign.ended_ms.is_none())
     }
@@ -241,7 +241,7 @@ impl Fleet {
         declared.map(|declared| declared.labels.clone()).unwrap_or_default()
     }
 
-    /// Returns the freezes that count for a cluster.
+    /// Returns the freezes that apply to a cluster.
     pub fn freezes_of(&self, cluster: &ClusterId) -> impl Iterator<Item = &Freeze> {
         let declared = self.settings().and_then(|settings| settings.clusters.get(cluster));
         let labels = declared.map(|declared| &declared.labels);
@@ -251,33 +251,32 @@ impl Fleet {
         })
     }
 
-    /// Returns the market whose calendar a cluster's own DolphinDB is to tell.
+    /// Returns the market whose calendar is queried from a cluster's own DolphinDB.
     pub fn market(&self, cluster: &ClusterId) -> Option<&str> {
         self.settings()?.clusters.get(cluster)?.market.as_deref()
     }
 
-    /// Returns what DolphinDB told of that market so far.
+    /// Returns what DolphinDB has returned for the cluster's market so far.
     pub fn market_calendar(&self, cluster: &ClusterId) -> Option<&MarketCalendar> {
         let market = self.market(cluster)?;
         self.calendars.get(cluster).filter(|calendar| calendar.market == market)
     }
 
-    /// Returns that market if DolphinDB is to be asked now.
+    /// Returns the cluster's market if its calendar is due to be queried.
     pub fn market_wanted(&self, cluster: &ClusterId, wall_ms: u64) -> Option<&str> {
         let known = self.market_calendar(cluster);
         self.market(cluster).filter(|_| known.is_none_or(|calendar| calendar.is_due(wall_ms)))
     }
 
-    /// Returns the calendars that are still meant after settings were applied. DolphinDB is asked for them at once:
-    /// whoever applied the settings may have corrected one there.
+    /// Returns the calendars that still apply after settings were applied. They are queried again immediately: the
+    /// operator may have corrected one in DolphinDB.
     pub(crate) fn reset_calendars(&self) -> SharedMap<ClusterId, MarketCalendar> {
         let clusters = self.calendars.keys();
         let meant = clusters.filter_map(|of| Some((of.clone(), self.market_calendar(of)?.clone())));
         meant.map(|(cluster, known)| (cluster, MarketCalendar { asked_ms: 0, ..known })).collect()
     }
 
-    /// Returns the days on which the market of a cluster's calendar trades; none without a calendar, and as long
-    /// as DolphinDB has not told them.
+    /// Returns the trading days of a cluster's calendar; none without a calendar, or until DolphinDB has returned them.
     pub fn trading_days(&self, cluster: &ClusterId) -> Option<&BTreeSet<String>> {
         if self.market(cluster).is_some() {
             return self.market_calendar(cluster).map(|calendar| &calendar.trading_days);
@@ -287,7 +286,7 @@ impl Fleet {
         settings.calendars.get(name).map(|calendar| &calendar.trading_days)
     }
 
-    /// Tells whether there are times in which no host of a cluster may be taken down.
+    /// Returns whether there are times at which no host of a cluster may be taken down.
     pub fn is_bounded(&self, cluster: &ClusterId) -> bool {
         let declared = self.settings().and_then(|settings| settings.clusters.get(cluster));
         declared.is_some_and(|declared| !declared.windows.is_empty())
@@ -302,7 +301,7 @@ impl Fleet {
 }
 
 impl Campaign {
-    /// Returns the number of the wave that is under way, or that was the last one.
+    /// Returns the number of the wave in progress, or of the last one.
     pub fn wave(&self) -> Option<usize> {
         match self.stage {
             CampaignStage::Checking => None,
@@ -311,7 +310,6 @@ impl Campaign {
         }
     }
 
-    /// Returns a wave as it was planned.
     pub fn planned(&self, wave: usize) -> Option<&Wave> {
         self.strategy.waves.get(wave)
     }
@@ -321,20 +319,20 @@ impl Campaign {
         self.members.iter().filter(move |(_, member)| member.wave == wave)
     }
 
-    /// Tells whether more clusters of a wave failed than may.
+    /// Returns whether more clusters of a wave failed than it tolerates.
     pub fn too_many_failed(&self, wave: usize) -> bool {
         let failed = self.of_wave(wave).filter(|(_, member)| member.has_failed()).count();
         let tolerated = self.planned(wave).map_or(0, |planned| planned.tolerate);
         u32::try_from(failed).unwrap_or(u32::MAX) > tolerated
     }
 
-    /// Tells whether a wave may begin as far as people are concerned.
+    /// Returns whether a wave was approved, or needs no approval.
     pub fn is_approved(&self, wave: usize) -> bool {
         !self.planned(wave).is_some_and(|planned| planned.approval) || self.approved.contains(&wave)
     }
 
-    /// Returns the wave whose clusters wait for a person's approval. It may be an earlier one: a cluster that was left
-    /// out can be taken up again.
+    /// Returns the wave whose clusters wait for an operator's approval. It may be an earlier wave: a skipped cluster
+    /// can be retried.
     pub(crate) fn to_approve(&self) -> Option<usize> {
         let waits =
             |(_, member): (&ClusterId, &CampaignMember)| member.state == ClusterState::Waiting;
@@ -342,7 +340,7 @@ impl Campaign {
         (0..=self.wave()?).find(is_meant)
     }
 
-    /// Returns how it stands.
+    /// Derives the overall state.
     pub fn state(&self) -> CampaignState {
         let all = || self.members.values().all(|it| it.state == ClusterState::Succeeded);
         if self.stopped {
@@ -367,23 +365,23 @@ impl Campaign {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FleetCmd {
-    /// An operator wishes something.
+    /// An operator's request.
     Wish(FleetChangeRequest),
     /// A cluster was checked, and no rollout was started.
     Checked {
         campaign: CampaignId,
         cluster: ClusterId,
-        /// What came of it.
+        /// The result of the check.
         found: CheckOutcome,
     },
-    /// A cluster's turn has come: its rollout is to start.
+    /// A cluster is next: its rollout is to start.
     Begin {
         campaign: CampaignId,
         start: Box<RolloutStart>,
         /// Predicted times of its hosts, in milliseconds.
         hosts_ms: Vec<u64>,
     },
-    /// Something was seen on an upgraded host that speaks against the new version.
+    /// Something was observed on an upgraded host that counts against the new version.
     Against {
         campaign: CampaignId,
         /// The cluster of that host.
@@ -391,28 +389,28 @@ pub enum FleetCmd {
         /// What was seen.
         reason: Reason,
     },
-    /// A campaign has come further.
+    /// A fleet rollout advances to another stage.
     Advance {
         campaign: CampaignId,
-        /// Where it was.
+        /// The previous stage.
         from: CampaignStage,
-        /// Where it is now.
+        /// The new stage.
         to: CampaignStage,
     },
-    /// The DolphinDB of a cluster was asked for its market's calendar.
+    /// A cluster's DolphinDB was queried for its market's calendar.
     Calendar(CalendarFacts),
 }
 
-/// The preflight result of one cluster of a campaign.
+/// The preflight result of one cluster of a fleet rollout.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckOutcome {
     /// Every node runs the target already.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub done: bool,
-    /// What stands against it; none if it is ready.
+    /// What blocks the cluster; `None` if it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
-    /// Only a person can clear that.
+    /// Only an operator can clear the reason.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blocked: bool,
     /// The right package is on every host.
@@ -426,14 +424,14 @@ pub struct CheckOutcome {
 /// An operator's request to change the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetChangeRequest {
-    /// Unique per wish.
+    /// Unique per request.
     pub request_id: String,
     /// What is to be done.
     pub act: FleetAction,
     /// The operator's reason, if one was given.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
 }
 
@@ -441,9 +439,9 @@ pub struct FleetChangeRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FleetAction {
-    /// Takes the place of all settings before.
+    /// Replaces all previous settings.
     Declare {
-        /// All of them.
+        /// The complete settings.
         settings: Box<FleetConfig>,
     },
     /// No host of these clusters is taken down for a while.
@@ -460,49 +458,49 @@ pub enum FleetAction {
         /// Its number.
         id: u64,
     },
-    /// A campaign starts.
+    /// A fleet rollout starts.
     Launch(Box<CampaignSpec>),
-    /// Something is done with a campaign.
+    /// An action on a fleet rollout.
     Steer {
-        /// Its id; none for the one that has not ended.
+        /// Its id; `None` for the unfinished one.
         campaign: Option<CampaignId>,
-        /// What is done with it.
+        /// The action.
         steer: CampaignAction,
     },
 }
 
-/// The parameters of a new campaign.
+/// The parameters of a new fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CampaignSpec {
-    /// The id of the new campaign.
+    /// The id of the new fleet rollout.
     pub campaign: CampaignId,
     pub target: DdbVersion,
-    /// The strategy's name; empty for the usual one.
+    /// The strategy's name; empty for the default.
     pub strategy: String,
     /// How each cluster is upgraded.
     pub terms: RolloutOptions,
 }
 
-/// An operator's action on a running campaign.
+/// An operator's action on a running fleet rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CampaignAction {
     /// No host of any cluster begins.
     Pause,
-    /// It goes on, also after something spoke against the new version.
+    /// The fleet rollout resumes, even after a failure that counts against the new version.
     Resume,
     /// The next wave that needs an approval may begin.
     Approve,
-    /// A cluster is left out.
+    /// A cluster is skipped.
     Skip { cluster: ClusterId },
-    /// A cluster that failed or was left out is taken up again, or its halted rollout goes on.
+    /// A failed or skipped cluster is retried, or its halted rollout resumes.
     Retry { cluster: ClusterId },
-    /// The campaign ends, and its rollouts are paused.
+    /// The fleet rollout ends, and its rollouts are paused.
     Stop,
 }
 
 impl CampaignAction {
-    /// Returns it in words, for the record.
+    /// Describes the action for the audit trail.
     pub fn describe(&self) -> String {
         match self {
             Self::Pause => "pause".to_owned(),
@@ -515,7 +513,7 @@ impl CampaignAction {
     }
 }
 
-/// Stores what is shared as if it were not.
+/// Serializes the settings transparently through their `Arc`.
 mod shared {
     use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What is known for good about one host agent, and the orders it has not answered yet.
+//! The durable state of one host agent, and the orders that it has not answered yet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,9 +27,9 @@ pub struct Enrolment {
     pub generation: Generation,
     /// The ledger's random id.
     pub ledger_id: LedgerId,
-    /// The largest ledger position ever heard of (S8).
+    /// The largest ledger position ever reported (S8).
     pub ledger_position: u64,
-    /// What the ledger held at the newest position at which it said so (S8).
+    /// What the ledger held at the newest position for which that was reported (S8).
     #[serde(default)]
     pub mark: Option<LedgerMark>,
     /// Reports up to this position are in the event log.
@@ -37,16 +37,16 @@ pub struct Enrolment {
     /// Why the host agent is read-only (S8): its ledger is unknown or older than it was.
     #[serde(rename = "amnesic")]
     pub stale_ledger: Option<String>,
-    /// An operator readmitted it, and its agent has not taken that in yet (S8).
+    /// An operator readmitted the host, and its agent has not applied that yet (S8).
     #[serde(default)]
     pub readmission: Option<Readmission>,
-    /// Tokens up to this one are refused there, as far as was heard.
+    /// The agent refuses tokens up to this one, as far as it has reported.
     #[serde(default)]
     pub floor: Token,
-    /// The largest token that was allotted here to hold this host.
+    /// The largest token that was allotted here to lock this host.
     #[serde(default)]
     pub allotted: Token,
-    /// The largest token that its ledger was heard to account for.
+    /// The largest token that its ledger was reported to account for.
     #[serde(default)]
     pub own: Token,
     /// An operator declared the host dead (S2).
@@ -57,28 +57,28 @@ pub struct Enrolment {
     pub outboxes: BTreeMap<ClusterId, Outbox>,
 }
 
-/// Another host agent's word that a token was promised away so that a host could be held (S2).
+/// Another host agent's report that it promised a token so that a host could be locked (S2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witness {
     /// The largest such token.
     pub token: Token,
-    /// Whose word.
+    /// The host that reported it.
     pub by: HostId,
 }
 
-/// An operator's word that a host's state is proven.
+/// An operator's attestation that a host's state is proven.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readmission {
     /// The ledger that its agent has.
     pub ledger: LedgerId,
-    /// What its agent is to take in.
+    /// What the host's agent is to apply.
     pub readmit: Readmit,
 }
 
 /// An operator's declaration that a host is permanently off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadHostRecord {
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
     /// The operator's reason.
     pub reason: String,
@@ -89,30 +89,30 @@ pub struct DeadHostRecord {
 /// Orders to one host agent for one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Outbox {
-    /// The last number given.
+    /// The last order number assigned.
     pub last: OrderNumber,
-    /// What is not answered yet, oldest first. Sent again until it is.
+    /// Unanswered orders, oldest first. Each is resent until it is answered.
     #[serde(deserialize_with = "still_given")]
     pub pending: Vec<OrderEntry>,
 }
 
-/// Reads orders. Older coordinators gave some about debts, which no host agent takes any more.
+/// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
 fn still_given<'de, D: Deserializer<'de>>(stored: D) -> Result<Vec<OrderEntry>, D::Error> {
     let mut orders = Vec::<Value>::deserialize(stored)?;
     orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
     serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
 }
 
-/// An order that waits for its answer.
+/// An order that awaits its response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderEntry {
     pub number: OrderNumber,
-    /// The lock's token, 0 where none is needed.
+    /// The lock's fencing token, 0 where none is needed.
     pub token: Token,
     /// What to do.
     pub kind: OrderKind,
     pub rollout: RolloutId,
-    /// What goes along.
+    /// The payload.
     pub body: OrderBody,
 }
 
@@ -124,13 +124,13 @@ pub enum OrderKind {
     Stage,
     /// Run the host sequence.
     Run,
-    /// Go on after a failure.
+    /// Continue after a failure.
     Retry,
     /// Undo what was done.
     Undo,
     /// The operator aborted.
     Abort,
-    /// Take an operator's word for an unknown fact.
+    /// Accept an operator's vouch for an unknown fact.
     Vouch,
     /// Close the token durably.
     Close,
@@ -141,11 +141,11 @@ pub enum OrderKind {
     CanaryCheck,
 }
 
-/// What goes along with an order.
+/// An order's payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OrderBody {
-    /// The kind of the order says all.
+    /// The order's kind needs no payload.
     Nothing,
     /// The rollout's plan, which is not stored twice: [`crate::state::Rollout::plan`].
     Plan,
@@ -172,7 +172,7 @@ impl Enrolment {
         number
     }
 
-    /// The host agent said how long its ledger is, and what it holds there.
+    /// Records the ledger's position and its running hash there, as the host agent reported them.
     pub(crate) fn heard(&mut self, position: u64, chain: &str) {
         self.ledger_position = self.ledger_position.max(position);
         if !chain.is_empty() && self.mark.as_ref().is_none_or(|mark| mark.position <= position) {
@@ -180,12 +180,12 @@ impl Enrolment {
         }
     }
 
-    /// Tells whether any order is not answered.
+    /// Returns whether any order is unanswered.
     pub fn awaits_answers(&self) -> bool {
         self.outboxes.values().any(|outbox| !outbox.pending.is_empty())
     }
 
-    /// Finds an order that is not answered.
+    /// Finds an unanswered order.
     pub fn pending(&self, cluster: &ClusterId, number: OrderNumber) -> Option<&OrderEntry> {
         self.outboxes.get(cluster)?.pending.iter().find(|o| o.number == number)
     }
@@ -197,7 +197,7 @@ impl Enrolment {
         }
     }
 
-    /// Tells whether an order of this kind waits for its answer.
+    /// Returns whether an order of this kind is unanswered.
     pub fn awaits(&self, cluster: &ClusterId, rollout: &RolloutId, kind: OrderKind) -> bool {
         self.outboxes.get(cluster).is_some_and(|outbox| {
             outbox.pending.iter().any(|o| o.kind == kind && &o.rollout == rollout)
@@ -205,10 +205,10 @@ impl Enrolment {
     }
 }
 
-// Every enrolled host, with an index: which hosts a cluster has, and for which there are orders.
+// Every enrolled host, with an index of which hosts a cluster has and which hosts have orders.
 //
-// With ten thousand hosts most questions are about three of them. The index follows each change by itself, and
-// whoever asks looks at the hosts themselves once more, so that it can only ever save work.
+// With ten thousand hosts, most queries are about three of them. The index follows each change automatically, and
+// queries re-check the hosts themselves, so the index can only ever save work.
 
 /// Enrolled hosts by name.
 #[derive(Clone, Default)]
@@ -216,11 +216,11 @@ pub struct Hosts {
     all: SharedMap<HostId, Enrolment>,
     /// The hosts that claim each cluster, or did once.
     claims: BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
-    /// The hosts with orders that are not answered, or were not once.
+    /// The hosts that have unanswered orders, or once had.
     ordered: BTreeSet<HostId>,
-    /// Was handed out to be changed; the index follows with the next change.
+    /// The host that was last borrowed mutably; the index catches up with the next change.
     changed: Option<HostId>,
-    /// All were handed out: the index is made anew with the next change, and not used until then.
+    /// All hosts were borrowed mutably: the index is rebuilt with the next change, and not used until then.
     unknown: bool,
 }
 
@@ -229,7 +229,6 @@ impl Hosts {
         self.all.get(host)
     }
 
-    /// Returns a host, to change it.
     pub fn get_mut(&mut self, host: &HostId) -> Option<&mut Enrolment> {
         self.follow();
         let found = self.all.get_mut(host)?;
@@ -237,7 +236,7 @@ impl Hosts {
         Some(found)
     }
 
-    /// Returns a host, to change it; one that is not there is enrolled first.
+    /// Returns a host mutably, enrolling it first if it is absent.
     pub fn get_or_enrol(
         &mut self,
         host: &HostId,
@@ -251,13 +250,11 @@ impl Hosts {
         self.all.get_mut(host).expect("it was just put in")
     }
 
-    /// Forgets a host.
     pub fn remove(&mut self, host: &HostId) {
         self.follow();
         self.all.remove(host);
     }
 
-    /// Forgets all.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -267,7 +264,6 @@ impl Hosts {
         self.all.len()
     }
 
-    /// Tells whether there is none.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
@@ -282,19 +278,18 @@ impl Hosts {
         self.all.values()
     }
 
-    /// Returns all hosts, to change them.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Enrolment> {
         self.unknown = true;
         self.all.values_mut()
     }
 
-    /// Returns the hosts that claim a cluster, in order; also those that were declared dead.
+    /// Returns the hosts that claim a cluster, in order, including those declared dead.
     pub fn claiming<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
         let claimed = self.claims.get(cluster).map(AsRef::as_ref);
         self.indexed(claimed).filter(move |host| host.clusters.contains(cluster))
     }
 
-    /// Returns the hosts with orders that are not answered yet, in order.
+    /// Returns the hosts with unanswered orders, in order.
     pub fn with_orders(&self) -> impl Iterator<Item = &Enrolment> {
         self.indexed(Some(&self.ordered)).filter(|host| host.awaits_answers())
     }
@@ -310,8 +305,8 @@ impl Hosts {
         self.claims.keys().filter(claimed).cloned().chain(late).collect()
     }
 
-    /// Returns the hosts that the index names and the one that may have changed since, in order. Without an
-    /// index these are all.
+    /// Returns the hosts that the index names plus the one that may have changed since, in order. Without a valid
+    /// index, returns all hosts.
     fn indexed<'a>(
         &'a self,
         named: Option<&'a BTreeSet<HostId>>,
@@ -330,7 +325,7 @@ impl Hosts {
         known.chain(all)
     }
 
-    /// Brings the index up to date with what was handed out last.
+    /// Updates the index for the hosts that were last borrowed mutably.
     fn follow(&mut self) {
         if std::mem::take(&mut self.unknown) {
             let all = std::mem::take(&mut self.all);
@@ -342,7 +337,6 @@ impl Hosts {
         Self::note(&mut self.claims, &mut self.ordered, known);
     }
 
-    /// Puts a host into the index.
     fn note(
         claims: &mut BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
         ordered: &mut BTreeSet<HostId>,
@@ -378,7 +372,7 @@ impl Index<&HostId> for Hosts {
     }
 }
 
-/// The index is no part of what is agreed.
+/// The index is not part of the replicated state.
 impl PartialEq for Hosts {
     fn eq(&self, other: &Self) -> bool {
         self.all == other.all

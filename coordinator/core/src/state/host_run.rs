@@ -36,14 +36,14 @@ pub enum StagingProgress {
     NotNeeded,
     /// Not ordered yet.
     Waiting,
-    /// Its agent was told to check and unpack it.
+    /// Its agent was ordered to check and unpack the package.
     Ordered,
     /// Checked and unpacked.
     Done,
     Failed {
         /// The code of the failure.
         code: Code,
-        /// In a person's words.
+        /// A human-readable message.
         message: String,
     },
 }
@@ -52,9 +52,9 @@ pub enum StagingProgress {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "as")]
 pub enum CloseAs {
-    /// On the new version, gates passed.
+    /// On the new version, with the checks passed.
     Done,
-    /// An operator left it out.
+    /// An operator skipped the host.
     Skipped {
         /// The operator's reason.
         reason: String,
@@ -63,7 +63,7 @@ pub enum CloseAs {
     Aborted,
 }
 
-/// An answer to a request for a permit.
+/// The decision on a permit request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitRecord {
     /// The request's number.
@@ -80,7 +80,7 @@ pub enum TurnHandover {
     Open,
     /// The same, but the host has rebooted, and its agent reports that the nodes are up again.
     Rebooted,
-    /// The tool has ended.
+    /// The tool has exited.
     Returned,
 }
 
@@ -88,28 +88,28 @@ pub enum TurnHandover {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRun {
     pub host: HostId,
-    /// Where it stands.
+    /// The host's phase.
     phase: HostPhase,
-    /// Its package.
+    /// The staging of its package.
     pub staging: StagingProgress,
-    /// What its agent said last.
+    /// The sequence state that its agent last reported.
     sequence: Option<SequenceState>,
-    /// The token it works, or worked, under.
+    /// The fencing token that it works, or worked, under.
     pub token: Option<Token>,
     /// Its agent was permitted to stop nodes: it counts as disturbed until its lock is closed.
     disturbed: bool,
-    /// Raised by each retry and resume, and by a host that has to come up once more: waits begin anew.
+    /// Incremented by each retry and resume, and when a host has to come up again: waits restart.
     pub attempt: u32,
     /// How it ends when the lock is closed.
     close_as: Option<CloseAs>,
-    /// An operator's retry came while the machine was being restarted, or the host came too late for its window:
-    /// its turn comes again when it is up.
+    /// An operator's retry came while the machine was rebooting, or the host was too late for its window: it is queued
+    /// again when it is up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     retry_when_up: bool,
     /// Only in the turn of another tool, once that is tracked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     loan: Option<TurnHandover>,
-    /// The last answer to a request for a permit.
+    /// The last decision on a permit request.
     pub last_go: Option<PermitRecord>,
     /// When its lock took effect, milliseconds since 1970.
     pub started_ms: Option<u64>,
@@ -128,15 +128,15 @@ pub struct HostRun {
     check_failed: bool,
     /// When progress was recorded last, by the host's own wall clock.
     pub progress_ms: u64,
-    /// About how many bytes of its agent's reports the events keep.
+    /// The approximate size of its agent's reports that the events store, in bytes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub reported_bytes: u64,
 }
 
-/// How much of one host's reports a rollout's events keep: what a host agent says in a turn is a thousandth of it.
+/// How many bytes of one host's reports a rollout's events store. A host agent reports a thousandth of that in one run.
 const REPORTS_MAX: u64 = 16 << 20;
 
-/// What a report takes beside its texts.
+/// The size of a report apart from its texts.
 const REPORT_BYTES: u64 = 512;
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it with a reference")]
@@ -147,15 +147,15 @@ const fn is_zero(number: &u64) -> bool {
 /// The operator's choice for a host whose sequence ended without an upgrade: close, or retry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PendingHostAction {
-    /// It was to be closed so, and the machine was restarted just then.
+    /// The lock was to be closed with this outcome, and the machine rebooted just then.
     Close(CloseAs),
-    /// Its turn comes again when the cluster is whole.
+    /// The host is queued again once the cluster is healthy.
     Again,
 }
 
-// The transitions, in the order of a host's turn.
+// The transitions, in the order in which a host goes through them.
 impl HostRun {
-    /// A host whose turn has not come.
+    /// Creates a host that is still waiting.
     pub const fn new(host: HostId, staging: StagingProgress) -> Self {
         Self {
             host,
@@ -180,7 +180,7 @@ impl HostRun {
         }
     }
 
-    /// Its package is there and checked.
+    /// Its package is staged and verified.
     pub fn prepared(&mut self) {
         self.staging = StagingProgress::Done;
         if self.phase == HostPhase::Waiting {
@@ -188,12 +188,12 @@ impl HostRun {
         }
     }
 
-    /// An operator or the plan leaves it out before its turn.
+    /// An operator or the plan skips the host before it begins.
     pub const fn left_out(&mut self) {
         self.phase = HostPhase::Skipped;
     }
 
-    /// A token is allotted to it: a new turn, in which nothing of an earlier one counts.
+    /// A fencing token is allotted to the host: a new run begins, in which nothing of an earlier one counts.
     pub fn lock_asked(&mut self, token: Token) {
         self.phase = HostPhase::Granting;
         self.token = Some(token);
@@ -228,11 +228,12 @@ impl HostRun {
         }
     }
 
-    /// Its agent has asked for a permit, and this is the answer. A host that came `too_late` for its window, or whose
-    /// partner is upgraded by now, has its turn again later: nothing that serves clients is down yet.
+    /// Records the decision on its agent's permit request. A host that came `too_late` for its window, or whose partner
+    /// is being upgraded by now, is queued again for later: nothing that serves clients is down yet.
     pub fn permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
         let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
-        // The guard asks before the host's files are copied, which may take long. Nothing goes down with that permit.
+        // The guard step requests a permit before the host's files are copied, which may take long. Nothing goes down
+        // with that permit.
         let looks = matches!(self.phase, HostPhase::Working { step } if step.precedes_downtime());
         self.disturbed |= answer.allowed && !looks;
         if too_late || (answer.allowed && denied_before) {
@@ -241,7 +242,8 @@ impl HostRun {
         self.last_go = Some(answer);
     }
 
-    /// Its agent says how its sequence stands. If that was refused or undone, returns what was wished for this case.
+    /// Its agent reports the state of its sequence. If that was refused or undone, returns the action pending for this
+    /// case.
     pub fn reported(&mut self, state: &SequenceState) -> Option<PendingHostAction> {
         self.noted(state);
         match state {
@@ -270,7 +272,7 @@ impl HostRun {
         None
     }
 
-    /// The same while nothing follows from it: its lock is being closed, or was broken.
+    /// Records a sequence state without a transition: the host's lock is being closed, or was broken.
     pub fn noted(&mut self, state: &SequenceState) {
         self.sequence = Some(state.clone());
     }
@@ -291,7 +293,8 @@ impl HostRun {
         }
     }
 
-    /// The tool that it was lent to has ended. Tells whether its agent has reported already that the nodes are up.
+    /// The tool that the host was lent to has exited. Returns whether its agent has already reported that the nodes are
+    /// up.
     pub fn given_back(&mut self, locked: bool) -> bool {
         let up =
             self.loan == Some(TurnHandover::Rebooted) || self.sequence == Some(SequenceState::Up);
@@ -303,26 +306,26 @@ impl HostRun {
         up
     }
 
-    /// An operator has its agent go on, or back, from this step.
+    /// An operator orders its agent to continue, or roll back, from this step.
     pub const fn ordered(&mut self, step: Step) {
         self.phase = HostPhase::Working { step };
     }
 
-    /// An operator tries again from this step. A host that is `as_before` is disturbed only by its next permit.
+    /// An operator retries from this step. A host that is `as_before` is disturbed only by its next permit.
     pub const fn retried(&mut self, step: Step, as_before: bool) {
-        // Its temporary settings may have been given up meanwhile: they are confirmed again before more stops.
+        // Its temporary settings may have been dropped meanwhile: they are confirmed again before more nodes stop.
         self.last_go = None;
         self.disturbed &= !as_before;
         self.ordered(step);
     }
 
-    /// Its agent does not take an order; `early_retry` if that was a retry, and its sequence is not over. Tells whether
-    /// a person is needed.
+    /// Its agent refuses an order; `early_retry` if that was a retry, and its sequence is not over. Returns whether an
+    /// operator is needed.
     pub const fn order_refused(&mut self, early_retry: bool) -> bool {
         let working = matches!(self.phase, HostPhase::Working { .. });
-        // The host agent itself had said that the sequence was over, so the machine was restarted since
-        // and it is at work again, or done. Whether its reports of that are here already does not matter.
-        // That it refused the sequence may be our own conclusion, and then no report need follow.
+        // The host agent itself had reported that the sequence was over, so the machine has rebooted since and the
+        // agent is working again, or done. It does not matter whether its reports of that have arrived. A refused
+        // sequence may be our own conclusion, and then no report need follow.
         let said = !matches!(
             self.sequence,
             None | Some(SequenceState::Refused { .. } | SequenceState::Closed)
@@ -343,18 +346,18 @@ impl HostRun {
         self.check_failed |= unverified && matches!(self.sequence, Some(SequenceState::Up));
     }
 
-    /// Its lock is to be closed. Without `close_as` its turn comes again.
+    /// Its lock is to be closed. Without `close_as` the host is queued again.
     pub fn close_ordered(&mut self, close_as: Option<CloseAs>) {
         self.phase = HostPhase::Closing;
         self.close_as = close_as;
     }
 
-    /// Its agent does not close the lock; `at_work` if it says that its sequence is not over. Tells whether a person
-    /// is needed.
+    /// Its agent refuses to close the lock; `at_work` if it reports that its sequence is not over. Returns whether an
+    /// operator is needed.
     pub fn close_refused(&mut self, at_work: bool) -> bool {
         if let Some(SequenceState::Running { step }) = self.sequence {
-            // The machine was restarted, and its agent brings the host up once more. Its next end
-            // decides: a host that is done has to soak again, any other wish is carried out then.
+            // The machine rebooted, and its agent brings the host up again. The next outcome decides: a host that is
+            // done has to soak again, and any other pending close is carried out then.
             self.phase = HostPhase::Working { step };
             self.close_as.take_if(|wish| *wish == CloseAs::Done);
             return false;
@@ -363,14 +366,14 @@ impl HostRun {
         let up = self.sequence == Some(SequenceState::Up);
         self.phase = if up { HostPhase::Recovering } else { HostPhase::Failed };
         if done && up && at_work {
-            // The same, and nothing was heard of it yet: all that counts after a host begins anew.
+            // The same case, but not reported yet: everything that is checked after a host starts over.
             self.attempt = self.attempt.saturating_add(1);
             return false;
         }
         true
     }
 
-    /// Its lock is closed. Returns the operator's reason if it is left out by that.
+    /// Its lock is closed. Returns the operator's reason if that skips the host.
     pub fn released(&mut self, at_ms: u64) -> Option<String> {
         let up = self.sequence.replace(SequenceState::Closed) == Some(SequenceState::Up);
         self.disturbed = false;
@@ -383,7 +386,7 @@ impl HostRun {
                 self.phase = HostPhase::Skipped;
                 return Some(reason);
             }
-            // What was refused or undone was closed, and nothing else decided: its turn comes again.
+            // A refused or undone sequence was closed with no other decision: the host is queued again.
             None => {
                 self.phase = HostPhase::Staged;
                 self.token = None;
@@ -401,54 +404,54 @@ impl HostRun {
 }
 
 impl HostRun {
-    /// Where it stands.
     pub const fn phase(&self) -> HostPhase {
         self.phase
     }
 
-    /// What its agent said last.
+    /// The sequence state that its agent last reported.
     pub const fn sequence(&self) -> Option<&SequenceState> {
         self.sequence.as_ref()
     }
 
-    /// Tells whether its agent was permitted to stop nodes under a lock that is not closed yet.
+    /// Returns whether its agent was permitted to stop nodes under a lock that is not closed yet.
     pub const fn disturbed(&self) -> bool {
         self.disturbed
     }
 
-    /// Tells whether a check after its upgrade has failed, and not passed since.
+    /// Returns whether a check after its upgrade has failed, and not passed since.
     pub const fn check_failed(&self) -> bool {
         self.check_failed
     }
 
-    /// Tells whether another tool has it.
+    /// Returns whether another tool has the host.
     pub const fn is_lent(&self) -> bool {
         matches!(self.sequence, Some(SequenceState::Lent))
     }
 
-    /// Where it stands with the tool whose turn it is.
+    /// The state of the handover to the tool whose turn it is.
     pub const fn loan(&self) -> Option<TurnHandover> {
         self.loan
     }
 
-    /// Tells whether only the end of a tool gives it back, once it is lent.
+    /// Returns whether the host, once lent, is given back only when the tool exits.
     pub fn awaits_tool(&self) -> bool {
         matches!(self.loan, Some(TurnHandover::Open | TurnHandover::Rebooted))
             && !mutant_active("turn-outlives-reboot")
     }
 
-    /// Tells whether its lock is closed only after the checks and the soak, also in an abort: a tool has had it.
+    /// Returns whether its lock is closed only after the checks and the soak, even in an abort, because a tool has had
+    /// the host.
     pub fn must_soak(&self) -> bool {
         self.loan.is_some() && self.disturbed && !mutant_active("turn-ends-with-soak")
     }
 
-    /// Tells whether its turn comes again when it is up.
+    /// Returns whether the host is queued again when it is up.
     pub const fn retry_when_up(&self) -> bool {
         self.retry_when_up
     }
 
-    /// Counts a report, and tells whether the events have room for it. One that they do not keep counts all
-    /// the same: whoever has stolen a host agent's key fills no coordinator's disk.
+    /// Counts a report against the quota, and returns whether the events may store it. A report that is not stored
+    /// still takes effect. The quota keeps a stolen host agent key from filling a coordinator's disk.
     pub(crate) fn keeps(&mut self, report: &mut Report) -> bool {
         let texts: usize = report.texts_mut().iter().map(|text| text.len()).sum();
         let bytes = REPORT_BYTES.saturating_add(u64::try_from(texts).unwrap_or(u64::MAX));
@@ -456,12 +459,12 @@ impl HostRun {
         self.reported_bytes < REPORTS_MAX
     }
 
-    /// Tells whether nothing more is to be done here.
+    /// Returns whether the host is done or skipped.
     pub const fn ended(&self) -> bool {
         matches!(self.phase, HostPhase::Done | HostPhase::Skipped)
     }
 
-    /// Tells whether this host's turn is now.
+    /// Returns whether this is the host that the rollout is currently working on.
     pub const fn in_turn(&self) -> bool {
         match self.phase {
             HostPhase::Granting

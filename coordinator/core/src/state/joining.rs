@@ -1,4 +1,4 @@
-//! Tokens with which others may join, and who has joined with one.
+//! Join tokens, and who has joined with one.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::State;
 
-/// Tokens that are remembered. A site of a thousand hosts joins them with one each.
+/// The maximum number of stored tokens. A site of a thousand hosts joins them with one each.
 pub const TOKENS_KEPT: usize = 2_000;
 
-/// A token that has ended is shown for a week, for whoever wonders why it does not work.
+/// A used or expired token stays listed for a week, so that an operator can see why it does not work.
 pub const TOKEN_SHOWN_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// Who may join, and who has.
@@ -41,11 +41,11 @@ pub enum TokenScope {
 pub struct JoinToken {
     /// SHA-256 of the secret.
     pub secret: String,
-    /// What it is good for.
+    /// What the token admits.
     pub admits: TokenScope,
-    /// Until when, in milliseconds since 1970.
+    /// When it expires, in milliseconds since 1970.
     pub until_ms: u64,
-    /// Who made it.
+    /// Who created it.
     pub by: String,
     pub used: Option<TokenUse>,
 }
@@ -55,7 +55,7 @@ pub struct JoinToken {
 pub struct TokenUse {
     /// The host's name, or the coordinator's number.
     pub by: String,
-    /// A hash of its key: the same one may ask again, for an answer may be lost.
+    /// A hash of the joiner's key: the same key may retry, because a response may be lost.
     pub key: String,
     /// When, in milliseconds since 1970.
     pub at_ms: u64,
@@ -66,20 +66,20 @@ pub struct TokenUse {
 pub struct JoinRecord {
     /// The generation of its newest certificate; an older one is refused.
     pub generation: Generation,
-    /// A hash of what tells its machine from others; empty if nothing does.
+    /// A hash of the machine's identity; empty if it has none.
     pub machine: String,
     /// Where its nodes are, as `cluster.nodes` has it.
     pub addresses: BTreeSet<String>,
-    /// The largest token that was allotted to hold it, before it left: others remember that they promised it
-    /// away.
+    /// The largest fencing token that was allotted to lock the host before it left: other agents remember having
+    /// promised it.
     #[serde(default)]
     pub allotted: Token,
-    /// It has left: its certificates are of no use any more.
+    /// The host has left: its certificates are no longer valid.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
 }
 
-/// What the name of a coordinator begins with. No host has a space in its name.
+/// The prefix of a coordinator's name. No host has a space in its name.
 const COORDINATOR: &str = "coordinator ";
 
 impl TokenUse {
@@ -94,14 +94,13 @@ impl TokenUse {
 }
 
 impl Joining {
-    /// Tells whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl JoinToken {
-    /// Tells whether somebody could join with it at this time.
+    /// Returns whether the token is unused and has not expired.
     pub const fn is_open(&self, now_ms: u64) -> bool {
         self.used.is_none() && now_ms < self.until_ms
     }
@@ -115,8 +114,7 @@ impl State {
         enrolled.max(joined)
     }
 
-    /// Tells whether a certificate of this generation is of no use any more: there is a newer one, or the host has
-    /// left.
+    /// Returns whether a certificate of this generation is no longer valid: there is a newer one, or the host has left.
     pub fn is_spent(&self, host: &HostId, generation: Generation) -> bool {
         let left = self.joining.hosts.get(host).is_some_and(|it| it.left);
         let newest = self.generation_of(host);
@@ -124,31 +122,31 @@ impl State {
     }
 }
 
-/// Something about who may join, or who leaves.
+/// A command about join tokens, joining or leaving.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "admission")]
 pub enum Admission {
-    /// An operator made a token.
+    /// An operator created a token.
     Offer {
         id: String,
         /// SHA-256 of its secret.
         secret: String,
-        /// What it is good for.
+        /// What the token admits.
         admits: TokenScope,
-        /// Until when, in milliseconds since 1970.
+        /// When it expires, in milliseconds since 1970.
         until_ms: u64,
-        /// The operator, by the certificate.
+        /// The operator, from the certificate.
         by: String,
     },
-    /// An operator takes a token back.
+    /// An operator revokes a token.
     Withdraw {
         id: String,
-        /// The operator, by the certificate.
+        /// The operator, from the certificate.
         by: String,
     },
-    /// Somebody joins with a token.
+    /// A host or coordinator joins with a token.
     Join(Join),
-    /// A host is taken out.
+    /// A host is removed.
     Leave {
         /// The host that leaves.
         host: HostId,
@@ -159,14 +157,14 @@ pub enum Admission {
     },
 }
 
-/// Somebody who joins with a token.
+/// A request to join with a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     /// The token's id.
     pub token: String,
     /// SHA-256 of the secret that came with it.
     pub secret: String,
-    /// A hash of the key that the certificate is wanted for.
+    /// A hash of the key that the certificate is requested for.
     pub key: String,
     /// The host or coordinator that joins.
     pub party: Joiner,
@@ -178,18 +176,18 @@ pub struct Join {
 pub enum Joiner {
     Host {
         name: HostId,
-        /// A hash of what tells its machine from others; empty if nothing does.
+        /// A hash of the machine's identity; empty if it has none.
         machine: String,
         /// Where its nodes are.
         addresses: BTreeSet<String>,
-        /// It takes the place of the host that has this name.
+        /// It replaces the host that has this name.
         replace: bool,
     },
     /// A coordinator, with the number that it gets.
     Coordinator(u64),
 }
 
-/// Acts that are remembered; a group changes a few times in its life.
+/// The maximum number of stored changes; a group changes a few times in its life.
 const ACTS_KEPT: usize = 200;
 
 /// The audit trail of the coordinator group, with removed members and revoked certificates.
@@ -197,7 +195,7 @@ const ACTS_KEPT: usize = 200;
 pub struct GroupHistory {
     /// Oldest first.
     pub acts: VecDeque<GroupChangeRecord>,
-    /// Ids that are never given again: whoever had one may come back with an old folder.
+    /// Ids that are never reused: their former owner may come back with an old directory.
     pub removed: BTreeSet<u64>,
     /// Serial numbers of certificates that are not accepted any more.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -208,7 +206,7 @@ pub struct GroupHistory {
 }
 
 impl GroupHistory {
-    /// Remembers an act.
+    /// Appends a change, evicting the oldest beyond the limit.
     pub fn record(&mut self, act: GroupChangeRecord) {
         self.acts.push_back(act);
         while self.acts.len() > ACTS_KEPT {
@@ -222,7 +220,7 @@ impl GroupHistory {
 pub struct GroupChangeRecord {
     /// When, milliseconds since 1970.
     pub at_ms: u64,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
     /// Serial number of the certificate that was used.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -244,22 +242,22 @@ pub struct GroupChangeRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GroupAction {
-    /// It learns the log, then votes.
+    /// The coordinator joins as a learner, then becomes a voter.
     Add,
-    /// It is taken out, for ever.
+    /// The coordinator is removed permanently.
     Remove,
-    /// The leader steps aside.
+    /// The leader steps down.
     TransferLead,
     /// A certificate is not accepted any more.
     Revoke,
     /// The state was restored from a backup, as a new group of one.
     Restore,
-    /// The group had lost its majority and goes on as a group of one.
+    /// The group had lost its quorum and continues as a group of one.
     ForceRecover,
 }
 
 impl GroupAction {
-    /// Returns the word for logs and lists.
+    /// Returns the action's name in logs and lists.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Add => "add",
@@ -281,11 +279,11 @@ impl fmt::Display for GroupAction {
 /// An operator's request to change the coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupChangeRequest {
-    /// Unique per wish.
+    /// Unique per request.
     pub request_id: String,
     /// What is to happen to the group.
     pub what: GroupAction,
-    /// Which coordinator; the one that led when the lead is transferred.
+    /// Which coordinator; for a leadership transfer, the previous leader.
     pub id: u64,
     /// Where it listens; empty unless it is added.
     pub address: String,
@@ -297,6 +295,6 @@ pub struct GroupChangeRequest {
     pub holder: String,
     /// The operator's reason.
     pub reason: String,
-    /// The operator's name, by the certificate.
+    /// The operator's name, from the certificate.
     pub by: String,
 }

@@ -1,7 +1,7 @@
-//! What the coordinators agree on: enrolments, locks, outboxes, rollouts.
+//! The coordinators' replicated state: enrolments, locks, outboxes, rollouts.
 //!
-//! Everything here is plain data with a JSON form; [`STATE_VERSION`] numbers it. Only
-//! [`crate::apply()`] changes it.
+//! Everything here is plain data with a JSON representation, versioned by [`STATE_VERSION`]. Only [`crate::apply()`]
+//! changes it.
 
 pub mod commands;
 pub mod fleet;
@@ -43,17 +43,17 @@ pub use joining::{
 pub use proofs::{PROVEN_MAX, Processes, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
 pub use rollout::{CanaryPhase, CanaryRun, ReadBackRound, Rollout, StagingWatch, WriterStatus};
 
-/// The form of [`State`]; a reader refuses a larger one.
+/// The format version of [`State`]; a reader refuses a newer one.
 pub const STATE_VERSION: u32 = 1;
 
-/// How many answers to operators' requests are remembered: a client gives up long before so many
-/// others have asked.
+/// How many responses to operators' requests are stored: a client gives up long before so many other requests have
+/// arrived.
 pub const REQUESTS_KEPT: usize = 1_000;
 
 /// How many finished upgrades are kept with their plans.
 pub const FINISHED_KEPT: usize = 100;
 
-/// How many finished turns of other tools are kept beside them.
+/// How many finished turns of other tools are kept in addition.
 pub const TURNS_KEPT: usize = 100;
 
 /// The durable state of a coordinator group.
@@ -71,13 +71,13 @@ pub struct State {
     /// Who may join, and who has.
     #[serde(default, skip_serializing_if = "Joining::is_empty")]
     pub joining: Joining,
-    /// Who drives.
+    /// The leader that drives rollouts.
     pub lease: Option<Lease>,
     /// The last token allotted; it only ever grows.
     pub last_token: Token,
     /// Every host whose agent has enrolled.
     pub hosts: Hosts,
-    /// For each host, what other host agents have promised away for it.
+    /// For each host, the token that other host agents have promised for a lock on it.
     #[serde(default)]
     pub witnessed: BTreeMap<HostId, Witness>,
     /// Locks by the cluster of their rollout; a lock may cover other clusters too.
@@ -92,20 +92,20 @@ pub struct State {
     /// Packages that operators added, by file name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub packages: BTreeMap<String, PackageRecord>,
-    /// What the site is to be told.
+    /// Notifications still to be sent.
     #[serde(default, skip_serializing_if = "NoticeQueue::is_empty")]
     pub notices: NoticeQueue,
-    /// What is declared of many clusters, and their campaigns.
+    /// Fleet settings and fleet rollouts.
     #[serde(default, skip_serializing_if = "Fleet::is_empty")]
     pub fleet: Fleet,
     /// Which versions have worked side by side on this site.
     #[serde(default, skip_serializing_if = "Proofs::is_empty")]
     pub proofs: Proofs,
-    /// Answers to operators' requests by request id, so that a repeat does nothing new.
+    /// Responses to operators' requests by request id, so that a retry is idempotent.
     pub requests: BTreeMap<String, Response>,
     /// Their order of arrival, oldest first.
     pub request_order: VecDeque<String>,
-    /// What was asked under each request ID. Earlier releases did not record it.
+    /// The digest of the request under each request ID. Earlier releases did not record it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub request_digests: BTreeMap<String, String>,
 }
@@ -138,13 +138,12 @@ impl Default for State {
 }
 
 impl State {
-    /// Tells whether this state was built from a log that does not begin with the group's founding. The first leader
+    /// Returns whether this state was built from a log that does not begin with the group's founding. The first leader
     /// founds the group before it takes the lease, so such a log began with a restored state, which is missing here.
     pub const fn lacks_origin(&self) -> bool {
         self.group.is_empty() && self.lease.is_some()
     }
 
-    /// Returns the rollouts that have not ended.
     pub fn unfinished(&self) -> impl Iterator<Item = &Rollout> {
         self.rollouts.values().filter(|rollout| !rollout.state.is_final())
     }
@@ -171,8 +170,8 @@ impl State {
         })
     }
 
-    /// Returns a lock that was broken, and whose host may still be down. That host serves the cluster, whichever was
-    /// upgraded there.
+    /// Returns a broken lock whose host serves this cluster and may still be down, whichever cluster was being upgraded
+    /// there.
     pub(crate) fn left_broken(&self, cluster: &ClusterId) -> Option<&BrokenLock> {
         let serves = |broken: &BrokenLock| {
             let host = self.hosts.get(&broken.host);
@@ -194,8 +193,8 @@ impl State {
         self.hosts.claiming(cluster).filter(|e| e.gone.is_none())
     }
 
-    /// Tells whether a lock that is open at a host is one that can be ended from here: in force, or
-    /// broken and not closed yet. Coordinators that were restored may know nothing of it.
+    /// Returns whether a lock that is open at a host can be ended from here: it is in force, or broken and not closed
+    /// yet. Restored coordinators may know nothing of it.
     pub fn knows_lock(&self, host: &HostId, token: Token) -> bool {
         self.locks.values().any(|h| h.token == token && &h.host == host)
             || self.broken.iter().any(|b| b.token == token && &b.host == host)
@@ -207,8 +206,7 @@ impl State {
         gone.map(|e| e.host.clone()).collect()
     }
 
-    /// Returns the nodes of the hosts that [`Self::gone_from`] names, as the newest plan that names each of
-    /// these hosts has them.
+    /// Returns the nodes of the [`Self::gone_from`] hosts, each host's taken from the newest plan that names it.
     pub fn nodes_gone(&self, cluster: &ClusterId) -> BTreeSet<NodeAlias> {
         let mut rollouts: Vec<&Rollout> =
             self.rollouts.values().filter(|r| &r.cluster == cluster).collect();
@@ -236,23 +234,23 @@ impl State {
         self.locks.values().find(|h| &h.host == host && h.stage != LockStage::Asking)
     }
 
-    /// Returns the temporary settings that host agents are asked for.
+    /// Returns the temporary settings that are requested of host agents.
     pub fn asked(&self, cluster: &ClusterId) -> TemporarySettings {
         self.temporary.get(cluster).map(|it| it.asked.clone()).unwrap_or_default()
     }
 
-    /// Says for people what is still to be restored on a cluster's controllers.
+    /// Describes the settings that are still to be restored on a cluster's controllers.
     pub fn to_be_restored(&self, cluster: &ClusterId) -> Vec<String> {
         self.asked(cluster).changes.iter().map(ToString::to_string).collect()
     }
 
-    /// Returns the answer that was given to a request.
+    /// Returns the response that was given to a request.
     pub fn remembered(&self, request_id: &str) -> Option<&Response> {
         self.requests.get(request_id)
     }
 }
 
-/// The right to drive: Raft leadership of the coordinators.
+/// The right to drive rollouts: Raft leadership of the coordinators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// The coordinator's id.
@@ -261,15 +259,15 @@ pub struct Lease {
     pub term: Term,
 }
 
-/// How far a lock has come.
+/// The stage of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LockStage {
-    /// Promises are asked for; no order carries the token yet.
+    /// Promises are being requested; no order carries the token yet.
     Asking,
     /// In force: the host's agent may work under it.
     Held,
-    /// The host's agent was told to close it.
+    /// The host's agent was ordered to close it.
     Closing,
 }
 
@@ -287,13 +285,13 @@ impl LockStage {
 /// The right to disturb one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostLock {
-    /// Its fencing number.
+    /// Its fencing token.
     pub token: Token,
     pub host: HostId,
     pub rollout: RolloutId,
     /// The clusters that the machine serves: the lock stands for all of them (S1).
     pub covers: BTreeSet<ClusterId>,
-    /// How far it has come.
+    /// Its current stage.
     pub stage: LockStage,
     /// Who must promise, and who has (S2).
     pub promises: Vec<Promise>,
@@ -306,8 +304,7 @@ pub struct HostLock {
     #[serde(default)]
     #[serde(rename = "put_back_since")]
     pub restored_since: bool,
-    /// The host was enrolled anew since, and its ledger does not know this lock: only an operator can end
-    /// it.
+    /// The host has re-enrolled since, and its ledger does not know this lock: only an operator can end it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forgotten: bool,
 }
@@ -318,7 +315,7 @@ pub struct Promise {
     /// The host whose agent promises.
     pub host: HostId,
     pub cluster: ClusterId,
-    /// Durably given.
+    /// The promise is durably recorded.
     pub promised: bool,
     /// Why it was refused the last time.
     pub refusal: Option<(Code, String)>,
@@ -340,15 +337,15 @@ pub struct BrokenLock {
 /// locally.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredTemporarySettings {
-    /// What every host agent is told.
+    /// The settings requested of every host agent.
     pub asked: TemporarySettings,
     /// The rollout that needed the last change.
     pub rollout: Option<RolloutId>,
 }
 
-/// Reads them. Older coordinators had one host agent change a setting on every controller, and stored a debt for
-/// it: what is open is taken over, and every host agent restores its own controller. Version 1 means that nothing
-/// was changed before.
+/// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
+/// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
+/// that nothing was changed before.
 fn read_temporary<'de, D: Deserializer<'de>>(
     stored: D,
 ) -> Result<BTreeMap<ClusterId, DesiredTemporarySettings>, D::Error> {
@@ -391,21 +388,21 @@ pub struct PackageRecord {
     pub at_ms: u64,
 }
 
-/// Notices that wait; a site that cannot be told for so long is told of the newest.
+/// The maximum number of queued notifications; if the site is unreachable for that long, it gets the newest ones.
 pub const WAITING_MAX: usize = 100;
 
 /// Notifications that are not delivered yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoticeQueue {
-    /// To be told, oldest first.
+    /// Still to be sent, oldest first.
     pub pending: VecDeque<Notice>,
-    /// The beginning of the last wait that was told, by rollout.
+    /// The start of the last wait that was notified, by rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub waits: BTreeMap<RolloutId, u64>,
 }
 
 impl NoticeQueue {
-    /// Tells whether there is nothing to store.
+    /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.waits.is_empty()
     }

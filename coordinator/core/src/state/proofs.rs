@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::SharedMap;
 
-/// Proofs that are kept: the newest ones.
+/// The maximum number of stored proofs; the newest are kept.
 pub const PROVEN_MAX: usize = 50;
 
-/// What was shown, and what is being shown.
+/// Completed proofs, and trials in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proofs {
-    /// Upgrades for which an operator had to accept the risk, the newest of each cluster: they may prove that it
-    /// is none.
+    /// The newest upgrade of each cluster for which an operator had to accept the risk. It may prove that there is no
+    /// risk.
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
     pub trials: SharedMap<ClusterId, Trial>,
     /// What was proven, oldest first.
@@ -47,17 +47,17 @@ pub struct ProofRecord {
     pub at_ms: u64,
 }
 
-/// How far a trial has come.
+/// The stage of a trial.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "stage")]
 pub enum TrialStage {
-    /// Its rollout is under way.
+    /// Its rollout is in progress.
     Upgrading,
-    /// Every host is upgraded: no node may restart by itself for a day.
+    /// Every host is upgraded: no node may restart spontaneously for a day.
     Watched,
     /// It proves nothing.
     Void {
-        /// Why, in words.
+        /// The reason, as text.
         why: String,
     },
 }
@@ -67,7 +67,7 @@ pub enum TrialStage {
 pub struct Trial {
     pub pair: VersionPair,
     pub rollout: RolloutId,
-    /// How far it is.
+    /// The current stage.
     #[serde(flatten)]
     pub stage: TrialStage,
     /// For how long nodes of both versions were seen to run at the same time.
@@ -85,19 +85,18 @@ pub struct Trial {
 pub struct Processes {
     /// The boot of the machine in which they run.
     pub boot_id: String,
-    /// By node, so that no other process of this boot has the same name.
+    /// By node, an identifier that no other process of this boot has.
     pub nodes: BTreeMap<NodeAlias, String>,
 }
 
 impl VersionPair {
-    /// Names two versions.
     pub fn new(from: &DdbVersion, to: &DdbVersion) -> Self {
         Self { from: from.clone(), to: to.clone() }
     }
 }
 
 impl Trial {
-    /// Tells whether it may still prove something.
+    /// Returns whether the trial may still prove something.
     pub const fn is_open(&self) -> bool {
         match self.stage {
             TrialStage::Upgrading | TrialStage::Watched => true,
@@ -107,12 +106,12 @@ impl Trial {
 }
 
 impl Proofs {
-    /// Tells whether there is nothing to store.
+    /// Returns whether there is nothing to store.
     pub(crate) fn is_empty(&self) -> bool {
         self.trials.is_empty() && self.proven.is_empty() && self.agreed.is_empty()
     }
 
-    /// Finds the cluster whose open trial a rollout is.
+    /// Finds the cluster whose open trial is this rollout.
     pub(crate) fn cluster_of(&self, rollout: &RolloutId) -> Option<&ClusterId> {
         let mut trials = self.trials.iter();
         trials.find(|(_, it)| &it.rollout == rollout && it.is_open()).map(|(cluster, _)| cluster)
@@ -126,30 +125,30 @@ pub struct TrialObservation {
     pub fact: TrialFact,
 }
 
-/// What was seen.
+/// What was observed about a trial.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum TrialFact {
     /// Nodes of both versions have run at the same time.
     SideBySide {
-        /// For so long since this was said last.
+        /// The time since this was last recorded.
         ms: u64,
         /// What the cluster uses, if that is known.
         uses: Option<FeaturesInUse>,
     },
-    /// Every host is upgraded, and these processes run there. Said again for hosts that were rebooted since: their
-    /// day begins anew.
+    /// Every host is upgraded, and these processes run there. Recorded again for hosts that have rebooted since: their
+    /// day restarts.
     Run { processes: BTreeMap<HostId, Processes> },
-    /// A leader has watched them.
+    /// A leader has watched the processes.
     Watched {
-        /// For so long since this was said last.
+        /// The time since this was last recorded.
         ms: u64,
     },
     /// The day is over, and every process is still the same.
     Same,
     /// It proves nothing.
     Void {
-        /// Why, in words.
+        /// The reason, as text.
         why: String,
     },
 }

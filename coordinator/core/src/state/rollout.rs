@@ -1,4 +1,4 @@
-//! One run over one cluster.
+//! The state of one rollout of one cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,15 +20,15 @@ use crate::state::{
 /// The parameters of a new rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutStart {
-    /// Unique per wish.
+    /// Unique per request.
     pub request_id: String,
     /// The id of the new rollout.
     pub rollout: RolloutId,
     /// The plan; its hash was computed by the proposer.
     pub plan: Plan,
-    /// What the gates said.
+    /// The results of the checks.
     pub findings: Vec<Finding>,
-    /// The operator who started it, by the certificate.
+    /// The operator who started it, from the certificate.
     pub by: String,
 }
 
@@ -39,7 +39,7 @@ pub struct Rollout {
     pub cluster: ClusterId,
     /// What is to be done; never changed.
     pub plan: Plan,
-    /// Where it stands.
+    /// The current state.
     pub state: RolloutState,
     /// Who started it.
     pub by: String,
@@ -51,10 +51,11 @@ pub struct Rollout {
     pub hosts: Vec<HostRun>,
     /// Chunks that differed before the first host (S7); none until it was taken.
     pub baseline: Option<Vec<UnsettledChunk>>,
-    /// The hosts whose agents keep the list of these chunks, where there are too many for the baseline: it is empty then.
+    /// The hosts whose agents store the list of these chunks, if there are too many for the baseline, which is then
+    /// empty.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lists: BTreeMap<HostId, BaselineRef>,
-    /// The host that was prepared alone, before the others (S15).
+    /// The host that was staged alone, before the others (S15).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<StagingWatch>,
     pub canary: CanaryRun,
@@ -69,7 +70,7 @@ pub struct Rollout {
     pub halted: Option<Reason>,
     /// The leading DolphinDB controller as last seen.
     pub leader: Option<NodeAlias>,
-    /// How often that changed.
+    /// How often the leader changed.
     pub leader_changes: u32,
     /// The last event's number.
     pub last_seq: Seq,
@@ -78,27 +79,26 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    /// Finds a host's part.
+    /// Finds a host's run.
     pub fn host(&self, host: &HostId) -> Option<&HostRun> {
         self.hosts.iter().find(|h| &h.host == host)
     }
 
-    /// Finds a host's part, to change it.
     pub(crate) fn host_mut(&mut self, host: &HostId) -> Option<&mut HostRun> {
         self.hosts.iter_mut().find(|h| &h.host == host)
     }
 
-    /// Returns the host whose turn is now.
+    /// Returns the host that is currently being worked on.
     pub fn host_in_turn(&self) -> Option<&HostRun> {
         self.hosts.iter().find(|run| run.in_turn())
     }
 
-    /// Tells whether every host is done or was left out.
+    /// Returns whether every host is done or skipped.
     pub fn all_ended(&self) -> bool {
         self.hosts.iter().all(HostRun::ended)
     }
 
-    /// Returns the hosts that an operator left out; those that were on the target already do not count.
+    /// Returns the hosts that an operator skipped; those that were on the target already do not count.
     pub fn left_out(&self) -> Vec<HostId> {
         let out = |h: &&HostRun| {
             h.phase() == HostPhase::Skipped && !matches!(h.staging, StagingProgress::NotNeeded)
@@ -108,31 +108,31 @@ impl Rollout {
 
     /// Returns the rows that were found missing, and not found again since.
     pub fn data_loss(&self) -> Option<DataLoss> {
-        // Earlier releases kept a loss only in the last round of reading back.
+        // Earlier releases stored a loss only in the last read-back round.
         self.loss.clone().or_else(|| self.canary.loss())
     }
 
-    /// Tells whether rows were lost, and no operator has acknowledged that.
+    /// Returns whether rows were lost and no operator has acknowledged that.
     pub fn has_open_loss(&self) -> bool {
         self.data_loss().is_some_and(|loss| loss.acknowledged.is_none())
     }
 
-    /// Makes an order about the canary's present writer.
+    /// Builds the payload of an order about the canary's current writer.
     pub(crate) fn canary_order(&self) -> OrderBody {
         OrderBody::Canary(self.canary_writer())
     }
 
-    /// Names the canary's present writer.
+    /// Identifies the canary's current writer.
     pub(crate) fn canary_writer(&self) -> CanaryOrder {
         CanaryOrder::new(self.id.clone(), self.canary.epoch, self.plan.canary.clone())
     }
 
-    /// Tells whether any host has been locked in this rollout.
+    /// Returns whether any host has been locked in this rollout.
     pub fn has_begun(&self) -> bool {
         self.hosts.iter().any(|run| run.started_ms.is_some())
     }
 
-    /// Tells whether every host has what it needs to begin.
+    /// Returns whether every host has what it needs to begin.
     pub fn all_staged(&self) -> bool {
         self.hosts.iter().all(|h| {
             let prepared = matches!(h.staging, StagingProgress::Done | StagingProgress::NotNeeded);
@@ -145,18 +145,17 @@ impl Rollout {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagingWatch {
     pub host: HostId,
-    /// The processes of its nodes when that began, or when the rollout was halted because others took their
-    /// place.
+    /// The processes of its nodes when staging began, or when the rollout was halted because they had been replaced.
     pub processes: BTreeMap<NodeAlias, String>,
-    /// That was so: from then on hosts are prepared one at a time.
+    /// The processes were replaced: from then on hosts are staged one at a time.
     pub restarted: bool,
 }
 
-/// Where the canary stands.
+/// The canary's phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "phase")]
 pub enum CanaryPhase {
-    /// The plan wants none.
+    /// The plan has no canary.
     Off,
     /// No writer runs, and none was ordered to.
     Idle,
@@ -196,69 +195,69 @@ impl CanaryPhase {
 pub struct ReadBackRound {
     /// The order's number at that host.
     pub number: OrderNumber,
-    /// The answer.
+    /// The response.
     pub result: Option<CanaryStatus>,
-    /// What the round before found, shown until the answer is there.
+    /// What the previous round found, shown until the response arrives.
     pub before: Option<CanaryStatus>,
 }
 
 impl ReadBackRound {
-    /// Tells whether the answer is there and accounts for every acknowledged row.
+    /// Returns whether the response has arrived and accounts for every acknowledged row.
     pub fn complete(&self) -> bool {
         self.result.as_ref().is_some_and(accounts_for_all)
     }
 
-    /// Returns the last answer if it left something open; one that is being asked for again still
-    /// counts.
+    /// Returns the last response if it does not account for every row. It still counts while it is being requested
+    /// again.
     pub(crate) fn left_open(&self) -> Option<&CanaryStatus> {
         self.result.as_ref().or(self.before.as_ref()).filter(|answer| !accounts_for_all(answer))
     }
 }
 
-/// A row that could not be read, or of which a damaged journal does not tell, is neither there nor lost,
-/// and unknown is never fine (S9).
+/// A row that could not be read, or that a damaged journal does not list, is neither present nor lost, and unknown is
+/// never acceptable (S9).
 fn accounts_for_all(answer: &CanaryStatus) -> bool {
     let read = answer.verified.saturating_add(answer.lost);
     check_rule("every-row-read", answer.problem.is_none() && read >= answer.acknowledged)
 }
 
-/// What one writer said last.
+/// One writer's last report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterStatus {
     /// Where it wrote.
     pub host: HostId,
     /// Which writer.
     pub epoch: u64,
-    /// What it said.
+    /// What it reported.
     pub status: CanaryStatus,
 }
 
 /// The canary of one rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryRun {
-    /// Where it stands.
+    /// The current phase.
     pub phase: CanaryPhase,
     /// The last writer's epoch; each start has the next one.
     pub epoch: u64,
     /// Every host that ever wrote: each reads its own journals back.
     pub wrote: BTreeSet<HostId>,
-    /// What each writer said last, in order of their epochs.
+    /// Each writer's last report, in epoch order.
     pub writers: Vec<WriterStatus>,
-    /// The present round of reading back, by host; empty before the first.
+    /// The current read-back round, by host; empty before the first.
     pub checks: BTreeMap<HostId, ReadBackRound>,
-    /// What the present round is for; empty before the first.
+    /// What the current round is for; empty before the first.
     pub purpose: String,
     /// Rounds so far.
     pub rounds: u32,
     /// Hosts that refused to write, and why; they are not asked again before a retry or resume.
     pub refused: BTreeMap<HostId, String>,
-    /// The present writer was told to write only a row now and then.
+    /// The current writer was ordered to write only an occasional row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub idle: bool,
 }
 
 impl CanaryRun {
-    /// Makes the canary of a new rollout.
+    /// Creates the canary of a new rollout.
     pub const fn new(off: bool) -> Self {
         Self {
             phase: if off { CanaryPhase::Off } else { CanaryPhase::Idle },
@@ -273,12 +272,12 @@ impl CanaryRun {
         }
     }
 
-    /// Tells whether every host that wrote has answered the present round.
+    /// Returns whether every host that wrote has responded in the current round.
     pub fn checked(&self) -> bool {
         self.wrote.iter().all(|h| self.checks.get(h).is_some_and(|c| c.result.is_some()))
     }
 
-    /// Returns what the last round of reading back has found missing.
+    /// Returns what the last read-back round found missing.
     pub(crate) fn loss(&self) -> Option<DataLoss> {
         let mut results =
             self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref()));
@@ -286,7 +285,7 @@ impl CanaryRun {
         Some(DataLoss { rows: total.lost, examples: total.lost_examples, acknowledged: None })
     }
 
-    /// Adds everything up. `live` is what the present writer said since (it may be newer).
+    /// Sums all writers and read-backs. `live` is the current writer's latest report, which may be newer.
     pub fn total(&self, live: Option<&CanaryStatus>) -> CanaryStatus {
         let mut sum = CanaryStatus {
             state: match self.phase {
@@ -320,14 +319,14 @@ impl CanaryRun {
             let room = 10usize.saturating_sub(sum.lost_examples.len());
             sum.lost_examples.extend(result.lost_examples.iter().take(room).cloned());
         }
-        // Who reads back knows of more than the writer's last report said.
+        // A read-back may know of more rows than the writer's last report did.
         sum.acknowledged = sum.acknowledged.max(read_back_of);
         sum.sent = sum.sent.max(sum.acknowledged);
         self.add_engines(&mut sum);
         sum
     }
 
-    /// The same for each storage engine.
+    /// Adds the read-back results of each storage engine.
     fn add_engines(&self, sum: &mut CanaryStatus) {
         let results = self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref()));
         let mut read_back = Vec::new();

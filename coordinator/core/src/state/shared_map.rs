@@ -1,13 +1,13 @@
-//! A map whose values are shared between its copies.
+//! A copy-on-write map whose values are shared between its clones.
 //!
-//! Whoever looks at the state holds a copy of it, and each command that is applied meanwhile needs another
-//! one. With a plan of a hundred hosts in each of a hundred rollouts that must not cost more than the keys.
+//! Every reader of the state holds a copy of it, and each command that is applied meanwhile needs another. With a plan
+//! of a hundred hosts in each of a hundred rollouts, a copy must cost no more than the keys.
 
 use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A sorted map. Changing a value copies it if somebody else holds it as well.
+/// A sorted map. Mutating a value clones it if it is shared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedMap<K, V>(BTreeMap<K, Arc<V>>);
 
@@ -18,32 +18,28 @@ impl<K, V> Default for SharedMap<K, V> {
 }
 
 impl<K: Ord, V: Clone> SharedMap<K, V> {
-    /// Returns a value.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.0.get(key).map(AsRef::as_ref)
     }
 
-    /// Returns a value, to change it.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.0.get_mut(key).map(Arc::make_mut)
     }
 
-    /// Tells whether there is a value.
     pub fn contains_key(&self, key: &K) -> bool {
         self.0.contains_key(key)
     }
 
-    /// Puts a value in, in the place of any other.
+    /// Inserts a value, replacing any other.
     pub fn insert(&mut self, key: K, value: V) {
         self.0.insert(key, Arc::new(value));
     }
 
-    /// Takes a value out. Returns whether there was one.
+    /// Removes a value. Returns whether there was one.
     pub fn remove(&mut self, key: &K) -> bool {
         self.0.remove(key).is_some()
     }
 
-    /// Takes all out.
     pub fn clear(&mut self) {
         self.0.clear();
     }
@@ -53,7 +49,6 @@ impl<K: Ord, V: Clone> SharedMap<K, V> {
         self.0.len()
     }
 
-    /// Tells whether there is none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -73,7 +68,7 @@ impl<K: Ord, V: Clone> SharedMap<K, V> {
         self.0.values().map(AsRef::as_ref)
     }
 
-    /// Returns the values, to change them: all are copied that somebody else holds.
+    /// Returns the values mutably, cloning every one that is shared.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.values_mut().map(Arc::make_mut)
     }

@@ -1,4 +1,4 @@
-//! Where each host of a rollout stands, and why the rollout waits or has halted.
+//! The status of each host of a rollout, and why the rollout waits or has halted.
 
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId,
@@ -24,7 +24,7 @@ use crate::{
     view::View,
 };
 
-/// Says as much as a status tells.
+/// Summarizes a host from the rollout's status alone.
 pub(super) fn bare(run: &HostStatus, status: &RolloutStatus) -> HostSummary {
     HostSummary {
         host: run.host.clone(),
@@ -55,7 +55,7 @@ pub(super) const fn group(run: &HostStatus) -> HostGroup {
     }
 }
 
-/// Tells whether a host agent undoes its steps, the last one first. Its sequence still names the step that it had
+/// Returns whether a host agent is undoing its steps, last one first. Its sequence still names the step that it had
 /// reached.
 pub(crate) fn goes_back(
     phase: HostPhase,
@@ -102,7 +102,7 @@ fn undoing(step: Step) -> String {
     format!("undoing: {}", step.spec().wording)
 }
 
-/// Says how the host in turn of a halted rollout stands.
+/// Describes the current host of a halted rollout.
 pub(super) fn halted(run: &HostStatus) -> String {
     let host = &run.host;
     match run.phase {
@@ -124,7 +124,6 @@ pub(super) fn halted(run: &HostStatus) -> String {
     }
 }
 
-/// Says how a host failed.
 fn failure(run: &HostStatus) -> String {
     match &run.sequence {
         Some(SequenceState::Failed { step, .. }) => format!("failed while {}", step.spec().wording),
@@ -138,8 +137,8 @@ fn failure(run: &HostStatus) -> String {
     }
 }
 
-/// Tells hosts that need nothing, or could not be prepared, from those that are to come, and from those that an operator
-/// left out.
+/// Distinguishes hosts that need no upgrade, or could not be staged, from those still to come and those that an
+/// operator skipped.
 pub(super) fn by_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
     let idle =
         |line: &&mut HostSummary| matches!(line.group, HostGroup::ToCome | HostGroup::LeftOut);
@@ -163,7 +162,7 @@ pub(super) fn by_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
     }
 }
 
-/// Tells hosts that an abort has left on the new version, although their check failed, from those that are down.
+/// Distinguishes hosts that an abort left on the new version despite a failed check from those that are down.
 pub(super) fn by_check(rollout: &Rollout, lines: &mut [HostSummary]) {
     for line in lines.iter_mut().filter(|line| line.group == HostGroup::Failed) {
         if rollout.host(&line.host).is_some_and(|run| run.phase() == HostPhase::Done) {
@@ -172,7 +171,7 @@ pub(super) fn by_check(rollout: &Rollout, lines: &mut [HostSummary]) {
     }
 }
 
-/// Counts the hosts that are prepared, and those that are to be.
+/// Counts the hosts that are staged, and those that need staging.
 pub(super) fn prepared(rollout: &Rollout) -> (usize, usize) {
     let to_do = |run: &&HostRun| !run.ended() && run.staging != StagingProgress::NotNeeded;
     let ready =
@@ -180,7 +179,7 @@ pub(super) fn prepared(rollout: &Rollout) -> (usize, usize) {
     (ready.count(), rollout.hosts.iter().filter(to_do).count())
 }
 
-/// Adds what a leader sees: how far each step is, and who leads.
+/// Adds the leader's live view: each step's progress, and which host has the DolphinDB leader.
 pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
     let leads = seen.leader().map(|(_, host)| host);
     for line in lines {
@@ -207,18 +206,18 @@ pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
     }
 }
 
-/// Adds what the host's agent said last about this step.
+/// Adds the host agent's last report on this step.
 fn at_work(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSummary) {
     let token = if step == Step::Stage { 0 } else { run.token.unwrap_or_default().0 };
     let Some(said) = seen.view.said.get(&run.host) else { return };
-    // A machine may be prepared for two clusters.
+    // A machine may be staged for two clusters.
     let here = said.cluster.as_ref().is_none_or(|cluster| cluster == &seen.rollout.cluster);
     if said.step != step || said.token.0 != token || !here {
         return;
     }
     let back = goes_back(run.phase(), run.sequence(), seen.rollout.state);
     if back && !said.undo {
-        // That was on the way there.
+        // That report is from before the rollback.
         return;
     }
     if said.undo {
@@ -232,8 +231,8 @@ fn at_work(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSum
     }
 }
 
-/// Adds how many nodes run on a host that failed: whoever has to decide wants to know whether it is down. What was seen
-/// before it failed says nothing about that.
+/// Adds how many nodes run on a failed host: the operator who decides needs to know whether it is down. Facts from
+/// before the failure say nothing about that.
 fn count_nodes(seen: &LeadersView<'_>, line: &mut HostSummary) {
     let failed = (line.host.clone(), HostPhase::Failed);
     let turn = seen.view.turns.get(&seen.rollout.id);
@@ -252,7 +251,7 @@ fn count_nodes(seen: &LeadersView<'_>, line: &mut HostSummary) {
     line.step = format!("{}, {up} of {} nodes run", line.step, nodes.len());
 }
 
-/// Adds for how long everything has been well.
+/// Adds how long everything has been healthy.
 fn checks(seen: &LeadersView<'_>, line: &mut HostSummary) {
     let soak = seen.view.soaks.get(&seen.rollout.id).filter(|soak| soak.host == line.host);
     let Some(done) = soak.and_then(|soak| soak.soaked_ms()) else { return };
@@ -261,7 +260,7 @@ fn checks(seen: &LeadersView<'_>, line: &mut HostSummary) {
     line.progress = Some(Progress { done: done.min(total), total, unit: "ms".to_owned() });
 }
 
-/// Explains a rollout: why nothing happens, which host is next, whether there is a way back.
+/// Explains a rollout: why nothing happens, which host is next, and whether a rollback is possible.
 pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Option<Explanation> {
     let rollout = state.rollouts.get(id)?;
     let in_turn = rollout.host_in_turn();
@@ -279,7 +278,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         decide(state, view, now_ms).waiting.remove(id).unwrap_or_default()
     };
     add_obstacles(state, view, rollout, &mut waiting, now_ms);
-    // Of a host whose agent is silent nobody knows.
+    // The node states of a host whose agent is silent are unknown.
     let is_down = |host: &HostId, alias: &NodeAlias| {
         let facts = view.facts(host, &rollout.cluster);
         facts.is_none_or(|seen| {
@@ -308,8 +307,8 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
     })
 }
 
-/// Adds what stands in the way beside what the rollout waits for: what a host agent at work lacks, and what
-/// the operator's next act would wait for.
+/// Adds the obstacles beyond what the rollout waits for: what a working host agent lacks, and what the operator's next
+/// action would wait for.
 pub(crate) fn add_obstacles(
     state: &State,
     view: &View,
@@ -335,7 +334,7 @@ pub(crate) fn add_obstacles(
         waiting.extend(of_broken(state, rollout));
     }
     if rollout.state == RolloutState::Halted || rollout.state.is_final() {
-        // After a break they are still to be restored, and for a failed host at last (S10).
+        // Temporary settings are still to be restored after a lock is broken, and eventually for a failed host (S10).
         let temporary = state.temporary.get(&rollout.cluster);
         let own = temporary.filter(|it| it.rollout.as_ref() == Some(&rollout.id));
         let open = own.map(|_| open(state, view, &rollout.cluster, None, now_ms));
@@ -362,9 +361,9 @@ fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
     }
 }
 
-/// What a host agent at work cannot do without and does not have, as seen from here; its own words
-/// come with the end of the step. It stops and starts data nodes through the leading DolphinDB
-/// controller, and a host has joined when its nodes answer and follow a leader.
+/// Returns what a working host agent needs and lacks, as seen by the coordinator; the agent's own message comes when
+/// the step ends. It stops and starts data nodes through the DolphinDB leader, and a host has joined when its nodes
+/// respond and follow a leader.
 fn missed_at_work(
     state: &State,
     view: &View,
@@ -426,14 +425,14 @@ fn way_back(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     if done.is_empty() { here } else { format!("{here}; {of_done}") }
 }
 
-/// Says how the metadata of a host is made equal to its backup again.
+/// Returns the command that restores a host's metadata from its backup.
 fn restore(run: &HostRun) -> String {
     let name = run.backup.as_ref().map_or("", |(name, _)| name.as_str());
     let name = if name.is_empty() { "NAME".to_owned() } else { typed(name) };
     format!("`grayfin-agent backup restore {name} --in-place` on `{}`", run.host)
 }
 
-/// What stands in the way of a host whose lock was broken, and that is still to be brought up.
+/// Returns what blocks a host whose lock was broken and that is still to be brought up.
 fn of_broken(state: &State, rollout: &Rollout) -> Vec<Reason> {
     let open = state.broken.iter().filter(|it| it.rollout == rollout.id && !it.settled);
     let mut against = Vec::new();

@@ -10,17 +10,17 @@ use crate::{
     status_view::lists,
 };
 
-/// So many nodes are named.
+/// The maximum number of nodes that are named.
 const NAMED_MAX: usize = 6;
 
 /// Whether the database is available and how urgent action is, in sentences for whoever is on call.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ImpactSummary {
-    /// Whether the database serves, and how that is known.
+    /// Whether the database is available, and how that is known.
     pub serves: String,
-    /// Somebody has to look now. So it is where nobody knows whether it serves.
+    /// Somebody has to investigate now. Also set if availability is unknown.
     pub urgent: bool,
-    /// The same in words.
+    /// The urgency as text.
     pub urgency: String,
 }
 
@@ -31,7 +31,7 @@ impl ImpactSummary {
     }
 }
 
-/// Judges the cluster of a rollout.
+/// Assesses the impact on a rollout's cluster.
 pub fn of(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactSummary {
     let lost = lists::canary_of(rollout, Some(view)).lost;
     if lost > 0 {
@@ -41,7 +41,7 @@ pub fn of(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactS
         ));
     }
     let input = GateInput::of_rollout(state, view, rollout, GatePhase::Permit, None, now_ms);
-    // Nobody looks at the cluster as a whole after the end.
+    // After the rollout has ended, the cluster as a whole is no longer probed.
     let seen =
         if rollout.state.is_final() { by_hosts(&input) } else { by_cluster(&input, rollout) };
     let (serves, down) = match seen {
@@ -63,7 +63,7 @@ pub fn of(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactS
     ImpactSummary { serves, urgent: false, urgency }
 }
 
-/// Judges all clusters that are being upgraded: one that cannot wait speaks for them.
+/// Assesses all clusters that are being upgraded: an urgent one determines the result.
 pub fn of_all(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
     let lost = state.rollouts.values().filter(|rollout| rollout.has_open_loss());
     for rollout in lost.chain(state.unfinished()) {
@@ -91,7 +91,7 @@ fn by_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availability {
     let alive = input.alive().unwrap_or_default();
     let down = nodes.iter().map(|node| &node.spec.alias).filter(|alias| !alive.contains(*alias));
     let down: Vec<&str> = down.map(|alias| alias.as_str()).collect();
-    // The last scan may be old. Where chunks lay then, they still do, unless they were copied.
+    // The last scan may be old. Chunks are still where they were then, unless they were copied.
     let chunks = input.view.clusters.get(input.cluster).and_then(|seen| seen.chunks.as_ref());
     if let Some(Ok((1.., example))) =
         chunks.map(|it| it.facts.short_of(1, |node| alive.contains(node)))

@@ -24,8 +24,8 @@ use crate::{
     view::cluster::{Topology, join_there},
 };
 
-/// A rollout's status. `live` is what a leader sees now, with the present time: it adds what is newer than
-/// the log. Without it the status is marked as stale.
+/// A rollout's status. `live` is the leader's current view, with the current time: it adds what is newer than the log.
+/// Without it the status is marked as stale.
 pub fn rollout(state: &State, rollout: &Rollout, live: Option<(&View, u64)>) -> RolloutStatus {
     one(rollout, live.map(|(view, _)| view), &waits_now(state, live))
 }
@@ -38,7 +38,7 @@ pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
     all.into_iter().map(|r| one(r, live.map(|(view, _)| view), &now)).collect()
 }
 
-/// The same with what is going on, in words. `wall_ms` is the present time by the wall clock.
+/// A rollout's status with its status view. `wall_ms` is the current wall-clock time.
 pub fn describe(
     state: &State,
     of: &Rollout,
@@ -50,8 +50,8 @@ pub fn describe(
     status
 }
 
-/// All rollouts, newest first, each with what is going on. Of those that have ended it is said without their
-/// hosts, for there may be many.
+/// All rollouts, newest first, each with its status view. The views of finished rollouts omit their hosts, because
+/// there may be many.
 pub fn describe_list(
     state: &State,
     live: Option<(&View, u64)>,
@@ -69,8 +69,7 @@ pub fn describe_list(
     all
 }
 
-/// Why things stand as they do with a rollout, and what is going on, in words. `wall_ms` is the present time by the
-/// wall clock.
+/// A rollout's explanation with its status view. `wall_ms` is the current wall-clock time.
 pub fn explained(
     state: &State,
     view: &View,
@@ -84,12 +83,12 @@ pub fn explained(
     Some(explained)
 }
 
-/// What each rollout waits for as a leader sees it now.
+/// What each rollout waits for, according to the leader's current view.
 fn waits_now(state: &State, live: Option<(&View, u64)>) -> BTreeMap<RolloutId, Vec<Reason>> {
     live.map(|(view, now_ms)| decide(state, view, now_ms).waiting).unwrap_or_default()
 }
 
-/// What the canary has found, with what its writer said last.
+/// The canary's results, including its writer's last report.
 pub(super) fn canary_of(rollout: &Rollout, view: Option<&View>) -> CanaryStatus {
     let live = view
         .and_then(|v| v.canaries.get(&rollout.id))
@@ -143,14 +142,14 @@ fn one(
     }
 }
 
-/// An abort closes the lock of a host that is up, whatever its checks have said.
+/// An abort closes the lock of a host that is up, whatever the results of its checks.
 fn shown_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
     let failed = run.phase() == HostPhase::Done && data_loss::check_failed(rollout, run);
     if failed { HostPhase::Failed } else { run.phase() }
 }
 
-/// What a rollout waits for. The log has the evidence of the moment when the wait began; as long as it is
-/// the same wait, what is seen `now` says how far it is.
+/// What a rollout waits for. The log has the evidence from when the wait began; while it is the same wait, `now` shows
+/// its progress.
 fn waiting(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
     let stops: Vec<Reason> =
         data_loss::unacknowledged(rollout).into_iter().chain(rollout.halted.clone()).collect();
@@ -161,7 +160,7 @@ fn waiting(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Rea
     newer.unwrap_or(&rollout.waiting).clone()
 }
 
-/// All hosts. The first one of a cluster also says on which of its machines no host agent has joined.
+/// All hosts. The first one of a cluster also lists the cluster's machines on which no host agent has joined.
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     let mut lines = enrolled(state, view, now_ms);
     for cluster in state.clusters() {
@@ -188,7 +187,7 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     lines
 }
 
-/// All hosts, each by itself.
+/// All hosts, without cluster-wide problems.
 pub fn enrolled(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     state
         .hosts
@@ -226,7 +225,7 @@ pub fn enrolled(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
         .collect()
 }
 
-/// Tells whether a node has a process, if that is known.
+/// Returns whether a node has a process, if that is known.
 pub const fn runs(node: &NodeFacts) -> Option<bool> {
     match node.process {
         ProcessState::Running(_) => Some(true),
@@ -284,7 +283,7 @@ pub fn holds(state: &State) -> Vec<LockStatus> {
         .collect()
 }
 
-/// Says what an answer comes to.
+/// Summarizes a plan response, with the estimated duration.
 pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {
     let mut preflight = bare_preflight(answer);
     let Some(plan) =
@@ -298,14 +297,14 @@ pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {
     preflight.hosts = todo.iter().map(alone).collect();
     let mut time = forecast.sum(todo.iter().copied(), 0);
     if todo.len() > 1 {
-        // The host that is prepared first is watched before the others are prepared.
+        // The host that is staged first is watched before the others are staged.
         time.ms = time.ms.saturating_add(plan.policy.stage_watch_ms);
     }
     preflight.time = Some(time);
     preflight
 }
 
-/// Says as much as an answer itself tells: all but how long it would take.
+/// Summarizes a plan response on its own: everything but the estimated duration.
 pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
     let checks = checks(&answer.findings);
     let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
@@ -342,7 +341,7 @@ pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
     Preflight { outcome, text, checks, time: None, hosts: Vec::new(), notes: Vec::new() }
 }
 
-/// Puts what the gates said into words, those that block or wait first.
+/// Describes the results of the checks, those that block or wait first.
 pub fn checks(findings: &[Finding]) -> Vec<Check> {
     let mut checks: Vec<Check> = findings
         .iter()
@@ -359,7 +358,7 @@ pub fn checks(findings: &[Finding]) -> Vec<Check> {
     checks
 }
 
-/// Makes one line; `same` is an earlier check that says the same.
+/// Builds one line; `same` is an earlier check with the same reasons.
 fn check(finding: &Finding, same: Option<&Finding>) -> Check {
     let reasons = finding.decision.reasons();
     let first = reasons.first();
@@ -390,7 +389,7 @@ fn check(finding: &Finding, same: Option<&Finding>) -> Check {
         code: first.map(|first| first.code),
         who: first.map(|first| match result {
             CheckResult::Wait => first.code.who(),
-            // What stops does not clear by itself, whatever else the code is used for.
+            // A block does not clear automatically, whatever else the code is used for.
             CheckResult::Block | CheckResult::SetAside | CheckResult::Pass | CheckResult::Other => {
                 Some(first.code.who())
                     .filter(|it| *it != Responsible::Itself)

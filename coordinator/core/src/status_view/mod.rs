@@ -1,7 +1,7 @@
 //! Builds the status view of a rollout: the one model that all screens and pages render.
 //!
-//! [`of`] makes it from the state, the view and the time. [`bare`] makes as much of it as a
-//! [`RolloutStatus`] tells: for a coordinator that does not lead, and for readers of an older one.
+//! [`of`] builds it from the state, the view and the time. [`bare`] builds as much of it as a [`RolloutStatus`] holds:
+//! for a coordinator that is not the leader, and for clients of an older one.
 
 pub mod hosts;
 pub mod impact;
@@ -33,8 +33,8 @@ use crate::{
 
 pub(crate) use hosts::goes_back;
 
-/// Says what is going on. `live` is what a leader sees now, with the present time of the view's clock;
-/// `wall_ms` is the same moment by the wall clock.
+/// Builds the status view. `live` is the leader's current view, with the current time of the view's clock; `wall_ms` is
+/// the same instant by the wall clock.
 pub fn of(
     state: &State,
     rollout: &Rollout,
@@ -71,7 +71,7 @@ pub fn of(
         now.limit_ms = limit_ms;
     }
     now.leader = seen.leader().map(|(alias, _)| alias);
-    // Nobody knows when a person acts, or how long it is until a window opens. An abort ends the rollout before.
+    // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the rollout early.
     let goes_on = matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
         && !now.waits.iter().any(|wait| is_for_later(wait.code));
@@ -81,11 +81,11 @@ pub fn of(
     now
 }
 
-/// Says as much as a status tells. `wall_ms` is the present time.
+/// Builds the view from a status alone. `wall_ms` is the current time.
 pub fn bare(status: &RolloutStatus, wall_ms: u64) -> StatusView {
     let waits = waits_in(status.state, &status.waiting);
     let standing = standing(status, &waits);
-    // It says since when something is waited for, and not since when the host in turn is at its step.
+    // The status has the start of a wait, but not the start of the current host's step.
     let stands = standing == RolloutHealth::Halted || in_turn(status).is_none();
     StatusView {
         at_ms: wall_ms,
@@ -103,12 +103,13 @@ pub fn bare(status: &RolloutStatus, wall_ms: u64) -> StatusView {
     }
 }
 
-/// Puts reasons into words, a line for each kind.
+/// Describes reasons, one line per code.
 pub fn waits(reasons: &[Reason]) -> Vec<Wait> {
     waits_of(reasons, |_, _| None, Code::who)
 }
 
-/// The same for what a rollout waits for. What stopped it does not clear by itself, whatever else its code is used for.
+/// Describes what a rollout waits for. A reason that stopped it does not clear automatically, whatever else its code is
+/// used for.
 fn waits_in(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
     let stopped =
         matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
@@ -120,7 +121,7 @@ const fn a_person(who: Responsible) -> Responsible {
     if matches!(who, Responsible::Itself) { Responsible::You } else { who }
 }
 
-/// The same for an explanation, which names neither hosts nor the canary.
+/// Builds the view for an explanation, which names neither hosts nor the canary.
 pub fn of_reasons(
     state: RolloutState,
     reasons: &[Reason],
@@ -169,7 +170,7 @@ fn standing(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
     }
 }
 
-/// The host whose turn is now, and its place in the order.
+/// The current host, and its position in the order.
 fn in_turn(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
     let fails = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
     let run =
@@ -178,7 +179,7 @@ fn in_turn(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
     Some((status.hosts.iter().filter(ended).count().saturating_add(1), run))
 }
 
-/// Says what happens now.
+/// Describes what is happening now.
 fn headline(status: &RolloutStatus) -> String {
     if let Some(run) = status.hosts.first().filter(|_| status.turn.is_some()) {
         return turns::headline(status.state, run.phase, run.sequence.as_ref());
@@ -227,7 +228,7 @@ fn headline(status: &RolloutStatus) -> String {
     }
 }
 
-/// Lost rows stand before all else.
+/// Lost rows come before everything else.
 fn lost(status: &RolloutStatus) -> String {
     status.data_loss.iter().map(|loss| format!("{}; ", data_loss::summary(loss))).collect()
 }
@@ -262,7 +263,7 @@ fn deed(run: &HostStatus, state: RolloutState) -> &'static str {
     }
 }
 
-/// Says what the canary found.
+/// Describes what the canary found.
 pub fn canary(canary: &CanaryStatus) -> String {
     if canary.state == "off" {
         return "off, so nobody checks that writes go on".to_owned();
@@ -296,7 +297,7 @@ pub fn canary(canary: &CanaryStatus) -> String {
     if let Some(problem) = &canary.problem {
         text = format!("cannot write: {problem}; {text}");
     }
-    // What keeps the whole canary from writing was said already.
+    // A problem that keeps the whole canary from writing is in the text already.
     for engine in canary.engines.iter().filter(|_| canary.problem.is_none()) {
         if let Some(problem) = &engine.problem {
             text.push_str(&format!("; none in {}: {problem}", engine.engine));
@@ -323,7 +324,7 @@ struct LeadersView<'a> {
 }
 
 impl LeadersView<'_> {
-    /// Returns a moment of the view's clock by the wall clock.
+    /// Converts an instant of the view's clock to wall-clock time.
     fn wall(&self, at_ms: u64) -> u64 {
         self.wall_ms.saturating_sub(self.now_ms.saturating_sub(at_ms))
     }
@@ -346,8 +347,8 @@ impl LeadersView<'_> {
         Some((alias.to_string(), input.topology().host_of(alias)?.clone()))
     }
 
-    /// Says whether rows still arrive: whoever has to decide about a halted rollout wants to know that first. A canary
-    /// that cannot write says so itself.
+    /// Describes whether rows still arrive: the operator who decides about a halted rollout needs to know that first. A
+    /// canary that cannot write reports that itself.
     fn writes(&self, canary: &CanaryStatus) -> Option<String> {
         let is_halted = self.rollout.state == RolloutState::Halted;
         if !is_halted || canary.acknowledged == 0 || canary.problem.is_some() {
@@ -355,7 +356,7 @@ impl LeadersView<'_> {
         }
         let found = Gate::Canary.evaluate(&self.input());
         let why = match found.reasons().first() {
-            // Nobody moves it while the rollout is halted.
+            // The canary is not moved while the rollout is halted.
             _ if !matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. }) => {
                 "the canary does not write now"
             }
@@ -365,10 +366,10 @@ impl LeadersView<'_> {
         Some(format!("not known whether writes go on: {why}"))
     }
 
-    /// Says how far a wait is that takes a known time.
+    /// Returns the progress of a wait of known duration.
     fn progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
         if self.rollout.halted.is_some() || self.rollout.plan.turn.is_some() {
-            // It was waited for in vain, and is not any more; or there is no upgrade to speak of.
+            // The wait failed and is over; or this is a turn, not an upgrade.
             return None;
         }
         let policy = &self.rollout.plan.policy;
@@ -388,7 +389,7 @@ impl LeadersView<'_> {
         Some(Progress { done: done.min(total), total, unit: "ms".to_owned() })
     }
 
-    /// While the agent of a halted rollout's host is at work, nobody has to decide anything.
+    /// While the agent of a halted rollout's host is still working, nobody has to decide anything.
     fn postpone(&self, waits: &mut [Wait]) {
         let Some(halted) = &self.rollout.halted else { return };
         let busy = |run: &&HostRun| run.in_turn() && operator_actions::is_busy(run);
@@ -400,7 +401,7 @@ impl LeadersView<'_> {
         }
     }
 
-    /// Says who can clear a kind of reason, as seen now.
+    /// Returns who can currently clear a reason with this code.
     fn who(&self, code: Code) -> Responsible {
         if self.rollout.halted.as_ref().is_some_and(|why| why.code == code) {
             return a_person(code.who());
@@ -413,7 +414,7 @@ impl LeadersView<'_> {
         if code == Code::PromiseMissing && away() { Responsible::HostAdmin } else { code.who() }
     }
 
-    /// Since when the present step has lasted, and after how long the rollout halts over it.
+    /// When the current step began, and the timeout after which the rollout halts.
     fn present_step(&self) -> Option<(u64, Option<u64>)> {
         let (id, policy) = (&self.rollout.id, &self.rollout.plan.policy);
         if self.rollout.state == RolloutState::Verifying {
@@ -430,7 +431,7 @@ impl LeadersView<'_> {
             return Some((self.wall(soak.began_ms), limit_ms));
         }
         let since_ms = self.view.turns.get(id)?.since_ms?;
-        // Its agent says for how long it goes on trying.
+        // The host's agent reports how long it keeps retrying.
         let is_stuck = self.view.problem_of(run, self.now_ms).is_some() || run.must_soak();
         let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
@@ -442,7 +443,7 @@ impl LeadersView<'_> {
         Some((self.wall(since_ms), limit_ms))
     }
 
-    /// Adds how long each host, and all of it, still takes. Nobody knows for how long a rollout will be paused.
+    /// Adds the time remaining for each host and in total. Nobody knows how long a rollout will be paused.
     fn forecast(&self, now: &mut StatusView) {
         let plan = &self.rollout.plan;
         let pauses = self.rollout.state == RolloutState::Paused;
@@ -477,11 +478,11 @@ impl LeadersView<'_> {
     }
 }
 
-/// So many are named; beyond, it is said how many more there are.
+/// The maximum number of names listed; the rest are counted.
 const NAMES_MAX: usize = 4;
 
-/// Puts reasons into words: those with the same code share a line. `progress` says how far something is that
-/// takes a known time; it is told how many reasons are alike. `who` says who can clear a kind.
+/// Describes reasons; those with the same code share a line. `progress` gives the progress of a wait of known duration,
+/// and is passed how many reasons are alike. `who` gives who can clear a code.
 fn waits_of(
     reasons: &[Reason],
     progress: impl Fn(&Reason, usize) -> Option<Progress>,
@@ -509,7 +510,7 @@ fn waits_of(
     waits
 }
 
-/// Writes reasons that are alike in one line: what is the same is said once.
+/// Joins similar reasons into one line, without repeating what they share.
 pub fn together(alike: &[&Reason]) -> String {
     let Some((first, others)) = alike.split_first() else { return String::new() };
     if first.subject.is_empty() {
@@ -530,7 +531,7 @@ fn names(reasons: &[&Reason]) -> String {
     names.join(", ") + &more
 }
 
-/// Says how much of a known time has passed.
+/// Describes how much of a known duration has passed.
 fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
     let passed = time(so_far.done, so_far.total);
     let host = &reason.subject;
@@ -629,7 +630,7 @@ fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
     }
 }
 
-/// Says what an abort does to the host in turn.
+/// Describes what an abort does to the current host.
 fn abort(run: &HostRun, rollout: &Rollout) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
     let forward = operator_actions::started_new(run)

@@ -1,4 +1,4 @@
-//! What is seen of one cluster as a whole, and by whom.
+//! Observations of one cluster as a whole, and which host agent makes them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,26 +21,27 @@ use crate::{
     view::{OBSERVER_SILENT_MS, Timestamped, View},
 };
 
-/// The host agent that looks at a cluster as a whole (S9).
+/// The host agent that probes a cluster as a whole (S9).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observer {
     pub host: HostId,
-    /// When it was designated, or was heard last.
+    /// When it was designated, or last reported.
     pub heard_ms: u64,
 }
 
 /// A demand for probes from outside a rollout, as for a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdHocProbe {
-    /// When it ends.
+    /// When it expires.
     pub until_ms: u64,
-    /// Also check packages of this version and weigh backups.
+    /// Also check packages of this version and measure backups.
     pub package: Option<DdbVersion>,
-    /// How many questions still wait for such deep looks.
+    /// How many queries still wait for such deep probes.
     pub questions: usize,
 }
 
-/// So many host agents keep a list of chunks: one may be on the host that is down, and the machine of another may die.
+/// How many host agents store a list of chunks: one may be on the host that is down, and the machine of another may
+/// die.
 const KEEPERS: usize = 3;
 
 /// The last scan of the chunks.
@@ -48,20 +49,20 @@ const KEEPERS: usize = 3;
 pub struct ChunkScan {
     /// Whose agent made it.
     pub seen_from: HostId,
-    /// When the scan was made: the receipt less the age that came with it.
+    /// When the scan was made: the time of receipt minus the age that came with it.
     pub scanned_ms: u64,
     /// What it found.
     pub facts: Arc<ChunkFacts>,
 }
 
-/// What is seen of one cluster.
+/// The observations of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterView {
-    /// Who looks.
+    /// The host agent that probes it.
     pub observer: Option<Observer>,
-    /// The last look. A scan of the chunks that came with it is in [`Self::chunks`].
+    /// The last probe. A scan of the chunks that came with it is in [`Self::chunks`].
     pub facts: Option<Timestamped<ClusterFacts>>,
-    /// The last scan of the chunks; it may be older than the last look, for scans are rationed.
+    /// The last scan of the chunks; it may be older than the last probe, because scans are rate-limited.
     pub chunks: Option<ChunkScan>,
     /// Whom each DolphinDB controller names as leader, and since when without a break.
     pub votes: BTreeMap<NodeAlias, (NodeAlias, u64)>,
@@ -69,14 +70,15 @@ pub struct ClusterView {
     pub constructing: BTreeMap<String, (i64, u64)>,
     /// Those of them that did not move between two scans far enough apart (S7).
     pub stuck: Vec<String>,
-    /// Host agents that have listed the chunks with too few replicas, before which rollout, and the list.
+    /// The host agents that have listed the under-replicated chunks, each with the rollout that it did so for, and the
+    /// list.
     pub lists: BTreeMap<HostId, (RolloutId, BaselineRef)>,
-    /// A wish to look.
+    /// An ad hoc request for probes.
     pub demand: Option<AdHocProbe>,
 }
 
 impl ClusterView {
-    /// Takes a look. Returns whether it was newer than the last one.
+    /// Records a probe. Returns whether it was newer than the last one.
     pub(super) fn take(
         &mut self,
         mut facts: ClusterFacts,
@@ -105,7 +107,7 @@ impl ClusterView {
             .collect();
         if facts.chunks.known().is_some() {
             let kept = Observed::Unknown("the next scan is not there yet".to_owned());
-            // What a controller says of the chunks that the others do not name as their leader is not taken.
+            // Chunks are ignored if they come from a controller that the others do not name as their leader.
             if let Observed::Known(chunks) = std::mem::replace(&mut facts.chunks, kept)
                 && is_led(&facts)
             {
@@ -153,7 +155,7 @@ impl ClusterView {
         self.chunks = Some(ChunkScan { seen_from, scanned_ms, facts });
     }
 
-    /// Tells whether a rollout is still to have the chunks listed that lack replicas, and needs host agents for that.
+    /// Returns whether a rollout still needs host agents to list the under-replicated chunks.
     fn is_to_be_listed(&self, rollout: &Rollout) -> bool {
         let facts = self.facts.as_ref().map(|seen| &seen.value);
         let factor = facts.and_then(|facts| facts.replication_factor.known());
@@ -163,8 +165,8 @@ impl ClusterView {
             })
     }
 
-    /// Returns those hosts of which one must look at the chunks, because of the lists that they keep or are to make.
-    /// None if any may.
+    /// Returns the hosts of which one must scan the chunks, because of the lists that they store or are to make. Empty
+    /// if any host may.
     fn keepers(&self, rollout: &Rollout, fit: &[HostId]) -> Vec<HostId> {
         let listed =
             |host: &HostId| self.lists.get(host).is_some_and(|(before, _)| *before == rollout.id);
@@ -175,8 +177,8 @@ impl ClusterView {
         fit.iter().filter(is_one).cloned().collect()
     }
 
-    /// Tells whether a host agent has looked at the chunks without the list: it is older, has lost it, or was not asked
-    /// for it yet. Another one is asked, for the first one's next scan may be minutes away.
+    /// Returns whether a host agent has scanned the chunks without the list: it is older, has lost the list, or was not
+    /// asked for it yet. Another agent is then asked, because the first one's next scan may be minutes away.
     fn looked_without_list(&self, host: &HostId) -> bool {
         let last = self.chunks.as_ref().filter(|seen| seen.seen_from == *host);
         last.is_some_and(|seen| compared(&seen.facts).is_none())
@@ -192,7 +194,7 @@ impl View {
         wanted.then(|| BaselineRequest { rollout: rollout.id.clone(), digest: list })
     }
 
-    /// Returns who keeps a list of the chunks that lack replicas, once enough host agents do.
+    /// Returns which hosts store a list of the under-replicated chunks, once enough host agents do.
     pub(crate) fn lists(
         &self,
         state: &State,
@@ -219,9 +221,8 @@ impl View {
         ))
     }
 
-    /// Chooses who looks at a cluster: a connected host agent whose ledger is not stale and whose host
-    /// is not held. One that falls silent is followed by the next, so that a host with a wrong
-    /// password does not blind us.
+    /// Chooses who probes a cluster: a connected host agent whose ledger is not stale and whose host is not locked. One
+    /// that falls silent is replaced by the next, so that a host with a wrong password does not blind us.
     pub(super) fn designate(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
         let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
         let held: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
@@ -248,7 +249,7 @@ impl View {
         }
         let fit = if keepers.is_empty() { fit } else { keepers };
         let before = entry.observer.take().map(|observer| observer.host);
-        // The next one after the one before, in order, round and round.
+        // Round-robin, starting after the previous observer.
         let next = before
             .as_ref()
             .and_then(|before| fit.iter().find(|host| *host > before))
@@ -257,7 +258,7 @@ impl View {
     }
 }
 
-/// Returns how chunks stand beside a list from before a rollout, if a host agent says it.
+/// Returns how the chunks compare with a list from before a rollout, if a host agent reports that.
 fn compared(chunks: &ChunkFacts) -> Option<&BaselineComparison> {
     chunks.short.as_ref()?.list.as_ref()?.known()
 }
@@ -273,12 +274,12 @@ pub(crate) fn votes_for(
     voters.into_iter().filter(|voter| controllers.contains(*voter)).count()
 }
 
-/// Tells whether so many of all configured controllers make a leader (S9).
+/// Returns whether these votes are a majority of all configured controllers (S9).
 pub(crate) fn is_majority(votes: usize, of: usize) -> bool {
     votes > 0 && check_rule("leader-has-majority", votes > of / 2)
 }
 
-/// Tells whether a majority of the live configuration's controllers names the leader of this look.
+/// Returns whether a majority of the live configuration's controllers names this probe's leader.
 fn is_led(facts: &ClusterFacts) -> bool {
     let (Some(leader), Some(nodes)) = (facts.leader.known(), facts.nodes.known()) else {
         return false;
@@ -291,24 +292,24 @@ fn is_led(facts: &ClusterFacts) -> bool {
 /// Which host each node belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Topology {
-    /// The hosts whose agents call the node their own. If there are two, nobody knows where it runs.
+    /// The hosts whose agents claim the node. If there are two, nobody knows where it runs.
     pub owners: BTreeMap<NodeAlias, BTreeSet<HostId>>,
     /// The hosts whose agents see the node's process.
     pub runs_on: BTreeMap<NodeAlias, BTreeSet<HostId>>,
     /// All nodes, as the configuration files of hosts with a controller name them.
     pub configured: BTreeMap<NodeAlias, NodeSpec>,
-    /// The hosts whose agents have said nothing: a node that nobody claims may be theirs.
+    /// The hosts whose agents have not reported: an unclaimed node may be theirs.
     pub unheard: BTreeSet<HostId>,
 }
 
-/// Tells whether anything on a host reads its `cluster.nodes`: only DolphinDB controllers do. Elsewhere the
-/// file may still be the one from the package, with a cluster that does not exist.
+/// Returns whether anything on a host reads its `cluster.nodes`: only DolphinDB controllers do. Elsewhere the file may
+/// still be the one from the package, with a cluster that does not exist.
 pub(crate) fn reads_cluster_nodes(facts: &HostFacts) -> bool {
     facts.nodes.iter().any(|node| node.spec.role == NodeRole::Controller)
 }
 
 impl Topology {
-    /// Puts together what the host agents of a cluster said last.
+    /// Builds the topology from the latest facts of a cluster's host agents.
     pub fn read(state: &State, view: &View, cluster: &ClusterId) -> Self {
         let mut topology = Self::default();
         for enrolment in state.hosts_of(cluster) {
@@ -348,8 +349,8 @@ impl Topology {
         others.filter(|address| !own.contains(address)).collect()
     }
 
-    /// Says which nodes are claimed by no host agent or by several. `live` are the nodes that the
-    /// cluster counts as alive: their processes must be seen by exactly one host agent.
+    /// Reports the nodes that no host agent claims, or that several do. `live` are the nodes that the cluster counts as
+    /// alive: their processes must be seen by exactly one host agent.
     pub fn unclaimed(&self, live: &BTreeSet<NodeAlias>) -> Vec<Reason> {
         let mut reasons = Vec::new();
         let none = BTreeSet::new();
@@ -381,10 +382,10 @@ impl Topology {
     }
 }
 
-/// So many machines are named.
+/// The maximum number of machines that are named.
 const NAMED_MAX: usize = 8;
 
-/// Says what to type on machines on which no host agent has joined.
+/// Describes what to run on machines on which no host agent has joined.
 pub(crate) fn join_there(addresses: &BTreeSet<&str>) -> String {
     let named: Vec<&str> = addresses.iter().copied().take(NAMED_MAX).collect();
     let more = addresses.len().saturating_sub(NAMED_MAX);
@@ -404,7 +405,7 @@ pub(crate) fn short_of_replicas(chunks: &ChunkFacts, factor: u32) -> Vec<&Unsett
         .collect()
 }
 
-/// Tells whether more chunks have too few replicas than coordinators list themselves.
+/// Returns whether more chunks are under-replicated than the coordinators list themselves.
 pub(crate) fn are_too_many(chunks: &ChunkFacts, factor: u32, max: u32) -> bool {
     let listed = short_of_replicas(chunks, factor).len() as u64;
     // Older host agents do not count those that they do not list.

@@ -1,10 +1,10 @@
-//! What is seen right now, by this coordinator. Never stored: a new leader starts with an empty
-//! view and holds until it is fresh (S9).
+//! This coordinator's current observations. Never persisted: a new leader starts with an empty view and waits until it
+//! is fresh (S9).
 //!
 //! All times in here are milliseconds of the coordinator's own monotonic clock, from any origin.
 //!
-//! Ten thousand host agents tell about themselves every few seconds. What time changes is therefore looked at
-//! for watched clusters alone ([`View::watched`]), and facts are shared, so that a copy costs little.
+//! Ten thousand host agents report every few seconds. Time-dependent state is therefore updated for watched clusters
+//! only ([`View::watched`]), and facts are shared, so that a copy is cheap.
 
 pub mod cluster;
 
@@ -29,12 +29,12 @@ use crate::state::{CanaryPhase, HostRun, StagingProgress, State};
 pub use cluster::{AdHocProbe, ChunkScan, ClusterView, Observer};
 pub(crate) use cluster::{are_too_many, is_majority, short_of_replicas, votes_for};
 
-/// How long an observer may be silent before another host is asked: three looks at the default
-/// interval of 5 s, the default limit for the age of facts.
+/// How long an observer may be silent before another host is asked: three probes at the default interval of 5 s, the
+/// default limit for the age of facts.
 pub const OBSERVER_SILENT_MS: u64 = 15_000;
 
-/// How long it counts what a host agent said about a node that does not start. It says it again after each attempt,
-/// and these are a minute apart at most.
+/// How long a host agent's report about a node that does not start stays valid. The agent repeats it after each
+/// attempt, and attempts are at most a minute apart.
 const TROUBLE_MS: u64 = 90_000;
 
 /// An observation, with the time at which it was received.
@@ -46,7 +46,7 @@ pub struct Timestamped<T> {
     pub value: T,
 }
 
-/// What a host agent said in its hello about one cluster (S2).
+/// What a host agent reported in its hello about one cluster (S2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fence {
     /// Tokens up to this one are refused.
@@ -60,8 +60,8 @@ pub struct Fence {
 /// The leader's record of a connected host agent's session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentConnection {
-    /// The session's number: unique in this coordinator's process, and higher for a later one. Not the
-    /// host agent's word, for one that comes back before its old session has ended would end both.
+    /// The session's number: unique in this coordinator's process, and higher for a later session. It does not come
+    /// from the host agent, because one that reconnects before its old session has ended would end both.
     pub session: u64,
     /// When it connected.
     pub since_ms: u64,
@@ -84,68 +84,67 @@ pub struct HostView {
     pub ran_in: BTreeMap<ClusterId, String>,
 }
 
-/// A canary's passing report.
+/// A canary's transient report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveCanary {
     /// The host on which the canary writes.
     pub host: HostId,
     /// Which writer.
     pub epoch: u64,
-    /// What it said.
+    /// What it reported.
     pub status: CanaryStatus,
 }
 
 /// The phase of the host that a rollout is working on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveHost {
-    /// Which host, and where it stands; none between two hosts.
+    /// The host and its phase; `None` between two hosts.
     pub phase: Option<(HostId, HostPhase)>,
-    /// Since when; none if it was so before this coordinator looked.
+    /// Since when; `None` if the phase began before this coordinator observed it.
     pub since_ms: Option<u64>,
 }
 
-/// Everything that is seen.
+/// All current observations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct View {
     pub hosts: BTreeMap<HostId, HostView>,
     pub clusters: BTreeMap<ClusterId, ClusterView>,
-    /// Passing reports of canaries, by rollout.
+    /// Transient reports of canaries, by rollout.
     pub canaries: BTreeMap<RolloutId, Timestamped<LiveCanary>>,
-    /// The last passing progress of each host's sequence.
+    /// The last transient progress report of each host's sequence.
     pub progress: BTreeMap<HostId, Report>,
-    /// The last passing word of each host's sequence: its progress, or what became of a node.
+    /// The last transient report of each host's sequence: its progress, or a node's state.
     pub said: BTreeMap<HostId, Report>,
-    /// What keeps a host's nodes from starting while its agent goes on trying.
+    /// What keeps a host's nodes from starting while its agent keeps retrying.
     pub troubles: BTreeMap<HostId, Timestamped<Report>>,
-    /// How long all has been well after a host, by rollout.
+    /// How long everything has been healthy after a host, by rollout.
     pub soaks: BTreeMap<RolloutId, Soak>,
     /// Since when each rollout has been in its state.
     pub stages: BTreeMap<RolloutId, Timestamped<RolloutState>>,
-    /// What is done with each rollout's host in turn.
+    /// The phase of each rollout's current host.
     pub turns: BTreeMap<RolloutId, ActiveHost>,
-    /// When the client of each turn of another tool was last heard.
+    /// When the client of each turn last renewed it.
     pub renewals: BTreeMap<RolloutId, u64>,
-    /// Since when each rollout has been in its state with so many hosts prepared.
+    /// Since when each rollout has been in its state with this many hosts staged.
     pub staged: BTreeMap<RolloutId, Timestamped<(RolloutState, usize)>>,
     /// Since when each canary has been in its phase, with its epoch.
     pub canary_phases: BTreeMap<RolloutId, Timestamped<(CanaryPhase, u64)>>,
-    /// Since when a canary's answer is awaited, or a complete one: rollout, host and order number.
+    /// Since when a complete response from the canary has been awaited, by rollout, host and order number.
     pub checks_since: BTreeMap<(RolloutId, HostId, OrderNumber), u64>,
-    /// Since when each rollout waits for something else than what is recorded.
+    /// Since when each rollout has waited for something other than what is recorded.
     pub waits_since: BTreeMap<RolloutId, u64>,
     /// Since when each rollout has had its lock without a change of its state.
     pub held: BTreeMap<RolloutId, Timestamped<(Token, RolloutState)>>,
     /// Since when time counts for upgrades that may prove something, with what is recorded, and whether it counts.
     pub trials: BTreeMap<RolloutId, Timestamped<(u64, u64, bool)>>,
-    /// How far packages are on their way to the hosts.
+    /// The progress of package transfers to the hosts.
     pub packages: PackageTransfers,
-    /// What is seen of many clusters.
+    /// Fleet-wide observations.
     pub fleet: FleetView,
 }
 
 impl View {
-    /// A host agent is connected. An older connection of the same host is replaced, and never takes the
-    /// place of a newer one.
+    /// Records a host agent's connection. It replaces an older connection of the same host, but never a newer one.
     pub fn connected(&mut self, host: &HostId, connection: AgentConnection) {
         let entry = self.hosts.entry(host.clone()).or_default();
         if entry.connection.as_ref().is_some_and(|newer| newer.session > connection.session) {
@@ -154,7 +153,7 @@ impl View {
         // Facts of an earlier connection may be those of an earlier host agent process.
         entry.facts.clear();
         for cluster in connection.fences.keys() {
-            // Another process counts its looks from the beginning, and the next one is newer all the same.
+            // A new process numbers its probes from the beginning, but its next probe is still newer.
             let last = self.clusters.get_mut(cluster).and_then(|seen| seen.facts.as_mut());
             if let Some(last) = last.filter(|last| last.value.seen_from == *host) {
                 last.value.look = 0;
@@ -163,7 +162,7 @@ impl View {
         entry.connection = Some(connection);
     }
 
-    /// A connection ended. Nothing happens if the host has another one by now.
+    /// Records that a connection ended. Does nothing if the host has another one by now.
     pub fn disconnected(&mut self, host: &HostId, session: u64, now_ms: u64) {
         if let Some(entry) = self.hosts.get_mut(host)
             && entry.connection.as_ref().is_some_and(|c| c.session == session)
@@ -174,12 +173,11 @@ impl View {
         }
     }
 
-    /// Tells whether a host's agent is connected.
     pub fn is_connected(&self, host: &HostId) -> bool {
         self.hosts.get(host).is_some_and(|h| h.connection.is_some())
     }
 
-    /// Keeps a host agent's facts about its own host; not if it is not connected, or if newer ones are there.
+    /// Stores a host agent's facts about its own host, unless it is not connected or newer facts are stored.
     pub(crate) fn keep_host(&mut self, facts: HostFacts, now_ms: u64) -> bool {
         let Some(entry) = self.hosts.get_mut(&facts.host).filter(|h| h.connection.is_some()) else {
             return false;
@@ -195,8 +193,8 @@ impl View {
         newer
     }
 
-    /// Takes the facts of a host's look with this number out, for those of a later one to be made of them. None if it is
-    /// not the look that is kept.
+    /// Removes and returns the facts of a host's probe with this number, to build those of a later probe from them.
+    /// `None` if that is not the stored probe.
     pub fn take_facts(
         &mut self,
         host: &HostId,
@@ -208,7 +206,7 @@ impl View {
         Some(Arc::unwrap_or_clone(all.remove(cluster)?).value)
     }
 
-    /// Keeps an observer's facts about a cluster; not if it is not the designated one (S9).
+    /// Stores an observer's facts about a cluster, unless it is not the designated observer (S9).
     pub(crate) fn keep_cluster(&mut self, state: &State, facts: ClusterFacts, now_ms: u64) -> bool {
         let Some(entry) = self.clusters.get_mut(&facts.cluster) else { return false };
         if entry.observer.as_ref().is_none_or(|o| o.host != facts.seen_from) {
@@ -225,8 +223,8 @@ impl View {
         chunks.map_or(0, |seen| seen.facts.scan)
     }
 
-    /// Takes a canary's passing report (order number 0). An answer to an order is proposed as
-    /// [`crate::Cmd::CanaryReported`] instead. Only the host that runs the writer is heard.
+    /// Records a canary's transient report (order number 0). A response to an order is proposed as
+    /// [`crate::Cmd::CanaryReported`] instead. Only reports from the host that runs the writer count.
     pub fn canary_report(
         &mut self,
         state: &State,
@@ -245,21 +243,22 @@ impl View {
         self.canaries.insert(rollout.clone(), Timestamped { at_ms: now_ms, value });
     }
 
-    /// Takes a passing progress report (position 0, [`ReportKind::Progress`]);
-    /// `decide` has one recorded now and then. Other reports are proposed as they come.
+    /// Records a transient progress report (position 0, [`ReportKind::Progress`]); `decide` has one committed
+    /// periodically. Other reports are proposed as they arrive.
     pub fn progress(&mut self, report: Report) {
         self.last_report(&report);
         self.progress.insert(report.host.clone(), report);
     }
 
-    /// Remembers what a host agent said in passing, for people who watch.
+    /// Records a host agent's transient report, for status displays.
     pub fn last_report(&mut self, report: &Report) {
         if matches!(report.happened, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
             self.said.insert(report.host.clone(), report.clone());
         }
     }
 
-    /// Remembers that a host agent cannot start a node yet. A failure that ends its step is durable, and no trouble.
+    /// Records that a host agent cannot start a node yet. A failure that ends its step is durable, and is not recorded
+    /// here.
     pub fn record_problem(&mut self, report: &Report, now_ms: u64) {
         if report.position == 0 && matches!(report.happened, ReportKind::Failed { .. }) {
             let seen = Timestamped { at_ms: now_ms, value: report.clone() };
@@ -269,8 +268,8 @@ impl View {
         }
     }
 
-    /// Returns what keeps the nodes of a host from starting: its code and words. The host agent says it again and again
-    /// while that lasts.
+    /// Returns what keeps the nodes of a host from starting: its code and message. The host agent keeps repeating it
+    /// while it lasts.
     pub(crate) fn problem_of(&self, run: &HostRun, now_ms: u64) -> Option<(Code, &str)> {
         let HostPhase::Working { step } = run.phase() else { return None };
         let seen = self.troubles.get(&run.host)?;
@@ -281,8 +280,8 @@ impl View {
         is_now.then_some((*code, message))
     }
 
-    /// Wants a cluster to be looked at until `until_ms`: somebody asks for a plan or for hosts.
-    /// With a version, packages of it are checked and backups weighed as well.
+    /// Requests probes of a cluster until `until_ms`, for a query about a plan or hosts. With a version, its packages
+    /// are checked and backups are measured as well.
     pub fn demand(&mut self, cluster: &ClusterId, package: Option<DdbVersion>, until_ms: u64) {
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let package =
@@ -292,8 +291,8 @@ impl View {
         entry.demand = Some(AdHocProbe { until_ms, package, questions });
     }
 
-    /// Somebody who demanded looks has them, or waits no more. The cluster stays looked at, and after the last
-    /// question no more deeply: that costs a hundred times as much.
+    /// A caller that requested probes has them, or no longer waits. The cluster is still probed, but after the last
+    /// query no longer deeply: that costs a hundred times as much.
     pub fn answered(&mut self, cluster: &ClusterId) {
         let demand = self.clusters.get_mut(cluster).and_then(|entry| entry.demand.as_mut());
         if let Some(demand) = demand {
@@ -304,8 +303,7 @@ impl View {
         }
     }
 
-    /// Returns the clusters of which something has to be seen: somebody asks about them, or a rollout is under
-    /// way.
+    /// Returns the clusters that have to be probed: somebody queries them, or a rollout is in progress.
     pub fn watched(&self, state: &State) -> BTreeSet<ClusterId> {
         let active = state
             .unfinished()
@@ -315,14 +313,14 @@ impl View {
         active.chain(asked).cloned().collect()
     }
 
-    /// Tells whether a cluster is one of [`Self::watched`].
+    /// Returns whether a cluster is one of [`Self::watched`].
     pub(crate) fn is_watched(&self, state: &State, cluster: &ClusterId) -> bool {
         self.clusters.get(cluster).is_some_and(|seen| seen.demand.is_some())
             || state.active(cluster).is_some()
             || state.turns_beside(cluster).next().is_some()
     }
 
-    /// Copies what a plan for a cluster is judged by: it is made outside of the lock that everybody needs.
+    /// Copies the part of the view that a cluster's plan depends on, because the plan is built outside the shared lock.
     #[must_use]
     pub fn for_plan(&self, state: &State, cluster: &ClusterId) -> Self {
         // Other clusters of its machines count as well: their open locks, and in a turn their health.
@@ -341,7 +339,7 @@ impl View {
         }
     }
 
-    /// Notices what time alone changes: observers that fall silent, demands that end.
+    /// Applies the changes that time alone causes: observers that fall silent, probe requests that expire.
     pub(crate) fn advance_clock(&mut self, state: &State, now_ms: u64) {
         for seen in self.clusters.values_mut() {
             seen.demand.take_if(|demand| demand.until_ms < now_ms);
@@ -378,12 +376,12 @@ impl View {
         self.renewals.insert(turn.clone(), now_ms);
     }
 
-    /// Names a process so that no other one of any time has its name.
+    /// Builds an identifier that no other process has, at any time.
     pub(crate) fn process(boot_id: &str, id: &ProcessIdentity) -> String {
         format!("{boot_id} {} {}", id.pid, id.start_ticks)
     }
 
-    /// Returns the token of a lock that is open at a host, as its agent said last.
+    /// Returns the fencing token of a lock that is open at a host, as its agent last reported.
     pub fn open_lock(&self, host: &HostId, cluster: &ClusterId) -> Option<Token> {
         let entry = self.hosts.get(host)?;
         if let Some(facts) = entry.facts.get(cluster) {
@@ -403,7 +401,7 @@ impl View {
         self.canary_phases.retain(|id, _| active(id));
     }
 
-    /// Notes since when rollouts and canaries have stood where they stand.
+    /// Tracks since when rollouts and canaries have been in their current states.
     fn note_stages(&mut self, state: &State, now_ms: u64) {
         for rollout in state.unfinished() {
             let id = &rollout.id;
@@ -446,7 +444,7 @@ impl View {
     }
 }
 
-/// Notes since when something of a rollout has been as it is.
+/// Records a rollout's value with the current time, if the value has changed.
 fn note<T: PartialEq>(
     known: &mut BTreeMap<RolloutId, Timestamped<T>>,
     id: &RolloutId,
@@ -465,8 +463,7 @@ pub struct PackageTransfers {
 }
 
 impl PackageTransfers {
-    /// A host agent follows, in a stream with this number, and said this last. What an older stream still
-    /// says does not count.
+    /// Records the latest report on a host agent's stream with this number. Reports on an older stream are ignored.
     pub fn last_report(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
         if self.by_host.get(host).is_none_or(|(known, _)| *known <= stream) {
             self.by_host.insert(host.clone(), (stream, all));
@@ -480,7 +477,7 @@ impl PackageTransfers {
         }
     }
 
-    /// Returns how far a package is at a host. None if its agent does not follow, as an older one.
+    /// Returns a package's transfer state at a host. `None` if its agent has no stream, as with an older agent.
     pub fn of(&self, host: &HostId, cluster: &ClusterId, file: &str) -> Option<&TransferState> {
         let (_, all) = self.by_host.get(host)?;
         let found = all.iter().find(|one| &one.cluster == cluster && one.file == file);
@@ -493,21 +490,22 @@ impl PackageTransfers {
 pub struct OpenWindow {
     /// From when until when.
     pub span: Span,
-    /// Its beginning as people in its zone write it.
+    /// Its start, formatted in its time zone.
     pub begins: String,
 }
 
-/// What is known of a fleet. The driver keeps the times current, for the core has neither clock nor zones.
+/// What is known of a fleet. The driver keeps the times current, because the core has neither a clock nor time zones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FleetView {
     /// The wall clock, milliseconds since 1970.
     pub wall_ms: u64,
-    /// Since when this coordinator has looked, by the view's clock. Before that every host agent was away.
+    /// Since when this coordinator has been observing, by the view's clock. Before that no host agent was connected.
     pub since_ms: Option<u64>,
     /// The present and next openings of each cluster that is bounded by windows or freezes, in order. They
     /// do not overlap.
     pub openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>,
-    /// In each cluster of a campaign one node that is down after its upgrade, since when by the view's clock.
+    /// For each cluster of a fleet rollout, one node that is down after its upgrade, and since when by the view's
+    /// clock.
     pub down: BTreeMap<ClusterId, (NodeAlias, u64)>,
 }
 
@@ -515,26 +513,26 @@ pub struct FleetView {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Soak {
     pub host: HostId,
-    /// Its lock's token.
+    /// Its lock's fencing token.
     pub token: Token,
-    /// A retry or resume begins it anew.
+    /// A retry or resume restarts the soak.
     pub attempt: u32,
-    /// When it was first looked at.
+    /// When it was first sampled.
     pub began_ms: u64,
     /// Since when every sample has been good; none if the last one was bad.
     pub good_since_ms: Option<u64>,
-    /// The last look at the whole cluster that counted.
+    /// The last probe of the whole cluster that counted.
     pub last_look_ms: Option<u64>,
     /// The leader while it has been good.
     pub leader: Option<NodeAlias>,
-    /// How often it began again.
+    /// How often the soak restarted.
     pub restarts: u32,
-    /// What the gates said in the last sample.
+    /// The results of the checks in the last sample.
     pub findings: Vec<Finding>,
 }
 
 impl Soak {
-    /// Returns how long it has been good, as far as looks prove it.
+    /// Returns how long the cluster has been healthy, as far as probes prove it.
     pub fn soaked_ms(&self) -> Option<u64> {
         Some(self.last_look_ms?.saturating_sub(self.good_since_ms?))
     }

@@ -1,5 +1,5 @@
-//! How a command reaches the coordinators: by what the command line and the environment say, and otherwise by
-//! what `grayfin setup` has put into the caller's own folder.
+//! How a command reaches the coordinators: from the command line and the environment, and otherwise from what
+//! `grayfin setup` has stored in the caller's own directory.
 
 use std::{
     env,
@@ -26,7 +26,7 @@ use crate::{
     raft::sha256_hex,
 };
 
-/// The name of the file in the caller's folder.
+/// The name of the file in the caller's directory.
 const FILE: &str = "access.toml";
 
 /// Coordinator addresses and TLS files of the command line.
@@ -37,7 +37,7 @@ pub(crate) struct ClientConfig {
     pub(crate) files: certificate_files::TlsFiles,
 }
 
-/// The client's configuration file. Relative paths start at its folder.
+/// The client's configuration file. Relative paths start at its directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClientConfigFile {
@@ -48,7 +48,7 @@ struct ClientConfigFile {
 }
 
 impl ClientConfig {
-    /// Puts together what is given and what is kept; what is given counts.
+    /// Merges the arguments with the stored configuration; the arguments take precedence.
     pub(crate) fn of(common: &ConnectionArgs) -> Result<Self, Error> {
         let kept = Self::kept(common)?;
         let given: Vec<&str> =
@@ -71,8 +71,8 @@ impl ClientConfig {
         }
     }
 
-    /// Reads what is kept in the folder that is named, or else in the caller's own, or in that of whoever typed `sudo`;
-    /// none if there is nothing.
+    /// Loads the configuration from the named directory, or else from the caller's own or that of the user behind
+    /// `sudo`; `None` if there is none.
     fn kept(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
         if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
             let none = || {
@@ -89,13 +89,13 @@ impl ClientConfig {
         Ok(None)
     }
 
-    /// Reads what is kept in a folder.
+    /// Reads the configuration stored in a directory.
     pub(crate) fn read(folder: &Path) -> Result<Option<Self>, Error> {
         let file = folder.join(FILE);
         let text = match fs::read_to_string(&file) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            // Somebody else's, behind `sudo -u`.
+            // Another user's file, under `sudo -u`.
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
             Err(e) => {
                 return Err(Error::from_chain(Exit::Usage, &e).cause(file.display().to_string()));
@@ -111,7 +111,7 @@ impl ClientConfig {
         Ok(Some(Self { addresses: kept.coordinators, files }))
     }
 
-    /// Renames a folder if it is for coordinators of another CA. Returns its new name then.
+    /// Renames a directory if it is for coordinators of another CA, and then returns its new name.
     pub(crate) fn set_aside(folder: &Path, ca: &str) -> io::Result<Option<PathBuf>> {
         let known = match fs::read_to_string(folder.join("ca.pem")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -125,13 +125,13 @@ impl ClientConfig {
         Ok(Some(free))
     }
 
-    /// Returns a name beside a folder that nothing has yet.
+    /// Returns an unused name next to a directory.
     pub(crate) fn free_beside(folder: &Path) -> PathBuf {
         let beside = |number: u32| folder.with_file_name(format!("grayfin-{number}"));
         (1..).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0))
     }
 
-    /// Writes certificate, key and addresses into a folder, for this person.
+    /// Writes the certificate, key and addresses into a directory, owned by this user.
     pub(crate) fn keep(
         person: &UnixAccount,
         folder: &Path,
@@ -169,7 +169,7 @@ impl ClientConfig {
     }
 }
 
-/// The certificate files alone, for what is done to the files of a coordinator.
+/// The TLS files alone, for commands that work on a coordinator's files.
 pub(crate) fn certificates(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
     let (kept, mut missing) = (ClientConfig::kept(common)?, Vec::new());
     let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
@@ -189,7 +189,7 @@ pub(super) fn files(
         found
     };
     let ca = one(&common.ca, kept.map(|it| &it.ca), "GRAYFIN_CA");
-    // One of them alone would be half of somebody else.
+    // Overriding only one of them would mix two identities.
     let own = kept.filter(|_| common.cert.is_none() && common.key.is_none());
     let cert = one(&common.cert, own.map(|it| &it.cert), "GRAYFIN_CERT");
     let key = one(&common.key, own.map(|it| &it.key), "GRAYFIN_KEY");
@@ -204,16 +204,15 @@ pub(super) fn not_set_up(missing: &[&str]) -> Error {
         .hint("run `sudo grayfin setup` on the coordinator's machine; to work from another machine, copy `~/.config/grayfin` there")
 }
 
-// The command line remembers which certificates were revoked, for each account: whoever has a coordinator's
-// stolen key must not fool it either.
+// The CLI caches revoked certificates for each account, so that a coordinator's stolen key cannot fool it either.
 
-/// What is known gets old after this.
+/// The cache goes stale after this long.
 const GOOD_FOR: Duration = Duration::from_secs(86_400);
 
-/// Nobody waits longer for news, after the work is done.
+/// The timeout for refreshing the cache, which happens after the command's work is done.
 const ASK_MAX: Duration = Duration::from_secs(1);
 
-/// Finds what is known of the group with this CA; nothing for an account without a home.
+/// Finds the revocation cache of the group with this CA; `None` for an account without a home.
 pub(super) fn load(ca: &Path) -> Option<RevocationFile> {
     let home = || own_home().map(|home| home.join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
@@ -221,7 +220,8 @@ pub(super) fn load(ca: &Path) -> Option<RevocationFile> {
     Some(RevocationFile::new(state.join("grayfin").join(format!("revoked-{group}"))))
 }
 
-/// Returns the caller's home. `sudo` may leave root with somebody else's, who could not read what root writes there.
+/// Returns the caller's home. `sudo` may leave root with the home of another user, who could not read what root writes
+/// there.
 fn own_home() -> Option<PathBuf> {
     let home = env::var_os("HOME").map(PathBuf::from)?;
     let owner = fs::metadata(&home).map_or(0, |it| it.uid());
@@ -231,7 +231,7 @@ fn own_home() -> Option<PathBuf> {
     Some(home)
 }
 
-/// Asks for news, once a day. If that fails it is tried after the next command.
+/// Refreshes the cache once a day. A failure is retried after the next command.
 pub(super) async fn refresh(client: &Client, revoked: &RevocationFile) {
     let asked = fs::metadata(revoked.file()).and_then(|it| it.modified());
     if asked.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
@@ -240,7 +240,7 @@ pub(super) async fn refresh(client: &Client, revoked: &RevocationFile) {
     let Some(Ok(mut operator)) = client.in_order().first().map(|address| client.to(address)) else {
         return;
     };
-    // An older coordinator does not know the question.
+    // An older coordinator does not support this call.
     if let Ok(Ok(answer)) = timeout(ASK_MAX, operator.revoked(Empty {})).await {
         drop(remember(revoked, &answer.into_inner().revoked));
     }
@@ -255,7 +255,7 @@ fn remember(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
     file.set_modified(SystemTime::now())
 }
 
-/// A Unix user for whom the command line keeps a configuration.
+/// A Unix user for whom the CLI stores a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnixAccount {
     pub(crate) name: String,
@@ -283,7 +283,7 @@ impl UnixAccount {
         Some(Self { name: (*name).to_owned(), uid, gid, home: PathBuf::from(home) })
     }
 
-    /// Who typed the command: behind `sudo` it is not root, unless root may not write into their home.
+    /// The user who typed the command: under `sudo` that is not root, unless root may not write into their home.
     pub(crate) fn who_asks() -> Self {
         match Self::behind_sudo() {
             Some(person) if is_closed(&person.home) => {
@@ -294,7 +294,7 @@ impl UnixAccount {
         }
     }
 
-    /// Returns the home of whoever typed `sudo`, if root may not write there.
+    /// Returns the home of the user behind `sudo`, if root may not write there.
     pub(crate) fn closed_home() -> Option<PathBuf> {
         Self::behind_sudo().map(|person| person.home).filter(|home| is_closed(home))
     }
@@ -316,7 +316,7 @@ impl UnixAccount {
         Self { name, uid: number, gid, home: home.unwrap_or_else(|| PathBuf::from("/")) }
     }
 
-    /// Where this person keeps what `grayfin` needs.
+    /// This user's configuration directory for `grayfin`.
     pub(crate) fn folder(&self) -> PathBuf {
         let own = self.uid == rustix::process::geteuid().as_raw();
         let named = env::var_os("XDG_CONFIG_HOME").filter(|_| own).map(PathBuf::from);
@@ -324,7 +324,7 @@ impl UnixAccount {
         named.unwrap_or_else(|| self.home.join(".config")).join("grayfin")
     }
 
-    /// Gives a file or folder to this account; only root can give anything away.
+    /// Makes this account the owner of a file or directory; only root can change owners.
     pub(crate) fn own(&self, path: &Path) -> io::Result<()> {
         if !rustix::process::geteuid().is_root() {
             return Ok(());
@@ -333,7 +333,8 @@ impl UnixAccount {
     }
 }
 
-/// Tells whether a folder refuses this process. An NFS server takes root for nobody (`root_squash`).
+/// Returns whether this process is denied write access to a directory. An NFS server maps root to nobody
+/// (`root_squash`).
 pub(super) fn is_closed(folder: &Path) -> bool {
     access(folder, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) == Err(Errno::ACCESS)
 }

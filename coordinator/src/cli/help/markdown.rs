@@ -1,8 +1,7 @@
-//! A page of the manual on a terminal. Its form is the Markdown of `docs`, and no more of it than is used there.
+//! Renders a page of the manual on a terminal. Supports only the subset of Markdown that `docs` uses.
 
 use crate::cli::text::{TableRow, Text, Tone};
 
-/// Draws a page.
 pub(super) fn page(markdown: &str, width: usize) -> Text {
     let mut page = MarkdownRenderer { out: Text::default(), width, block: MarkdownBlock::None };
     let mut fenced = false;
@@ -65,7 +64,7 @@ impl MarkdownRenderer {
     }
 
     fn row(&mut self, line: &str) {
-        // The line between head and body.
+        // The separator between a table's header and body.
         if line.chars().all(|letter| "-|: ".contains(letter)) {
             return;
         }
@@ -81,7 +80,7 @@ impl MarkdownRenderer {
         }
     }
 
-    /// Draws what the lines before were.
+    /// Renders the pending block.
     fn end(&mut self) {
         match std::mem::replace(&mut self.block, MarkdownBlock::None) {
             MarkdownBlock::None | MarkdownBlock::Code => {}
@@ -100,7 +99,7 @@ impl MarkdownRenderer {
     }
 }
 
-/// Splits the mark of a list's item from its text.
+/// Splits a list item's marker from its text.
 fn item(text: &str) -> Option<(&str, &str)> {
     let end = text.find(' ')? + 1;
     let (mark, rest) = text.split_at_checked(end)?;
@@ -109,7 +108,7 @@ fn item(text: &str) -> Option<(&str, &str)> {
     (mark == "- " || counts).then_some((mark, rest))
 }
 
-/// Removes marks that only a browser shows. A link to another page becomes the command that prints it.
+/// Removes markup that only a browser renders. A link to another page becomes the command that prints it.
 fn plain(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text.trim();
@@ -136,7 +135,7 @@ fn plain(text: &str) -> String {
         rest = after;
     }
     out.push_str(rest);
-    // Stars are meant only in code.
+    // Asterisks are literal only in code.
     let parts = out.split('`').enumerate();
     let parts: Vec<String> = parts
         .map(|(at, part)| if at % 2 == 0 { part.replace('*', "") } else { part.to_owned() })

@@ -1,4 +1,4 @@
-//! Commands for the state of one coordinator: backup, restore, and going on without a majority.
+//! Commands for the state of one coordinator: backup, restore, and recovery without a quorum.
 
 use std::{
     fs, io,
@@ -127,7 +127,7 @@ pub(crate) fn force_recover(
     print_result(GroupAction::ForceRecover, &config, &raised, output)
 }
 
-/// A state that cannot be opened is left to the act itself, which says why.
+/// If the state cannot be opened, the recovery itself reports why.
 fn warn_if_diverged(config: &Config, output: Output) {
     if OfflineStore::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
         output.note(&format!(
@@ -137,7 +137,7 @@ fn warn_if_diverged(config: &Config, output: Output) {
     }
 }
 
-/// The operator's files: host agents verify who did this.
+/// Loads the operator's TLS files: host agents verify who did this.
 fn operator(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
     let files = client::certificates(common)?;
     match files.own_identity() {
@@ -199,16 +199,15 @@ fn recovery_act(
     Ok((recovery_act, by))
 }
 
-/// Makes an incarnation that no other act has made: one backup may be put back again and again, also on
-/// several machines at once, and host agents tell those groups apart by nothing else. It fits into the
-/// 53 bits that every reader of JSON keeps.
+/// Generates a unique incarnation: one backup may be restored repeatedly, even on several machines concurrently, and
+/// host agents have nothing else to tell those groups apart. It fits into the 53 bits that every JSON parser preserves.
 pub(super) fn next_incarnation(from: Incarnation, at_ms: u64) -> Incarnation {
     let chance = uuid::Uuid::new_v4().as_u64_pair().1 % 1_000;
     let now = at_ms.saturating_mul(1_000);
     Incarnation(from.0.max(now).saturating_add(1 + chance))
 }
 
-/// Gives what root has written to the account that the coordinator runs as: the owner of its key.
+/// Transfers ownership of what root has written to the account that the coordinator runs as: the owner of its key.
 pub(super) fn hand_over(state_dir: &Path, key: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
@@ -221,7 +220,7 @@ pub(super) fn hand_over(state_dir: &Path, key: &Path) -> io::Result<()> {
     for entry in fs::read_dir(state_dir)? {
         let entry = entry?;
         let seen = entry.metadata()?;
-        // A file with a second name may be somebody else's.
+        // A file with a second hard link may be somebody else's.
         if seen.is_file() && seen.uid() == 0 && seen.nlink() == 1 {
             give(&entry.path())?;
         }

@@ -1,10 +1,10 @@
-//! Values of the command line.
+//! Parsers for command-line values.
 
 use std::str::FromStr;
 
 use grayfin_types::{ClusterId, HostId};
 
-/// Reads a version as people write it: the vendor's package names begin it with a V.
+/// Parses a version, with or without the leading V of the vendor's package names.
 pub(crate) fn version(text: &str) -> Result<String, String> {
     let text = text.trim();
     let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
@@ -34,7 +34,7 @@ impl FromStr for Override {
 /// The value of `--canary`: which table the canary writes to, if any.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CanaryChoice {
-    /// A database of its own.
+    /// A dedicated database.
     New,
     /// Nothing is written.
     Off,

@@ -27,13 +27,13 @@ pub(crate) struct AssessArgs {
     pub(crate) to: String,
 }
 
-/// Assesses the path to a version.
+/// Assesses the upgrade path to a version.
 pub(crate) async fn run(
     client: &Client,
     asked: &AssessArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    // A version that is none is refused before anybody looks.
+    // Reject an invalid version before the cluster is inspected.
     asked
         .to
         .parse::<DdbVersion>()
@@ -68,13 +68,13 @@ fn assessment_verdict(assessment: &Assessment) -> Exit {
     }
 }
 
-/// How many places, and how many different things there, are shown for one risk; `--json` has all.
+/// The maximum number of locations, and of distinct values, shown for one risk; `--json` has all.
 const SHOWN: usize = 5;
 
 /// The column in which the text begins.
 const INDENT: usize = 10;
 
-/// Writes an assessment in full.
+/// Draws an assessment in full.
 pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
     let mut out = Text::default();
     out.paragraph(Tone::Plain, "", &format!("{}: {}", assessment.cluster, path(assessment)), width);
@@ -89,7 +89,7 @@ pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
     out
 }
 
-/// Writes what matters of it below a plan or preflight.
+/// Draws the summary of an assessment, shown below a plan or preflight.
 pub(super) fn short(assessment: &Assessment, width: usize) -> Text {
     let mut out = Text::default();
     let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
@@ -115,7 +115,7 @@ fn path(assessment: &Assessment) -> String {
     format!("{from} to {}", assessment.to)
 }
 
-/// Sums it up. That there is no known problem is said only if all facts were known.
+/// Summarizes an assessment. Reports "no known problem" only if all facts were known.
 fn conclusion(assessment: &Assessment) -> String {
     let count = |severity| assessment.risks.iter().filter(|risk| risk.severity == severity).count();
     let (blocks, unknown, risks) =
@@ -147,7 +147,7 @@ fn one(out: &mut Text, risk: &Risk, width: usize) {
     }
 }
 
-/// Says what was seen, once for all places where it is the same.
+/// Formats the evidence, grouping locations with the same value.
 fn here(evidence: &[known_problems::Evidence]) -> Vec<String> {
     let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
     for seen in evidence {

@@ -1,7 +1,7 @@
-//! `grayfin setup`: a coordinator on this machine, and the caller's own access to it.
+//! `grayfin setup`: sets up a coordinator on this machine, and the caller's credentials for it.
 //!
-//! What is there is kept: run again it changes nothing and says how things stand. `coordinator.toml` is written
-//! last, so that a run that was cut off is simply run again.
+//! It is idempotent: a second run changes nothing and reports the status. `coordinator.toml` is written last, so an
+//! interrupted run can simply be repeated.
 
 mod paths;
 
@@ -42,10 +42,10 @@ use crate::{
 
 pub(crate) use paths::relied;
 
-/// A coordinator that was just started answers within a second or two.
+/// A freshly started coordinator responds within a second or two.
 const STARTS_WITHIN: Duration = Duration::from_secs(20);
 
-/// The first token is good for an hour.
+/// The first join token is valid for an hour.
 const VALID_MS: u64 = 60 * 60 * 1_000;
 
 #[derive(Debug, Args)]
@@ -102,8 +102,8 @@ fn not_served(error: &service::Error) -> Error {
     Error::from_chain(Exit::Refused, error).hint("fix that, then run `grayfin setup` again")
 }
 
-/// Asks first where the host agent of this server follows other coordinators. Whoever types `setup` on each server
-/// would get as many groups, and none of them would know the others' hosts.
+/// Asks for confirmation if this server's host agent uses other coordinators. Running `setup` on every server would
+/// create as many groups, none of which knows the others' hosts.
 fn ensure_meant(agent: &Path) -> Result<(), Error> {
     let Some(others) = followed(agent).filter(|_| command_line::is_somebody_there()) else {
         return Ok(());
@@ -133,12 +133,12 @@ fn own_agent(file: &Path) -> Option<LocalAgentConfig> {
     toml::from_str(&read_text(file).ok()?).ok()
 }
 
-/// Returns where the coordinators are that a host agent's configuration names, if there is one.
+/// Returns the coordinator addresses in a host agent's configuration, if there is one.
 fn followed(agent: &Path) -> Option<String> {
     Some(own_agent(agent)?.coordinators.join(", ")).filter(|all| !all.is_empty())
 }
 
-/// A CA, and a coordinator that is alone.
+/// Creates a CA and a single-coordinator group.
 fn begin(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<SetupResult, Error> {
     let address = paths::choose(asked.address.as_deref(), place.access.is_some(), output)?;
     let account = place.account()?;
@@ -151,7 +151,7 @@ fn begin(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<SetupR
     Ok(SetupResult { access, address, id: 1 })
 }
 
-/// Makes a key and its certificate; returns the certificate first. The CA must be here.
+/// Issues a certificate for a new key, and returns `(certificate, key)`. The CA must be on this machine.
 fn issue(place: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     let asking = certificates::ask().map_err(failed)?;
@@ -159,7 +159,7 @@ fn issue(place: &SetupPaths, identity: &Identity) -> Result<(String, String), Er
     Ok((certificates::grant(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
 }
 
-/// Certificates from the coordinators that are there, and one more of them.
+/// Obtains certificates from an existing group, and configures this machine as a new member.
 fn join(
     place: &SetupPaths,
     asked: &SetupArgs,
@@ -187,7 +187,7 @@ fn join(
         let code = Code::from_text(&answer.code).unwrap_or(Code::JoinRefused);
         Err(Error::refused(code, answer.why))
     };
-    // Before anybody is asked anything.
+    // Dry run, before the user is prompted for anything more.
     send(true, CoordinatorJoins::default())?;
     let address = paths::choose(asked.address.as_deref(), place.access.is_some(), output)?;
     let account = place.account()?;
@@ -215,13 +215,13 @@ fn join(
     Ok(SetupResult { access, address, id: answer.id })
 }
 
-/// Reads where the others are.
+/// Parses the address given with `--join`.
 fn others(typed: &str) -> Result<String, Error> {
     ensure_no_token(typed)?;
     client::read_address(typed).map_err(|e| Error::usage(e.to_string()))
 }
 
-/// Somebody may have typed the token itself into the command line. Then it is no secret any more.
+/// Rejects a join token on the command line, where it is no longer secret.
 fn ensure_no_token(typed: &str) -> Result<(), Error> {
     let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
     Err(Error::usage("there is a token in the command line")
@@ -232,7 +232,7 @@ fn ensure_no_token(typed: &str) -> Result<(), Error> {
         )))
 }
 
-/// Writes certificate and key, and makes the folders that the coordinator writes into.
+/// Writes certificate and key, and creates the coordinator's data directories.
 fn lay_out(
     place: &SetupPaths,
     owner: Option<&UnixAccount>,
@@ -252,7 +252,7 @@ fn read(file: &Path) -> Result<String, Error> {
     })
 }
 
-/// Gives whoever typed the command the certificate of an operator. The CA must be here.
+/// Issues an operator certificate to the invoking user. The CA must be on this machine.
 fn give_access(
     place: &SetupPaths,
     coordinators: &[String],
@@ -264,7 +264,7 @@ fn give_access(
     keep(place, &person, coordinators, (&ca, &certificate, &key), output)
 }
 
-/// Writes somebody's access. One to other coordinators is kept beside it.
+/// Stores a user's credentials. Existing ones for other coordinators are moved aside.
 fn keep(
     place: &SetupPaths,
     person: &UnixAccount,
@@ -286,18 +286,18 @@ fn keep(
     ClientConfig::keep(person, &folder, coordinators, given).map_err(failed)
 }
 
-/// What somebody types to have `grayfin` use the access in a folder.
+/// The shell command that makes `grayfin` use the credentials in a directory.
 fn uses(folder: &Path) -> String {
     format!("export GRAYFIN_ACCESS={}", typed(&folder.display().to_string()))
 }
 
-/// An account's name as certificates may have it.
+/// An account's name, sanitized for use in a certificate.
 fn operator_name(person: &UnixAccount) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-@".contains(c) { c } else { '-' };
     person.name.chars().map(plain).take(MAX_ID_BYTES).collect()
 }
 
-/// Waits for the coordinator, and says what comes next.
+/// Waits for the coordinator, and prints the next steps.
 fn finish(
     place: &SetupPaths,
     asked: &SetupArgs,
@@ -361,7 +361,7 @@ fn next(asked: &SetupArgs, made: &SetupResult) -> String {
     "`grayfin token create` prints what to type on each server with DolphinDB.".to_owned()
 }
 
-/// Waits until the new coordinator answers where others will call it.
+/// Waits until the new coordinator responds at its advertised address.
 async fn answers(client: &Client, address: &str, log: &str) -> Result<(), Error> {
     let end = tokio::time::Instant::now() + STARTS_WITHIN;
     let why = loop {
@@ -383,7 +383,7 @@ async fn answers(client: &Client, address: &str, log: &str) -> Result<(), Error>
         .hint(format!("{log} says why")))
 }
 
-/// Has the group take the newcomer in, and says so.
+/// Adds the new coordinator to the group, and prints the result.
 async fn take_in(
     client: &Client,
     place: &SetupPaths,
@@ -413,8 +413,8 @@ async fn take_in(
     Ok(Exit::Done)
 }
 
-/// Reports. It makes only what may be missing: the caller's own access, and the service, if an earlier run was cut off
-/// before that.
+/// Reports on an existing setup. Creates only what may be missing: the caller's credentials, and the service if an
+/// earlier run was interrupted before installing it.
 fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
     let config = Config::read(&place.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     let person = UnixAccount::who_asks();
@@ -437,7 +437,7 @@ fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit,
     };
     let waits = waits(&config, greeting.as_ref());
     if let Some(access) = access.clone().filter(|_| waits.is_some() && asked.join.is_some()) {
-        // The first run was cut off, or the others did not reach this machine then.
+        // The first run was interrupted, or the other coordinators could not reach this machine then.
         let client = Client::with(access.clone(), output)?;
         let made = SetupResult { access, address: config.advertise.clone(), id: config.id };
         return runtime()?.block_on(take_in(&client, place, &made, output));
@@ -488,7 +488,7 @@ fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit,
     Ok(Exit::Done)
 }
 
-/// Makes the service, unless it is there. Tells whether it was made.
+/// Installs the service unless it exists. Returns whether it was installed.
 fn make_service(place: &SetupPaths) -> Result<bool, Error> {
     let missing = place.service.filter(|service| service.file().is_none());
     let Some(service) = missing else { return Ok(false) };
@@ -496,7 +496,7 @@ fn make_service(place: &SetupPaths) -> Result<bool, Error> {
     Ok(service.file().is_some())
 }
 
-/// Says what brings a new coordinator into its group, if it answers and the others have not taken it in yet.
+/// The hint on how to add a new coordinator to its group, if it responds but is not yet a member.
 fn waits(config: &Config, greeting: Option<&Result<Greeting, String>>) -> Option<String> {
     let greeting = greeting?.as_ref().ok()?;
     (config.join && greeting.group.is_empty()).then(|| {
@@ -507,7 +507,7 @@ fn waits(config: &Config, greeting: Option<&Result<Greeting, String>>) -> Option
     })
 }
 
-/// Says what was asked for, and is not done where there is a coordinator already.
+/// Describes a requested option that was not applied because a coordinator already exists.
 fn not_done(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
     if let Some(others) = asked.join.as_ref().filter(|_| !config.join) {
         return Some(format!(
@@ -538,8 +538,8 @@ fn greet(
     Ok(runtime()?.block_on(client.handshake(&config.advertise)))
 }
 
-/// Puts the coordinator's address into an access that knows others only, if none of them answers: somebody has corrected
-/// `advertise`.
+/// Adds the coordinator's address to credentials that lack it, if none of their addresses responds: `advertise` was
+/// changed.
 fn follow(
     place: &SetupPaths,
     access: ClientConfig,
@@ -578,14 +578,14 @@ fn good_until(life: Option<Validity>) -> String {
 /// Whether setup kept or created the caller's client certificate.
 enum CallerCredentials {
     Kept(ClientConfig),
-    /// It was made now.
+    /// Newly issued.
     Made(ClientConfig),
-    /// There is none, and this says why and what helps.
+    /// No credentials; the text gives the reason and the remedy.
     None(String),
 }
 
-/// Finds the caller's access, and makes one if it was lost. An access to other coordinators gives way only if it is of
-/// no use: it is damaged, or none of them answers.
+/// Finds the caller's credentials, and reissues them if they were lost. Credentials for other coordinators are replaced
+/// only if unusable: they are damaged, or none of those coordinators responds.
 fn own_access(
     place: &SetupPaths,
     config: &Config,
@@ -608,7 +608,7 @@ fn own_access(
         Some(ours) if is_ours(&ours) && (!made_here || lasts(&ours) && !is_revoked(&ours)) => {
             return Ok(CallerCredentials::Kept(ours));
         }
-        // A new certificate changes nothing about where the coordinators are.
+        // A renewed certificate keeps the known coordinator addresses.
         Some(ours) if is_ours(&ours) => ours.addresses,
         Some(others) if made_here && somebody_answers(&others, output).unwrap_or(false) => {
             return Ok(CallerCredentials::None(in_use(&others, &folder)));
@@ -626,7 +626,7 @@ fn own_access(
     give_access(place, &coordinators, output).map(CallerCredentials::Made)
 }
 
-/// Says how somebody changes over who works with other coordinators.
+/// Explains how a user of other coordinators switches to this one.
 fn in_use(others: &ClientConfig, folder: &Path) -> String {
     let word = |folder: &Path| typed(&folder.display().to_string());
     let beside = ClientConfig::free_beside(folder);

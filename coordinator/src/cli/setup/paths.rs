@@ -26,10 +26,10 @@ use crate::{
     raft::{FILE_NAME, recover},
 };
 
-/// Nothing of ours is named so on a host: the vendor's stop script ends every process that is.
+/// No path of ours may contain this: the vendor's stop script kills every process that matches.
 const FORBIDDEN: &str = "dolphindb";
 
-/// Folders that the service does not see (`ProtectHome=`).
+/// Directories hidden from the service (`ProtectHome=`).
 const HIDDEN: [&str; 3] = ["/home", "/root", "/run/user"];
 
 /// The paths of a coordinator's configuration, CA and data.
@@ -42,14 +42,14 @@ pub(super) struct SetupPaths {
     pub(super) own: PathBuf,
     /// State and packages.
     pub(super) data: PathBuf,
-    /// It is to run as a service.
+    /// Set if the coordinator is to run as a service.
     pub(super) service: Option<Service>,
-    /// The caller's access, where it is kept apart from the one of everyday.
+    /// The caller's credentials directory, if separate from the default one.
     pub(super) access: Option<PathBuf>,
 }
 
 impl SetupPaths {
-    /// The machine's own folders, or everything in one folder and no service.
+    /// Uses the system directories or, given `dir`, that one directory and no service.
     pub(super) fn of(dir: Option<&Path>) -> Result<Self, Error> {
         if let Some(dir) = dir {
             let dir = std::path::absolute(dir).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
@@ -77,7 +77,7 @@ impl SetupPaths {
         }
     }
 
-    /// Where a person's access to this coordinator is kept.
+    /// The directory of a user's credentials for this coordinator.
     pub(super) fn access_of(&self, person: &UnixAccount) -> PathBuf {
         self.access.clone().unwrap_or_else(|| person.folder())
     }
@@ -90,8 +90,8 @@ impl SetupPaths {
         self.own.join("coordinator.key")
     }
 
-    /// The account that the service runs as; made if there is none. None where the coordinator is started by
-    /// hand, as whoever sets it up.
+    /// The account that the service runs as, created if missing. `None` if the coordinator is started manually, as the
+    /// user who sets it up.
     pub(super) fn account(&self) -> Result<Option<UnixAccount>, Error> {
         let Some(service) = self.service else { return Ok(None) };
         let unit = service.file().and_then(|file| fs::read_to_string(file).ok());
@@ -129,7 +129,7 @@ impl SetupPaths {
         })
     }
 
-    /// Makes a folder that only its owner may enter.
+    /// Creates a directory that only its owner may enter.
     pub(super) fn folder(&self, path: &Path, owner: Option<&UnixAccount>) -> Result<(), Error> {
         let make = || {
             make_above(path)?;
@@ -142,7 +142,7 @@ impl SetupPaths {
         make().map_err(|e| at(path, &e))
     }
 
-    /// Writes a file for the coordinator alone.
+    /// Writes a file that only the coordinator may read.
     pub(super) fn file(
         &self,
         path: &Path,
@@ -154,7 +154,7 @@ impl SetupPaths {
         made.map_err(|e| at(path, &e))
     }
 
-    /// Makes the CA, unless it is there.
+    /// Creates the CA unless it exists.
     pub(super) fn ensure_ca(&self, owner: Option<&UnixAccount>) -> Result<(), Error> {
         self.folder(&self.ca, owner)?;
         let files = ["ca.pem", "ca.key"].map(|name| self.ca.join(name));
@@ -167,7 +167,7 @@ impl SetupPaths {
         Ok(())
     }
 
-    /// Writes the configuration, last of all: where it is, the rest is, too.
+    /// Writes the configuration. This is the last step, so its presence implies that everything else exists.
     pub(super) fn configure(&self, id: u64, join: bool, advertise: &str) -> Result<(), Error> {
         let text = |path: &Path| toml::Value::from(path.display().to_string()).to_string();
         let said = [
@@ -194,14 +194,13 @@ impl SetupPaths {
         written.map_err(|e| at(&self.config, &e))
     }
 
-    /// How to start it where there is no service manager.
+    /// The command that starts the coordinator without a service manager.
     pub(super) fn by_hand(&self) -> String {
         format!("grayfin serve --config {}", typed(&self.config.display().to_string()))
     }
 }
 
-/// Makes the folders that are missing above one of ours. The coordinator's account has to pass through them, whatever
-/// `umask` says.
+/// Creates missing parent directories. The coordinator's account must be able to traverse them, regardless of `umask`.
 fn make_above(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|it| !it.exists()).collect();
     for folder in missing.into_iter().rev() {
@@ -215,7 +214,7 @@ fn at(path: &Path, error: &io::Error) -> Error {
     Error::usage(format!("write `{}`", path.display())).cause(error.to_string())
 }
 
-/// Where a coordinator listens that others reach at an address: everywhere, unless only this machine can use it.
+/// The listen address for an advertised one: all interfaces, unless it is a loopback address.
 fn listen(advertise: &str) -> String {
     let port = advertise.rsplit_once(':').map_or("", |(_, port)| port);
     if client::host_of(advertise).eq_ignore_ascii_case("localhost") {
@@ -228,7 +227,7 @@ fn listen(advertise: &str) -> String {
     }
 }
 
-/// Returns this program, if a service can start it from where it is.
+/// Returns the path of this executable, if a service can start it from there.
 pub(super) fn program(place: &SetupPaths) -> Result<PathBuf, Error> {
     let program = env::current_exe().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let shown = program.display().to_string();
@@ -248,16 +247,17 @@ pub(super) fn program(place: &SetupPaths) -> Result<PathBuf, Error> {
     Ok(program)
 }
 
-/// What the kernel knows of this machine's own addresses.
+/// The kernel's table of this machine's addresses.
 const TRIE: &str = "/proc/net/fib_trie";
 
-/// Which networks it reaches through which interface.
+/// The kernel's routing table.
 const ROUTES: &str = "/proc/net/route";
 
 /// This machine's name.
 const NAME: &str = "/proc/sys/kernel/hostname";
 
-/// Finds out the address: the one given, or the one that somebody chooses. Whoever only `tries` needs no other server.
+/// Determines the address to advertise: the given one, or one chosen at a prompt. A trial setup (`tries`) need not be
+/// reachable from other servers.
 pub(super) fn choose(given: Option<&str>, tries: bool, output: Output) -> Result<String, Error> {
     let take = |text: &str| {
         if !tries {
@@ -302,7 +302,7 @@ fn question(offers: &[String]) -> String {
     format!("Which address of this machine do the other servers use?{choice}")
 }
 
-/// Refuses a name that means another machine on each server.
+/// Rejects `localhost` names, which resolve to a different machine on each server.
 fn ensure_for_others(address: &str) -> Result<(), Error> {
     let host = client::host_of(address).trim_end_matches('.').to_ascii_lowercase();
     let own = |name: &str| host == name || host.starts_with(&format!("{name}."));
@@ -315,7 +315,7 @@ fn ensure_for_others(address: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Says which option is missing where nobody can be asked.
+/// The error that names the missing option in a non-interactive run.
 fn unknown(offers: &[String]) -> Error {
     let mut hint = "add `--address HOST:PORT`".to_owned();
     if !offers.is_empty() {
@@ -324,7 +324,7 @@ fn unknown(offers: &[String]) -> Error {
     Error::usage("the address of this machine is not known").hint(hint)
 }
 
-/// Refuses an address that nobody could use.
+/// Rejects an address that is malformed, unresolvable or unspecified.
 fn checked(text: &str) -> Result<String, Error> {
     let address = client::read_address(text).map_err(|e| Error::usage(e.to_string()))?;
     let found = address.to_socket_addrs().map_err(|e| {
@@ -338,13 +338,13 @@ fn checked(text: &str) -> Result<String, Error> {
     Ok(address)
 }
 
-/// Says what to type if firewalld keeps others away from an address. This machine reaches itself all the same, so that
-/// only the next server would find out.
+/// Returns the commands that open the port if firewalld blocks it. Local connections work regardless, so only the next
+/// server would notice.
 pub(super) fn firewall(address: &str) -> Option<String> {
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
     let query = format!("--query-port={port}/tcp");
     let asked = Command::new("firewall-cmd").arg(query).stdin(Stdio::null()).output();
-    // Where it does not run it says nothing of the port.
+    // If firewalld is not running, it prints nothing about the port.
     let shut = asked.is_ok_and(|done| done.stdout.trim_ascii() == b"no");
     shut.then(|| {
         format!(
@@ -354,13 +354,13 @@ pub(super) fn firewall(address: &str) -> Option<String> {
     })
 }
 
-/// Addresses that others may know, the likeliest first. The name comes last: with `nss-myhostname`, as on CentOS, each
-/// machine knows its own, also if nobody else does.
+/// Addresses that other servers may know, the likeliest first. The hostname comes last: with `nss-myhostname`, as on
+/// CentOS, a machine resolves its own name even if no other does.
 fn offers() -> Vec<String> {
     let read = |file: &str| fs::read_to_string(Path::new(file)).unwrap_or_default();
     let name = read(NAME).trim().to_owned();
     let own = likeliest_first(own_addresses(&read(TRIE)), &read(ROUTES));
-    // Many distributions have the name stand for the machine itself only.
+    // Many distributions map the hostname to a loopback address.
     let port = client::PORT;
     let known = (name.as_str(), port).to_socket_addrs().into_iter().flatten();
     let named = !name.is_empty() && known.into_iter().any(|it| own.contains(&it.ip()));
@@ -369,13 +369,13 @@ fn offers() -> Vec<String> {
     numbers.chain(named.then_some(name)).collect()
 }
 
-/// Puts addresses first that belong to the interface of the default route. Bridges of containers and virtual machines
-/// have addresses too, which no other server reaches.
+/// Sorts the addresses of the default route's interface first. Bridges of containers and virtual machines have
+/// addresses too, which no other server reaches.
 fn likeliest_first(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
     let rows = routes.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [interface, network, _, _, _, _, _, mask, ..] = fields.as_slice() else { return None };
-        // The bytes stand in the file as they are in the kernel's memory.
+        // The file has the values in native byte order.
         let number = |text: &str| u32::from_str_radix(text, 16).ok();
         Some((*interface, number(network)?, number(mask)?))
     });
@@ -392,7 +392,7 @@ fn likeliest_first(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
     own
 }
 
-/// Reads this machine's addresses: each is followed by `/32 host LOCAL`.
+/// Parses this machine's addresses: each is followed by `/32 host LOCAL`.
 fn own_addresses(trie: &str) -> Vec<IpAddr> {
     let mut found: Vec<IpAddr> = Vec::new();
     let mut last: Option<Ipv4Addr> = None;
@@ -409,10 +409,10 @@ fn own_addresses(trie: &str) -> Vec<IpAddr> {
     found
 }
 
-/// So many hosts are named.
+/// The maximum number of hosts listed by name.
 const NAMES_MAX: usize = 8;
 
-/// Prints one word, `alone` or `group`, and below it who needs this coordinator, if anybody does.
+/// Prints one word, `alone` or `group`, followed by whatever depends on this coordinator.
 pub(crate) fn relied(config: &Path, output: Output) -> Result<Exit, Error> {
     let config = Config::read(config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     if !config.state_dir.join(FILE_NAME).exists() {
@@ -426,7 +426,7 @@ pub(crate) fn relied(config: &Path, output: Output) -> Result<Exit, Error> {
     output.result(&format!("{word}\n{}", lines.concat())).map(|()| Exit::Done)
 }
 
-/// Says who needs coordinator `id`. The host agent of its own server does not count: it goes with it.
+/// Describes what depends on coordinator `id`. The host agent on its own server does not count: it is removed with it.
 fn who_relies(state: &State, members: &[u64], id: u64, own: Option<&str>) -> Vec<String> {
     if members.len() > 1 {
         return vec![format!(

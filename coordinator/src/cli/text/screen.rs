@@ -1,4 +1,4 @@
-//! A block of lines that is drawn over again on a terminal.
+//! A block of lines that is redrawn in place on a terminal.
 
 use super::Text;
 
@@ -17,7 +17,7 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// Returns how large the terminal is, or a usual size where it does not say.
+    /// Returns the terminal's size, or 80 by 24 if unknown.
     pub(crate) fn size() -> TerminalSize {
         rustix::termios::tcgetwinsize(std::io::stdout())
             .ok()
@@ -28,13 +28,13 @@ impl Screen {
             })
     }
 
-    /// Returns what to write so that `text` stands where the block before stood. What would wrap is cut, or counting
-    /// lines fails.
+    /// Returns the output that replaces the previous block with `text`. Long lines are truncated, since wrapping would
+    /// break the line count.
     pub(crate) fn frame(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, size.columns.saturating_sub(1), colour)
     }
 
-    /// Returns the same for the text that stays there: nothing is cut.
+    /// Renders the final frame, which stays on screen and is not truncated.
     pub(crate) fn last(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, usize::MAX, colour)
     }
@@ -42,8 +42,8 @@ impl Screen {
     fn draw(&mut self, text: &Text, size: TerminalSize, columns: usize, colour: bool) -> String {
         let mut out = String::new();
         if self.columns > size.columns {
-            // The terminal became narrower, and nobody knows how many lines it has made of the block: all that it
-            // shows moves up and out.
+            // The terminal became narrower and rewrapped the block to an unknown number of lines: scroll everything out
+            // of view.
             let lines = "\n".repeat(size.rows);
             out.push_str(&format!("\x1b[{}B{lines}\x1b[H", size.rows));
         } else if self.lines > 0 {
@@ -59,7 +59,7 @@ impl Screen {
             out.push('\n');
             self.lines += 1;
         }
-        // What the block before had below.
+        // Erase the rest of the previous block.
         out.push_str("\x1b[0J");
         out
     }

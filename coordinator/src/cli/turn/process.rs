@@ -1,4 +1,4 @@
-//! The command of a turn as a process, and the signals that reach it.
+//! The child process of a turn, and signal forwarding to it.
 
 use std::{
     ffi::OsString,
@@ -25,14 +25,15 @@ use tokio::{
     time::timeout,
 };
 
-/// A terminal signals both processes at once, and the command may exit before our own signal is read.
+/// A terminal signals both processes simultaneously, and the command may exit before our own signal is read.
 const SIGNAL_GRACE: Duration = Duration::from_millis(100);
 
-/// The signals that would end this process while the command runs on.
+/// The signals that would terminate this process while the command keeps running.
 pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    /// Leaves signals alone that are ignored, as under `nohup`: the command then inherits that.
+    /// Installs no handler for signals that are ignored, as under `nohup`, so that the command inherits that
+    /// disposition.
     pub(super) fn new() -> io::Result<Self> {
         let ignored = Status::from_file("/proc/self/status").map_or(0, |status| status.sigign);
         let handled = [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP]
@@ -53,7 +54,7 @@ impl Signals {
     }
 }
 
-/// A command that runs.
+/// A running command.
 pub(super) struct Process {
     child: Child,
     /// The controlling terminal. With one, the command shares our process group: so it can prompt for a password, and
@@ -71,7 +72,8 @@ impl Process {
         Ok(Self { child: command.args(arguments).spawn()?, terminal })
     }
 
-    /// Waits for the exit and passes signals on. Returns how it ended, and the exit code that a shell would give.
+    /// Waits for the exit, forwarding signals. Returns how the command ended, and the exit code that a shell would
+    /// give.
     pub(super) async fn wait(mut self, signals: &mut Signals) -> io::Result<(ToolExit, u8)> {
         let mut signalled = false;
         let status = loop {

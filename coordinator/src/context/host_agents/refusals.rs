@@ -1,5 +1,5 @@
-//! Host agents that run and are not let in, or that do not follow these coordinators: `grayfin hosts` says
-//! so. Otherwise only their own logs would.
+//! Running host agents that are refused, or that refuse these coordinators. `grayfin hosts` shows them; otherwise only
+//! their own logs would.
 
 use std::{
     collections::BTreeMap,
@@ -19,14 +19,14 @@ use tonic::Status;
 
 use crate::{config::Config, raft::running_ms};
 
-/// A host agent that is refused tries again at least every half minute.
+/// A refused host agent retries at least every half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);
 
-/// Whoever does not take our certificate is not known by name. One who tries so often is no person.
+/// A client that rejects our certificate is anonymous. This many attempts rule out a human.
 const TRIES_MIN: u32 = 3;
 
-/// A host agent that was started again comes before its last session has ended, which takes some seconds. One that
-/// comes for longer is a second one.
+/// A restarted host agent connects before its previous session has ended, which takes a few seconds. One that keeps
+/// connecting for longer is a duplicate.
 pub(super) const DOUBLE_MIN: Duration = Duration::from_secs(15);
 
 /// The last refusal that was logged for a host agent, and when.
@@ -37,7 +37,7 @@ struct LoggedRefusal {
     at: Instant,
 }
 
-/// A host agent that comes under the name of one that is connected.
+/// A host agent that connects under the name of an already connected one.
 #[derive(Debug)]
 pub(super) struct DuplicateAgent {
     why: String,
@@ -45,7 +45,7 @@ pub(super) struct DuplicateAgent {
     at: Instant,
 }
 
-/// Who is refused, as far as this coordinator knows.
+/// The refused host agents known to this coordinator.
 #[derive(Debug, Default)]
 pub struct Refusals {
     said: Mutex<BTreeMap<HostId, LoggedRefusal>>,
@@ -54,26 +54,26 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// Takes the place where connections come in: it knows whom TLS turns away.
+    /// Attaches the TLS server, which knows the clients that it rejected.
     pub(crate) fn watch(&self, door: server::TlsServer) {
         // There is one for each coordinator.
         self.door.set(door).ok();
     }
 
-    /// Notes why a host's agent has no session.
+    /// Records why a host's agent has no session.
     pub(crate) fn note(&self, host: &HostId, code: Code, why: impl Into<String>) {
         let mut said = self.said.lock();
         said.retain(|_, it| it.at.elapsed() < REMEMBERED);
         said.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
     }
 
-    /// Notes why a session did not begin, if the host's agent was refused.
+    /// Records why a session did not start, if the host's agent was refused.
     pub(crate) fn note_status(&self, host: &HostId, status: &Status) {
         let refused = [
             tonic::Code::PermissionDenied,
             tonic::Code::Unauthenticated,
             tonic::Code::InvalidArgument,
-            // This coordinator serves as many as it can.
+            // This coordinator is at capacity.
             tonic::Code::ResourceExhausted,
         ];
         if !refused.contains(&status.code()) {
@@ -86,7 +86,7 @@ impl Refusals {
         self.note(host, code, format!("its agent runs and is refused: {why}"));
     }
 
-    /// Notes that a host's agent does not follow these coordinators.
+    /// Records that a host's agent refuses these coordinators.
     pub(crate) fn note_theirs(&self, host: &HostId, refusal: &v1::Refusal, config: &Config) {
         let code = Code::from_text(&refusal.code).unwrap_or(Code::CoordinatorRefused);
         let (why, remedy) = (grayfin_types::text::cut(&refusal.why), remedy(host, config));
@@ -96,7 +96,7 @@ impl Refusals {
         self.note(host, code, why);
     }
 
-    /// Notes that another host agent than the one that is connected comes under a host's name.
+    /// Records that a second host agent connects under the name of a connected host.
     pub(crate) fn note_double(&self, host: &HostId, why: impl Into<String>) {
         let (now, why) = (Instant::now(), why.into());
         let mut doubles = self.doubles.lock();
@@ -105,14 +105,14 @@ impl Refusals {
         doubles.insert(host.clone(), DuplicateAgent { why, since, at: now });
     }
 
-    /// Says why a host's agent has no session.
+    /// Returns why a host's agent has no session.
     pub(crate) fn of(&self, host: &HostId) -> Option<(Code, String)> {
         let said = self.said.lock();
         let lately = said.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
         lately.map(|it| (it.code, it.why.clone()))
     }
 
-    /// Adds what is known to the list of hosts. Hosts that were never let in are added, too.
+    /// Adds the known refusals to the host list, including hosts that were never admitted.
     pub(crate) fn add_to(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
         let mut found: Vec<(HostId, Code, String)> = Vec::new();
         {
@@ -124,7 +124,7 @@ impl Refusals {
         found.extend(turned.iter().filter_map(|it| by_tls(it, state, config)));
         for (host, code, detail) in found {
             let known = lines.iter_mut().find(|line| line.host == host);
-            // It was let in since.
+            // It has connected since.
             if known.as_ref().is_some_and(|line| line.connected) {
                 continue;
             }
@@ -139,7 +139,7 @@ impl Refusals {
         add_awaited(lines, running_ms());
     }
 
-    /// Adds to hosts whose agents are connected who else comes under their names.
+    /// Flags connected hosts whose name a second host agent also uses.
     pub(super) fn add_doubles(&self, lines: &mut [HostLine]) {
         let doubles = self.doubles.lock();
         for line in lines.iter_mut().filter(|line| line.connected) {
@@ -152,10 +152,10 @@ impl Refusals {
     }
 }
 
-/// A host agent that has lost its coordinator tries again at least so often.
+/// A host agent that has lost its coordinator retries at least this often.
 pub(super) const BACK_WITHIN_MS: u64 = 30_000;
 
-/// Says of hosts that are away that they may only be on their way: this coordinator has just been started.
+/// Notes that disconnected hosts may still be reconnecting, if this coordinator has just started.
 pub(super) fn add_awaited(lines: &mut [HostLine], running_ms: u64) {
     let away = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
     for line in lines.iter_mut().filter(away).filter(|_| running_ms < BACK_WITHIN_MS) {
@@ -165,7 +165,7 @@ pub(super) fn add_awaited(lines: &mut [HostLine], running_ms: u64) {
     }
 }
 
-/// Adds hosts that have joined, and whose agents never called.
+/// Adds hosts that have joined, but whose agents never connected.
 pub(super) fn add_silent(lines: &mut Vec<HostLine>, state: &State) {
     let joined = state.joining.hosts.iter().filter(|(_, joined)| !joined.left);
     for (host, _) in joined.filter(|(host, _)| state.hosts.get(host).is_none()) {
@@ -192,13 +192,13 @@ pub(super) fn stranger(host: HostId, problem: Problem) -> HostLine {
     }
 }
 
-/// Says who was turned away by TLS and why, if it is a host agent.
+/// Describes a client that TLS rejected, if it is a host agent.
 fn by_tls(
     turned: &RejectedClient,
     state: &State,
     config: &Config,
 ) -> Option<(HostId, Code, String)> {
-    // On a socket for both, 10.0.0.1 is ::ffff:10.0.0.1.
+    // On a dual-stack socket, 10.0.0.1 is ::ffff:10.0.0.1.
     let address = turned.address.to_canonical().to_string();
     let host = match &turned.who {
         Some(Identity::HostAgent { host, .. }) => host.clone(),
@@ -210,7 +210,7 @@ fn by_tls(
         }
         None => at(&address, state).or_else(|| HostId::new(address.replace(':', "-")).ok())?,
     };
-    // Anybody can make a certificate with this name.
+    // The name is unverified: anybody can create a certificate with it.
     let (remedy, reason) = (remedy(&host, config), &turned.reason);
     let somebody = if turned.who.is_some() {
         format!("somebody at {address} calls itself {host}, but {reason}")
@@ -227,7 +227,7 @@ pub(super) fn at(address: &str, state: &State) -> Option<HostId> {
     joined.filter(|(_, it)| it.addresses.contains(address)).map(|(host, _)| host.clone()).next()
 }
 
-/// What gives a host a certificate that is taken.
+/// Explains how a host gets a certificate that is accepted.
 fn remedy(host: &HostId, config: &Config) -> String {
     if config.issuer_dir.is_some() {
         return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);

@@ -1,4 +1,4 @@
-//! Merges commands that wait at the same time into one log entry.
+//! Batches concurrently proposed commands into one log entry.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::raft::{self, Batch, NodeInfo, Raft, StoreRefusal, TypeConfig};
 
-/// The most commands in one entry, unless one proposer has more. 256 reports of 1 KiB stay far below what one append
-/// carries.
+/// The maximum number of commands in one entry, unless a single proposal has more. 256 reports of 1 KiB stay far below
+/// what one append carries.
 const BATCH_MAX: usize = 256;
 
-/// Commands that wait before proposers are slowed down.
+/// Queue capacity; beyond it, proposers get backpressure.
 const QUEUE: usize = 1024;
 
-/// The engine itself waits for ever without a majority. The longest failover with the default
-/// timing takes about 3 s.
+/// Timeout of a proposal: openraft itself waits forever without a quorum. The longest failover with the default timing
+/// takes about 3 s.
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) type ProposalResult = Result<Vec<Response>, StoreRefusal>;
@@ -25,7 +25,7 @@ type QueuedProposal = (Vec<StampedCmd>, oneshot::Sender<ProposalResult>);
 /// The number of commands in a proposal, and the channel for their responses.
 type Responder = (usize, oneshot::Sender<ProposalResult>);
 
-/// Handle to the proposing task, which ends with its last handle.
+/// Handle to the proposer task, which exits when its last handle is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<QueuedProposal>,
@@ -49,7 +49,7 @@ impl Proposer {
         Self { queue }
     }
 
-    /// Proposes commands and waits for what applying them answers.
+    /// Proposes commands and waits for the responses from applying them.
     pub(crate) async fn commit(&self, commands: Vec<StampedCmd>) -> ProposalResult {
         let (answer, answered) = oneshot::channel();
         let stopped = || StoreRefusal::Stopped("the proposer has ended".to_owned());
@@ -61,7 +61,7 @@ impl Proposer {
     }
 }
 
-/// Takes commands for one entry. Many wait when host agents come back after a while and report what they did.
+/// Takes the commands for one entry. Many queue up when host agents reconnect after a while and send their reports.
 pub(super) fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
     let mut count = 0;
     let fit = taken.iter().take_while(|(some, _)| {
@@ -71,7 +71,7 @@ pub(super) fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, V
     let fit = fit.count().max(1);
     let (mut commands, mut askers) = (Vec::new(), Vec::new());
     for (some, answer) in taken.drain(..fit) {
-        // Whoever gave up waiting was told that the outcome is unknown: better not to do it any more.
+        // A caller that timed out was told that the outcome is unknown, so its commands are better dropped.
         if !answer.is_closed() {
             askers.push((some.len(), answer));
             commands.extend(some);
@@ -80,7 +80,7 @@ pub(super) fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, V
     (commands, askers)
 }
 
-/// Writes one entry. A test may end the process before and after it.
+/// Writes one entry. Fail points let a test kill the process before and after the write.
 async fn write(raft: &Raft, commands: Vec<StampedCmd>) -> WriteResponse {
     let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
     raft::pass_commit_points(&kinds, "before");
@@ -102,7 +102,7 @@ fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
         Ok(written) => {
             let mut responses = written.data.responses.into_iter();
             for (count, answer) in askers {
-                // Nobody may be waiting any more.
+                // The caller may have stopped waiting.
                 drop(answer.send(Ok(responses.by_ref().take(count).collect())));
             }
         }
@@ -115,7 +115,7 @@ fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
     }
 }
 
-/// Says why the engine did not write an entry.
+/// Converts openraft's write error into a refusal.
 pub(super) fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) -> StoreRefusal {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => elsewhere(forward),
@@ -126,7 +126,7 @@ pub(super) fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) ->
     }
 }
 
-/// Names the coordinator that leads instead, where it is known.
+/// The refusal that names the current leader, if known.
 pub(super) fn elsewhere(forward: ForwardToLeader<u64, NodeInfo>) -> StoreRefusal {
     let address = forward.leader_node.map(|node| node.address);
     StoreRefusal::NotLeader { leader: forward.leader_id.zip(address) }

@@ -1,16 +1,15 @@
-//! How far the log is known to reach, in a small file beside the database.
+//! The log's high-water mark, in a small file next to the database.
 //!
-//! SQLite reads its write-ahead log up to the first frame that does not match its checksum, and
-//! takes what follows for a write that never ended. A bit that flips in the middle of that file
-//! would so take acknowledged entries away without a word. The mark says how far the log reached and
-//! which term was voted in; a log that ends before it, or a vote that is older, is refused.
+//! SQLite reads its write-ahead log up to the first frame with a bad checksum, and treats the rest as an incomplete
+//! write. A bit flip in the middle of that file would therefore silently lose acknowledged entries. The mark records
+//! the end of the log and the term of the vote; a shorter log or an older vote is refused.
 //!
-//! The mark is written after the commit that it is about has returned, so it never says too much. It
-//! is synced each `SYNC_EVERY` entries only, for a sync of its own would double what a commit costs:
-//! after a power loss it may say less than was true, after anything else it is exact.
+//! The mark is written after its commit has returned, so it never overstates. It is fsynced only every `SYNC_EVERY`
+//! entries, because a separate fsync would double the cost of a commit: after a power loss it may lag, otherwise it is
+//! exact.
 //!
-//! A rollback journal (`journal_mode=TRUNCATE`) would need no mark, and syncs five times where the write-ahead log
-//! syncs once: with 4 ms for a sync, the three transactions of a command took 52 ms instead of 4.
+//! A rollback journal (`journal_mode=TRUNCATE`) would need no mark, but fsyncs five times where the write-ahead log
+//! fsyncs once: at 4 ms per fsync, the three transactions of a command took 52 ms instead of 4.
 
 use std::{
     fmt::Debug,
@@ -22,20 +21,20 @@ use std::{
 use crate::raft::{Error, database::FILE_NAME};
 use parking_lot::Mutex;
 
-/// The file's name in the state folder.
+/// The file's name in the state directory.
 pub const MARK_NAME: &str = "coordinator.mark";
 
 /// First bytes of the file.
 const MAGIC: &[u8; 8] = b"GFMARK01";
 
-/// Magic, checksum of the instance's name, term, end of the log, checksum of all that. Far less than
-/// a sector, which a disk writes whole or not at all.
+/// Magic, checksum of the instance id, term, end of the log, checksum of all that. Far less than a sector, which a disk
+/// writes atomically.
 pub(super) const LENGTH: usize = 32;
 
-/// A sync takes about a millisecond on a plain disk, as does a commit: one in 64 is not felt.
+/// An fsync takes about a millisecond on an ordinary disk, as does a commit: one in 64 is negligible.
 const SYNC_EVERY: u64 = 64;
 
-/// A file beside the database that records how far the log is durable.
+/// A file next to the database that records how far the log is durable.
 #[derive(Debug)]
 pub(crate) struct OpenMarker {
     pub(super) path: PathBuf,
@@ -53,7 +52,7 @@ pub(super) struct DurableLogState {
     pub(super) end: u64,
 }
 
-/// Removes the mark of a log that is about to end, if there is one. The coordinator does not run.
+/// Removes the mark, if any, of a log that is about to be discarded. The coordinator must be stopped.
 pub(crate) fn remove_mark(dir: &Path) -> Result<(), Error> {
     let folder = |source| Error::Folder { folder: dir.to_owned(), source };
     match fs::remove_file(dir.join(MARK_NAME)) {
@@ -95,7 +94,7 @@ impl OpenMarker {
         Ok(mark)
     }
 
-    /// Entries up to before `end` are durable.
+    /// Records that the entries before `end` are durable.
     pub(super) fn reaches(&self, end: u64) {
         self.note(|known| known.end = known.end.max(end));
         if end.is_multiple_of(SYNC_EVERY)
@@ -105,12 +104,12 @@ impl OpenMarker {
         }
     }
 
-    /// A vote in this term is durable.
+    /// Records that a vote in this term is durable.
     pub(super) fn voted(&self, term: u64) {
         self.note(|known| known.term = known.term.max(term));
     }
 
-    /// Entries from `end` on are about to be removed. Call this first.
+    /// Records that the entries from `end` on are about to be removed. Call this before removing them.
     pub(super) fn shrinks(&self, end: u64) -> Result<(), Error> {
         let folder = |source| Error::Folder {
             folder: self.path.parent().unwrap_or(&self.path).to_owned(),
@@ -120,7 +119,7 @@ impl OpenMarker {
         self.file.sync_data().map_err(folder)
     }
 
-    /// Without the change the mark finds less damage, which is no reason to stop.
+    /// A stale mark only detects less corruption, which is no reason to stop.
     fn note(&self, change: impl FnOnce(&mut DurableLogState)) {
         if let Err(error) = self.change(change) {
             tracing::warn!(file = %self.path.display(), %error, "write the log's mark");
@@ -143,7 +142,7 @@ pub(super) fn written(known: DurableLogState, instance: u32) -> Vec<u8> {
     bytes
 }
 
-/// Reads the mark. One that was never written, or whose first write a power loss took, says nothing.
+/// A mark that was never written, or whose first write was lost in a power loss, decodes to the default.
 pub(super) fn read(bytes: &[u8], instance: u32) -> Result<DurableLogState, &'static str> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(DurableLogState::default());

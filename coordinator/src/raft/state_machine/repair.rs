@@ -1,7 +1,7 @@
-//! Repairs of what older builds left behind.
+//! Repairs the damage that older builds left behind.
 //!
-//! A restored state is not in its log. Older builds sent newcomers only the log, so these have a *diverged* state: the
-//! right entries, applied to nothing. Their logs and votes are sound, and a repair replaces only the state.
+//! A restored state is not in its log. Older builds sent new members only the log, so those have a *diverged* state:
+//! the right entries, applied to an empty state. Their logs and votes are intact, and a repair replaces only the state.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Tells whether the state is diverged if its group began with a restore, and is not marked so yet. A newcomer that
-    /// has applied nothing is not: it gets a snapshot.
+    /// Whether the state would be diverged if its group began with a restore, and is not marked so yet. False for a new
+    /// member that has applied nothing: it gets a snapshot.
     pub(crate) fn may_be_diverged(&self) -> bool {
         let marked = self.health.borrow().diverged;
         let shown = self.look();
@@ -41,7 +41,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Replaces a diverged state: by a snapshot of a sound member, plus the entries that were applied here since.
+    /// Replaces a diverged state with a healthy member's snapshot, plus the entries that were applied here since.
     pub(crate) fn repair(
         &self,
         log: &LogStore,
@@ -94,8 +94,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Runs `cut`, which takes the log back from `last` to the state. A majority may have counted on those entries, so
-    /// their end is kept: nobody with a shorter log gets this coordinator's vote.
+    /// Runs `cut`, which truncates the log from `last` back to the state. A quorum may have counted on those entries,
+    /// so their last id is persisted: no candidate with a shorter log gets this coordinator's vote.
     pub(crate) fn roll_back(
         &self,
         last: LogId,
@@ -105,7 +105,7 @@ impl StateMachine {
         let last = live.acknowledged.map_or(last, |before| before.max(last));
         self.file.write(Durability::Full, |c| {
             self.file.put(c, ACKNOWLEDGED, &last)?;
-            // It ends before the log begins now. The engine makes another one.
+            // The snapshot ends before the start of the truncated log. openraft builds another one.
             self.file.delete(c, SNAPSHOT_META)?;
             self.file.delete(c, SNAPSHOT_DATA)?;
             cut(c)

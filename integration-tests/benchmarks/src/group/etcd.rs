@@ -1,4 +1,4 @@
-//! Three members of etcd, as the distribution has them.
+//! A three-member etcd cluster, from the distribution's package.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -79,7 +79,7 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// Members, ended when this is dropped.
+/// The etcd members; they are stopped on drop.
 pub(super) struct Etcd {
     folder: PathBuf,
     pki: PathBuf,
@@ -124,7 +124,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Waits until a member answers and knows who leads.
+    /// Waits until a member responds and knows the leader.
     async fn follows(&self, at: usize) -> anyhow::Result<()> {
         let channel = self.channels.get(at).context("three members")?.clone();
         integration_tests::wait::until("the member to follow", super::FAILOVER_LIMIT, || async {
@@ -162,7 +162,7 @@ impl Etcd {
     }
 }
 
-/// Makes the certificate by which members know each other: etcd wants their addresses in it.
+/// Creates the members' peer certificate: etcd requires their addresses in it.
 fn certify(pki: &Path, folder: &Path, addresses: &[String]) -> anyhow::Result<()> {
     let ca_key = KeyPair::from_pem(&std::fs::read_to_string(pki.join("ca.key"))?)?;
     let ca = std::fs::read_to_string(pki.join("ca.pem"))?;

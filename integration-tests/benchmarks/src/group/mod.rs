@@ -50,7 +50,7 @@ pub struct Arguments {
     pub release: bool,
 }
 
-/// A group of three of which one leads.
+/// A group of three members with one leader.
 trait Group {
     /// Who leads now.
     async fn leader(&mut self) -> anyhow::Result<usize>;
@@ -60,18 +60,18 @@ trait Group {
     async fn kill(&mut self, at: usize) -> anyhow::Result<Instant>;
     /// Starts it again and waits until it has everything.
     async fn restart(&mut self, at: usize) -> anyhow::Result<()>;
-    /// Waits until whoever takes orders can get them from the new leader; false if nobody does.
+    /// Waits until host agents can get orders from the new leader; false if the group serves none.
     async fn served(&mut self, by: usize) -> anyhow::Result<bool>;
 }
 
-/// What is compared: medians, as far as they are known.
+/// The medians to compare, as far as they are known.
 #[derive(Debug, Default)]
 struct Medians {
     write: Option<Figure>,
     failover: Option<Figure>,
 }
 
-/// Times in microseconds, sorted when they are told.
+/// Durations in microseconds, sorted when they are printed.
 #[derive(Debug, Default)]
 struct Times(Vec<u128>);
 
@@ -80,7 +80,7 @@ impl Times {
         self.0.push(since.elapsed().as_micros());
     }
 
-    /// Prints them, and returns the median; none without times.
+    /// Prints the samples and returns the median; none without samples.
     fn tell(&mut self, name: &str) -> Option<Figure> {
         self.0.sort_unstable();
         let at = |percent: usize| {
@@ -132,7 +132,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Names what went wrong, if anything did.
+/// Prints the error, if any. Returns whether the measurement succeeded.
 fn was_measured(outcome: anyhow::Result<()>) -> bool {
     if let Err(error) = &outcome {
         say(&format!("  NOT MEASURED: {error:#}"));
@@ -204,7 +204,7 @@ async fn measure(
     failed
 }
 
-/// Kills the leader again and again. Takes the times until the next write, and until host agents are served again.
+/// Kills the leader repeatedly. Measures the time until the next write, and until host agents are served again.
 async fn fail_over(
     group: &mut impl Group,
     times: usize,
@@ -229,7 +229,7 @@ async fn first_write(group: &mut impl Group, dead: usize) -> anyhow::Result<usiz
     until_taken(dead, async |at| group.write(at).await.ok().map(|()| at)).await
 }
 
-/// Asks one and the other of those that live until one takes it.
+/// Tries the surviving members in turn until one accepts the request.
 async fn until_taken<T>(
     dead: usize,
     mut ask: impl AsyncFnMut(usize) -> Option<T>,
@@ -246,7 +246,7 @@ async fn until_taken<T>(
     }
 }
 
-/// Waits until one of three says that it leads.
+/// Waits until one of the three reports that it is the leader.
 async fn until_led<T>(what: &str, ask: impl AsyncFn(usize) -> Option<T>) -> anyhow::Result<T> {
     wait::until(what, FAILOVER_LIMIT, || async {
         for at in 0..3 {

@@ -13,8 +13,8 @@ use super::{FAILOVER_LIMIT, Group, until_led};
 use integration_tests::suite::{self, TO};
 use integration_tests::{Lab, Target, wait};
 
-/// Coordinators of a lab with a rollout that is paused: each write is one more wish to pause it, which is
-/// recorded, checked and answered, and changes nothing.
+/// A lab's coordinators with a paused rollout. Each write is one more pause request, which is recorded, checked and
+/// answered, and changes nothing.
 pub(super) struct Ours<'lab> {
     lab: &'lab Lab,
     clients: Vec<OperatorClient<Channel>>,

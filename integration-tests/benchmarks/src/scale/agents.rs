@@ -1,4 +1,4 @@
-//! Thousands of played host agents: when they call and look, how many are there, and how long an echo takes.
+//! Thousands of fake host agents: when they connect and probe, how many are connected, and the echo latency.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -39,7 +39,7 @@ const CALLING: usize = 64;
 /// For thousands of handshakes on one processor.
 const CONNECT_MAX: Duration = Duration::from_secs(120);
 
-/// What all of them share.
+/// State shared by all fake host agents.
 #[derive(Debug)]
 pub(super) struct Fleet {
     address: String,
@@ -74,7 +74,7 @@ struct FakeAgent {
     measures: bool,
 }
 
-/// Played host agents, until this is dropped: left alone, thousands of them would call for ever.
+/// Stops the fake host agents on drop; otherwise thousands of them would reconnect for ever.
 #[derive(Debug)]
 pub(super) struct Running(Arc<Fleet>);
 
@@ -140,7 +140,7 @@ impl Fleet {
         Ok(FakeAgent { host, agent, measures })
     }
 
-    /// Starts so many host agents, three for each cluster, whose names begin alike.
+    /// Starts this many host agents, three for each cluster, with a common name prefix.
     pub(super) fn play_clusters(
         self: &Arc<Self>,
         site: &Site,
@@ -163,7 +163,7 @@ impl Fleet {
         .await
     }
 
-    /// Waits until everybody who has a session has looked.
+    /// Waits until every connected host agent has probed its host.
     pub(super) async fn all_looked(&self) -> anyhow::Result<()> {
         wait::until("every host agent to look", CONNECT_MAX, || async {
             let looked = self.looked.load(Ordering::Relaxed);
@@ -182,7 +182,7 @@ impl Fleet {
         .await
     }
 
-    /// Calls once as a host that nobody knows, and returns what it is refused with.
+    /// Connects once as an unknown host, and returns the status of the refusal.
     pub(super) async fn one_more(self: &Arc<Self>, site: &Site) -> anyhow::Result<Status> {
         let cluster = Cluster::new("late", 1)?;
         let host = cluster.hosts.first().context("one host")?.clone();
@@ -250,7 +250,7 @@ impl World for Host {
 }
 
 impl FakeAgent {
-    /// Comes back again and again, as real ones do: at any moment within the time that it was told.
+    /// Reconnects for ever, as real host agents do: with jitter, within the time that it was given.
     async fn live(self) {
         let mut last = Welcome::default();
         loop {
@@ -285,7 +285,7 @@ impl FakeAgent {
         }
     }
 
-    /// Until the session is gone.
+    /// Runs until the session ends.
     async fn ask_for_echoes(&self, out: Out) {
         let (fleet, mut echoes) = (&self.host.fleet, self.agent.echo.subscribe());
         let mut ping = tokio::time::interval(PING);
@@ -326,7 +326,7 @@ async fn ask_for_calendars(channel: Channel) -> Result<(), Status> {
     }
 }
 
-/// Counts a session out when it ends.
+/// Decrements the session count when the session ends.
 struct Here<'a>(&'a Host);
 
 impl Drop for Here<'_> {

@@ -1,4 +1,4 @@
-//! What a campaign over hundreds of clusters takes of its coordinator.
+//! The coordinator's resource use in a fleet rollout over hundreds of clusters.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What played host agents say of clusters that are well.
+//! The facts that fake host agents report about healthy clusters.
 
 use grayfin_types::{
     ClusterId, DdbVersion, HostId, NodeAlias,
@@ -22,7 +22,7 @@ const FACTOR: usize = 3;
 /// What a scan of millions of chunks takes.
 const SCAN_MS: u64 = 2_000;
 
-/// A cluster that nobody has.
+/// A synthetic cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Cluster {
     pub(super) id: ClusterId,
@@ -40,7 +40,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Lists so many different places, with so many chunks in each.
+    /// Lists this many distinct placements, with this many chunks in each.
     pub(super) fn set_places(&mut self, places: usize, chunks: u64) {
         let placements = self.places().take(places).map(|on| placement(on, chunks));
         let placements: Vec<Placement> = placements.collect();
@@ -68,7 +68,7 @@ impl Cluster {
         self.chunks.others = Some(UnlistedChunks { groups: vec![group], nodes: data.collect() });
     }
 
-    /// Every three data nodes.
+    /// Every combination of three data nodes.
     fn places(&self) -> impl Iterator<Item = [&HostId; FACTOR]> {
         let hosts = &self.hosts;
         let pairs = (0..hosts.len()).flat_map(move |a| (a + 1..hosts.len()).map(move |b| (a, b)));

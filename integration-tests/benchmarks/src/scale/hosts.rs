@@ -1,4 +1,4 @@
-//! What thousands of host agents take of their coordinator.
+//! The coordinator's resource use with thousands of host agents.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! `cargo bench-scale`: one coordinator with thousands of host agents, a plan for a large cluster, one event for many
-//! watchers, and a campaign over hundreds of clusters.
+//! watchers, and a fleet rollout over hundreds of clusters.
 //!
-//! The coordinator is the real one, in a process of its own; host agents are played, over the real protocol and
-//! mTLS, and tell of clusters that nobody has. Each part has a coordinator of its own, and can be measured alone. Its
-//! figures stand beside the same with three host agents, a hundred places or one watcher, from the same run.
+//! The coordinator is the real one, in its own process; host agents are fakes that use the real protocol and mTLS, and
+//! report synthetic clusters. Each part has its own coordinator and can be measured alone. Its figures are compared
+//! with those for three host agents, a hundred placements or one watcher, from the same run.
 
 mod agents;
 mod campaign;
@@ -96,7 +96,7 @@ impl Arguments {
         }
     }
 
-    /// Those of some parts that are wanted.
+    /// Those of `parts` that were requested.
     pub(super) fn chosen(&self, parts: &[Part]) -> Vec<Part> {
         let wanted = |part: &Part| self.only.is_empty() || self.only.contains(part);
         parts.iter().copied().filter(wanted).collect()
@@ -159,7 +159,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
     measured.with_context(|| format!("the coordinator's log ends so:\n{}", site.log()))
 }
 
-/// Keeps a row, and prints it.
+/// Stores a row and prints it.
 fn tell(rows: &mut Vec<Row>, row: Row) {
     row.tell();
     rows.push(row);
@@ -169,7 +169,7 @@ fn request(cluster: &str) -> anyhow::Result<PlanRequest> {
     Ok(PlanRequest { canary: CanarySpec::Off, ..PlanRequest::new(cluster.parse()?, TO) })
 }
 
-/// Has a plan made, and returns how long that took, milliseconds.
+/// Requests a plan and returns how long that took, in milliseconds.
 async fn one_plan(site: &Site, cluster: &str) -> anyhow::Result<u64> {
     let mut operator = site.operator()?;
     let wanted = documents::wrap(&request(cluster)?);

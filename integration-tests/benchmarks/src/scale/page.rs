@@ -1,4 +1,4 @@
-//! What the page of hundreds of clusters costs, and how soon the last of many viewers sees that something has happened.
+//! The cost of the web page with hundreds of clusters, and how soon the last of many viewers sees a change.
 
 use std::time::{Duration, Instant};
 
@@ -61,8 +61,8 @@ async fn log_in(site: &Site) -> anyhow::Result<(String, String)> {
     Ok((page.to_owned(), cookie.split(';').next().unwrap_or_default().to_owned()))
 }
 
-/// Has so many viewers, each with a connection of its own, and pauses and resumes the rollout. Returns the times from
-/// each request until the last of them has the changed list, and the viewers.
+/// Connects this many viewers, each over its own connection, and pauses and resumes the rollout. Returns the times from
+/// each request until the last viewer has the changed list, and the viewers.
 async fn view(
     site: &Site,
     rollout: &str,

@@ -1,4 +1,4 @@
-//! A plan for a cluster with many hosts and many places of its chunks, and what others notice of it.
+//! Planning for a cluster with many hosts and many chunk placements, and its effect on other clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,7 +65,7 @@ struct Took {
     first: Figure,
 }
 
-/// Changes where the chunks of the cluster lie, and makes plans for it.
+/// Changes the cluster's chunk placements and requests plans for it.
 async fn plan(
     site: &Site,
     planned: &RwLock<Cluster>,

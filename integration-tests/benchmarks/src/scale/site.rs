@@ -63,7 +63,7 @@ impl Site {
         .await
     }
 
-    /// kill -9, and the next one on the same files.
+    /// Kills the coordinator with SIGKILL and starts another on the same files.
     pub(super) async fn replace(&mut self) -> anyhow::Result<()> {
         self.process.kill().await?;
         self.process = serve(&self.program, &self.folder)?;

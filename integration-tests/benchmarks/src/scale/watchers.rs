@@ -64,11 +64,11 @@ pub(super) async fn start(site: &Site, cluster: &str) -> anyhow::Result<String> 
     Ok(answer.rollout)
 }
 
-/// An event as it arrived. It is read later, see [`QUIET`].
+/// A raw event with its arrival time. It is decoded later, see [`QUIET`].
 type Arrived = (Instant, Vec<u8>);
 
-/// Has so many watchers, each with a connection of its own, and pauses and resumes the rollout. Returns the times from
-/// each request until the last of them has the event.
+/// Connects this many watchers, each over its own connection, and pauses and resumes the rollout. Returns the times
+/// from each request until the last watcher has the event.
 async fn watch(
     site: &Site,
     rollout: &str,

@@ -1,5 +1,5 @@
-//! How host agents of other versions speak: what an older one does not say yet, and what a newer one
-//! says that this build has never heard of.
+//! Wire formats of host agents of other versions: what an older one omits, and what a newer one sends that this build
+//! does not know.
 
 use grayfin_proto::v1::{Document, FromHost, ToHost};
 use prost::Message;
@@ -32,7 +32,7 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// What its hello says about itself.
+    /// The version that its hello reports.
     pub fn version(self) -> &'static str {
         match self {
             Self::Same => "0.1.0",

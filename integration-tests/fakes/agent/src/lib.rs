@@ -1,5 +1,5 @@
-//! The one played host agent on the wire, for the coordinator's tests and for benchmarks: it speaks the real protocol over
-//! real mTLS, runs the real decision core, and does nothing to any database. What it sees is told by a [`World`].
+//! The fake host agent for the coordinator's tests and for benchmarks. It speaks the real protocol over real mTLS, runs
+//! the real decision core, and touches no database. A [`World`] supplies its facts.
 #![expect(
     clippy::unwrap_used,
     clippy::wildcard_enum_match_arm,
@@ -49,7 +49,7 @@ pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
     NodeAlias::new(format!("{kind}-{host}")).unwrap()
 }
 
-/// What is true of one host.
+/// The state of one fake host.
 #[derive(Debug, Clone)]
 pub struct Machine {
     /// What it runs.
@@ -95,7 +95,7 @@ impl Machine {
     }
 }
 
-/// The cluster that played host agents are in.
+/// The simulated cluster of the fake host agents.
 pub trait World: std::fmt::Debug + Send + Sync + 'static {
     /// How much longer a full look takes than the cheap ones beside it, which rest on the one before.
     const FULL_LOOK: Duration;
@@ -103,16 +103,16 @@ pub trait World: std::fmt::Debug + Send + Sync + 'static {
     fn cluster(&self) -> ClusterId;
     /// Reads or changes a host.
     fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
-    /// What a host agent says of its host.
+    /// The facts that a host agent reports about its host.
     fn looked(&self, host: &HostId) -> HostFacts;
-    /// What it says of the cluster, when it is asked so.
+    /// The cluster facts that it reports for this request.
     fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts;
 }
 
-/// The answers to requests for a permit, by request.
+/// Replies to permit requests, by request.
 type Goes = watch::Sender<BTreeMap<u64, bool>>;
 
-/// A played host agent.
+/// A fake host agent.
 #[derive(Debug)]
 pub struct Agent<W> {
     /// Whose.
@@ -149,7 +149,7 @@ struct Disk {
     requests: u64,
 }
 
-/// The way to the coordinator.
+/// The channel to the coordinator.
 pub type Out = mpsc::Sender<FromHost>;
 
 /// A session that was welcomed.
@@ -274,7 +274,7 @@ impl<W: World> Agent<W> {
         }
     }
 
-    /// Does what it is told until the session ends. Its first look that nobody has asked for comes after `first_look`.
+    /// Handles the coordinator's messages until the session ends. The first unsolicited probe comes after `first_look`.
     pub async fn follow(
         self: &Arc<Self>,
         session: Session,
@@ -416,7 +416,7 @@ impl<W: World> Agent<W> {
         }
     }
 
-    /// Tells of the canary: in passing, or as the answer to an order.
+    /// Reports on the canary, unsolicited or in reply to an order.
     async fn canary(&self, canary: &CanaryOrder, order: u64, out: &Out) {
         let lost = self.lost.load(Ordering::SeqCst);
         let status = CanaryStatus {
@@ -436,7 +436,7 @@ impl<W: World> Agent<W> {
         drop(out.send(from_host(from_host::Message::Canary(report))).await);
     }
 
-    /// Copies what facts and hellos say of the ledger into the [`Machine`]. Returns its position.
+    /// Copies the ledger state that facts and hellos report into the [`Machine`]. Returns the ledger's position.
     fn show_ledger(&self, disk: &Disk) -> u64 {
         let state = &disk.core.state;
         let last_order = state.last_order(&self.world.cluster()).0;

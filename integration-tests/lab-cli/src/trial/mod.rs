@@ -1,6 +1,6 @@
-//! A trial on the vendor's own server: the demo with `--server`. It ends with one file to be sent.
+//! A trial on the vendor's own server: the demo with `--server`. It produces one file to send back.
 //!
-//! Nothing is taken for granted here. What fails is written down, and the trial goes on with what is left.
+//! Nothing is taken for granted here. Failures are recorded, and the trial continues with what is left.
 
 mod probes;
 mod questions;

@@ -1,4 +1,5 @@
-//! What a trial writes down to be compared with the stand-in: packages, calls, logs, folders, the upgrade script.
+//! What a trial records for comparison with the simulated server: packages, calls, logs, directories, the upgrade
+//! script.
 
 use std::fs;
 use std::path::Path;
@@ -65,7 +66,7 @@ pub(super) fn packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow::Resul
     Ok(())
 }
 
-/// Finds out what names the site, beyond its machine and its folders.
+/// Finds the names that identify the site, beyond its machine and its directories.
 pub(super) async fn names(lab: &Lab, trial: &mut Trial) {
     trial.hide(&lab.paths().root().display().to_string(), "LAB");
     trial.hide(ddb::PASSWORD, "PASSWORD");
@@ -183,7 +184,7 @@ pub(super) fn logs(lab: &Lab, trial: &mut Trial, have_run: bool) {
     }
 }
 
-/// The folders that are not of a package or of ours, on the host that was restarted.
+/// Records the directories that belong neither to a package nor to us, on the host that was restarted.
 pub(super) fn folders(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
     let host = lab.host(questions::restarted_host(lab))?;
     let server = lab.paths().server(&host.name, lab.cluster());

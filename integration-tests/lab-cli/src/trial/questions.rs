@@ -1,4 +1,5 @@
-//! What DolphinDB's manual does not settle, and Grayfin relies on: each belief by name, and how a server is asked.
+//! Assumptions that Grayfin relies on and DolphinDB's manual does not settle: each by name, and how it is tested on a
+//! server.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,7 +20,7 @@ use integration_tests::topology::Node;
 use integration_tests::vendor::Vendor;
 use integration_tests::{Lab, Options, processes, wait};
 
-/// A belief.
+/// An assumption about the real server.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) name: &'static str,
@@ -93,12 +94,12 @@ fn key(dictionary: &Value, name: &str) -> Option<Value> {
     dictionary.text_key(name)
 }
 
-/// Tells whether something comes about within a time.
+/// Whether a condition becomes true within the timeout.
 async fn comes(limit: Duration, look: impl AsyncFn() -> bool) -> bool {
     wait::until_true("it", limit, || look()).await.is_ok()
 }
 
-/// Questions to a cluster that runs.
+/// Tests the assumptions about a running cluster.
 pub(super) async fn of_running(lab: &Lab, trial: &mut Trial) {
     let home = async {
         ensure!(lab.options().controllers > 1, "one controller has no Raft log");
@@ -164,7 +165,7 @@ fn arguments(lab: &Lab) -> Found {
     Ok((all.windows(2).any(names), all.join(" ")))
 }
 
-/// What it makes is only in memory, and goes with the restart that follows.
+/// What this creates is only in memory, and is lost with the restart that follows.
 async fn subscription(lab: &Lab) -> Found {
     let node = client(lab, Role::DataNode)?;
     for table in ["asked", "heard"] {
@@ -289,7 +290,7 @@ async fn start_by_alias(lab: &Lab, data: &Node) -> Found {
     Ok((starts, if starts { "it starts it" } else { "it answers, and starts nothing" }.to_owned()))
 }
 
-/// How often each host's controller has said that its start is complete.
+/// How often each host's controller has logged that its start is complete.
 pub(super) fn starts_said(lab: &Lab) -> BTreeMap<u8, usize> {
     let said = |log: String| MARKERS.iter().map(|it| log.matches(it).count()).sum();
     lab.cluster()
@@ -316,7 +317,7 @@ pub(super) fn of_new_log(
     trial.answer(&NEW_START_LINE, found());
 }
 
-/// Writes a row to the table of the demo's streaming group, and looks whether all members get it.
+/// Writes a row to the table of the demo's streaming group, and checks that all members get it.
 pub(super) async fn of_two_versions(lab: &Lab, trial: &mut Trial) {
     let found = async {
         let members: Vec<Ddb> =

@@ -1,6 +1,7 @@
-//! The file of a trial: what was seen, without names, and how it differs from what we believe.
+//! The file of a trial: the observations, with names redacted, and how they differ from our assumptions.
 //!
-//! Our beliefs are what the same trial sees on the stand-in (`beliefs.txt`), and a yes to each [question](super::questions).
+//! Our assumptions are what the same trial observes on the simulated server (`beliefs.txt`), and a yes to each
+//! [question](super::questions).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,10 +21,10 @@ const FORM: u32 = 1;
 
 const BELIEFS: &str = include_str!("beliefs.txt");
 
-/// By what was looked at, then by what of it: each way in which it was found.
+/// By subject, then by aspect: every value that was observed.
 type Seen = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
-/// What came of a question.
+/// The result of testing an assumption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// What we believe.
@@ -91,7 +92,7 @@ impl Trial {
         }
     }
 
-    /// Writes down what did not work.
+    /// Records the error, if any.
     pub(super) fn note<T>(&mut self, what: &str, outcome: anyhow::Result<T>) -> Option<T> {
         let failed = |error| {
             let line = format!("cannot {what}: {error:#}");

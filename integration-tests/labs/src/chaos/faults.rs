@@ -1,4 +1,4 @@
-//! What befalls a lab.
+//! The faults that are injected into a lab.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const ENDED_BY_FULL_DISK: &str = "coordinator's disk full, it ended and was star
 /// So far clocks jump.
 const JUMP_MAX_MS: i64 = 12 * 60 * 60 * 1_000;
 
-/// A process.
+/// The process that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Who {
     Coordinator(u8),
@@ -30,7 +30,7 @@ pub(super) enum Who {
     Agent(u8),
 }
 
-/// A fault, chosen.
+/// A randomly chosen fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// kill -9, and started again.
@@ -96,7 +96,7 @@ impl Fault {
         all.into_iter().nth(place).unwrap_or(Self::Kill(Who::Leader))
     }
 
-    /// Lets it happen and pass. Returns its name if it did happen.
+    /// Injects the fault and lets it pass. Returns its name if it took place.
     pub(super) async fn befall(
         self,
         lab: &Lab,
@@ -180,7 +180,7 @@ impl Who {
     }
 }
 
-/// A fault lasts; nothing is waited for meanwhile.
+/// Sleeps for the duration of a fault; no condition is awaited.
 async fn passes(time: Duration) {
     tokio::time::sleep(time).await;
 }
@@ -224,8 +224,8 @@ async fn relayed(lab: &Lab, which: &[u8], mode: Mode, lasts: Duration) -> anyhow
     Ok(())
 }
 
-/// Fills the volume with a coordinator's state. A coordinator that cannot write ends, as it should; a
-/// service manager starts it again, here as soon as there is room. True if it never ended.
+/// Fills the volume that holds a coordinator's state. A coordinator that cannot write exits, as it should; a service
+/// manager restarts it, here as soon as there is disk space. True if it never exited.
 async fn full_disk(lab: &Lab, number: u8, lasts: Duration) -> anyhow::Result<bool> {
     lab.fill_state(number).await?;
     passes(lasts).await;
@@ -238,7 +238,7 @@ async fn full_disk(lab: &Lab, number: u8, lasts: Duration) -> anyhow::Result<boo
     Ok(went_on)
 }
 
-/// Sets a machine's clock some hours wrong, into the past or the future. It stays so.
+/// Shifts a machine's clock by some hours, into the past or the future, permanently.
 fn jump(lab: &Lab, machine: &str, rng: &mut StdRng) -> anyhow::Result<()> {
     let by = rng.random_range(-JUMP_MAX_MS..=JUMP_MAX_MS);
     Ok(std::fs::write(lab.paths().clock(machine), by.to_string())?)

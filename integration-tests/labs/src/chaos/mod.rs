@@ -1,8 +1,7 @@
 //! `lab chaos`: rollouts on labs with three coordinators while everything that can fail does.
 //!
-//! Whoever judges is not asked of Grayfin: the observer sees every process, the canary's rows are read
-//! back, every node is asked for its version. A rollout that halts is asked why, and what its reason says
-//! clears it is done.
+//! The verdict does not rely on Grayfin: the observer sees every process, the canary's rows are read back, and every
+//! node is queried for its version. When a rollout halts, the remedy that its reason names is applied.
 //!
 //! `cargo lab chaos` takes half an hour on two cores; `cargo lab suite --part chaos` does a little of it.
 
@@ -118,7 +117,7 @@ pub fn options(links: Links) -> Options {
     }
 }
 
-/// Rollouts to one release after the other, until there is none left or it is enough.
+/// Rolls out one release after another, until none is left or the requested amount is reached.
 async fn in_one_lab(
     lab: &Lab,
     links: Links,
@@ -166,7 +165,7 @@ async fn in_one_lab(
 const ACCEPTED: [&str; 4] =
     ["--accept-compat-risk", "a chaos run", "--override", "plugins=a chaos run"];
 
-/// Follows a rollout to its end, harming it on the way. Everything is well again when it returns.
+/// Follows a rollout to its end while injecting faults. The lab is healthy again on return.
 async fn under_faults(
     lab: &Lab,
     id: &str,
@@ -227,7 +226,7 @@ async fn remedy(lab: &Lab, id: &str, times: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What must hold however a rollout ended.
+/// Checks what must hold however a rollout ended.
 async fn judge(
     lab: &Lab,
     target: &str,

@@ -1,4 +1,4 @@
-//! What happened, in a table.
+//! The statistics of a chaos run, as a table.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use grayfin_types::rollout::{RolloutState, RolloutStatus};
 use super::Arguments;
 use crate::observer::Report;
 
-/// Counts of everything.
+/// Counts of faults, halts and outcomes.
 #[derive(Debug)]
 pub(super) struct Tally {
     began: Instant,
@@ -39,12 +39,11 @@ impl Default for Tally {
 }
 
 impl Tally {
-    /// Something befell the lab.
     pub(super) fn fault(&mut self, what: &'static str) {
         *self.faults.entry(what).or_default() += 1;
     }
 
-    /// A rollout asks for a person.
+    /// Counts a rollout that needs an operator.
     pub(super) fn halted(&mut self, status: &RolloutStatus) {
         for reason in &status.waiting {
             *self.halts.entry(reason.code.to_string()).or_default() += 1;
@@ -59,7 +58,6 @@ impl Tally {
         self.longest_gap_ms = self.longest_gap_ms.max(status.canary.longest_gap_ms);
     }
 
-    /// How many faults.
     pub(super) fn faults(&self) -> u32 {
         self.faults.values().sum()
     }

@@ -18,7 +18,6 @@ const ROWS_PER_SECOND_MIN: u64 = 50;
 /// node that comes back sooner is told by its new process.
 const SAMPLE_GAP_MEAN_MAX_MS: u64 = 250;
 
-/// Checks everything.
 pub(crate) async fn all(
     lab: &Lab,
     status: &RolloutStatus,
@@ -59,7 +58,7 @@ pub(super) fn site_files(lab: &Lab) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>
     Ok(files)
 }
 
-/// Compares them with what was there before.
+/// Compares the site's files with their earlier content.
 pub(super) fn untouched(lab: &Lab, before: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<String> {
     let now = site_files(lab)?;
     let all: BTreeSet<&PathBuf> = before.keys().chain(now.keys()).collect();

@@ -1,4 +1,4 @@
-//! Controls: harm is done on purpose, and whoever must notice it has to.
+//! Negative controls: damage is done on purpose, and the responsible check must detect it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

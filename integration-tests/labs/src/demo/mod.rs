@@ -109,13 +109,13 @@ impl Verdict {
     }
 }
 
-/// Prints one line for the person in front of it.
+/// Prints one line for the user.
 #[expect(clippy::print_stdout, reason = "the demo's output is what it is for")]
 pub(crate) fn say(text: &str) {
     println!("{}", grayfin_language::translate(text));
 }
 
-/// What became of one run.
+/// The outcome of one run.
 #[derive(Debug)]
 enum Outcome {
     /// Everything held.
@@ -145,7 +145,6 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     Ok(held)
 }
 
-/// Runs it once.
 async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
     let temporary = crate::lab::temporary("grayfin-demo-")?;
     let folder = arguments.dir.clone().unwrap_or_else(|| temporary.path().join("lab"));
@@ -184,7 +183,7 @@ async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
     Ok(if verdict.wrong { Outcome::Failed } else { Outcome::Late(verdict.why) })
 }
 
-/// An error that a busy machine excuses is an outcome.
+/// Turns an error that an overloaded machine can explain into an outcome.
 fn late(error: anyhow::Error) -> anyhow::Result<Outcome> {
     match verdict::Verdict::of(&error) {
         verdict::Verdict::Late(why) => {
@@ -195,7 +194,7 @@ fn late(error: anyhow::Error) -> anyhow::Result<Outcome> {
     }
 }
 
-/// Everything that is shown on a lab.
+/// Runs all steps of the demo on a lab.
 async fn play(lab: &Lab, arguments: &Arguments, verdict: &mut Verdict) -> anyhow::Result<()> {
     site::furnish(lab).await?;
     let files = checks::site_files(lab)?;
@@ -230,7 +229,7 @@ async fn wait_for_enter(then: &str) {
     }
 }
 
-/// Says how much held, and what did not.
+/// Prints how many claims held, and which did not.
 fn tally(verdict: &Verdict) {
     say(&format!("{} claims held, {} failed", verdict.held, verdict.failed.len()));
     for claim in &verdict.failed {
@@ -238,7 +237,7 @@ fn tally(verdict: &Verdict) {
     }
 }
 
-/// The rollout itself, under the observer's eyes.
+/// Runs the rollout while the observer watches.
 async fn rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutStatus, Report)> {
     let name = lab.cluster().name.clone();
     lab.wait_ready(TO, &["--canary", "new", "--rate", CANARY_RATE]).await?;

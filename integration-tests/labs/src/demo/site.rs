@@ -54,7 +54,7 @@ pub(crate) fn configure(options: &mut Options) {
     options.cluster_cfg.push(format!("streamingRaftGroups={GROUP}"));
 }
 
-/// Puts everything there, as people of the site would have long ago.
+/// Creates the data, jobs and stream tables of a cluster in use.
 pub(crate) async fn furnish(lab: &Lab) -> anyhow::Result<()> {
     for node in lab.cluster().with_role(Role::DataNode) {
         let script = lab.home(node)?.join("startup.dos");
@@ -80,7 +80,7 @@ pub(crate) async fn furnish(lab: &Lab) -> anyhow::Result<()> {
     counted(lab).await.map(drop)
 }
 
-/// Asks every data node whether it has everything, and says how much there is.
+/// Checks that every data node has everything, and describes how much there is.
 pub(crate) async fn counted(lab: &Lab) -> anyhow::Result<String> {
     let mut found = 0;
     let first = lab.cluster().with_role(Role::DataNode).next().context("a data node")?;

@@ -32,7 +32,7 @@ const OUTPUT_MAX: u64 = 256 * 1024;
 /// For the maker to own this machine; it asks within milliseconds of the socket's appearance.
 const OWNER_LIMIT: Duration = Duration::from_secs(30);
 
-/// What the first process knows.
+/// The state of the init process.
 #[derive(Debug, Default)]
 struct State {
     /// Number by name of what was started.

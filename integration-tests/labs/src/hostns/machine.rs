@@ -1,4 +1,4 @@
-//! A machine seen from outside: switching it on and off, and asking its first process.
+//! A machine seen from outside: powering it on and off, and sending requests to its init process.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -25,7 +25,7 @@ const OFF_LIMIT: Duration = Duration::from_secs(30);
 /// For an answer that needs no waiting on the machine's side.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
-/// How machines are kept apart.
+/// How machines are isolated from each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Isolation {
     /// PID and mount namespaces.
@@ -99,7 +99,7 @@ impl Isolation {
     }
 }
 
-/// The processes a machine consists of, as kept in `machine.json`.
+/// The processes of a machine, as stored in `machine.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Running {
     boot_id: String,
@@ -109,7 +109,7 @@ struct Running {
     init: ProcessId,
 }
 
-/// A machine, by its folder.
+/// A machine, identified by its directory.
 #[derive(Debug, Clone)]
 pub struct Machine {
     folder: PathBuf,
@@ -131,7 +131,7 @@ impl Machine {
         self.folder.join("machine.json")
     }
 
-    /// What is written down, if it is about this boot.
+    /// The stored record, if it belongs to this boot.
     fn recorded(&self) -> Option<Running> {
         let running: Running = serde_json::from_slice(&std::fs::read(self.record()).ok()?).ok()?;
         (running.boot_id == processes::boot_id()).then_some(running)
@@ -234,7 +234,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Live processes that belong to this machine by program and folder.
+    /// Live processes that belong to this machine by executable and directory.
     pub fn remains(&self) -> Vec<ProcessId> {
         processes::belonging_to(&self.folder, &self.programs)
     }
@@ -270,7 +270,7 @@ impl Machine {
         Ok(self.seen_from_outside(number).filter(|process| process.is_alive()))
     }
 
-    /// Says how the process with this number inside the machine has ended, if it had lost its parent before.
+    /// Returns how the process with this PID inside the machine exited, if it was orphaned before.
     pub async fn ended(&self, number: i32) -> anyhow::Result<Option<Finished>> {
         let response = self.ask(&Request::Ended { number }).await?;
         let Response::Finished(finished) = response else { return Ok(None) };
@@ -289,7 +289,7 @@ impl Machine {
         Ok(finished)
     }
 
-    /// Makes the machine go with the returned connection.
+    /// Ties the machine's lifetime to the returned connection.
     async fn own(&self) -> anyhow::Result<UnixStream> {
         let mut stream = self.connect().await?;
         let response = exchange(&mut stream, &Request::Own).await?;
@@ -297,7 +297,7 @@ impl Machine {
         Ok(stream)
     }
 
-    /// Finds the process with a number inside this machine.
+    /// Finds the process that has this PID inside the machine.
     fn seen_from_outside(&self, number: i32) -> Option<ProcessId> {
         if self.isolation == Isolation::Signals {
             return ProcessId::of(number);

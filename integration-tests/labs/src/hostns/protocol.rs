@@ -1,4 +1,4 @@
-//! What is asked of a machine's first process: one JSON line each way over `init.sock`.
+//! The protocol of a machine's init process: one JSON line each way over `init.sock`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ pub struct Command {
     pub user: Option<u32>,
 }
 
-/// What is asked.
+/// A request to the init process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// Start something that goes on; `name` is how it is asked for later.
@@ -47,7 +47,7 @@ pub enum Request {
     Disown,
 }
 
-/// How something ended.
+/// How a process exited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
     /// Exit code, unless a signal ended it.
@@ -67,7 +67,7 @@ impl Finished {
     }
 }
 
-/// The answer.
+/// The init process's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     /// It was done, and there is nothing to tell.

@@ -45,7 +45,7 @@ impl Lab {
         self.machine(&host.name).run(command, limit).await
     }
 
-    /// What stands before a command that root runs on a host, so that it runs as the database's account.
+    /// The prefix that makes root's command on a host run as the database's account.
     pub fn as_database(&self, host: &Host) -> String {
         let Some(user) = self.database_user() else { return String::new() };
         let login = login(&self.home_of_account(&host.name));
@@ -92,7 +92,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Fails if the account could not get to the lab's folder.
+    /// Fails if the account could not reach the lab's directory.
     pub(super) fn ensure_others_may_enter(&self) -> anyhow::Result<()> {
         if self.database_user().is_none() {
             return Ok(());
@@ -110,14 +110,13 @@ impl Lab {
     }
 }
 
-/// What a login sets.
 fn login(home: &Path) -> BTreeMap<String, String> {
     [("HOME", home.display().to_string()), ("USER", NAME.to_owned()), ("LOGNAME", NAME.to_owned())]
         .map(|(name, value)| (name.to_owned(), value))
         .into()
 }
 
-/// Gives a folder with all that is in it to the account.
+/// Makes the account the owner of a directory, recursively.
 fn give(path: &Path) -> anyhow::Result<()> {
     lchown(path, Some(ID), Some(ID)).with_context(|| format!("give `{}` away", path.display()))?;
     if fs::symlink_metadata(path)?.is_dir() {
@@ -128,7 +127,7 @@ fn give(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A temporary folder for a lab: others may pass through it, but not look.
+/// A temporary directory for a lab: others may traverse it, but not list it.
 pub fn temporary(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
     let passable = fs::Permissions::from_mode(0o711);
     let made = tempfile::Builder::new().prefix(prefix).permissions(passable).tempdir();

@@ -1,5 +1,5 @@
-//! What a lab asks its coordinators again and again: over connections that stay. A program started for each
-//! question would take the processor from what the lab waits for.
+//! A lab's repeated queries to its coordinators, over persistent connections. Starting a process for each query would
+//! take CPU time from what the lab waits for.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const STALE: &str = "grayfin-stale";
 /// An operator's connection to a coordinator.
 pub(crate) type Operator = OperatorClient<Channel>;
 
-/// A question that changes nothing.
+/// A read-only query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Question<'a> {
     /// Where the rollout with this id stands.
@@ -40,7 +40,7 @@ pub(crate) enum Question<'a> {
 }
 
 impl<'a> Question<'a> {
-    /// Asks one coordinator; nothing if it does not know for sure.
+    /// Queries one coordinator; `None` if it has no authoritative answer.
     async fn put(self, mut to: Operator) -> Option<Document> {
         let named = |id: &str| RolloutName { id: id.to_owned(), cluster: String::new() };
         let answer = match self {
@@ -54,7 +54,7 @@ impl<'a> Question<'a> {
         if answer.metadata().contains_key(STALE) { None } else { Some(answer.into_inner()) }
     }
 
-    /// The same on the command line.
+    /// The same query as CLI arguments.
     fn words(self) -> Vec<&'a str> {
         match self {
             Self::Rollout(id) => vec!["rollout", "status", id, "--json"],
@@ -67,8 +67,8 @@ impl<'a> Question<'a> {
 }
 
 impl Lab {
-    /// Asks the coordinators. If none has an answer at once, the command line asks, which waits for one and says
-    /// why there is none.
+    /// Queries the coordinators. If none answers immediately, falls back to the CLI, which waits for an answer and
+    /// reports why there is none.
     pub(crate) async fn answer<T: DeserializeOwned>(
         &self,
         question: Question<'_>,
@@ -99,7 +99,7 @@ impl Lab {
         Ok(operators)
     }
 
-    /// The connections that stay, the one that answered last in front.
+    /// The persistent connections, the one that answered last in front.
     fn kept_operators(&self) -> anyhow::Result<Vec<Operator>> {
         let mut kept = self.operators.lock();
         if kept.is_empty() {

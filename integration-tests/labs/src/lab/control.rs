@@ -78,7 +78,7 @@ impl Lab {
         }
     }
 
-    /// Remembers whose nodes a test takes down itself.
+    /// Records whose nodes a test takes down itself.
     fn disturbs(&self, target: &Target) -> anyhow::Result<()> {
         let host = match target {
             Target::Host(number) => *number,

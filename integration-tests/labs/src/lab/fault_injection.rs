@@ -1,4 +1,4 @@
-//! What must never happen in a lab, whatever else goes wrong there: hosts down together, rows lost.
+//! Invariants of every lab, whatever else fails there: no hosts down together, no rows lost.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::wait;
 /// For coordinators that a test has ended or cut off to come back and to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(120);
 
-/// What is remembered of a lab for that.
+/// What a lab records to check these invariants.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     /// What its observers see.
@@ -30,12 +30,12 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Keeps what an observer sees.
+    /// Retains an observer's report.
     pub(super) fn keep(&self, report: Arc<Mutex<Report>>) {
         self.reports.lock().push(report);
     }
 
-    /// The test took nodes of this host down, or makes them fail.
+    /// Records that the test took nodes of this host down, or makes them fail.
     pub(super) fn disturbs(&self, host: &str) {
         self.disturbed.lock().insert(host.to_owned());
     }
@@ -55,13 +55,13 @@ impl Memory {
 }
 
 impl Lab {
-    /// Remembers that the test deletes rows that were acknowledged to the canary: they are no harm.
+    /// Records that the test deletes rows that were acknowledged to the canary, so their loss is no violation.
     pub fn deletes_rows(&self) {
         self.memory.deletes_rows.store(true, Ordering::Relaxed);
     }
 
-    /// Says what happened that no busy machine excuses. Where the coordinators cannot be asked for lost
-    /// rows, nobody can say that there are none.
+    /// Describes a violation that no overloaded machine excuses. If the coordinators cannot be queried for lost rows, a
+    /// loss cannot be ruled out.
     pub(crate) async fn harm(&self) -> Option<String> {
         if let Some(together) = self.memory.together() {
             return Some(together);
@@ -83,7 +83,7 @@ impl Lab {
         }
     }
 
-    /// The test may have been at a place where coordinators are dead, stand still or are cut off.
+    /// The test may have stopped while coordinators were dead, suspended or partitioned.
     async fn bring_coordinators_back(&self) {
         self.relays.iter().for_each(|relay| relay.set(Mode::Open));
         if self.isolation() == Isolation::Networks

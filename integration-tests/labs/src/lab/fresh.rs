@@ -1,5 +1,5 @@
-//! Hosts as somebody finds them who has just downloaded Grayfin: they run the database, and have a service manager and
-//! system folders of their own. Nothing is written into those of the machine below.
+//! Hosts as a new user of Grayfin finds them: they run the database, and have their own service manager and system
+//! directories. Nothing is written into those of the underlying machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -47,7 +47,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Puts our programs into the path of every host, for somebody who does not want to install a package.
+    /// Puts our binaries into the path of every host, for use without installing a package.
     pub async fn add_programs(&self) -> anyhow::Result<()> {
         let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
         for (from, name) in [(binaries.grayfin(), COORDINATOR), (binaries.grayfin_agent(), AGENT)] {
@@ -57,12 +57,12 @@ impl Lab {
         Ok(())
     }
 
-    /// Where a host's own folders are: what is `/etc` there is `etc` in it.
+    /// The root of a host's private directories: the host's `/etc` is `etc` under it.
     pub fn own_root(&self, machine: &str) -> PathBuf {
         self.paths.machine(machine).join("own")
     }
 
-    /// Puts a host's own folders in their place after a boot, if it has some.
+    /// Puts a host's private directories back in place after a boot, if it has any.
     pub(super) async fn put_back_own_root(&self, machine: &str) -> anyhow::Result<()> {
         if self.own_root(machine).is_dir() { self.give_own_root(machine).await } else { Ok(()) }
     }
@@ -86,7 +86,7 @@ impl Lab {
         env
     }
 
-    /// Types a line on a host, as root. What is secret comes by variables.
+    /// Runs a shell line on a host as root. Secrets are passed in variables.
     pub async fn type_on(
         &self,
         host: &Host,
@@ -102,8 +102,8 @@ impl Lab {
         self.machine(&host.name).run(command, limit).await
     }
 
-    /// Types a line at a terminal of a host, and answers what is asked there: each answer comes once the words before
-    /// it were read. Returns everything that was on the terminal.
+    /// Runs a line on a terminal of a host and answers its prompts, each once its text has been read. Returns the whole
+    /// terminal output.
     pub async fn type_at_terminal(
         &self,
         host: &Host,

@@ -1,4 +1,4 @@
-//! Waiting until the database is well.
+//! Waits until the database is healthy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::wait;
 const SLACK: Duration = Duration::from_secs(60);
 
 impl Lab {
-    /// A limit for something that takes `documented` on a real cluster.
+    /// The timeout for something that takes `documented` on a real cluster.
     pub fn limit(&self, documented: Duration) -> Duration {
         documented.mul_f64(self.spec.options.time_scale.max(0.01)) + SLACK
     }
@@ -52,7 +52,7 @@ impl Lab {
         Box::pin(led).await
     }
 
-    /// One look; the error says what is missing.
+    /// Probes once; the error says what is missing.
     async fn look_healthy(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let leader = Ddb::at(self.look_for_leader(cluster).await?.site.address());
         let online = leader.texts("exec name from getClusterPerf(true) where state = 1").await?;

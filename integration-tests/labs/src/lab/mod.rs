@@ -1,9 +1,9 @@
-//! A lab: machines with a cluster of the stand-in database, host agents and coordinators.
+//! A lab: machines with a cluster of simulated DolphinDB servers, host agents and coordinators.
 //!
-//! [`Lab::up`] makes one in a folder; [`Lab::open`] finds one that another process made. A lab made by
-//! [`Lab::up`] belongs to its maker and goes when the maker does, by whatever end, until
-//! [`Lab::leave_running`] says otherwise. What runs is always read from the machines themselves, so that
-//! several processes can use one lab at once.
+//! [`Lab::up`] creates one in a directory; [`Lab::open`] opens one that another process created. A lab from [`Lab::up`]
+//! is owned by its creator and is torn down when that process exits, however it does, unless [`Lab::leave_running`] was
+//! called. What runs is always read from the machines themselves, so that several processes can use one lab
+//! concurrently.
 
 mod account;
 mod answers;
@@ -49,7 +49,7 @@ pub use status::{MachineStatus, NodeStatus, Status};
 /// What was killed may still be writing its last file while the lab's folder is removed.
 const REMOVE_LIMIT: Duration = Duration::from_secs(30);
 
-/// What `lab.json` keeps.
+/// The content of `lab.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) options: Options,
@@ -200,7 +200,7 @@ impl Lab {
         Machine::new(self.paths.machine(name), self.paths.programs(), self.spec.isolation)
     }
 
-    /// Every node, as an observer looks for it.
+    /// Every node, as an observer identifies it.
     pub(crate) fn watched(&self) -> Vec<Watched> {
         let mut watched = Vec::new();
         for cluster in &self.spec.topology.clusters {
@@ -257,7 +257,7 @@ impl Drop for Lab {
     }
 }
 
-/// Removes a folder with all that is in it, and with what is written there meanwhile.
+/// Removes a directory recursively, including what is written there meanwhile.
 fn remove(folder: &Path) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! Hosts that the database knows by name: each has an `/etc/hosts` of its own, in which a test can change what a name
-//! means there.
+//! Hosts that the database knows by name: each has its own `/etc/hosts`, in which a test can change what a name
+//! resolves to.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ impl Host {
 }
 
 impl Lab {
-    /// Writes the names of hosts in the place of their addresses, if this lab has names.
+    /// Replaces the hosts' addresses with their names, if this lab uses names.
     pub(super) fn named(&self, mut text: String) -> String {
         if self.options().names {
             for host in &self.topology().hosts {
@@ -33,20 +33,20 @@ impl Lab {
         self.paths().machine(machine).join("hosts")
     }
 
-    /// What every name means as long as nobody changes it.
+    /// The initial content of every `/etc/hosts`.
     pub fn usual_names(&self) -> String {
         let hosts = self.topology().hosts.iter();
         let lines = hosts.map(|host| format!("{} {}\n", host.address, host.node_name()));
         format!("127.0.0.1 localhost\n{}", lines.collect::<String>())
     }
 
-    /// Gives a host another `/etc/hosts`; the same file, as an editor that writes in place leaves it.
+    /// Rewrites a host's `/etc/hosts` in place, so that it stays the same file.
     pub fn set_names(&self, host: u8, text: &str) -> anyhow::Result<()> {
         let file = self.names_of(&self.host(host)?.name);
         fs::write(&file, text).with_context(|| format!("write `{}`", file.display()))
     }
 
-    /// Puts a machine's own names over those of the machine below.
+    /// Puts a machine's own `/etc/hosts` over that of the underlying machine.
     pub(super) async fn add_names(&self, machine: &str) -> anyhow::Result<()> {
         if !self.options().names {
             return Ok(());

@@ -1,12 +1,12 @@
-//! Networks of their own for the machines of a lab, and links that can be cut.
+//! Network namespaces for the machines of a lab, and links that can be cut.
 //!
-//! A further machine, the switch, has a bridge in its network. Every machine has one end of a veth
-//! pair, the bridge the other one; a pair of this program's own network leads to the bridge too, so that
-//! the command line and the observer reach everything. All of it lives in the machines' networks: it
-//! goes with them, whatever happens to the program that made it, and nothing is left behind.
+//! An extra machine, the switch, has a bridge in its network. Every machine has one end of a veth pair, the bridge the
+//! other; a pair from this process's own network leads to the bridge too, so that the CLI and the observer reach
+//! everything. All of it lives in the machines' networks and disappears with them, whatever happens to the process that
+//! created it.
 //!
-//! A link is cut in one direction by a neighbour entry for an address that nobody has: what is sent is
-//! lost without a word, as behind a dead cable or a firewall that drops.
+//! A link is cut in one direction by a neighbour entry for an address that nobody has: packets are dropped silently, as
+//! behind a dead cable or a firewall.
 
 use std::process::{Command, Stdio};
 
@@ -100,7 +100,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Joins everything again.
+    /// Restores every link.
     pub fn join_all(&self) -> anyhow::Result<()> {
         for machine in self.spec.topology.machines() {
             // One that is switched off has no cuts when it comes back.
@@ -128,7 +128,7 @@ impl Lab {
     }
 }
 
-/// Tells whether this user may make networks, with the tools that it takes.
+/// Checks that this user may create networks and has the tools for it.
 pub(crate) fn may_make_networks() -> anyhow::Result<()> {
     let trial =
         "ip link add name lab0 type bridge && ip link add name port1 type veth peer name eth1";

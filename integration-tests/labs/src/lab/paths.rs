@@ -1,4 +1,4 @@
-//! Folders and files of a lab.
+//! The directories and files of a lab.
 
 use std::path::{Path, PathBuf};
 
@@ -9,14 +9,14 @@ use crate::topology::Cluster;
 /// The word that a vendor's stop script looks for: no path of ours may have it.
 const FORBIDDEN: &str = "dolphindb";
 
-/// Folders and files of a lab, all absolute.
+/// The directories and files of a lab, all absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
     root: PathBuf,
 }
 
 impl Paths {
-    /// Makes the folder of a new lab.
+    /// Creates the directory of a new lab.
     pub(crate) fn of_new(folder: &Path) -> anyhow::Result<Self> {
         let absolute = std::path::absolute(folder)
             .with_context(|| format!("`{}` is no folder", folder.display()))?;
@@ -37,7 +37,7 @@ impl Paths {
         Ok(paths)
     }
 
-    /// The folder of a lab that is there.
+    /// Opens the directory of an existing lab.
     pub(crate) fn of_existing(folder: &Path) -> anyhow::Result<Self> {
         let root = folder
             .canonicalize()
@@ -59,12 +59,12 @@ impl Paths {
         self.root.join("lab.lock")
     }
 
-    /// Copies of our programs, and the scripts' tools.
+    /// Copies of our binaries, and the scripts' tools.
     pub fn programs(&self) -> PathBuf {
         self.root.join("bin")
     }
 
-    /// Programs that a machine runs instead of those.
+    /// Binaries that one machine runs instead of the lab's.
     pub(crate) fn own_programs(&self, machine: &str) -> PathBuf {
         self.machine(machine).join("bin")
     }

@@ -1,5 +1,4 @@
-//! Which build Grayfin's parts run from. A machine with programs of its own runs those, every other one
-//! the lab's.
+//! Which build Grayfin's components run from. A machine with its own binaries runs those; every other runs the lab's.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +15,7 @@ use crate::wait;
 const END_LIMIT: Duration = Duration::from_secs(90);
 
 impl Lab {
-    /// The program of this name that a machine runs.
+    /// The binary of this name that a machine runs.
     pub fn program(&self, machine: &str, name: &str) -> PathBuf {
         let own = self.paths.own_programs(machine).join(name);
         if own.exists() { own } else { self.paths.programs().join(name) }
@@ -44,7 +43,7 @@ impl Lab {
         self.restart(part).await
     }
 
-    /// Tells a part to end as a service manager does, and waits until it is gone.
+    /// Stops a component as a service manager does, and waits until it has exited.
     pub async fn tell_to_end(&self, part: &Target) -> anyhow::Result<()> {
         let running = self.processes_of(part).await?;
         if running.is_empty() {

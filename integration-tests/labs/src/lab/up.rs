@@ -124,8 +124,8 @@ async fn switch_on(lab: &mut Lab, claim: Claim) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if somebody listens where a part of the lab is to. The addresses are the lab's own, but who listens on all
-/// addresses takes the port on these too.
+/// Fails if a port that the lab needs is taken. The addresses are the lab's own, but a wildcard listener takes the port
+/// on them too.
 fn ensure_free(lab: &Lab) -> anyhow::Result<()> {
     if lab.spec.isolation == Isolation::Networks {
         return Ok(());
@@ -139,7 +139,7 @@ fn ensure_free(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies our programs, so that a build meanwhile changes nothing, and adds the scripts' tools.
+/// Copies our binaries, so that a concurrent build changes nothing, and adds the scripts' tools.
 fn copy_programs(paths: &Paths, binaries: &Binaries, options: &Options) -> anyhow::Result<()> {
     let folder = paths.programs();
     fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;

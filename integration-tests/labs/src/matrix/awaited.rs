@@ -1,4 +1,4 @@
-//! How the cells so far must end, host by host.
+//! The expected outcomes of the cells so far, by host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::{CrashTarget, End, Passed, end, passed};
 use crate::Lab;
 use crate::suite;
 
-/// What must still come of the cells so far.
+/// The outcomes that are still expected from the cells so far.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     /// Hosts that must come back with the old version, and the place that decided it.
@@ -24,12 +24,12 @@ pub(super) struct Awaited {
 }
 
 impl Awaited {
-    /// Somebody changed the new software of a host: it will be undone.
+    /// Records that a host's new software was tampered with: a rollback is expected.
     pub(super) fn spoiled(&mut self, host: u8, place: &str) {
         self.back.insert(host, (End::Undone, place.to_owned()));
     }
 
-    /// A host's agent was met at a place. One that must turn back may not have gone on.
+    /// Checks a fail point that a host agent has reached. One that must roll back may not have continued.
     pub(super) fn met(&self, host: u8, place: &str) -> anyhow::Result<()> {
         let Some((End::TurnsBack, since)) = self.back.get(&host) else { return Ok(()) };
         let forward = passed(place)? == Passed::Going
@@ -40,7 +40,7 @@ impl Awaited {
         Ok(())
     }
 
-    /// The victim was killed at a place of a host.
+    /// Records that the victim was killed at a host's fail point.
     pub(super) fn killed(
         &mut self,
         host: u8,
@@ -62,8 +62,7 @@ impl Awaited {
         Ok(())
     }
 
-    /// A rollout is halted: one of the hosts that are awaited has come back, for the right reason.
-    /// Returns which.
+    /// Checks a halted rollout: one of the expected hosts has rolled back, for the right reason. Returns that host.
     pub(super) fn halted(&self, lab: &Lab, status: &RolloutStatus) -> anyhow::Result<u8> {
         let said = suite::summary(status);
         if let Some(why) = status.waiting.iter().find(|it| it.code == Code::StagingDisturbed) {
@@ -98,7 +97,7 @@ impl Awaited {
         self.back.remove(&host);
     }
 
-    /// Everything that was awaited has come.
+    /// Fails if an expected outcome has not occurred.
     pub(super) fn ensure_none(&self) -> anyhow::Result<()> {
         ensure!(
             self.back.is_empty(),

@@ -1,9 +1,8 @@
-//! The crash matrix: who is killed at which place of the code's own list, how often a lab passes the
-//! place, and how each cell must end.
+//! The crash matrix: who is killed at which fail point, how often a lab passes that point, and how each cell must end.
 //!
-//! The list is `grayfin-agent fail-points`, which the host agent makes from the core's list of steps.
-//! [`table`] is what `tests/labs/crash-matrix.txt` shows; a test compares the two, so that a new step
-//! or a new kind of ledger entry cannot be forgotten: [`passed`] does not know it, and says so.
+//! The list is `grayfin-agent fail-points`, which the host agent derives from the core's list of steps. [`table`] is
+//! what `tests/labs/crash-matrix.txt` shows; a test compares the two, so that a new step or a new kind of ledger entry
+//! cannot be forgotten: [`passed`] fails on one that it does not know.
 
 mod awaited;
 mod run;
@@ -32,7 +31,7 @@ impl CrashTarget {
     pub const ALL: [Self; 4] = [Self::Agent, Self::Coordinator, Self::Both, Self::Machine];
 }
 
-/// When a rollout on a lab passes a place.
+/// When a rollout on a lab reaches a fail point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Passed {
     /// On each host that goes well.
@@ -50,10 +49,10 @@ pub enum Passed {
     Elsewhere(&'static str),
 }
 
-/// Says when a place is passed.
+/// Returns when a fail point is reached.
 ///
 /// # Errors
-/// If the place is of no known kind.
+/// If the fail point is of no known kind.
 pub fn passed(place: &str) -> anyhow::Result<Passed> {
     use Passed::{Boot, Elsewhere, Going, OneHost, Undo};
     let (stem, _) = split(place)?;
@@ -124,10 +123,10 @@ impl End {
     }
 }
 
-/// Says how the cell of a place and a victim must end; none if there is no such cell on a lab.
+/// Returns how the cell of a fail point and a victim must end; none if there is no such cell on a lab.
 ///
 /// # Errors
-/// If the place is of no known kind.
+/// If the fail point is of no known kind.
 pub fn end(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
     let passed = passed(place)?;
     // In the middle of its own write only the host agent can be killed.
@@ -146,8 +145,8 @@ pub fn end(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
     })
 }
 
-/// Tells whether the ledger says at a place that nodes may be down while the backup is not complete.
-/// After a boot from there anything may run again and have changed what was saved: no way on.
+/// Whether the ledger says at a fail point that nodes may be down while the backup is incomplete. After a reboot from
+/// there, anything may have run again and changed what was saved, so the sequence cannot continue.
 fn down_without_backup(place: &str) -> anyhow::Result<bool> {
     let (stem, side) = split(place)?;
     let parts: Vec<&str> = stem.split('.').collect();
@@ -183,7 +182,7 @@ pub fn is_action(place: &str) -> bool {
     ["act.execute.", "act.undo."].iter().any(|kind| place.starts_with(kind))
 }
 
-/// The place without its side, and the side: `before`, `torn` or `after`.
+/// Splits a fail point into its stem and its side: `before`, `torn` or `after`.
 fn split(place: &str) -> anyhow::Result<(&str, &str)> {
     place.rsplit_once('.').with_context(|| format!("`{place}` has no side"))
 }

@@ -22,7 +22,7 @@ const TIDY_LIMIT: Duration = Duration::from_secs(10);
 /// Between two looks at the rollout while only its host agents matter.
 const STATUS_EVERY: Duration = Duration::from_millis(400);
 
-/// Where a host's agent is to be met, and who is killed then.
+/// The fail points at which a host agent is to stop, and who is killed there.
 #[derive(Debug, Clone)]
 pub struct Places {
     /// Who is killed.
@@ -34,7 +34,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// Kills the victim at each of these places.
+    /// Kills the victim at each of these fail points.
     pub fn of(victim: CrashTarget, left: Vec<String>) -> Self {
         Self { victim, left, sabotage: None }
     }
@@ -126,7 +126,7 @@ impl Run {
         }
     }
 
-    /// Tells whether some place was not met yet.
+    /// Whether some fail point was not reached yet.
     fn is_left(&self) -> bool {
         !self.shared.is_empty() || self.hosts.values().any(|it| !it.left.is_empty())
     }
@@ -134,7 +134,7 @@ impl Run {
 
 type Boot<'lab> = Pin<Box<dyn Future<Output = ()> + 'lab>>;
 
-/// The boot of a machine, beside which everything else goes on.
+/// Machine boots that run concurrently with everything else.
 #[derive(Default)]
 struct Boots<'lab> {
     now: Option<(u8, Boot<'lab>)>,
@@ -151,7 +151,7 @@ impl<'lab> Boots<'lab> {
         self.now = Some((host, Box::pin(boot)));
     }
 
-    /// Does something while a machine boots.
+    /// Runs `work` while a machine boots.
     async fn beside<T>(&mut self, work: impl Future<Output = T>) -> T {
         let Some((_, boot)) = &mut self.now else { return work.await };
         tokio::pin!(work);
@@ -288,7 +288,7 @@ async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Resul
     .await?
 }
 
-/// Host agents that stand at a place of theirs, or have ended there.
+/// Host agents that are stopped at one of their fail points, or have exited there.
 async fn stopped(lab: &Lab, run: &Run) -> anyhow::Result<Vec<(u8, String)>> {
     let mut found = Vec::new();
     for host in run.hosts.keys() {
@@ -302,7 +302,7 @@ async fn stopped(lab: &Lab, run: &Run) -> anyhow::Result<Vec<(u8, String)>> {
     Ok(found)
 }
 
-/// Somebody changes a file of the new software; the check by hash must find it.
+/// Changes a file of the new software; the hash check must detect it.
 fn change_software(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let server = lab.paths().server(&lab.host(host)?.name, lab.cluster());
     let mut files: Vec<_> = fs::read_dir(&server)?

@@ -1,4 +1,4 @@
-//! Which process is which node.
+//! Maps processes to nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -59,8 +59,7 @@ pub(super) fn identify(pid: i32, watched: &[Watched]) -> Option<Found> {
     Some(Found { process: ProcessId::of(pid)?, node })
 }
 
-/// A DolphinDB agent starts nodes by making a copy of itself that then becomes the node: until it has,
-/// it looks like its parent.
+/// A DolphinDB agent starts a node by forking: until the child has become the node, it looks like its parent.
 fn is_copy_of_parent(pid: i32, program: &Path, arguments: &[String]) -> bool {
     let Some(parent) = processes::stat(pid).map(|stat| stat.parent) else { return false };
     processes::executable(parent).is_some_and(|it| it == program)

@@ -1,4 +1,4 @@
-//! Who leads, asked rarely and of every controller.
+//! Polls every controller for the leader, infrequently.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

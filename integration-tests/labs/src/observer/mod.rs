@@ -1,8 +1,8 @@
-//! An observer of a lab that asks Grayfin nothing.
+//! An observer of a lab that is independent of Grayfin.
 //!
-//! It samples the processes and ports of every node, from outside all hosts, every 30 ms, and now and
-//! then asks the controllers who leads. What it saw is a [`Report`], which answers whether ever two
-//! hosts of a cluster were disturbed at once.
+//! It samples the processes and ports of every node, from outside all hosts, every 30 ms, and occasionally asks the
+//! controllers for the leader. The result is a [`Report`], which shows whether two hosts of a cluster were ever
+//! disrupted at the same time.
 
 mod identify;
 mod leaders;
@@ -32,7 +32,7 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 /// For the first look, which takes some milliseconds.
 const FIRST_LOOK_LIMIT: Duration = Duration::from_secs(30);
 
-/// What the threads share.
+/// The report that the threads share.
 type Shared = Arc<Mutex<Report>>;
 
 /// A running observer.
@@ -76,7 +76,7 @@ impl Observer {
         self.report.lock().clone()
     }
 
-    /// What it sees, for somebody who looks at it later.
+    /// The live report, for reading later.
     pub(crate) fn shared(&self) -> Shared {
         Arc::clone(&self.report)
     }

@@ -1,4 +1,4 @@
-//! What was seen, and what follows from it.
+//! The observer's samples, and what follows from them.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,6 @@ impl Span {
         self.to_ms.unwrap_or(u64::MAX)
     }
 
-    /// The time that two have in common.
     fn common(self, other: Self) -> Option<Self> {
         let from_ms = self.from_ms.max(other.from_ms);
         let end = self.end().min(other.end());
@@ -75,7 +74,7 @@ pub struct LeaderChange {
     pub to: String,
 }
 
-/// Two hosts of one cluster disturbed at once.
+/// Two hosts of one cluster disrupted at the same time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlap {
     /// Name of the cluster.

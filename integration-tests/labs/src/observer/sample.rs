@@ -1,4 +1,4 @@
-//! One look at all processes and ports, again and again.
+//! Samples all processes and ports periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ pub(super) fn run(watched: &[Watched], report: &Shared, stop: &watch::Receiver<b
     }
 }
 
-/// What one look found about one node.
+/// One sample of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Seen {
     /// Its live processes.
@@ -48,7 +48,7 @@ pub(super) struct Seen {
     pub(super) listening: bool,
 }
 
-/// Remembers who is who, so that a look stays cheap.
+/// Caches which process is which node, so that sampling stays cheap.
 #[derive(Debug, Default)]
 struct Sampler {
     known: BTreeMap<i32, Found>,
@@ -56,7 +56,7 @@ struct Sampler {
 }
 
 impl Sampler {
-    /// Looks until everything was seen within a moment.
+    /// Samples until everything was seen within a moment.
     fn look_at_once(&mut self, watched: &[Watched]) -> Vec<Seen> {
         for _ in 0..SLOW_LOOKS_MAX {
             let began = Instant::now();

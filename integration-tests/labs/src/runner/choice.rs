@@ -1,4 +1,4 @@
-//! Which labs run.
+//! Selects the labs to run.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Tests that `cargo test` leaves out, although they need no lab.
+//! Tests that `cargo test` ignores, although they need no lab.
 
 use std::{env, path::Path};
 
@@ -30,7 +30,7 @@ impl LeftOut {
         }
     }
 
-    /// What of them belongs to a part of the suite. The gate and the suite have labs as well.
+    /// The groups that belong to a part of the suite. The gate and the suite have labs as well.
     pub(super) fn of_part(part: Option<&str>) -> Vec<Self> {
         let belongs = |tests: &Self| match part {
             None => true,

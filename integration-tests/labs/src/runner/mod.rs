@@ -1,9 +1,9 @@
-//! `lab suite`: runs labs side by side, each in a process of its own, and says what became of them.
+//! `lab suite`: runs labs in parallel, each in its own process, and reports their outcomes.
 //!
-//! One runs for each processor, and two at least. A lab that failed by something that a busy machine can do (a deadline
-//! that passed, an election too many, an address that somebody has taken) runs once more when the others are through.
-//! Anything else that fails ends the suite at once; so does a panic in the log of a host agent or a coordinator.
-//! A lab that cannot run on this machine has shown nothing: the suite goes on, and fails at its end.
+//! One runs for each processor, and at least two. A lab whose failure an overloaded machine can explain (a missed
+//! deadline, an extra election, an address in use) is retried once after the others. Any other failure ends the suite
+//! immediately; so does a panic in the log of a host agent or a coordinator. A lab that cannot run on this machine has
+//! shown nothing: the suite continues, and fails at its end.
 
 mod choice;
 mod left_out;
@@ -50,7 +50,7 @@ pub struct Arguments {
     allow_skipped: bool,
 }
 
-/// What became of one run of a lab.
+/// The outcome of one run of a lab.
 #[derive(Debug)]
 struct Run {
     name: String,
@@ -100,7 +100,7 @@ fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<(
     Ok(())
 }
 
-/// Runs labs side by side, and those that were late once more. Returns those that could not run.
+/// Runs labs in parallel, and retries those that were late once. Returns those that could not run.
 async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String>> {
     if Isolation::detect() == Isolation::Signals {
         let why = "labs need the right to make namespaces: run this as root";
@@ -157,7 +157,7 @@ async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String
     Ok(skipped)
 }
 
-/// What the last lines say of something that held only when it ran again.
+/// The summary line for something that passed only on retry.
 pub(crate) fn unsteady(name: &str, why: &str) -> String {
     format!("unsteady: {name} passed when it ran again; at first: {}", in_a_line(why))
 }
@@ -172,12 +172,11 @@ fn in_a_line(why: &str) -> String {
     short
 }
 
-/// Where the log of a run is.
 fn log_of(logs: &Path, name: &str, run: &str) -> PathBuf {
     logs.join(format!("{}{run}.log", name.replace("::", ".")))
 }
 
-/// Builds the test program that has the labs.
+/// Builds the test binary that contains the labs.
 fn program() -> anyhow::Result<PathBuf> {
     let mut cargo = binaries::cargo()?;
     cargo.args(["test", "--workspace", "--test", "labs", "--no-run", "--message-format", "json"]);
@@ -187,7 +186,7 @@ fn program() -> anyhow::Result<PathBuf> {
     choice::executable(&messages).context("Cargo built no program `labs`")
 }
 
-/// The labs in a test program. They are marked `ignore` there, for `cargo test` leaves them out.
+/// The labs in a test binary. They are marked `ignore` there, so that `cargo test` skips them.
 async fn listed(program: &Path) -> anyhow::Result<Vec<String>> {
     let mut command = tokio::process::Command::new(program);
     let output = command.args(["--list", "--ignored"]).output().await?;

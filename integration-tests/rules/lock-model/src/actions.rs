@@ -1,4 +1,4 @@
-//! What happens at the coordinators, small, and the real command that it is.
+//! Compact actions at the coordinators, and the real commands that they stand for.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use grayfin_types::{
 
 use crate::display::{CLUSTERS, GROUP, Told, cluster, host, rollout, rollout_of};
 
-/// A command, small. Of two numbers without names, the first is the cluster.
+/// A command in compact form. Of two unnamed numbers, the first is the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum OperatorAction {
     /// A coordinator takes the lead, in the next term.
@@ -233,7 +233,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
     })
 }
 
-/// Makes the real command of what a host agent said.
+/// Builds the real command for a host agent's message.
 fn heard(deed: OperatorAction) -> Option<Cmd> {
     Some(match deed {
         OperatorAction::Promise { host: by, of, token, yes, position } => {

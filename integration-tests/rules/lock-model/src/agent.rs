@@ -33,7 +33,7 @@ use crate::{
 /// A sequence has far fewer turns than this; more would be an endless loop.
 const TURNS_MAX: usize = 200;
 
-/// How a sequence goes on from where it stands.
+/// How a sequence continues from its current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SequenceOutcome {
     /// As well as it can.
@@ -191,7 +191,7 @@ impl AgentProcess {
     }
 }
 
-/// All host agents' ledgers that were met.
+/// All host agent ledgers that were reached, interned.
 #[derive(Debug)]
 pub struct Agents {
     lives: Interner<AgentProcess>,
@@ -212,17 +212,17 @@ impl Agents {
         self.keep(made(of, 1))
     }
 
-    /// Returns a ledger that was met.
+    /// Returns an interned ledger.
     pub fn life(&self, number: u32) -> Arc<AgentProcess> {
         self.lives.value(number)
     }
 
-    /// Returns how many ledgers were met.
+    /// Returns how many distinct ledgers were reached.
     pub fn met(&self) -> usize {
         self.lives.len()
     }
 
-    /// Lets something happen.
+    /// Applies an input.
     pub fn happen(&self, life: u32, input: Input) -> (u32, Reply) {
         self.done.get((life, input), || {
             let before = self.life(life);

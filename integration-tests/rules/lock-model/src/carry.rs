@@ -1,4 +1,4 @@
-//! What each happening does to the world.
+//! How each event changes the world.
 
 use grayfin_coordinator_core::state::LockStage;
 
@@ -12,7 +12,6 @@ use crate::{
 };
 
 impl Protocol {
-    /// Changes the world as the happening says.
     pub(crate) fn carry_out(&self, world: &mut World, action: ModelEvent) {
         match action {
             ModelEvent::Deed(group, deed) => {

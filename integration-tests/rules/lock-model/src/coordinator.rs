@@ -95,7 +95,7 @@ impl CoordinatorProcess {
     }
 }
 
-/// What came of a deed.
+/// The result of an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Done {
     /// The state that follows.
@@ -104,7 +104,7 @@ pub struct Done {
     pub yes: bool,
 }
 
-/// All coordinators' states that were met.
+/// All coordinator states that were reached, interned.
 #[derive(Debug)]
 pub struct Coordinators {
     lives: Interner<CoordinatorProcess>,
@@ -149,12 +149,12 @@ impl Coordinators {
         self.keep(state)
     }
 
-    /// Returns a state that was met.
+    /// Returns an interned state.
     pub fn life(&self, number: u32) -> Arc<CoordinatorProcess> {
         self.lives.value(number)
     }
 
-    /// Returns how many states were met.
+    /// Returns how many distinct states were reached.
     pub fn met(&self) -> usize {
         self.lives.len()
     }
@@ -165,7 +165,7 @@ impl Coordinators {
         ToolExit::Signalled.is_proof(&display::turn().tool)
     }
 
-    /// Does a deed.
+    /// Applies an action.
     pub fn deed(&self, life: u32, deed: OperatorAction) -> Done {
         self.done.get((life, deed), || {
             let before = self.life(life);

@@ -85,7 +85,7 @@ pub fn turn() -> MaintenanceTurn {
     MaintenanceTurn { host: host(TOOL_HOST), tool: "ssh".to_owned(), boot_id: None, renews: true }
 }
 
-/// A sequence's state without its words.
+/// A sequence's state without its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Told {
     /// A step is under way.
@@ -108,7 +108,7 @@ pub enum Told {
 }
 
 impl Told {
-    /// Leaves the words out.
+    /// Drops the text.
     pub const fn of(state: &SequenceState) -> Self {
         match state {
             SequenceState::Running { .. } => Self::Running,
@@ -121,7 +121,7 @@ impl Told {
         }
     }
 
-    /// Puts words in.
+    /// Fills in the text.
     pub fn state(self) -> SequenceState {
         let (step, code, message) = (Step::Stop, Code::StopFailed, String::new());
         match self {

@@ -105,7 +105,7 @@ impl Protocol {
         0..self.bounds.clusters()
     }
 
-    /// What the group's coordinators decide by themselves, and what operators may do.
+    /// What the group's coordinators decide automatically, and what operators may do.
     fn deeds(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let mut offer = |deed| {
             if self.coordinators.deed(life, deed).life != life {
@@ -296,7 +296,7 @@ impl Protocol {
         }
     }
 
-    /// Returns what the group that sent a message comes to by its answer; none if it does not listen to it.
+    /// Returns the state of the sending group after the reply; none if it ignores the reply.
     fn answered(&self, world: &World, message: Message, life: u32, reply: Reply) -> Option<u32> {
         let group = world.group(message.from)?;
         if self.coordinators.life(group).authority() != (message.incarnation, message.term) {

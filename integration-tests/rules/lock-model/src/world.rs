@@ -1,8 +1,8 @@
-//! A state of the model: who knows what, what is on its way, and what is true.
+//! A state of the model: what each party knows, the messages in flight, and the ground truth.
 
 use crate::display::{HOSTS, Message};
 
-/// A host, its agent, and what is true of it whatever anybody has written down.
+/// A host, its agent, and its ground truth, whatever anybody has recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Host {
     /// Its agent's ledger.
@@ -31,7 +31,7 @@ pub struct Host {
     pub reopened: bool,
 }
 
-/// How much may still happen.
+/// The remaining budget of bounded events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Left {
     /// Withdrawals of the tool's turn.
@@ -52,7 +52,7 @@ pub struct Left {
     pub power: u8,
 }
 
-/// What is true of the tool that takes a turn.
+/// The ground truth of the tool that takes a turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tool {
     /// There is none.

@@ -1,6 +1,6 @@
 //! Mutations that the simulator does not reach, each with the test that must fail then.
 
-/// A mutation and its judge.
+/// A mutation and the test that must catch it.
 #[derive(Debug, Clone, Copy)]
 pub struct Judged {
     /// Its name in [`MUTATIONS`](crate::MUTATIONS).

@@ -1,8 +1,8 @@
-//! Shows that tests notice a broken rule: a test program runs itself again, with one mutation after
-//! the other, and the test that stands for the rule must fail, for the right reason. For that, and for
-//! all tests beside each other, there are ports that nobody else takes.
+//! Shows that tests detect a broken rule: a test binary runs itself again with one mutation after another, and the test
+//! for that rule must fail, for the right reason. Also hands out unique ports, for this and for all tests that run
+//! concurrently.
 //!
-//! [`MUTATIONS`] are all ways in which tests break rules; the simulator finds those that are not in [`JUDGED`].
+//! [`MUTATIONS`] lists all mutations; the simulator finds those that are not in [`JUDGED`].
 
 use std::{
     io::{self, Read, Seek},

@@ -1,7 +1,7 @@
-//! A host agent: the real core between a ledger that can be lost and a machine that can be lost.
+//! A simulated host agent: the real core between a ledger and a machine that can both be lost.
 //!
-//! The loop here is the runner's, in steps of virtual time: ask the core, write, act, write. A life
-//! can end before and after every write and in the middle of every action.
+//! The loop is the runner's, in steps of virtual time: ask the core, write, act, write. The process can die before and
+//! after every write and in the middle of every action.
 
 use grayfin_agent_core::{
     EntryBody, HostLock, LedgerEntry, State, entries, fold,
@@ -44,7 +44,7 @@ pub enum CallKind {
     Stage,
 }
 
-/// A go that is asked for.
+/// A permit request that awaits its reply.
 #[derive(Debug, Clone)]
 pub struct PendingPermit {
     /// Its number.
@@ -59,7 +59,7 @@ pub struct PendingPermit {
     pub answered_ms: u64,
 }
 
-/// A call of the executor on its way.
+/// An executor call in progress.
 #[derive(Debug, Clone)]
 pub struct Call {
     /// What kind.
@@ -93,7 +93,7 @@ pub struct Session {
     pub reported: u64,
 }
 
-/// A mark outside the ledger's folder: how far the ledger reached.
+/// A mark outside the ledger's directory: how far the ledger reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HighWaterMark {
     /// Its id.
@@ -169,7 +169,7 @@ pub struct HostAgent {
     pub woken: bool,
 }
 
-/// What came of a write to the ledger.
+/// The outcome of a write to the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// It is durable.
@@ -241,7 +241,6 @@ impl HostAgent {
         self.chain.get(at).map_or_else(String::new, u64::to_string)
     }
 
-    /// Returns the ledger's id as text.
     pub fn ledger(&self) -> String {
         self.state.ledger.as_ref().map_or_else(String::new, ToString::to_string)
     }
@@ -413,7 +412,7 @@ impl World {
         self.wake(h, 3);
     }
 
-    /// A call ended: its outcome is the core's business.
+    /// Passes the outcome of a finished call to the core.
     pub(crate) fn ended(&mut self, h: usize, result: Result<PrecheckResult, (Code, String)>) {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;

@@ -16,7 +16,7 @@ use grayfin_types::{
 
 use crate::world::World;
 
-/// Where another cluster stands: its lock, and its rollout with the number of its last event.
+/// The state of another cluster: its lock, and its rollout with the number of its last event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Other {
     cluster: ClusterId,
@@ -91,8 +91,8 @@ impl World {
         state.rollouts.get(rollout).is_some_and(|it| it.cluster == self.cluster.id)
     }
 
-    /// Leaves out what a coordinator has decided about other clusters. It is done where they are played, if there is
-    /// any: to decide anew for each of them takes most of a run's time.
+    /// Drops what a coordinator has decided about other clusters. That is carried out where they are simulated, if
+    /// anywhere: deciding anew for each of them takes most of a run's time.
     pub(crate) fn leave_to_others(&mut self, (g, r): (usize, usize), decision: &mut Decision) {
         if self.fleet.is_none() {
             return;
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// Looks where the other clusters of the fleet stand.
+    /// Records the state of the fleet's other clusters.
     pub(crate) fn look_at_others(&self, g: usize) -> Vec<Other> {
         let Some(among) = &self.fleet else { return Vec::new() };
         let state = &self.groups[g].state;
@@ -126,8 +126,8 @@ impl World {
         others.map(look).collect()
     }
 
-    /// Judges what a group has just agreed on: the others stand where they stood, and a rollout that has started has
-    /// no partner under way.
+    /// Checks what a group has just committed: the other clusters are unchanged, and a rollout that has started has no
+    /// partner under way.
     pub(crate) fn judge_between(
         &mut self,
         g: usize,
@@ -174,8 +174,8 @@ impl World {
         }
     }
 
-    /// Judges the moment in which a host gets its lock: its window is open, and no partner is under way that began
-    /// first. Partners may have been declared when both were.
+    /// Checks the moment at which a host gets its lock: its window is open, and no partner that began first is under
+    /// way. Partners may have been declared when both were.
     pub(crate) fn judge_turn(&mut self, g: usize, rollout: &RolloutId) {
         if self.fleet.is_none() {
             return;

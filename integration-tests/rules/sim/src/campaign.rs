@@ -1,4 +1,4 @@
-//! What operators do with a fleet as a whole, and what the coordinators' driver does with its campaign.
+//! Operator actions on a whole fleet, and the coordinators' driver of its fleet rollout.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,7 +80,6 @@ impl CampaignRequests {
     }
 }
 
-/// What is declared of the clusters.
 fn declared(clusters: &[ClusterId], partners: bool) -> FleetConfig {
     let one = |(at, id): (usize, &ClusterId)| {
         let partner = clusters.get(1).filter(|_| partners && at == 0);
@@ -114,7 +113,7 @@ fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<OpenWindow> {
 }
 
 impl World {
-    /// Operators look at the fleet.
+    /// Operators inspect the fleet and act.
     pub(crate) fn steer_fleet(&mut self) {
         let Some(among) = &self.fleet else { return };
         if among.clusters.first() == Some(&self.cluster.id) {
@@ -123,7 +122,7 @@ impl World {
         self.mend_campaign();
     }
 
-    /// Declares what the fleet is, starts its campaign, and has its windows close.
+    /// Declares the fleet, starts its fleet rollout, and has its windows close.
     fn look_after_fleet(&mut self) {
         let Some(among) = &self.fleet else { return };
         let (wishes, now_ms) = (among.wishes.clone(), self.now_ms);
@@ -172,7 +171,7 @@ impl World {
         done
     }
 
-    /// People see to a campaign that does not go on. While things go wrong they do so now and then.
+    /// Operators attend to a stalled fleet rollout. While faults are active they do so only occasionally.
     fn mend_campaign(&mut self) {
         let Some(campaign) = self.groups[0].state.fleet.active() else { return };
         let held = campaign.paused || campaign.against.is_some();
@@ -251,7 +250,7 @@ impl World {
         }
     }
 
-    /// Makes a plan for this cluster. Its rollout starts if nothing stands against it.
+    /// Plans for this cluster, and starts its rollout if nothing blocks it.
     fn attend(&mut self, campaign: CampaignId, PendingPlan { request, start }: PendingPlan) {
         let Some(r) = self.groups[0].leader else { return };
         let now_ms = self.now_ms;

@@ -1,5 +1,5 @@
-//! The rules as predicates over the truth: when a host agent has written something, when nodes go down, and all the
-//! time.
+//! The safety rules as predicates over the ground truth: checked when a host agent has written something, when nodes go
+//! down, and after every event.
 
 use grayfin_agent_core::{
     EntryBody, HostLock,
@@ -17,7 +17,7 @@ pub(crate) const SEEN_MS: u64 = 900;
 const PERMIT_FRESH_MS: u64 = 200;
 
 impl World {
-    /// Judges what a host agent just made durable.
+    /// Checks what a host agent just made durable.
     pub(crate) fn judge_entry(&mut self, h: usize, before: Option<&HostLock>, body: &EntryBody) {
         let position = self.agents[h].entries.len() as u64;
         self.judge_authority(h, before, body);
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Judges a down action at the moment in which it is taken: S1, S2, S4, S5, S8, Commitment.
+    /// Checks a down action at the moment it is taken: S1, S2, S4, S5, S8, Commitment.
     pub(crate) fn judge_down(&mut self, h: usize, token: Token, nodes: &[usize]) {
         self.tally.note("down action");
         let id = self.agents[h].id.clone();
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// Judges the moment in which software begins to be replaced (S6).
+    /// Checks the moment at which the software begins to be replaced (S6).
     pub(crate) fn judge_swap(&mut self, h: usize) {
         let host = &self.cluster.hosts[h];
         let ran_ms = host.ran_ms;
@@ -265,13 +265,13 @@ impl World {
         self.truth.expect("S6", locked, || "replaced without the interlock".to_owned());
     }
 
-    /// Judges the moment in which software is put back (S12).
+    /// Checks the moment at which the software is rolled back (S12).
     pub(crate) fn judge_undo(&mut self, h: usize) {
         let rewritten = self.cluster.hosts[h].rewritten;
         self.truth.expect("S12", !rewritten, || "old software on new metadata".to_owned());
     }
 
-    /// What must be true after everything that happens.
+    /// Checks what must hold after every event.
     pub(crate) fn judge_all(&mut self) {
         for h in 0..self.agents.len() {
             let whole = self.cluster.all_up(h) && self.cluster.hosts[h].tree != Tree::Half;

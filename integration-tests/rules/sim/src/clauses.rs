@@ -1,4 +1,4 @@
-//! More rules as predicates over the truth: one for each clause that has a mutation of its own.
+//! More rules as predicates over the ground truth: one for each clause that has its own mutation.
 
 use grayfin_agent_core::{EntryBody, HostLock};
 use grayfin_coordinator_core::{
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    /// Commitment and S9: what an operator's wish must not do.
+    /// Commitment and S9: what an operator's request must not do.
     pub(crate) fn judge_steering(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
         match (cmd, answer) {
             (Cmd::Go(decided), Response::Go { allowed, .. }) => {
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Commitment: an operator's wish turns nothing round after the first start.
+    /// Commitment: an operator's request reverses nothing after the first start.
     pub(crate) fn judge_turned(&mut self, before: Option<&HostLock>, step: Step) {
         let late = before.is_some_and(|lock| lock.first_start);
         self.truth.expect("Commitment", !late, || {
@@ -141,7 +141,6 @@ impl World {
         });
     }
 
-    /// Judges the end of a sequence.
     pub(crate) fn judge_ended(&mut self, h: usize, state: &SequenceState) {
         if matches!(state, SequenceState::Undone { .. }) {
             self.judge_undone(h);
@@ -160,7 +159,7 @@ impl World {
         });
     }
 
-    /// S4: a host whose undoing is said to be complete has every node up, and none is on its way down.
+    /// S4: a host whose rollback is reported complete has every node up, and none is stopping.
     pub(crate) fn judge_undone(&mut self, h: usize) {
         let named = |nodes: Vec<usize>| self.aliases(&nodes);
         let ending =
@@ -177,7 +176,7 @@ impl World {
         });
     }
 
-    /// S9: whoever looks at the cluster is not on the held host.
+    /// S9: the observer of the cluster is not on the held host.
     fn judge_observer(&mut self, g: usize, host: &HostId) {
         let group = &self.groups[g];
         let held = group.state.locks.get(&self.cluster.id);
@@ -194,7 +193,7 @@ impl World {
         });
     }
 
-    /// S9: no node goes down on a look that saw nothing.
+    /// S9: no node goes down after a probe that saw nothing.
     pub(crate) fn judge_known(&mut self, h: usize) {
         let blur = self.blur_of(h);
         let blind =
@@ -247,7 +246,7 @@ impl World {
         });
     }
 
-    /// Notes what a look that reached a leading coordinator showed.
+    /// Records the result of a probe that reached a leading coordinator.
     pub(crate) fn note_seen(&mut self, facts: &ClusterFacts) {
         let Some(leader) = facts.leader.known() else { return };
         let all = self.cluster.controllers().count();

@@ -1,8 +1,8 @@
-//! A compact model of a DolphinDB cluster and its machines: what is true, whoever believes what.
+//! A compact model of a DolphinDB cluster and its machines: the ground truth, whatever anybody believes.
 //!
-//! Nodes are processes on machines; DolphinDB controllers elect a leader among those alive when they
-//! are a majority of all configured; every chunk has replicas with versions, a write reaches those
-//! whose node is up, and a node that comes back recovers what it missed from a current replica.
+//! Nodes are processes on machines; DolphinDB controllers elect a leader among those alive when they are a majority of
+//! all configured; every chunk has replicas with versions, a write reaches those whose node is up, and a node that
+//! comes back recovers what it missed from a current replica.
 
 use grayfin_types::{
     ClusterId, DdbVersion, HostId, NodeAlias, Token, host::NodeSpec, ids::NodeRole,
@@ -54,13 +54,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Tells whether it runs and is to end yet.
+    /// Whether the node runs and is due to exit.
     pub fn ending(&self) -> bool {
         self.up && self.stopping_at.is_some()
     }
 }
 
-/// A copy of what a host's files would be put back from.
+/// The backup from which a host's files would be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backup {
     /// Under which lock it was taken.
@@ -128,7 +128,7 @@ pub struct Chunk {
     pub replicas: Vec<(usize, u64)>,
 }
 
-/// Everything that is true about the cluster.
+/// The ground truth of the cluster.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     pub id: ClusterId,
@@ -154,7 +154,7 @@ pub struct Cluster {
     pub factor: u32,
 }
 
-/// What a node's start did to the truth, for the checks.
+/// The effect of a node's start on the ground truth, for the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CameUp {
     pub node: usize,

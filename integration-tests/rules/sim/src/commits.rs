@@ -1,4 +1,4 @@
-//! The rules as predicates over the truth: when coordinators have agreed on something.
+//! The rules as predicates over the ground truth, checked when the coordinators have committed something.
 
 use grayfin_coordinator_core::{
     Cmd, Response,
@@ -13,7 +13,7 @@ use crate::{
     world::World,
 };
 
-/// What was before a commit.
+/// The state before a commit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Before {
     lock: Option<(Token, HostId, LockStage)>,
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    /// Judges what a group just agreed on.
+    /// Checks what a group just committed.
     pub(crate) fn judge_commit(&mut self, g: usize, before: &Before, cmd: &Cmd, answer: &Response) {
         let state = &self.groups[g].state;
         let now = state.locks.get(&self.cluster.id).map(|h| (h.token, h.host.clone(), h.stage));
@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    /// S3: by its agent's durable close, or by an operator's break, and by nothing else.
+    /// S3: a lock ends by its agent's durable close, or by an operator's break, and by nothing else.
     fn judge_lock_ended(&mut self, cmd: &Cmd, token: Token, host: &HostId) {
         let Some(h) = self.host_index(host) else { return };
         let broken = matches!(

@@ -1,4 +1,4 @@
-//! Copies of the coordinators: backups that are put back, and clones that nobody told of.
+//! Copies of the coordinators: restored backups, and undeclared clones.
 
 use grayfin_coordinator_core::{Cmd, State, restore, state::GroupAction};
 use grayfin_types::{Incarnation, lost_state::RecoveryAct};

@@ -49,7 +49,7 @@ const LATER: u64 = 40;
 /// The host on which a step fails where something is to be undone.
 const UNDONE: usize = 1;
 
-/// What is counted, to say which one is meant.
+/// What is counted to identify a crash point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Count {
     /// Writes of all host agents together: the one that writes is struck.
@@ -71,7 +71,7 @@ pub enum Side {
     Within,
 }
 
-/// Where something strikes.
+/// Where a fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CrashPoint {
     /// Who or what is struck.
@@ -129,7 +129,7 @@ impl FromStr for CrashPoint {
     }
 }
 
-/// What is planned for a run, and what was counted.
+/// The crash points planned for a run, and the counters so far.
 #[derive(Debug, Clone, Default)]
 pub struct Crashes {
     plan: VecDeque<CrashPoint>,
@@ -229,7 +229,7 @@ impl Scenario {
         (first..).find(fits).unwrap_or_default()
     }
 
-    /// Plays it with these deaths.
+    /// Runs the scenario with these crashes.
     pub fn play(
         self,
         seed: u64,
@@ -257,7 +257,7 @@ impl Scenario {
     }
 }
 
-/// What came of one scenario.
+/// The result of exploring one scenario.
 #[derive(Debug, Default)]
 pub struct Explored {
     /// Writes of host agents in the undisturbed run.
@@ -295,8 +295,8 @@ impl fmt::Display for Explored {
     }
 }
 
-/// How much of everything is tried: each `first`-th write and commit, and after each `second`-th place a
-/// second death. One and one is everything; of less, each step still has one moment for all that strikes.
+/// Which crash points are tried: every `first`-th write and commit, and a second crash after every `second`-th point.
+/// One and one is everything; with less, each step still has one moment for every kind of fault.
 #[derive(Debug, Clone, Copy)]
 pub struct Share {
     /// Of first places.
@@ -352,7 +352,7 @@ impl Explored {
     }
 }
 
-/// Before and after each write and commit. Who is stopped at a write makes it when he goes on.
+/// Before and after each write and commit. A process that is stopped at a write performs it when it resumes.
 fn firsts(calm: &Crashes) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for (commits, count) in [(false, calm.writes), (true, calm.commits)] {

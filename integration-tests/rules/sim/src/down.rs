@@ -1,4 +1,4 @@
-//! How the nodes of a host go down: with a fresh permit, after one more look, and written down first.
+//! How the nodes of a host go down: with a fresh permit, after one more probe, and with the intent recorded first.
 
 use std::ops::Range;
 

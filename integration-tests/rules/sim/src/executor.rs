@@ -42,7 +42,7 @@ pub(crate) fn fail(code: Code, why: &str) -> Flow {
 pub(crate) const FINE: Flow = Flow::Done(Ok(PrecheckResult::Ready));
 
 impl World {
-    /// One piece of the call that runs.
+    /// Runs one piece of the current call.
     pub(crate) fn go_on(&mut self, h: usize) {
         let Some(mut call) = self.agents[h].call.clone() else { return };
         if self.chaos.steady && self.now_ms < call.waits_ms {
@@ -367,7 +367,7 @@ impl World {
         FINE
     }
 
-    /// What was told to end is waited for, and started again then (S4).
+    /// Waits for nodes that were asked to stop; they are started again afterwards (S4).
     fn told_are_gone(&mut self, h: usize, call: &mut Call) -> Option<Flow> {
         let ending = self.cluster.of_host(h).any(|n| self.cluster.nodes[n].ending());
         if check_rule("ended-before-up-again", !ending) {
@@ -432,7 +432,7 @@ impl World {
         }
     }
 
-    /// Looks whether a start that failed for good has changed anything.
+    /// Checks whether a start that failed for good has changed anything.
     fn take_start_back(&mut self, h: usize) -> Flow {
         let comes = |n: usize| self.cluster.nodes[n].starting_at.is_some();
         if self.cluster.runs(h) || self.cluster.of_host(h).any(comes) {

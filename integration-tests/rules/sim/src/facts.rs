@@ -1,4 +1,4 @@
-//! What host agents see of the cluster: the truth, in the words of the facts.
+//! What host agents see of the cluster: the ground truth as facts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::cluster::{Cluster, NEW, Node, OLD, Tree, version};
 /// Copies of each chunk.
 pub const FACTOR: u32 = 2;
 
-/// What is wrong with looking itself.
+/// A fault of the probe itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeFault {
     /// Everything can be seen.

@@ -205,7 +205,6 @@ impl World {
         counts_down(&mut self.chaos.commit_death).or_else(|| self.planned_at_commit())
     }
 
-    /// Something goes wrong.
     pub(crate) fn fault(&mut self) {
         if self.chaos.over {
             return;

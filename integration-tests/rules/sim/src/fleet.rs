@@ -39,7 +39,7 @@ const NAMES: [(&str, &str); 3] = [("trade", "db"), ("risk", "rk"), ("quotes", "q
 /// How many hosts they have. No two of a fleet have as many.
 const HOSTS: [usize; 3] = [3, 4, 5];
 
-/// What a cluster has to do with the others of its fleet.
+/// A cluster's relation to the others of its fleet.
 #[derive(Debug)]
 pub struct Among {
     /// All of them. The first one's operator looks after the fleet as a whole.
@@ -180,7 +180,7 @@ impl Fleet {
         self.worlds[self.acts].groups[0].state.fleet.active().is_some()
     }
 
-    /// Plays it to its end.
+    /// Runs the fleet to its end.
     pub(crate) fn play(mut self, seed: u64) -> Outcome {
         // Clusters that are never upgraded at the same time take turns.
         let limit_ms = self.worlds[0].chaos.until_ms + 2 * LIVENESS_MS;

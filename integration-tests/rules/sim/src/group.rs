@@ -92,7 +92,7 @@ impl Group {
         }
     }
 
-    /// Copies what a coordinator's folder holds: the state, and the place of the membership.
+    /// Copies what a coordinator's directory holds: the state, and the position of the membership.
     pub fn folder(&self) -> (State, u64) {
         (self.state.clone(), self.membership)
     }

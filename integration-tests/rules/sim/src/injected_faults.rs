@@ -1,5 +1,5 @@
-//! What strikes at a planned place ([`crate::deaths`]): each is a fault that seeds draw as well, put
-//! here to the one write, commit or moment that is its turn.
+//! The faults injected at a planned crash point ([`crate::deaths`]). Seeds draw each of them as well; here one is tied
+//! to a single write, commit or moment.
 
 use std::{fmt, str::FromStr};
 
@@ -22,7 +22,7 @@ const STOPPED_MS: u64 = 3_000;
 /// A helper that nobody ended goes on for so long at most: longer than its host agent is away.
 const HELPER_MS: u64 = 1_500;
 
-/// Who or what is struck.
+/// What the fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InjectedFault {
     /// The host agent dies. In the middle of a step, what it had started lives on.
@@ -90,7 +90,7 @@ impl FromStr for InjectedFault {
 }
 
 impl World {
-    /// A host agent is about to go on with a step. True if it cannot.
+    /// Called when a host agent is about to continue a step. True if it cannot.
     pub(crate) fn struck_within(&mut self, h: usize, what: CallKind, step: Step) -> bool {
         if what == CallKind::Check {
             // It only looks.
@@ -102,7 +102,7 @@ impl World {
         true
     }
 
-    /// What is planned for a host agent strikes.
+    /// Injects the fault that is planned for a host agent.
     pub(crate) fn strike_agent(&mut self, h: usize, place: CrashPoint) {
         let copies = place.side == Side::Within && self.copies(h);
         match place.blow {

@@ -1,5 +1,5 @@
-//! What comes late: calls that nobody waits for any more, and acts of a host agent that stood still between its
-//! intent and the act.
+//! Delayed effects: calls that nobody waits for any more, and actions of a host agent that was suspended between its
+//! intent and the action.
 
 use grayfin_types::{Token, temporary_settings::TemporarySetting};
 
@@ -8,7 +8,7 @@ use crate::{message::SimEvent, world::World};
 /// The first seed of a range that is played apart: see [`crate::run::everywhere`].
 pub const LATE_FROM: u64 = 1_100_000_000_000;
 
-/// What comes late.
+/// An effect that arrives late.
 #[derive(Debug, Clone)]
 pub enum Coming {
     /// A controller carries a call out, if it is still the same process.

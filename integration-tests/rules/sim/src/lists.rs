@@ -14,7 +14,7 @@ use grayfin_types::{
 
 use crate::{group::hasher, world::World};
 
-/// What a host agent has on its disk.
+/// The list of chunks on a host agent's disk.
 #[derive(Debug, Clone)]
 pub struct Kept {
     rollout: RolloutId,
@@ -49,7 +49,7 @@ impl Kept {
 }
 
 impl World {
-    /// A host agent that looks at the chunks compares them with its list, or makes it.
+    /// A host agent that probes the chunks compares them with its list, or creates it.
     pub(crate) fn add_list(&mut self, h: usize, facts: &mut ClusterFacts, wanted: BaselineRequest) {
         let factor = self.cluster.factor;
         let Observed::Known(chunks) = &mut facts.chunks else { return };

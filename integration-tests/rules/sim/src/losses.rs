@@ -1,5 +1,5 @@
-//! Memory that is lost: ledgers wiped or put back to an older copy, alone, with the marks outside their
-//! folder, and together with the coordinators' state (double losses).
+//! Lost state: ledgers wiped or restored from an older copy; alone, with the marks outside their directory, and
+//! together with the coordinators' state (double losses).
 
 use grayfin_coordinator_core::State;
 use grayfin_types::HostId;

@@ -20,7 +20,7 @@ use crate::{
 /// More coordinators than this are no use to anybody.
 const COORDINATORS_MAX: usize = 5;
 
-/// What coordinators knew before the group changed, as a copy of their folders keeps it.
+/// The coordinators' state before the group changed, as a copy of their directories holds it.
 #[derive(Debug, Clone)]
 pub struct Before {
     state: State,

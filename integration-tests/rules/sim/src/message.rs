@@ -1,4 +1,4 @@
-//! What travels, and what can happen next.
+//! Messages and simulation events.
 
 use grayfin_agent_core::entries::{Authority, Order};
 use grayfin_coordinator_core::{
@@ -49,7 +49,7 @@ pub enum FromHost {
     Cluster(Box<ClusterFacts>),
 }
 
-/// What can happen next.
+/// An event in the simulation's queue.
 #[derive(Debug)]
 pub enum SimEvent {
     /// The cluster's own time passes.

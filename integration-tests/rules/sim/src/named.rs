@@ -1,4 +1,4 @@
-//! Whether the product names what people do after the faults.
+//! Checks whether the product suggests the actions that operators take after the faults.
 
 use grayfin_coordinator_core::{state::commands::ControlAction, status_view::hosts::explain};
 use grayfin_types::RolloutId;
@@ -6,9 +6,8 @@ use grayfin_types::RolloutId;
 use crate::world::World;
 
 impl World {
-    /// Tells that an act is named nowhere, in the words under which that is counted. It is named if its
-    /// command stands anywhere in what `explain` says of the rollout, or of the one that is active, or
-    /// in what stands against the next plan.
+    /// Returns the tally label if an action is suggested nowhere. It is suggested if its command appears in what
+    /// `explain` says of the rollout, or of the active one, or in the reasons that block the next plan.
     pub(crate) fn unnamed(&self, id: &RolloutId, action: &ControlAction) -> Option<&'static str> {
         let (command, what) = match action {
             ControlAction::Pause => ("rollout pause", "not named when it was done: pause"),

@@ -1,4 +1,4 @@
-//! The network: what host agents and coordinators say to each other, and the sessions in which they do.
+//! The network: the messages between host agents and coordinators, and their sessions.
 
 use grayfin_agent_core::{entries::Authority, fence};
 use grayfin_coordinator_core::Cmd;

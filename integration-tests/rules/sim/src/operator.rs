@@ -28,7 +28,7 @@ use crate::{
 /// The operator looks this often.
 const LOOK_MS: u64 = 250;
 
-/// What the operator has in mind.
+/// The simulated operator's state.
 #[derive(Debug)]
 pub struct Operator {
     canary: bool,

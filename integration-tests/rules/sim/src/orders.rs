@@ -1,5 +1,4 @@
-//! What a host agent answers to promise requests and orders: judged by the core, durable before it is
-//! said.
+//! A host agent's replies to promise requests and orders: decided by the core, and durable before they are sent.
 
 use grayfin_agent_core::{
     entries::{Authority, Order, OrderResponse},

@@ -1,4 +1,4 @@
-//! Which kinds of faults met within one rollout, two by two: a number for "double faults are tried".
+//! Which kinds of faults coincided within one rollout, pairwise: a coverage measure for double faults.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -62,7 +62,7 @@ const KINDS: [(&str, &[&str]); 19] = [
 /// The first so many are the main ones: each of them meets each other within the fixed seeds.
 const MAIN: usize = 13;
 
-/// What met so far.
+/// The pairs seen so far.
 #[derive(Debug, Clone, Default)]
 pub struct Pairs {
     /// Kinds in the rollout that runs; none while none runs.
@@ -159,7 +159,7 @@ impl World {
         }
     }
 
-    /// What began before and lasts.
+    /// Faults that began earlier and still last.
     fn wrong_now(&self) -> Vec<&'static str> {
         let hosts = 0..self.agents.len();
         let any = |is: &dyn Fn(usize) -> bool| hosts.clone().any(is);

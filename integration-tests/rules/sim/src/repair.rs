@@ -1,5 +1,5 @@
-//! What people put in order after the faults: hosts that are dead, stopped or have a stale ledger, and a group that
-//! was cloned.
+//! What operators repair after the faults: hosts that are dead, stopped or have a stale ledger, and a group that was
+//! cloned.
 
 use grayfin_agent_core::host_sequence::Phase;
 use grayfin_coordinator_core::{

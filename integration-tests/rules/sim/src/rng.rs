@@ -1,4 +1,4 @@
-//! The one source of chance: the same seed gives the same run.
+//! The only source of randomness: the same seed gives the same run.
 
 /// A small generator (splitmix64).
 #[derive(Debug, Clone)]

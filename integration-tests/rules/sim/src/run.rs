@@ -84,7 +84,7 @@ pub fn run(seed: u64, mutation: Option<&'static str>, traced: bool) -> Outcome {
     play(seed, mutation, || World::new(seed, traced))
 }
 
-/// Plays a world that was made from a seed to its end.
+/// Runs a world that was created from a seed to its end.
 pub(crate) fn play(
     seed: u64,
     mutation: Option<&'static str>,
@@ -93,7 +93,7 @@ pub(crate) fn play(
     caught(seed, mutation, || to_the_end(seed, make()))
 }
 
-/// Breaks what a mutation breaks meanwhile. A panic is a broken rule.
+/// Runs with a mutation active. A panic counts as a broken rule.
 fn caught(seed: u64, mutation: Option<&'static str>, run: impl FnOnce() -> Outcome) -> Outcome {
     mutations::set(mutation);
     let ran = catch_unwind(AssertUnwindSafe(run));

@@ -1,4 +1,4 @@
-//! How a host agent comes to a session: hello, enrolment, welcome.
+//! How a host agent establishes a session: hello, enrolment, welcome.
 
 use std::collections::BTreeMap;
 
@@ -111,7 +111,7 @@ impl World {
         self.hurry(g, r);
     }
 
-    /// The host agent takes an operator's readmission in. False if it does not, or not now.
+    /// The host agent accepts an operator's readmission. False if it does not, or not now.
     fn readmitted(&mut self, h: usize, g: usize, readmit: &Readmit, old: bool) -> bool {
         let by = Group::authority(&self.groups[g].state);
         let state = &self.agents[h].state;
@@ -160,7 +160,7 @@ impl World {
         }
     }
 
-    /// The host agent judges whom it talks to. False if it refuses.
+    /// The host agent validates the coordinator's welcome. False if it refuses.
     fn welcomed(&mut self, h: usize, g: usize) -> bool {
         let state = &self.groups[g].state;
         let by = Group::authority(state);

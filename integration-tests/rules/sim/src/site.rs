@@ -112,8 +112,7 @@ impl World {
         }
     }
 
-    /// The last fault clears: people have mended what kept a host from starting. Nobody can mend what only an
-    /// upgrade mends.
+    /// The last fault clears: operators have fixed what kept a host from starting, except what only an upgrade fixes.
     pub(crate) fn site_calms(&mut self) {
         self.site.saved = None;
         for host in &mut self.cluster.hosts {
@@ -171,8 +170,8 @@ impl World {
         self.truth.expect("S14", !known, || format!("host {h} goes down and cannot start again"));
     }
 
-    /// What the operator wants of recovery. Where others have no room, nobody has thought of it, or somebody wants
-    /// the copies all the same.
+    /// The recovery policy that the operator requests. Where other hosts lack disk space, nobody has thought of it, or
+    /// somebody wants the copies anyway.
     pub(crate) fn recovery_wish(&mut self) -> Option<RecoveryPolicy> {
         if !self.site.crowded {
             return self.settings.recovery();
@@ -182,7 +181,7 @@ impl World {
         rash.then_some(RecoveryPolicy::Allow)
     }
 
-    /// Sets `nodes-up` aside for an old host that only its upgrade can start, once the plan has named that way.
+    /// Overrides `nodes-up` for an old host that only its upgrade can start, once the plan has suggested that.
     pub(crate) fn word_for_the_dead(&mut self) -> Option<(String, String)> {
         let dead = |h: usize| {
             let host = &self.cluster.hosts[h];

@@ -1,4 +1,4 @@
-//! What is there and belongs to nobody: nodes that no host agent claims, tables that no script makes.
+//! Things without an owner: nodes that no host agent claims, tables that no script creates.
 
 use grayfin_types::host::HostFacts;
 
@@ -41,7 +41,7 @@ impl World {
         }
     }
 
-    /// Returns what the operator asks for beside the plan: accepted losses, gates set aside.
+    /// Returns what the operator requests in addition to the plan: accepted losses, overridden checks.
     pub(crate) fn wishes(&mut self) -> (Vec<String>, Vec<(String, String)>) {
         let accepts = self.chaos.over || self.chaos.side.percent(60);
         let hosts = 0..self.cluster.hosts.len();

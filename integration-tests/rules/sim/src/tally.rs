@@ -1,4 +1,4 @@
-//! Named interesting things, and how often each did happen.
+//! Counters of named events.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// It happened once more.
+    /// Counts one more occurrence.
     pub fn note(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
         self.pairs.note(what);

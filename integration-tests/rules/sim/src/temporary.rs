@@ -54,7 +54,7 @@ struct Memory {
     suspended: bool,
 }
 
-/// What a host agent is telling its controller.
+/// A host agent's call to its controller that is in progress.
 #[derive(Debug)]
 struct Telling {
     asked: TemporarySettings,
@@ -74,7 +74,7 @@ struct Keeper {
     problem: Option<String>,
 }
 
-/// What is true of all that.
+/// The ground truth of the temporary settings.
 #[derive(Debug)]
 pub struct Settings {
     /// The site's own `datanodeRestartInterval`.
@@ -151,7 +151,7 @@ impl World {
         self.cluster.controllers().all(|node| self.set(node).is_some_and(|it| it.interval_s == 0))
     }
 
-    /// Tells whether a controller runs and lacks what a host's time down needs.
+    /// Whether a controller runs and lacks the settings that a host's downtime needs.
     fn lacks(&self, node: usize) -> bool {
         let lacks = |it: Memory| it.interval_s > 0 || it.suspended != self.settings.suspends;
         self.set(node).is_some_and(lacks)
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// A host agent looks after its controller, unless it is at it.
+    /// A host agent reconciles its controller's settings, unless it is doing so already.
     pub(crate) fn keep(&mut self, h: usize) {
         if self.settings.played() && !replace(&mut self.keeper(h).busy, true) {
             let life = self.agents[h].life;
@@ -208,7 +208,6 @@ impl World {
         }
     }
 
-    /// It goes on with that.
     pub(crate) fn keep_on(&mut self, h: usize, life: u64) {
         if !self.lives(h, life) {
             return;
@@ -227,7 +226,7 @@ impl World {
         }
     }
 
-    /// Returns after how long it goes on; none when there is nothing more to do now.
+    /// Returns the delay until it continues; none when there is nothing more to do now.
     fn tell_controller(&mut self, h: usize) -> Option<u64> {
         let Some(mut telling) = self.keeper(h).telling.take() else { return self.begin_telling(h) };
         let undo = telling.asked.lock.is_none();
@@ -325,7 +324,7 @@ impl World {
         Some(Some(CALL_LIVES_MS))
     }
 
-    /// Something goes wrong while a controller is told. Returns when the host agent goes on.
+    /// Injects a fault into a call to a controller. Returns when the host agent continues.
     fn mishap(&mut self, h: usize, node: usize) -> u64 {
         match self.settings.dice.roll(40) {
             _ if self.chaos.over => {}

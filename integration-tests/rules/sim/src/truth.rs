@@ -1,4 +1,4 @@
-//! What really happened, kept beside what Grayfin believes: the rules are judged by this alone.
+//! The ground truth, recorded separately from what Grayfin believes: the rules are checked against this alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ pub struct Violation {
     pub what: String,
 }
 
-/// A go that a coordinator gave.
+/// A permit that a coordinator granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permit {
     /// When it reached the host agent.
@@ -26,7 +26,7 @@ pub struct Permit {
     pub used: bool,
 }
 
-/// What is true about one host and its agent's past, also when its ledger has forgotten it.
+/// The ground truth of one host and its agent's past, even when its ledger has lost it.
 #[derive(Debug, Clone, Default)]
 pub struct HostTruth {
     /// Disturbed by Grayfin under this token and not closed since.
@@ -65,7 +65,7 @@ pub struct HostTruth {
     pub down_since_ms: Option<u64>,
 }
 
-/// What is true about the whole.
+/// The ground truth of the whole run.
 #[derive(Debug, Clone, Default)]
 pub struct Truth {
     pub hosts: Vec<HostTruth>,

@@ -1,4 +1,4 @@
-//! One turn of a host agent's runner: what its core says, written ahead and then begun.
+//! One iteration of a host agent's runner: the core's decision is written ahead and then begun.
 
 use grayfin_agent_core::{
     EntryBody,
@@ -20,7 +20,6 @@ use crate::{
 const RESUME_WAIT_MS: u64 = 300;
 
 impl World {
-    /// One turn of the runner.
     pub(crate) fn turn(&mut self, h: usize) {
         self.agents[h].woken = false;
         if self.agents[h].trust == LedgerTrust::StaleLedger {

@@ -1,4 +1,4 @@
-//! The world: one queue of happenings in virtual time, one source of chance, no threads.
+//! The world: one event queue in virtual time, one source of randomness, no threads.
 
 use std::collections::BTreeMap;
 
@@ -154,7 +154,7 @@ impl World {
         self.plan_steps();
     }
 
-    /// Tells something to whoever reads the trace.
+    /// Adds a line to the trace.
     pub(crate) fn say(&mut self, what: impl FnOnce(&Self) -> String) {
         if self.trace.is_some() {
             let of = self.fleet.as_ref().map(|_| format!("{}: ", self.cluster.id));
@@ -165,7 +165,7 @@ impl World {
         }
     }
 
-    /// Has something happen later.
+    /// Schedules an event after a delay.
     pub(crate) fn after(&mut self, ms: u64, what: SimEvent) {
         self.queued += 1;
         self.queue.insert((self.now_ms + ms, self.queued), what);
@@ -190,7 +190,7 @@ impl World {
         self.judge();
     }
 
-    /// What must be true after everything that happens.
+    /// Checks what must hold after every event.
     pub(crate) fn judge(&mut self) {
         self.judge_tools();
         self.judge_all();
@@ -326,7 +326,7 @@ impl World {
         }
     }
 
-    /// A host agent looks and tells.
+    /// A host agent probes and reports.
     pub(crate) fn look(&mut self, h: usize) {
         let Some(session) = self.agents[h].session.clone() else { return };
         self.agents[h].looks += 1;

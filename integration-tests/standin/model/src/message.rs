@@ -1,4 +1,4 @@
-//! What nodes say to each other, apart from the controllers' own log replication.
+//! Messages between nodes, apart from the controllers' own log replication.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::meta::{
 };
 use crate::raft::Index;
 
-/// A question for the leading controller.
+/// A request to the leading controller.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Ask {
     /// I live.

@@ -19,7 +19,7 @@ pub const APPLIED_NOT_ANSWERED: &str = "standin-applied-not-answered.jsonl";
 /// Inserts that are under way: one file each. After a crash they tell what may have been applied.
 pub const IN_FLIGHT: &str = "standin-inflight";
 
-/// What can be made to go wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Accepts connections, never answers and says nothing by itself, no heartbeat either; with
@@ -119,8 +119,8 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Of the node with this home: `<home>/<alias>` for controllers and DolphinDB agents, `-home`
-    /// for data and compute nodes. Both are `clusterDemo/data/<alias>`.
+    /// The faults of the node with this home: `<home>/<alias>` for controllers and DolphinDB agents, `-home` for data
+    /// and compute nodes. Both are `clusterDemo/data/<alias>`.
     #[must_use]
     pub fn of(home: impl Into<PathBuf>) -> Self {
         Self { home: home.into() }

@@ -1,7 +1,7 @@
-//! The stand-in for DolphinDB: a test double, not the real server.
+//! The simulated DolphinDB server: a test double, not the real one.
 //!
-//! One process per node, as in the real product: [`run`] is all of the program. [`config`] and
-//! [`package`] are the files around it, [`faults`] what a test can make go wrong.
+//! One process per node, as in the real product: [`run`] is the whole program. [`config`] and [`package`] are the files
+//! around it, [`faults`] the faults that a test can inject.
 
 pub mod config;
 pub mod faults;

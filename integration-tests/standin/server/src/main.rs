@@ -1,4 +1,4 @@
-//! One node of the stand-in for DolphinDB. It is a test double.
+//! One node of the simulated DolphinDB server. It is a test double.
 
 use std::process::ExitCode;
 

@@ -99,7 +99,7 @@ impl Level {
     }
 }
 
-/// A level, read for use.
+/// A partition level, parsed for use.
 struct Reading {
     kind: i64,
     scheme: Vector,

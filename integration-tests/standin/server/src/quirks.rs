@@ -1,7 +1,7 @@
-//! Named switches. Each makes a node do the opposite of something that Grayfin believes about DolphinDB.
+//! Named switches. Each makes a node do the opposite of something that Grayfin assumes about DolphinDB.
 //!
-//! The fault [`Kind::Quirks`](crate::faults::Kind::Quirks) lists the switches that are on. `NAME@VERSION` applies
-//! from that version on, so an upgrade can bring a surprise.
+//! The fault [`Kind::Quirks`](crate::faults::Kind::Quirks) lists the switches that are on. `NAME@VERSION` applies from
+//! that version on, so an upgrade can bring a surprise.
 
 use std::fmt;
 use std::str::FromStr;

@@ -72,9 +72,8 @@ impl Version {
         self.is_at_least([3, 0, 2, 0])
     }
 
-    /// Does a controller of a cluster with several end when it is told to? By the release notes followers
-    /// with `lanCluster=0` do so again from 3.00.3.3 and 3.00.4.1 on, and all with `lanCluster=1` from
-    /// 3.00.4.3 on.
+    /// Whether a controller of a cluster with several exits when asked to. By the release notes, followers with
+    /// `lanCluster=0` do so again from 3.00.3.3 and 3.00.4.1 on, and all with `lanCluster=1` from 3.00.4.3 on.
     #[must_use]
     pub fn controller_ends(&self, lan_cluster: bool, leads: bool) -> bool {
         match (self.series(), lan_cluster) {

@@ -1,10 +1,9 @@
-//! Histories of lock operations, and whether they could have come from one coordinator that did one
-//! thing after the other.
+//! Histories of lock operations, and whether they are linearizable.
 //!
-//! What clients of the store asked and were told is recorded with the order of its beginnings and
-//! ends, the host agents' real times down and up among it, and checked with stateright's
-//! [`LinearizabilityTester`] against [`Locks`], a reference written from the rules S1 to S3 alone: it
-//! shares no code with the coordinator.
+//! The requests of the store's clients and the responses are recorded in the order of their invocations and returns,
+//! along with the host agents' real times down and up. The history is checked with stateright's
+//! [`LinearizabilityTester`] against [`Locks`], a reference written from the rules S1 to S3 alone: it shares no code
+//! with the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
@@ -19,7 +18,7 @@ const CHECKER_STACK: usize = 1 << 30;
 /// A host, by number.
 pub(super) type Host = u8;
 
-/// What was asked, or done to a host.
+/// A request, or something done to a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Op {
     /// A token for a host.
@@ -55,7 +54,7 @@ pub(super) enum Stage {
     Closing,
 }
 
-/// What came back.
+/// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ret {
     /// A new token.
@@ -227,7 +226,7 @@ impl History {
         self.recorded().entries.push(Entry::Ended(pending.0, ret));
     }
 
-    /// Records something that happens in an instant.
+    /// Records an operation that takes no time.
     pub(super) fn happened(&self, op: Op) {
         let pending = self.begin(op);
         self.end(pending, Ret::Done);
@@ -238,7 +237,7 @@ impl History {
         self.recorded().operations
     }
 
-    /// The operations that have ended, with what came of them.
+    /// The completed operations with their results.
     pub(super) fn ended(&self) -> Vec<(Op, Ret)> {
         let recorded = self.recorded();
         let mut begun = BTreeMap::new();

@@ -1,5 +1,4 @@
-//! Bounds on what a script may build: a loop that doubles a value must end in an error, not in
-//! the end of the process.
+//! Bounds on what a script may build: a loop that doubles a value must end in an error, not kill the process.
 
 use crate::value::{Cell, Table, Value, Vector};
 

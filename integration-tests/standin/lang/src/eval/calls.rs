@@ -141,7 +141,7 @@ impl Interpreter<'_> {
         })
     }
 
-    /// Returns the place of a named argument.
+    /// Returns the position of a named argument.
     fn parameter(&self, function: &Function, wanted: &str) -> Result<usize> {
         let place = match &function.source {
             Some(source) => {

@@ -1,4 +1,4 @@
-//! Elements of values: `x[i]` by place, flag, key, column or row.
+//! Elements of values: `x[i]` by position, flag, key, column or row.
 
 use super::bounds;
 use super::ops::{Outcome, kind, truth};

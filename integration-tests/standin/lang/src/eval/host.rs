@@ -89,7 +89,7 @@ pub trait Host: Send + Sync {
         RegexLoop::default()
     }
 
-    /// Notes something a script wanted and the stand-in does not have, so that a test can see it.
+    /// Records something that a script wanted and the simulated server lacks, so that a test can see it.
     fn unmodelled(&self, what: &str);
 
     /// Returns the node's local time in milliseconds since 1970.

@@ -1,11 +1,11 @@
-//! The small language of the stand-in: text in, values out, everything about the cluster asked
-//! from a [`Host`].
+//! The simulated server's small script language: text in, values out; everything about the cluster comes from a
+//! [`Host`].
 //!
-//! Entry points: [`run_script`] and [`run_function`] for what clients send, [`apply`] for a
-//! function value that the host was given or that another node forwarded.
+//! Entry points: [`run_script`] and [`run_function`] for what clients send, [`apply`] for a function value that the
+//! host was given or that another node forwarded.
 //!
-//! What cannot be read or is not known is answered as the server answers it (`Syntax Error: [line
-//! #1] Cannot recognize the token foo`, `Can't recognize function name f`) and reported to
+//! What cannot be parsed or is not known gets the real server's error
+//! (`Syntax Error: [line #1] Cannot recognize the token foo`, `Can't recognize function name f`) and is reported to
 //! [`Host::unmodelled`].
 
 #![expect(

@@ -83,7 +83,7 @@ pub(super) fn condition(value: &Value) -> Result<bool, String> {
     }
 }
 
-/// One operand, ready to be spread: a scalar repeats, a vector does not.
+/// One operand, ready for broadcasting: a scalar repeats, a vector does not.
 enum Side {
     One(Scalar),
     Many(Vector),

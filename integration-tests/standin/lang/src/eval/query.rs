@@ -256,7 +256,7 @@ fn groups(keys: &[(String, Vector)], rows: usize) -> Vec<Vec<usize>> {
     groups
 }
 
-/// Returns the first of each of the different rows.
+/// Returns the first occurrence of each distinct row.
 fn different_rows(table: &Table) -> Vec<usize> {
     let mut seen = BTreeSet::new();
     let fresh = |row: &usize| seen.insert(format!("{:?}", table.row(*row).collect::<Vec<_>>()));

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use super::Value;
 
-/// The content of a scalar or of one row of a column. The type stands beside it: the same integer
-/// is a date, a count or a boolean.
+/// The content of a scalar or of one row of a column. The type is stored separately: the same integer is a date, a
+/// count or a boolean.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub enum Cell {
     /// The null of the type.

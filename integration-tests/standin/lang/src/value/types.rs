@@ -74,7 +74,7 @@ const NAMES: &[(Type, &str)] = &[
     (Type::Decimal128, "DECIMAL128"),
 ];
 
-/// How a type's cells are kept and sent.
+/// How a type's cells are stored and sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Storage {
     /// One byte: 0 nothing, 1 NULL.

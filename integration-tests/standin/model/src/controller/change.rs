@@ -27,8 +27,8 @@ impl Controller {
         }
     }
 
-    /// A table or a database goes only while all data nodes are there, a partition only while all
-    /// its replicas are, and none of them while a transaction writes to it.
+    /// A table or a database is dropped only while all data nodes are up, a partition only while all its replicas are,
+    /// and none of them while a transaction writes to it.
     fn may_change(&self, command: &Command) -> Result<(), Answer> {
         let chunks = self.meta.chunks_dropped_by(command);
         let mut needed: Vec<&Alias> = chunks

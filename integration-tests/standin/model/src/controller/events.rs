@@ -1,10 +1,10 @@
-//! What a controller is told, and what it wants done.
+//! A controller's inputs and actions.
 
 use crate::ids::{Alias, RequestId};
 use crate::message::{Answer, Ask, Order};
 use crate::raft::{self, Persist, Term};
 
-/// Something happened.
+/// An event for the controller.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     /// Time passed.

@@ -31,7 +31,7 @@ use crate::timing::Timing;
 /// Log entries after which the metadata is written as a whole.
 const COMPACT_AFTER: usize = 2_000;
 
-/// What a controller is told at its start.
+/// A controller's startup settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub me: Alias,
@@ -72,7 +72,7 @@ enum Waiting {
     Recovery { request: RequestId, task: u64 },
 }
 
-/// What only the leader knows, and forgets when it no longer leads.
+/// State that only the leader has, and drops when it loses leadership.
 #[derive(Debug)]
 struct Leading {
     since: Millis,

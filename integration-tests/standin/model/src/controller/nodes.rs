@@ -1,4 +1,4 @@
-//! Who lives, and starting and stopping nodes through the DolphinDB agents.
+//! Node liveness, and starting and stopping nodes through the DolphinDB agents.
 
 use super::{Action, Controller, Notice};
 use crate::ids::{Alias, Millis, NodeRole, RequestId};
@@ -69,8 +69,8 @@ impl Controller {
         }
     }
 
-    /// Takes a node for gone until it is heard again: its transactions are rolled back, its
-    /// replicas no longer count.
+    /// Treats a node as down until it is heard from again: its transactions are rolled back, its replicas no longer
+    /// count.
     pub(super) fn node_is_gone(&mut self, now: Millis, alias: &Alias) {
         let Some(leading) = &mut self.leading else { return };
         let Some(known) = leading.nodes.get_mut(alias) else { return };

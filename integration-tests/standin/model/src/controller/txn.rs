@@ -152,7 +152,7 @@ impl Controller {
         }
     }
 
-    /// The log decided.
+    /// Called when the log has decided a transaction's commit.
     pub(super) fn committed(&mut self, tid: Tid, answer: &Answer) {
         let Some(txn) = self.leading.as_mut().and_then(|l| l.txns.remove(&tid)) else { return };
         self.unlock(tid, &txn.grants);

@@ -1,4 +1,4 @@
-//! What a leader shows to those who ask how the cluster is.
+//! The leader's view of the cluster, for status queries.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Asking the leading controller, whoever that is at the moment.
+//! Requests to the leading controller, whichever that currently is.
 
 use super::{Action, Body, CallError, Member};
 use crate::ids::{Alias, Millis, RequestId, Tid};
@@ -8,7 +8,7 @@ use crate::message::{Answer, Ask};
 /// round trip.
 const PAUSE_MIN_MS: u64 = 25;
 
-/// A question that has no answer yet.
+/// A request that has no response yet.
 #[derive(Debug)]
 pub(super) struct Pending {
     ask: Ask,
@@ -42,7 +42,7 @@ pub(super) enum Purpose {
 }
 
 impl Member {
-    /// Asks until there is an answer or the deadline passes.
+    /// Retries until there is a response or the deadline passes.
     pub(super) fn ask(&mut self, now: Millis, ask: Ask, purpose: Purpose, deadline: Millis) {
         let id = self.number();
         let pending = Pending { ask, purpose, deadline, attempts: 0, retry_at: None, target: None };
@@ -122,7 +122,7 @@ impl Member {
         }
     }
 
-    /// At once, unless all controllers had their turn.
+    /// Retries immediately, unless all controllers have been tried.
     fn again(&mut self, now: Millis, id: u64) {
         let round = self.settings.controllers.len().max(1);
         match self.asks.get(&id) {

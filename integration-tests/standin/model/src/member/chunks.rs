@@ -161,8 +161,8 @@ impl Member {
         }
     }
 
-    /// Whoever wrote may have died before it told how a transaction ended: what is undecided for
-    /// longer than a heartbeat is asked for. Nothing else would settle it before the next write.
+    /// The writer may have died before it announced a transaction's outcome, so whatever is undecided for longer than a
+    /// heartbeat is queried. Nothing else would settle it before the next write.
     pub(super) fn ask_for_ends(&mut self, now: Millis) {
         let undecided = self.chunks.undecided();
         let before = std::mem::replace(&mut self.undecided, undecided);

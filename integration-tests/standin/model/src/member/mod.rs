@@ -1,7 +1,7 @@
 //! A node that is not a controller: data node, compute node or DolphinDB agent.
 //!
-//! It tells the leader that it lives, finds the leader again when it moved, coordinates the
-//! transactions of its clients and, if it is a data node, keeps chunks.
+//! It sends heartbeats to the leader, finds the leader again after a failover, coordinates the transactions of its
+//! clients and, if it is a data node, stores chunks.
 
 mod asks;
 mod chunks;
@@ -21,7 +21,7 @@ use crate::meta::{ClusterConfig, Users};
 use crate::rng::Rng;
 use crate::timing::Timing;
 
-/// What a node is told at its start.
+/// A node's startup settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub me: Alias,
@@ -54,7 +54,7 @@ pub enum Body {
     Order(Order),
 }
 
-/// Something happened.
+/// An event for the node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     /// Time passed.

@@ -6,7 +6,7 @@ use crate::ids::{Alias, ChunkId, Millis};
 use crate::message::{Answer, Ask, Order};
 use crate::meta::ChunkPlace;
 
-/// A chunk on its way here.
+/// A chunk that is being copied to this node.
 #[derive(Debug)]
 pub(super) struct Copying {
     chunk: ChunkId,

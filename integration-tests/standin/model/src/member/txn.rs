@@ -259,8 +259,8 @@ impl Member {
         self.end(tid, Answer::Failed(text));
     }
 
-    /// Tells the replicas how it ended. If one misses it, it finds out at its next report, or
-    /// when the chunk is next read or written.
+    /// Sends the outcome to the replicas. One that misses it finds out at its next report, or when the chunk is next
+    /// read or written.
     fn spread_end(&mut self, tid: Tid, commit: bool) {
         let me = self.settings.me.clone();
         let Some(txn) = self.txns.get(&tid) else { return };

@@ -1,4 +1,4 @@
-//! Who leads.
+//! Leader election.
 
 use std::collections::{BTreeMap, BTreeSet};
 

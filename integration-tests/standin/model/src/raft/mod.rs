@@ -1,10 +1,9 @@
 //! Leader election and log replication among the DolphinDB controllers.
 //!
-//! Plain Raft with three additions that the documented behaviour needs: a question before a
-//! candidacy (so that a controller that was suspended does not disturb a living leader), voters
-//! that stay with a leader they have just heard, and a leader that steps down when it has not
-//! heard from a majority for the shortest election wait. Leadership is never handed over: a
-//! leader that comes back finds another one.
+//! Plain Raft with three additions that the documented behaviour needs: pre-vote (so that a controller that was
+//! suspended does not disturb a live leader), voters that stick with a leader they have just heard from, and a leader
+//! that steps down when it has not heard from a majority for the minimum election timeout. Leadership is never
+//! transferred: a leader that comes back finds another one.
 
 mod election;
 mod log;
@@ -22,7 +21,7 @@ use crate::rng::Rng;
 /// Entries sent in one message.
 const BATCH: usize = 500;
 
-/// What must be on disk before anything that depends on it is said.
+/// What must be on disk before any message that depends on it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// The highest term seen.

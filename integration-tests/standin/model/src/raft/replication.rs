@@ -1,4 +1,4 @@
-//! How the leader's log reaches the others.
+//! Log replication from the leader to its followers.
 
 use super::log::{Entry, Index, Snapshot, Term};
 use super::{BATCH, Message, Output, Persist, Raft, Role};

@@ -1,4 +1,4 @@
-//! Where a node keeps its state, from its effective configuration and its home folder.
+//! Where a node stores its state, from its effective configuration and its home directory.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use super::cluster::Effective;
 use super::properties::Properties;
 use crate::version::Version;
 
-/// Folders of a data or compute node.
+/// The directories of a data or compute node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeDirs {
     /// `<agent's home>/<alias>`.
@@ -105,8 +105,8 @@ impl NodeDirs {
 }
 
 impl NodeDirs {
-    /// Files of what a node keeps besides its chunks, its jobs and its redo logs. Only the folders, and
-    /// the names of the OLTP and recovery files, are documented.
+    /// The files that a node stores besides its chunks, its jobs and its redo logs. Only the directories, and the names
+    /// of the OLTP and recovery files, are documented.
     pub fn kept(&self) -> [PathBuf; 8] {
         [
             self.streaming_ha.join("raftWAL"),
@@ -121,7 +121,7 @@ impl NodeDirs {
     }
 }
 
-/// Folders of a controller.
+/// The directories of a controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControllerDirs {
     /// `<home>/<alias>` with Raft, `<home>` without.

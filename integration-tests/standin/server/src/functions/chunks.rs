@@ -47,7 +47,6 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     }
 }
 
-/// Has this engine got a cache?
 fn caches(call: &Call<'_>, engine: &str) -> bool {
     let size = call.node.shared.setting(&format!("{engine}CacheEngineSize"));
     size.and_then(|size| size.parse::<f64>().ok()).is_some_and(|size| size > 0.0)

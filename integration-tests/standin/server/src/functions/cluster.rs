@@ -1,4 +1,4 @@
-//! How the cluster is: nodes, chunks, recovery, Raft groups.
+//! Cluster status functions: nodes, chunks, recovery, Raft groups.
 
 use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value, Vector};
@@ -41,7 +41,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     }
 }
 
-/// Looks at the leader's state, or says who leads.
+/// Reads the leader's state, or fails with who the leader is.
 pub(super) async fn leading<R: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut ControllerMachine, Millis) -> R + Send + 'static,

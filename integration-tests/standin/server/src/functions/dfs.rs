@@ -229,7 +229,7 @@ fn levels(call: &Call<'_>) -> Result<Vec<Level>, CallError> {
     Ok(levels)
 }
 
-/// Can this server keep data in an engine?
+/// Checks that this server can store data in an engine.
 fn can_have(call: &Call<'_>, engine: &str) -> Result<(), CallError> {
     let shared = &call.node.shared;
     let since = match engine {
@@ -364,7 +364,6 @@ fn sortable(table: &TableSpec) -> Result<(), CallError> {
     Ok(())
 }
 
-/// One value as a scalar, several as a vector.
 fn one_or_all(values: Vec<Value>) -> Value {
     match <[Value; 1]>::try_from(values) {
         Ok([value]) => value,

@@ -100,7 +100,7 @@ impl Memory {
         Ok(memory)
     }
 
-    /// Counts something that this stand-in does not have.
+    /// Counts something that the simulated server does not have.
     pub(crate) fn note_unmodelled(&self, what: &str) {
         let mut unmodelled = locked(&self.unmodelled);
         unmodelled.0 += 1;

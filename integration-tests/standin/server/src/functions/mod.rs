@@ -129,8 +129,7 @@ impl Call<'_> {
         CallError::Error(format!("{}: argument {} must be {wanted}", self.name, place + 1))
     }
 
-    /// The server of this version does not have the function: it says so, and that is no lack of
-    /// the stand-in.
+    /// The error of a server version that does not have the function. That is no gap in the simulated server.
     fn not_yet(&self) -> CallError {
         CallError::Error(format!("{UNKNOWN_FUNCTION} {}", self.name))
     }

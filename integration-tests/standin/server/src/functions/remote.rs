@@ -57,7 +57,7 @@ pub(super) async fn run_at(
     send(Arc::clone(call.node), alias.to_owned(), address, run).await
 }
 
-/// The same for what a node does by itself.
+/// Applies a function on another node on this node's own behalf.
 pub(super) async fn by_itself(
     node: &Arc<Node>,
     alias: &str,

@@ -18,13 +18,12 @@ fn dirs(shared: &Shared) -> NodeDirs {
     NodeDirs::new(&shared.places.home, &start::effective(shared), &shared.version)
 }
 
-/// Notes that a table is persisted.
 pub(super) fn keep(shared: &Shared, name: &str) -> Result<(), String> {
     let folder = dirs(shared).persistence.ok_or("persistenceDir is not configured.")?.join(name);
     fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))
 }
 
-/// Drops what is kept of a persisted table.
+/// Removes what is stored of a persisted table.
 pub(super) fn forget(shared: &Shared, name: &str) -> Result<(), String> {
     let Some(folder) = dirs(shared).persistence.map(|folder| folder.join(name)) else {
         return Ok(());

@@ -210,7 +210,6 @@ pub(super) async fn write(call: &Call<'_>, group: i64, entry: Entry) -> Outcome 
     Ok(Value::Nothing)
 }
 
-/// Writes an entry down and does what it says.
 fn keep(node: &Node, group: i64, entry: Entry) -> Result<(), CallError> {
     stream_files::append(&node.shared, group, &entry).map_err(CallError::Error)?;
     apply(&node.memory, group, entry);

@@ -1,4 +1,4 @@
-//! Making answers that are tables.
+//! Builds results that are tables.
 
 use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Table, Type, Value, Vector};
@@ -28,7 +28,6 @@ impl Rows {
         Table::new(self.columns).map_err(|error| CallError::Error(error.to_string()))
     }
 
-    /// The table as an answer.
     pub(super) fn done(self) -> Outcome {
         self.table().map(Value::Table)
     }
@@ -52,7 +51,6 @@ pub(super) fn flag(flag: bool) -> Cell {
     Cell::bool(flag)
 }
 
-/// An integer cell that may be null.
 pub(super) fn maybe(number: Option<i64>) -> Cell {
     number.map_or(Cell::Null, Cell::Int)
 }

@@ -224,7 +224,6 @@ fn refused(session: &Session, access: &str, object: &str) -> CallError {
     CallError::Error(format!("Not granted to {access} {object}: the user {user}."))
 }
 
-/// May this session do this to a database?
 pub(super) fn may(call: &Call<'_>, access: &str, database: &str) -> Result<(), CallError> {
     let all = [access, "DB_OWNER", "DB_MANAGE"];
     match holds(call.session, &all, &[database, "*"]) {
@@ -253,7 +252,7 @@ fn objects_of(handle: &TableHandle) -> [String; 3] {
     [table, handle.database.clone(), "*".to_owned()]
 }
 
-/// May this session change the rows of a table?
+/// Checks that this session may change the rows of a table.
 pub(super) fn may_table(
     call: &Call<'_>,
     access: &str,
@@ -268,7 +267,7 @@ pub(super) fn may_table(
     }
 }
 
-/// May this session read the rows of a table?
+/// Checks that this session may read the rows of a table.
 pub(super) fn may_read(session: &Session, handle: &TableHandle) -> Result<(), CallError> {
     let objects = objects_of(handle);
     let objects: Vec<&str> = objects.iter().map(String::as_str).collect();

@@ -66,7 +66,7 @@ pub(crate) struct Run {
     pub(crate) values: Vec<String>,
 }
 
-/// An answer.
+/// A peer's response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     /// To `Ping` and `Shutdown`.

@@ -1,4 +1,4 @@
-//! Connections to other nodes: one per address, kept open, shared by all that ask there.
+//! Connections to other nodes: one per address, persistent, shared by all callers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ const CONNECT: Duration = Duration::from_secs(2);
 
 type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<Response>>>>;
 
-/// A connection; `waiting` is taken away when it is over.
+/// A connection; `waiting` is taken when it closes.
 #[derive(Debug)]
 struct Line {
     queue: mpsc::Sender<Vec<u8>>,
@@ -57,7 +57,7 @@ impl Peers {
         Self { preface: preface(version), lines: Mutex::default(), next: AtomicU64::default() }
     }
 
-    /// Asks a node and waits for its answer.
+    /// Sends a request to a node and waits for its response.
     pub(crate) async fn ask(
         &self,
         address: &str,
@@ -111,7 +111,7 @@ impl Peers {
     }
 }
 
-/// Takes a question out of the list, also when its asker stopped waiting.
+/// Removes a request from the pending list on drop, even if its caller stopped waiting.
 struct Forget<'a> {
     line: &'a Line,
     id: u64,

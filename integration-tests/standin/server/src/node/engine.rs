@@ -1,5 +1,5 @@
-//! Runs one of the model's machines on a thread of its own: events in, actions done in order,
-//! files included, so that what must be durable first is.
+//! Runs one of the model's state machines on its own thread: events in, actions performed in order, file writes
+//! included, so that what must be durable first is.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::store;
 
-/// A machine with everything it acts on.
+/// A state machine with everything that it acts on.
 pub(crate) trait Machine: Send + 'static {
     /// Its events.
     type Input: Send + 'static;
@@ -32,7 +32,7 @@ enum Command<M: Machine> {
     Look(Look<M>),
 }
 
-/// Whoever waits for an answer of the machine.
+/// The callers that wait for a response from the state machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waiters {
     waiting: Arc<Mutex<HashMap<RequestId, oneshot::Sender<Answer>>>>,
@@ -126,7 +126,7 @@ impl<M: Machine> Engine<M> {
         receiver.await.unwrap_or_else(|_| Answer::Failed(OVER.to_owned()))
     }
 
-    /// Looks at it, or does something with it.
+    /// Runs a closure on the state machine.
     pub(crate) async fn look<R: Send + 'static>(
         &self,
         look: impl FnOnce(&mut M, Millis) -> R + Send + 'static,

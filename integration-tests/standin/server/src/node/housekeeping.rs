@@ -1,4 +1,4 @@
-//! What a node does by itself now and then.
+//! A node's periodic background tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;

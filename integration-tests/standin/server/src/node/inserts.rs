@@ -52,7 +52,7 @@ pub(crate) fn begin(home: &Path, insert: &Insert) -> io::Result<()> {
     fs::write(path, serde_json::to_vec(insert)?)
 }
 
-/// The client was answered, or there is nothing to answer for.
+/// Called when the client was answered, or there is nothing to answer for.
 pub(crate) fn forget(home: &Path, tid: u64) {
     // Nothing depends on it but a test's judgement, and that would only be more cautious.
     drop(fs::remove_file(path_of(home, tid)));

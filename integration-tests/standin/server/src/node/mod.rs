@@ -28,7 +28,7 @@ use self::session::Sessions;
 use self::shared::Shared;
 use crate::functions::memory::Memory;
 
-/// The machine of a node.
+/// The state machine of a node.
 #[derive(Debug, Clone)]
 pub(crate) enum Brain {
     Controller(Engine<ControllerMachine>),

@@ -48,12 +48,10 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Sessions {
-    /// A client connected.
     pub(crate) fn opened(&self, number: u64, connection: Connection) {
         locked(&self.open).insert(number, connection);
     }
 
-    /// It is gone.
     pub(crate) fn closed(&self, number: u64) {
         locked(&self.open).remove(&number);
     }
@@ -85,7 +83,6 @@ impl Sessions {
         wrong.get(who).and_then(|w| w.locked_at).is_some_and(|at| at.elapsed() < lock.time)
     }
 
-    /// A wrong password was given.
     pub(crate) fn wrong_password(&self, who: &Who, lock: &Lock) {
         let mut wrong = locked(&self.wrong);
         let wrong = wrong.entry(who.clone()).or_default();
@@ -97,7 +94,6 @@ impl Sessions {
         }
     }
 
-    /// The right one was given.
     pub(crate) fn right_password(&self, who: &Who) {
         locked(&self.wrong).remove(who);
     }

@@ -1,4 +1,4 @@
-//! The end of a node: graceful, or like a power cut.
+//! A node's shutdown: graceful, or like a power cut.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub(crate) async fn run_to_the_end(started: Started) -> std::io::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does the node end on a signal? In some versions a controller of several does not.
+/// Whether the node exits on a signal. In some versions a controller of several does not.
 async fn ends(node: &Node) -> bool {
     let Brain::Controller(engine) = &node.brain else { return true };
     let leads = engine.look(|m, now| m.controller.is_leader(now)).await.unwrap_or(false);

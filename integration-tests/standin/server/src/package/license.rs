@@ -1,4 +1,4 @@
-//! `dolphindb.lic` of the stand-in: a JSON document with the fields that `license()` answers.
+//! `dolphindb.lic` of the simulated server: a JSON document with the fields that `license()` returns.
 //!
 //! The real file is signed and opaque; nothing that reads this one may be taken to read the real one.
 

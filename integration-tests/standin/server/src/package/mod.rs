@@ -1,9 +1,8 @@
-//! The package of the stand-in: what its zip holds and how a binary knows its version.
+//! The simulated server's package: what its zip holds and how a binary knows its version.
 //!
-//! Everything here is made by us and only behaves like the vendor's package. [`Builder`] makes zips
-//! and installed trees of a [`Release`] out of one compiled binary, to which [`trailer`] adds the
-//! version; [`license`] is the licence file; [`unzip`] serves hosts that have no such program. The
-//! scripts of `clusterDemo` are in `scripts/`.
+//! Everything here is made by us and only behaves like the vendor's package. [`Builder`] creates zips and installed
+//! trees of a [`Release`] from one compiled binary, to which [`trailer`] adds the version; [`license`] is the licence
+//! file; [`unzip`] serves hosts that lack that tool. The scripts of `clusterDemo` are in `scripts/`.
 
 mod build;
 mod files;

@@ -53,8 +53,8 @@ impl Release {
             .collect()
     }
 
-    /// The releases of which each can be upgraded to the next without a person's word. Controllers of 3.00.4
-    /// do not end by themselves.
+    /// The releases of which each can be upgraded to the next without an operator's confirmation. Controllers of 3.00.4
+    /// do not exit on their own.
     pub fn row() -> Vec<Self> {
         Self::all().into_iter().filter(|release| release.version != "3.00.4").collect()
     }

@@ -82,7 +82,7 @@ fn parse(arguments: &[String]) -> Option<Request> {
     Some(Request { archive: archive?, folder, existing, quiet })
 }
 
-/// Code and words of a failure.
+/// The exit code and message of a failure.
 type Failure = (u8, String);
 
 fn extract(

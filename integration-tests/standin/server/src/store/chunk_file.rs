@@ -15,7 +15,7 @@ use crate::config::NodeDirs;
 /// Bytes of rows in one answer; more is fetched with another request.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Removes the folders of a partition and a database that hold nothing any more.
+/// Removes the directories of a partition and a database once they are empty.
 pub(super) fn remove_empty_folders(path: &Path) {
     for folder in path.ancestors().skip(1).take(3) {
         if fs::remove_dir(folder).is_err() {

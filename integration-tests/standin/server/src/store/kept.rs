@@ -1,6 +1,6 @@
-//! What a node keeps besides its chunks: Raft logs of stream and MVCC tables, offsets, static tables,
-//! what replication to another cluster has yet to send. Here each is a file with one line for every start
-//! of the node. As with all else on its disk, an older version cannot read what a newer one wrote.
+//! What a node stores besides its chunks: Raft logs of stream and MVCC tables, offsets, static tables, and what
+//! replication to another cluster has yet to send. Here each is a file with one line for every start of the node. As
+//! with everything else on its disk, an older version cannot read what a newer one wrote.
 
 use std::fs;
 

@@ -115,7 +115,7 @@ fn partial_name(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// A new name is durable only when its folder is.
+/// A new name is durable only once its directory is fsynced.
 pub(super) fn sync_folder(path: &Path, sync: bool) -> io::Result<()> {
     match path.parent() {
         Some(folder) if sync => File::open(folder)?.sync_all(),

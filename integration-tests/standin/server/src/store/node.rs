@@ -26,7 +26,7 @@ use crate::version::Version;
 /// Edits after which the list of chunks is written as a whole.
 const CHECKPOINT_AFTER: usize = 5_000;
 
-/// A chunk and how far its file counts.
+/// A chunk and the committed length of its file.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Held {
     pub(crate) place: ChunkPlace,
@@ -36,7 +36,7 @@ pub(crate) struct Held {
     pub(crate) pending: Option<Pending>,
 }
 
-/// What lies behind the committed length.
+/// The undecided data beyond the committed length.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Pending {
     pub(super) tid: Tid,

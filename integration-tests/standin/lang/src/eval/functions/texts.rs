@@ -61,7 +61,7 @@ fn regex_replace(args: &Args<'_>) -> Outcome {
     })
 }
 
-/// Matches each rest as a text of its own. An empty match ends it.
+/// Matches each remaining suffix as a separate text. An empty match ends the loop.
 fn replace_in_rests(pattern: &regex::Regex, mut rest: &str, to: &str) -> String {
     let mut done = String::new();
     while let Some(found) = pattern.find(rest).filter(|found| !found.is_empty()) {

@@ -1,4 +1,4 @@
-//! What a node's own configuration says, its folders and its times.
+//! A node's own configuration, its directories and its timings.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

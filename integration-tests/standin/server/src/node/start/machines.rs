@@ -1,4 +1,4 @@
-//! The machine of a controller, and that of every other node.
+//! Starts the state machine of a controller, or that of any other node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
