@@ -19,7 +19,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 pub use self::ps_identity::PsIdentity;
-use self::ps_identity::{FORBIDDEN, forbid};
+use self::ps_identity::{FORBIDDEN, check_forbidden_word};
 
 /// The licence file, next to the executable.
 pub const LICENCE: &str = "dolphindb.lic";
@@ -129,7 +129,7 @@ pub struct Units {
 
 impl Units {
     /// Returns the unit configured for a node: by its alias, or else by `controller`/`ddb_agent`.
-    pub fn of(&self, spec: &grayfin_types::host::NodeSpec) -> Option<&str> {
+    pub fn unit_for(&self, spec: &grayfin_types::host::NodeSpec) -> Option<&str> {
         use grayfin_types::ids::NodeRole;
         let role = match spec.role {
             NodeRole::Controller => "controller",
@@ -153,11 +153,12 @@ impl AgentConfig {
     /// Parses and validates a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let fragment: RawAgentConfig = toml::from_str(text).map_err(|e| {
-            let line = e.span().map_or(1, |span| line_of(text, &span));
-            let (why, letter) = (text::cut(e.message()), text::misleading_in(text, line));
+            let line = e.span().map_or(1, |span| line_number(text, &span));
+            let (why, letter) =
+                (text::truncate_foreign(e.message()), text::line_lookalike_hint(text, line));
             Error::Syntax { file: file.to_owned(), line, why: format!("{why}{letter}") }
         })?;
-        ConfigValidator { file, text }.settings(fragment)
+        ConfigValidator { file, text }.validate(fragment)
     }
 
     /// Finds the installation of a cluster.
@@ -296,11 +297,11 @@ struct ConfigValidator<'a> {
 }
 
 impl ConfigValidator<'_> {
-    fn settings(&self, fragment: RawAgentConfig) -> Result<AgentConfig, Error> {
+    fn validate(&self, fragment: RawAgentConfig) -> Result<AgentConfig, Error> {
         let host = HostId::new(fragment.host.get_ref().as_str())
-            .map_err(|e| self.bad(&fragment.host.span(), "host", e))?;
-        let state_dir = self.absolute("state_dir", &fragment.state_dir)?;
-        forbid(
+            .map_err(|e| self.invalid_value(&fragment.host.span(), "host", e))?;
+        let state_dir = self.absolute_path("state_dir", &fragment.state_dir)?;
+        check_forbidden_word(
             "`state_dir`",
             &state_dir.to_string_lossy(),
             "choose another folder, such as /var/lib/grayfin-agent",
@@ -319,7 +320,11 @@ impl ConfigValidator<'_> {
 
     fn coordinators(&self, list: &Spanned<Vec<Spanned<String>>>) -> Result<Vec<String>, Error> {
         if list.get_ref().is_empty() {
-            return Err(self.bad(&list.span(), "coordinators", "needs at least one `host:port`"));
+            return Err(self.invalid_value(
+                &list.span(),
+                "coordinators",
+                "needs at least one `host:port`",
+            ));
         }
         for address in list.get_ref() {
             let ok = address
@@ -328,7 +333,7 @@ impl ConfigValidator<'_> {
                 .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
             if !ok {
                 let why = format!("has `{}`, which is not `host:port`", address.get_ref());
-                return Err(self.bad(&address.span(), "coordinators", why));
+                return Err(self.invalid_value(&address.span(), "coordinators", why));
             }
         }
         Ok(list.get_ref().iter().map(|a| a.get_ref().clone()).collect())
@@ -337,7 +342,11 @@ impl ConfigValidator<'_> {
     fn look_interval(&self, value: Option<&Spanned<u64>>) -> Result<Duration, Error> {
         let Some(value) = value else { return Ok(Duration::from_millis(LOOK_INTERVAL_MS)) };
         if !LOOK_INTERVAL_RANGE_MS.contains(value.get_ref()) {
-            return Err(self.bad(&value.span(), "look_interval_ms", "must be from 50 to 60000"));
+            return Err(self.invalid_value(
+                &value.span(),
+                "look_interval_ms",
+                "must be from 50 to 60000",
+            ));
         }
         Ok(Duration::from_millis(*value.get_ref()))
     }
@@ -348,17 +357,25 @@ impl ConfigValidator<'_> {
     ) -> Result<Vec<Arc<Installation>>, Error> {
         let mut found: Vec<Arc<Installation>> = Vec::new();
         if fragments.is_empty() {
-            return Err(self.bad(&(0..0), "installation", "is missing: add an `[[installation]]`"));
+            return Err(self.invalid_value(
+                &(0..0),
+                "installation",
+                "is missing: add an `[[installation]]`",
+            ));
         }
         for fragment in fragments {
             let span = fragment.get_ref().cluster.span();
             let next = self.installation(fragment.into_inner())?;
             for other in &found {
                 if other.cluster == next.cluster {
-                    return Err(self.bad(&span, "cluster", "is given twice"));
+                    return Err(self.invalid_value(&span, "cluster", "is given twice"));
                 }
                 if other.server_dir == next.server_dir {
-                    return Err(self.bad(&span, "server_dir", "is used by two installations"));
+                    return Err(self.invalid_value(
+                        &span,
+                        "server_dir",
+                        "is used by two installations",
+                    ));
                 }
             }
             found.push(Arc::new(next));
@@ -368,8 +385,8 @@ impl ConfigValidator<'_> {
 
     fn installation(&self, fragment: RawInstallation) -> Result<Installation, Error> {
         let cluster = ClusterId::new(fragment.cluster.get_ref().as_str())
-            .map_err(|e| self.bad(&fragment.cluster.span(), "cluster", e))?;
-        let server_dir = self.absolute("server_dir", &fragment.server_dir)?;
+            .map_err(|e| self.invalid_value(&fragment.cluster.span(), "cluster", e))?;
+        let server_dir = self.absolute_path("server_dir", &fragment.server_dir)?;
         let inside = |path: Option<PathBuf>, default: &str| {
             server_dir.join(path.unwrap_or_else(|| PathBuf::from(default)))
         };
@@ -384,9 +401,9 @@ impl ConfigValidator<'_> {
             cluster,
             executable,
             work_dir,
-            package_dir: self.absolute("package_dir", &fragment.package_dir)?,
-            backup_dir: self.absolute("backup_dir", &fragment.backup_dir)?,
-            credentials_file: self.absolute("credentials_file", &fragment.credentials_file)?,
+            package_dir: self.absolute_path("package_dir", &fragment.package_dir)?,
+            backup_dir: self.absolute_path("backup_dir", &fragment.backup_dir)?,
+            credentials_file: self.absolute_path("credentials_file", &fragment.credentials_file)?,
             upgrade_mode: fragment.upgrade_mode.unwrap_or(UpgradeMode::Native),
             upgrade_script,
             path: fragment.path.unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".to_owned()),
@@ -399,8 +416,8 @@ impl ConfigValidator<'_> {
             // The account's existence is checked before a host goes down: the host agent must start while the directory
             // service is down.
             user: fragment.user.filter(|name| !name.is_empty()),
-            stop: self.stop(fragment.stop.as_ref(), fragment.stop_script.as_ref())?,
-            units: units(fragment.units.unwrap_or_default()),
+            stop: self.stop_method(fragment.stop.as_ref(), fragment.stop_script.as_ref())?,
+            units: parse_units(fragment.units.unwrap_or_default()),
             database_tls: fragment.database_tls,
             hooks: self.hooks(fragment.hooks)?,
             server_dir,
@@ -411,14 +428,22 @@ impl ConfigValidator<'_> {
         let Some(value) = value else { return Ok(FORBIDDEN.to_owned()) };
         let name = value.get_ref();
         if name.is_empty() || name.contains('/') || name == "." || name == ".." {
-            return Err(self.bad(&value.span(), "executable", "must be a file name in server_dir"));
+            return Err(self.invalid_value(
+                &value.span(),
+                "executable",
+                "must be a file name in server_dir",
+            ));
         }
         Ok(name.clone())
     }
 
     fn command(&self, key: &str, value: &Spanned<Vec<String>>) -> Result<Vec<String>, Error> {
         if value.get_ref().first().is_none_or(String::is_empty) {
-            return Err(self.bad(&value.span(), key, "needs a program and its arguments"));
+            return Err(self.invalid_value(
+                &value.span(),
+                key,
+                "needs a program and its arguments",
+            ));
         }
         Ok(value.get_ref().clone())
     }
@@ -426,10 +451,10 @@ impl ConfigValidator<'_> {
     fn hooks(&self, value: Option<Spanned<RawHooks>>) -> Result<Hooks, Error> {
         let Some(value) = value else { return Ok(Hooks::default()) };
         let span = value.span();
-        value.into_inner().check().map_err(|(key, why)| self.bad(&span, key, why))
+        value.into_inner().validate().map_err(|(key, why)| self.invalid_value(&span, key, why))
     }
 
-    fn stop(
+    fn stop_method(
         &self,
         how: Option<&Spanned<String>>,
         script: Option<&Spanned<Vec<String>>>,
@@ -438,38 +463,40 @@ impl ConfigValidator<'_> {
         match (how.get_ref().as_str(), script) {
             ("signal", _) => Ok(StopMethod::Signal),
             ("script", Some(script)) => self.command("stop_script", script).map(StopMethod::Script),
-            ("script", None) => {
-                Err(self.bad(&how.span(), "stop", "is `script`, so `stop_script` must be given"))
-            }
-            (_, _) => Err(self.bad(&how.span(), "stop", "must be `signal` or `script`")),
+            ("script", None) => Err(self.invalid_value(
+                &how.span(),
+                "stop",
+                "is `script`, so `stop_script` must be given",
+            )),
+            (_, _) => Err(self.invalid_value(&how.span(), "stop", "must be `signal` or `script`")),
         }
     }
 
-    fn absolute(&self, key: &str, value: &Spanned<PathBuf>) -> Result<PathBuf, Error> {
+    fn absolute_path(&self, key: &str, value: &Spanned<PathBuf>) -> Result<PathBuf, Error> {
         if !value.get_ref().is_absolute() {
             let why = format!("is `{}`: give an absolute path", value.get_ref().display());
-            return Err(self.bad(&value.span(), key, why));
+            return Err(self.invalid_value(&value.span(), key, why));
         }
         Ok(value.get_ref().clone())
     }
 
-    fn bad(&self, span: &Range<usize>, key: &str, why: impl ToString) -> Error {
+    fn invalid_value(&self, span: &Range<usize>, key: &str, why: impl ToString) -> Error {
         Error::Value {
             file: self.file.to_owned(),
-            line: line_of(self.text, span),
+            line: line_number(self.text, span),
             key: key.to_owned(),
             why: why.to_string(),
         }
     }
 }
 
-fn units(mut names: BTreeMap<String, String>) -> Units {
+fn parse_units(mut names: BTreeMap<String, String>) -> Units {
     let systemctl = names.remove(SYSTEMCTL).unwrap_or_else(|| SYSTEMCTL.to_owned());
     names.retain(|_, unit| !unit.is_empty());
     Units { systemctl, names }
 }
 
-fn line_of(text: &str, span: &Range<usize>) -> usize {
+fn line_number(text: &str, span: &Range<usize>) -> usize {
     let upto = span.start.min(text.len());
     1 + text.as_bytes().iter().take(upto).filter(|byte| **byte == b'\n').count()
 }
@@ -509,7 +536,7 @@ const fn timeout_ms() -> u64 {
 
 impl RawHooks {
     /// Validates the hooks. An error names the key and what is wrong with it.
-    fn check(self) -> Result<Hooks, (&'static str, String)> {
+    fn validate(self) -> Result<Hooks, (&'static str, String)> {
         for (key, command) in [("before_stop", &self.before_stop), ("after_join", &self.after_join)]
         {
             // An empty list means no hook.

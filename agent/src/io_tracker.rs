@@ -73,13 +73,13 @@ impl Drop for PendingIoGuard {
 
 impl IoTracker {
     /// Creates the tracker of a host agent that holds these locks.
-    pub fn under(locks: &Arc<Locks>) -> Self {
+    pub fn with_locks(locks: &Arc<Locks>) -> Self {
         Self { open: Arc::default(), locks: Some(Arc::downgrade(locks)) }
     }
 
     /// Creates the tracker for the next call.
     #[must_use]
-    pub fn next(&self) -> Self {
+    pub fn for_next_call(&self) -> Self {
         Self { open: Arc::default(), locks: self.locks.clone() }
     }
 
@@ -112,11 +112,11 @@ impl IoTracker {
     }
 
     /// Marks the call as over: no new access may begin.
-    pub fn end(&self) {
+    pub fn close(&self) {
         self.open.send_modify(|open| open.is_over = true);
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.open.borrow().is_over
     }
 
@@ -128,7 +128,7 @@ impl IoTracker {
     }
 
     /// Waits until no change is in flight.
-    pub async fn writes_finished(&self) {
+    pub async fn wait_for_writes(&self) {
         let rests = |open: &IoState| !open.accesses.values().any(|access| access.holds_host);
         // An error is impossible while `self` keeps the sender.
         drop(self.open.subscribe().wait_for(rests).await);
@@ -144,22 +144,26 @@ pub(crate) struct TrackedDisk {
 }
 
 impl TrackedDisk {
-    fn read<T>(&self, path: &Path, read: impl FnOnce(&dyn Disk) -> io::Result<T>) -> io::Result<T> {
+    fn track_read<T>(
+        &self,
+        path: &Path,
+        read: impl FnOnce(&dyn Disk) -> io::Result<T>,
+    ) -> io::Result<T> {
         let _accessing = self.work.begin_read(path)?;
         read(&*self.disk)
     }
 
-    fn write<T>(
+    fn track_write<T>(
         &self,
         path: &Path,
         write: impl FnOnce(&dyn Disk) -> io::Result<T>,
     ) -> io::Result<T> {
-        let _accessing = self.work.begin(path, !self.is_backup(path))?;
+        let _accessing = self.work.begin(path, !self.is_backup_path(path))?;
         write(&*self.disk)
     }
 
     /// Either directory may be inside the other.
-    fn is_backup(&self, path: &Path) -> bool {
+    fn is_backup_path(&self, path: &Path) -> bool {
         let Installation { backup_dir, server_dir, .. } = &*self.installation;
         let is_software = server_dir.starts_with(backup_dir) && path.starts_with(server_dir);
         path.starts_with(backup_dir) && !is_software
@@ -168,100 +172,104 @@ impl TrackedDisk {
 
 impl Disk for TrackedDisk {
     fn open_read(&self, path: &Path) -> io::Result<File> {
-        self.read(path, |disk| disk.open_read(path))
+        self.track_read(path, |disk| disk.open_read(path))
     }
 
     fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
-        self.read(path, |disk| disk.open_read_in(folder, path))
+        self.track_read(path, |disk| disk.open_read_in(folder, path))
     }
 
     fn read(&self, file: &File, path: &Path, buffer: &mut [u8]) -> io::Result<usize> {
-        self.read(path, |disk| disk.read(file, path, buffer))
+        self.track_read(path, |disk| disk.read(file, path, buffer))
     }
 
     fn create_file(&self, path: &Path, mode: u32) -> io::Result<File> {
-        self.write(path, |disk| disk.create_file(path, mode))
+        self.track_write(path, |disk| disk.create_file(path, mode))
     }
 
     fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
-        self.write(path, |disk| disk.create_file_in(folder, path, mode))
+        self.track_write(path, |disk| disk.create_file_in(folder, path, mode))
     }
 
-    fn share_blocks(&self, from: &File, to: &File, path: &Path) -> io::Result<bool> {
-        self.write(path, |disk| disk.share_blocks(from, to, path))
+    fn reflink(&self, from: &File, to: &File, path: &Path) -> io::Result<bool> {
+        self.track_write(path, |disk| disk.reflink(from, to, path))
     }
 
     fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        self.write(path, |disk| disk.write_all(file, path, bytes))
+        self.track_write(path, |disk| disk.write_all(file, path, bytes))
     }
 
     fn set_len(&self, file: &File, path: &Path, length: u64) -> io::Result<()> {
-        self.write(path, |disk| disk.set_len(file, path, length))
+        self.track_write(path, |disk| disk.set_len(file, path, length))
     }
 
     // A sync changes nothing visible.
     fn sync_file(&self, file: &File, path: &Path) -> io::Result<()> {
-        self.read(path, |disk| disk.sync_file(file, path))
+        self.track_read(path, |disk| disk.sync_file(file, path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.read(path, |disk| disk.sync_dir(path))
+        self.track_read(path, |disk| disk.sync_dir(path))
     }
 
     fn sync_volume(&self, path: &Path) -> io::Result<()> {
-        self.read(path, |disk| disk.sync_volume(path))
+        self.track_read(path, |disk| disk.sync_volume(path))
     }
 
     fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()> {
-        self.write(path, |disk| disk.create_dir(path, mode))
+        self.track_write(path, |disk| disk.create_dir(path, mode))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.write(if self.is_backup(to) { from } else { to }, |disk| disk.rename(from, to))
+        self.track_write(if self.is_backup_path(to) { from } else { to }, |disk| {
+            disk.rename(from, to)
+        })
     }
 
     fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.write(if self.is_backup(to) { from } else { to }, |disk| disk.rename_over(from, to))
+        self.track_write(if self.is_backup_path(to) { from } else { to }, |disk| {
+            disk.rename_over(from, to)
+        })
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.write(path, |disk| disk.remove_file(path))
+        self.track_write(path, |disk| disk.remove_file(path))
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        self.write(path, |disk| disk.remove_dir(path))
+        self.track_write(path, |disk| disk.remove_dir(path))
     }
 
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
-        self.write(path, |disk| disk.symlink(target, path))
+        self.track_write(path, |disk| disk.symlink(target, path))
     }
 
-    fn make(
+    fn create_with_attributes(
         &self,
         new: NewEntry<'_>,
         path: &Path,
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        self.write(path, |disk| disk.make(new, path, to, owners))
+        self.track_write(path, |disk| disk.create_with_attributes(new, path, to, owners))
     }
 
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
-        self.write(path, |disk| disk.set_attributes(path, to, owners))
+        self.track_write(path, |disk| disk.set_attributes(path, to, owners))
     }
 
-    fn set_attributes_of(
+    fn set_file_attributes(
         &self,
         file: &File,
         path: &Path,
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        self.write(path, |disk| disk.set_attributes_of(file, path, to, owners))
+        self.track_write(path, |disk| disk.set_file_attributes(file, path, to, owners))
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        self.read(path, |disk| disk.space(path))
+        self.track_read(path, |disk| disk.space(path))
     }
 }
 
@@ -277,7 +285,7 @@ mod tests {
         let disk = TrackedDisk { disk: Arc::new(RealDisk), work: work.clone(), installation };
         let (old, new) = (dir.path().join("old"), dir.path().join("new"));
         disk.create_file(&old, 0o600).unwrap();
-        work.end();
+        work.close();
         assert!(disk.rename(&old, &new).is_err() && disk.remove_file(&old).is_err());
         assert!(old.exists() && !new.exists());
     }
@@ -287,7 +295,7 @@ mod tests {
         let is_backup = |backups: &str, path: &str| {
             let site = Installation { backup_dir: backups.into(), ..installation(Path::new("/d")) };
             let (disk, work) = (Arc::new(RealDisk), IoTracker::default());
-            TrackedDisk { disk, work, installation: Arc::new(site) }.is_backup(Path::new(path))
+            TrackedDisk { disk, work, installation: Arc::new(site) }.is_backup_path(Path::new(path))
         };
         assert!(
             is_backup("/d/backups", "/d/backups/b1") && !is_backup("/d/backups", "/d/server/x")
@@ -299,9 +307,9 @@ mod tests {
     #[test]
     fn no_other_host_agent_begins_while_a_change_hangs() {
         let dir = tempfile::tempdir().unwrap();
-        let take = || Locks::take(dir.path(), []);
+        let take = || Locks::acquire(dir.path(), []);
         let locks = Arc::new(take().unwrap());
-        let work = IoTracker::under(&locks);
+        let work = IoTracker::with_locks(&locks);
         let (_reads, changes) =
             (work.begin_read(dir.path()).unwrap(), work.begin_write(dir.path()).unwrap());
         drop(locks);

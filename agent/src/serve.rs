@@ -16,7 +16,7 @@ use crate::{
     probe::FactSource,
     step_context::Coordination,
     steps::Executor,
-    threads::may_block,
+    threads::run_blocking,
 };
 
 /// Why the host agent exited.
@@ -65,7 +65,7 @@ async fn take_locks(settings: &AgentConfig) -> Result<Locks, ledger::Error> {
     let until = Instant::now() + LOCK_PATIENCE;
     loop {
         let folders = settings.installations.iter().map(|i| i.server_dir.as_path());
-        match may_block(|| Locks::take(&settings.state_dir, folders)) {
+        match run_blocking(|| Locks::acquire(&settings.state_dir, folders)) {
             Err(ledger::Error::Locked { .. }) if Instant::now() < until => {
                 tokio::time::sleep(LOCK_PAUSE).await;
             }
@@ -97,21 +97,21 @@ where
     C: Canary,
     M: FnOnce(&Arc<Ledger>, mpsc::Sender<v1::CanaryReport>) -> C,
 {
-    may_block(|| create_dirs_durably(&RealDisk, &settings.state_dir, 0o700))
+    run_blocking(|| create_dirs_durably(&RealDisk, &settings.state_dir, 0o700))
         .map_err(|e| Error::StateDir { folder: settings.state_dir.clone(), source: e.into() })?;
     let locks = Arc::new(take_locks(&settings).await?);
     let boot_id = grayfin_proto::boot::boot_id().map_err(Error::Boot)?;
     let marks = settings.installations.iter().map(|i| i.backup_dir.clone());
-    let ledger = may_block(|| Ledger::open(&settings.state_dir, &settings.host))?;
-    let ledger = Arc::new(may_block(|| ledger.marked(marks, generation)));
+    let ledger = run_blocking(|| Ledger::open(&settings.state_dir, &settings.host))?;
+    let ledger = Arc::new(run_blocking(|| ledger.with_high_water_marks(marks, generation)));
     tracing::info!(
         host = %settings.host, config = %settings.file.display(), %generation, boot_id,
         version = env!("CARGO_PKG_VERSION"), ledger = %ledger.id(), position = ledger.position(),
-        open_lock = ?ledger.state(|state| state.open_lock().map(|token| token.0)),
+        open_lock = ?ledger.state(|state| state.open_token().map(|token| token.0)),
         "host agent started"
     );
     // Before the first connection: nodes that are down cannot defend their ports.
-    dial::keep_off(
+    dial::avoid_ports(
         ledger
             .state(|state| {
                 let plan = state.lock.as_ref().and_then(|lock| lock.plan.host(&settings.host));
@@ -121,16 +121,16 @@ where
     );
     let (link, link_loop) =
         Link::new(Arc::clone(&settings), Arc::clone(&ledger), generation, boot_id.clone());
-    let canary = Arc::new((hands.canary)(&ledger, link.canary()));
+    let canary = Arc::new((hands.canary)(&ledger, link.canary_sender()));
     let parts = RunnerContext {
         executor: hands.executor,
         locks,
         ledger,
         settings,
         boot_id,
-        passing: link.passing(),
-        trust: link.trust(),
-        wish: link.wish(),
+        passing: link.transient_sender(),
+        trust: link.watch_trust(),
+        wish: link.watch_readmission(),
     };
     let runner = Runner::new(parts, Arc::clone(&link) as Arc<dyn Coordination>)?;
     // In its own task: it waits for its journals, and the link must not.

@@ -19,7 +19,7 @@ use grayfin_types::{
     reason::Reason,
     rule::{check_rule, mutant_active},
     step::Step,
-    text::{duration, millis},
+    text::{format_duration, millis},
     vouch::VouchedFact,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -121,19 +121,19 @@ pub trait Records: Send + Sync {
     /// Reads the lines of a step's journal of one kind, in order.
     fn journal(&self, step: Step, key: &str) -> Vec<Value>;
     /// Whether the first-start intent is durable.
-    fn first_start(&self) -> bool;
+    fn has_first_start(&self) -> bool;
     /// The nodes that this lock has stopped, if undoing that failed and an operator retries.
-    fn left_down(&self) -> Option<Vec<NodeAlias>>;
+    fn nodes_left_down(&self) -> Option<Vec<NodeAlias>>;
     /// Whether start and join are being retried automatically, without an operator's order.
-    fn repeats(&self) -> bool;
+    fn is_auto_retry(&self) -> bool;
     /// Whether an operator retries after a failed undo.
-    fn backup_may_be_old(&self) -> bool;
+    fn is_backup_suspect(&self) -> bool;
 }
 
 /// The coordinators, as far as a step needs them.
 pub trait Coordination: Send + Sync {
     /// Requests a fresh permit, retrying until it is granted or denied, or `limit` has passed.
-    fn ask_permit<'a>(
+    fn request_permit<'a>(
         &'a self,
         work: &'a StepInput,
         nodes: &'a [NodeAlias],
@@ -151,7 +151,7 @@ pub trait Coordination: Send + Sync {
 
     /// Waits until the temporary settings are reapplied to this host's DolphinDB controller, which lost them in its
     /// restart (S10). The error says why they are not.
-    fn set_again<'a>(&'a self, _work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
+    fn reapply_settings<'a>(&'a self, _work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
@@ -159,7 +159,7 @@ pub trait Coordination: Send + Sync {
 /// A sink for transient reports (progress, nodes); they may be lost.
 pub trait Reporting: Send + Sync {
     /// Sends a report. Never blocks.
-    fn passing(&self, step: Step, undo: bool, happened: ReportKind);
+    fn send_transient(&self, step: Step, undo: bool, happened: ReportKind);
 }
 
 /// What one call of a step is given. Cheap to clone; clones share everything.
@@ -225,16 +225,16 @@ impl Context {
     /// Derives the context of the next call, isolated from any work that an earlier call left running. For the runner.
     #[must_use]
     pub fn for_call(&self, files: &IoTracker) -> Self {
-        Self { busy: Arc::default(), files: files.next(), ..self.clone() }
+        Self { busy: Arc::default(), files: files.for_next_call(), ..self.clone() }
     }
 
     /// Derives a context for each other installation of this host, to probe it. Its plan names none of its nodes.
-    pub(crate) fn beside(&self) -> Vec<Self> {
+    pub(crate) fn for_other_installations(&self) -> Vec<Self> {
         let of = |installation: &Arc<Installation>| {
             let work = StepInput {
                 installation: Arc::clone(installation),
                 plan: Arc::new(Plan { hosts: Vec::new(), down: None, ..self.plan().clone() }),
-                host_plan: HostPlan::bare(self.work.host.clone()),
+                host_plan: HostPlan::minimal(self.work.host.clone()),
                 ..self.input().clone()
             };
             Self { work: Arc::new(work), ..self.clone() }
@@ -244,18 +244,18 @@ impl Context {
 
     /// Sets the deadline, which may be in the past.
     #[cfg(test)]
-    pub(crate) fn ending_at(self, deadline: Instant) -> Self {
+    pub(crate) fn expiring_at(self, deadline: Instant) -> Self {
         Self { deadline, ..self }
     }
 
     /// The tracker of this call's file I/O.
-    pub fn files(&self) -> &IoTracker {
+    pub fn io_tracker(&self) -> &IoTracker {
         &self.files
     }
 
     /// Registers a change to the host that bypasses the disk trait. Fails if this call was abandoned.
-    pub fn change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
-        self.files.begin_write(path).map_err(|_| self.stopped(CancelReason::Deadline))
+    pub fn begin_change(&self, path: &Path) -> Result<PendingIoGuard, StepError> {
+        self.files.begin_write(path).map_err(|_| self.cancel_error(CancelReason::Deadline))
     }
 
     /// Sets the attempt number of the step. For the runner.
@@ -307,7 +307,7 @@ impl Context {
         self.step
     }
 
-    pub fn undoes(&self) -> bool {
+    pub fn is_undo(&self) -> bool {
         self.undo
     }
 
@@ -332,32 +332,32 @@ impl Context {
     }
 
     /// Whether the first-start intent is durable: from then on nothing is undone.
-    pub fn first_start(&self) -> bool {
-        self.records.first_start()
+    pub fn has_first_start(&self) -> bool {
+        self.records.has_first_start()
     }
 
     /// The nodes that this lock has stopped, if undoing that failed and an operator retries: they may still be down.
-    pub fn left_down(&self) -> Option<Vec<NodeAlias>> {
-        self.records.left_down()
+    pub fn nodes_left_down(&self) -> Option<Vec<NodeAlias>> {
+        self.records.nodes_left_down()
     }
 
     /// Whether an operator's order began this attempt. Otherwise it resumes after a crash of the host agent, or retries
     /// a failed start and join automatically.
     pub fn is_ordered(&self) -> bool {
-        self.attempt == 1 && !self.records.repeats()
+        self.attempt == 1 && !self.records.is_auto_retry()
     }
 
     /// Whether nodes may have written something since the backup: the undo failed, and an operator retries.
-    pub fn backup_may_be_old(&self) -> bool {
-        self.records.backup_may_be_old()
+    pub fn is_backup_suspect(&self) -> bool {
+        self.records.is_backup_suspect()
     }
 
     /// Fails when the step has to stop: it was aborted, or its deadline has passed.
-    pub fn check(&self) -> Result<(), StepError> {
-        match self.stop.asked() {
-            Some(why) => Err(self.stopped(why)),
-            None if self.remaining().is_zero() || self.files.is_over() => {
-                Err(self.stopped(CancelReason::Deadline))
+    pub fn check_cancelled(&self) -> Result<(), StepError> {
+        match self.stop.reason() {
+            Some(why) => Err(self.cancel_error(why)),
+            None if self.remaining().is_zero() || self.files.is_closed() => {
+                Err(self.cancel_error(CancelReason::Deadline))
             }
             None => Ok(()),
         }
@@ -367,16 +367,16 @@ impl Context {
     pub async fn with_deadline<T>(&self, future: impl Future<Output = T>) -> Result<T, StepError> {
         tokio::select! {
             biased;
-            why = self.stop.wait() => Err(self.stopped(why)),
-            () = tokio::time::sleep_until(self.deadline) => Err(self.stopped(CancelReason::Deadline)),
+            why = self.stop.wait() => Err(self.cancel_error(why)),
+            () = tokio::time::sleep_until(self.deadline) => Err(self.cancel_error(CancelReason::Deadline)),
             done = future => Ok(done),
         }
     }
 
     /// Runs work that blocks a thread (copying, hashing, unzipping). The work must call
-    /// [`Self::check`] often (at least every 100 ms or 4 MiB). Even if the returned future is dropped, the
+    /// [`Self::check_cancelled`] often (at least every 100 ms or 4 MiB). Even if the returned future is dropped, the
     /// runner waits for the work's end, unless it hangs: see [`crate::io_tracker`].
-    pub async fn blocking<T: Send + 'static>(
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
     ) -> Result<T, StepError> {
@@ -392,7 +392,7 @@ impl Context {
         })
     }
 
-    /// Waits until no work of [`Self::blocking`] runs any more. For the runner.
+    /// Waits until no work of [`Self::run_blocking`] runs any more. For the runner.
     pub async fn wait_for_blocking(&self) {
         let mut busy = self.busy.subscribe();
         // An error is impossible while `self` keeps the sender.
@@ -401,10 +401,10 @@ impl Context {
 
     /// Requests a fresh permit from the coordinator to take `nodes` down. Waits while no leading coordinator is
     /// reachable, at most 30 s and at most until the step's deadline.
-    pub async fn ask_permit(&self, nodes: &[NodeAlias]) -> Result<StopPermit, StepError> {
-        self.check()?;
+    pub async fn request_permit(&self, nodes: &[NodeAlias]) -> Result<StopPermit, StepError> {
+        self.check_cancelled()?;
         let limit = PERMIT_LIMIT.min(self.remaining());
-        let asking = self.coordination.ask_permit(&self.work, nodes, limit);
+        let asking = self.coordination.request_permit(&self.work, nodes, limit);
         let answered = self.with_deadline(asking).await?;
         if !mutant_active("go-given") {
             answered?;
@@ -414,15 +414,19 @@ impl Context {
 
     /// Durably records that the permit's nodes go down now, and captures `marks` with the same entry. Act immediately
     /// after `Ok`. The permit may expire while the entry is written.
-    pub fn going_down(&self, permit: StopPermit, marks: Vec<String>) -> Result<(), StepError> {
-        self.check()?;
-        permit.is_fresh("looking at the cluster took too long")?;
+    pub fn record_going_down(
+        &self,
+        permit: StopPermit,
+        marks: Vec<String>,
+    ) -> Result<(), StepError> {
+        self.check_cancelled()?;
+        permit.ensure_fresh("looking at the cluster took too long")?;
         self.append(Event::GoingDown { nodes: permit.nodes.clone(), marks })?;
-        permit.is_fresh("the disk of the ledger is too slow")
+        permit.ensure_fresh("the disk of the ledger is too slow")
     }
 
     fn append(&self, event: Event) -> Result<(), StepError> {
-        let _changing = self.change(&self.work.state_dir)?;
+        let _changing = self.begin_change(&self.work.state_dir)?;
         self.records.append(event)
     }
 
@@ -434,7 +438,7 @@ impl Context {
     ) -> Result<T, StepError> {
         let key = typed.name();
         if self.records.captured(key).is_none() {
-            let value = json(key, value)?;
+            let value = to_json(key, value)?;
             self.append(Event::Captured { key: key.to_owned(), value })?;
         }
         self.captured(typed)?
@@ -453,14 +457,14 @@ impl Context {
     }
 
     /// Appends a line to this step's journal. Blocks for the time of an fsync.
-    pub fn journal<T: Serialize>(&self, key: &Key<T>, value: &T) -> Result<(), StepError> {
+    pub fn append_journal<T: Serialize>(&self, key: &Key<T>, value: &T) -> Result<(), StepError> {
         let key = key.name();
-        let value = json(key, value)?;
+        let value = to_json(key, value)?;
         self.append(Event::Journal { step: self.step, key: key.to_owned(), value })
     }
 
     /// Reads a step's journal lines of one kind, in order.
-    pub fn journalled<T: DeserializeOwned>(
+    pub fn read_journal<T: DeserializeOwned>(
         &self,
         step: Step,
         key: &Key<T>,
@@ -479,29 +483,29 @@ impl Context {
         .await?
     }
 
-    /// See [`Coordination::set_again`].
+    /// See [`Coordination::reapply_settings`].
     pub async fn reapply_settings(&self) -> Result<(), String> {
-        self.coordination.set_again(&self.work).await
+        self.coordination.reapply_settings(&self.work).await
     }
 
     /// Reports the step's progress. May be called often; the runner throttles it.
-    pub fn progress(&self, done: u64, total: u64, unit: &str) {
+    pub fn report_progress(&self, done: u64, total: u64, unit: &str) {
         let happened = ReportKind::Progress { done, total, unit: unit.to_owned() };
-        self.reporting.passing(self.step, self.undo, happened);
+        self.reporting.send_transient(self.step, self.undo, happened);
     }
 
     /// Reports a node's new state: see [`ReportKind::Node`].
     pub fn report_node(&self, alias: &NodeAlias, state: &str) {
         let happened = ReportKind::Node { alias: alias.clone(), state: state.to_owned() };
-        self.reporting.passing(self.step, self.undo, happened);
+        self.reporting.send_transient(self.step, self.undo, happened);
     }
 
     /// Reports that a node does not start, and for how long it is retried: an operator may have to help.
     pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, left: Duration) {
-        let left = duration(millis(left));
+        let left = format_duration(millis(left));
         let message = format!("`{alias}` does not start, and is tried again for {left}: {why}");
         let happened = ReportKind::Failed { code: Code::StartFailed, message };
-        self.reporting.passing(self.step, self.undo, happened);
+        self.reporting.send_transient(self.step, self.undo, happened);
     }
 
     /// Reports that a volume blocks this call. For the runner.
@@ -509,19 +513,19 @@ impl Context {
         let mut message = format!(
             "the volume of `{}` has not answered for {}",
             access.path.display(),
-            duration(millis(access.elapsed()))
+            format_duration(millis(access.elapsed()))
         );
-        if self.files.is_over() {
+        if self.files.is_closed() {
             message.push_str(
                 ". The step is given up, but this change may still happen: nothing is undone or started on this host \
                  until it has returned, or the machine was restarted",
             );
         }
         let happened = ReportKind::Failed { code: Code::VolumeSilent, message };
-        self.reporting.passing(self.step, self.undo, happened);
+        self.reporting.send_transient(self.step, self.undo, happened);
     }
 
-    fn stopped(&self, why: CancelReason) -> StepError {
+    fn cancel_error(&self, why: CancelReason) -> StepError {
         let undo = if self.undo { "undoing " } else { "" };
         match why {
             CancelReason::Aborted => StepError::new(
@@ -552,7 +556,7 @@ impl Drop for Busy {
     }
 }
 
-fn json<T: Serialize>(key: &str, value: &T) -> Result<Value, StepError> {
+fn to_json<T: Serialize>(key: &str, value: &T) -> Result<Value, StepError> {
     serde_json::to_value(value)
         .map_err(|e| StepError::new(Code::Internal, format!("`{key}` cannot be recorded: {e}")))
 }
@@ -587,7 +591,7 @@ impl Default for Canceller {
 
 impl Canceller {
     /// Requests cancellation; the first reason wins.
-    pub fn ask(&self, why: CancelReason) {
+    pub fn cancel(&self, why: CancelReason) {
         self.0.send_if_modified(|now| {
             let first = now.is_none();
             if first {
@@ -598,7 +602,7 @@ impl Canceller {
     }
 
     /// The reason, once cancellation was requested.
-    pub fn asked(&self) -> Option<CancelReason> {
+    pub fn reason(&self) -> Option<CancelReason> {
         *self.0.borrow()
     }
 
@@ -645,8 +649,8 @@ impl Default for Poller {
 
 impl Poller {
     /// A poller whose delays end early on a write to one of these logs.
-    pub(crate) fn woken_by_logs<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
-        Self { begun: Instant::now(), logs: WriteWatcher::to(logs) }
+    pub(crate) fn with_log_wakeup<'a>(logs: impl IntoIterator<Item = &'a Path>) -> Self {
+        Self { begun: Instant::now(), logs: WriteWatcher::for_files(logs) }
     }
 
     /// Starts over with the shortest delay.
@@ -660,7 +664,7 @@ impl Poller {
         let (now, waited) = (Instant::now(), self.begun.elapsed());
         let next = (waited / PART).clamp(SHORTEST, LONGEST);
         let line = async {
-            self.logs.next().await;
+            self.logs.changed().await;
             if next > SHORTEST {
                 tokio::time::sleep_until(now + waited / PART_AFTER_LINE).await;
             }
@@ -674,7 +678,7 @@ impl Poller {
 /// another permit is requested after them.
 pub const PERMIT_FRESH_MAX: Duration = Duration::from_secs(5);
 
-/// A fresh permission to take nodes down; used up by [`Context::going_down`].
+/// A fresh permission to take nodes down; used up by [`Context::record_going_down`].
 #[derive(Debug)]
 pub struct StopPermit {
     pub(crate) nodes: Vec<NodeAlias>,
@@ -688,11 +692,12 @@ impl StopPermit {
     }
 
     /// Fails if it has expired, with `why` as the cause.
-    fn is_fresh(&self, why: &str) -> Result<(), StepError> {
+    fn ensure_fresh(&self, why: &str) -> Result<(), StepError> {
         if check_rule("go-fresh", self.age() <= PERMIT_FRESH_MAX) {
             return Ok(());
         }
-        let (age, max) = (duration(millis(self.age())), duration(millis(PERMIT_FRESH_MAX)));
+        let (age, max) =
+            (format_duration(millis(self.age())), format_duration(millis(PERMIT_FRESH_MAX)));
         Err(StepError::new(Code::NoGo, format!("the permit is {age} old, more than {max}: {why}")))
     }
 }

@@ -22,14 +22,14 @@ use crate::{
 
 /// Prompts the user; tests script the answers.
 pub(crate) trait Prompter {
-    fn is_there(&self) -> bool;
+    fn is_interactive(&self) -> bool;
 
     /// An empty answer selects the default, `offered`.
-    fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError>;
+    fn prompt(&mut self, question: &str, offered: &str) -> Result<String, CliError>;
 
-    fn secret(&mut self, question: &str) -> Result<String, CliError>;
+    fn prompt_password(&mut self, question: &str) -> Result<String, CliError>;
 
-    fn tell(&mut self, text: &str);
+    fn print(&mut self, text: &str);
 }
 
 /// The terminal. With `--yes`, or without a TTY, it does not prompt, but still prints messages.
@@ -40,36 +40,39 @@ pub(crate) struct Terminal {
 }
 
 impl Prompter for Terminal {
-    fn is_there(&self) -> bool {
+    fn is_interactive(&self) -> bool {
         self.asks
     }
 
-    fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
-        command_line::ask_openly(question, offered).map_err(|e| gone(&e))
+    fn prompt(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
+        command_line::prompt_with_default(question, offered).map_err(|e| no_answer_error(&e))
     }
 
-    fn secret(&mut self, question: &str) -> Result<String, CliError> {
-        command_line::hidden(question).map_err(|e| gone(&e))
+    fn prompt_password(&mut self, question: &str) -> Result<String, CliError> {
+        command_line::prompt_secret(question).map_err(|e| no_answer_error(&e))
     }
 
-    fn tell(&mut self, text: &str) {
+    fn print(&mut self, text: &str) {
         // A closed stderr cannot be reported anywhere.
-        writeln!(io::stderr(), "{}", command_line::for_stderr(text)).ok();
+        writeln!(io::stderr(), "{}", command_line::format_for_stderr(text)).ok();
     }
 }
 
-fn gone(error: &io::Error) -> CliError {
+fn no_answer_error(error: &io::Error) -> CliError {
     CliError::usage(None, format!("nobody answered: {error}; nothing was changed"))
 }
 
 /// Asks a yes/no question; the default is yes.
 pub(crate) fn confirm(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
-    Ok(is_yes(&person.ask(question, "yes")?))
+    Ok(is_yes(&person.prompt(question, "yes")?))
 }
 
 /// Asks a yes/no question; the default is no.
-pub(crate) fn insists(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
-    Ok(is_yes(&person.ask(question, "no")?))
+pub(crate) fn confirm_default_no(
+    person: &mut impl Prompter,
+    question: &str,
+) -> Result<bool, CliError> {
+    Ok(is_yes(&person.prompt(question, "no")?))
 }
 
 fn is_yes(answer: &str) -> bool {
@@ -103,12 +106,12 @@ pub(crate) struct AgentFolders {
 
 impl AgentFolders {
     /// The system directories for root. For other users, or if `dir` is given, one directory for everything.
-    pub(crate) fn of(dir: Option<&Path>) -> Result<Self, CliError> {
+    pub(crate) fn resolve(dir: Option<&Path>) -> Result<Self, CliError> {
         let root = rustix::process::geteuid().is_root();
         let dir = match dir {
             Some(dir) => dir.to_owned(),
             None if root => {
-                let service = SERVICE.here();
+                let service = SERVICE.if_supported();
                 return Ok(Self {
                     config: PathBuf::from("/etc/grayfin/agent.toml"),
                     secrets: PathBuf::from("/etc/grayfin/agent"),
@@ -137,27 +140,27 @@ impl AgentFolders {
     }
 
     /// The command that starts the host agent where there is no service.
-    pub(crate) fn by_hand(&self) -> String {
+    pub(crate) fn run_command_line(&self) -> String {
         format!("grayfin-agent run --config {}", self.config.display())
     }
 
-    pub(crate) fn state(&self) -> PathBuf {
+    pub(crate) fn state_dir(&self) -> PathBuf {
         self.data.join("state")
     }
 
     /// The file with an installation's credentials.
-    pub(crate) fn credentials(&self, cluster: &ClusterId) -> PathBuf {
+    pub(crate) fn credentials_file(&self, cluster: &ClusterId) -> PathBuf {
         self.secrets.join(format!("credentials-{cluster}.toml"))
     }
 
-    pub(crate) fn certificate(&self, name: &str) -> PathBuf {
+    pub(crate) fn certificate_file(&self, name: &str) -> PathBuf {
         self.secrets.join(name)
     }
 }
 
 /// The configuration file of this account's host agent, if `join` created one.
-fn own_config() -> Option<PathBuf> {
-    AgentFolders::of(None).ok().map(|places| places.config)
+fn user_config_path() -> Option<PathBuf> {
+    AgentFolders::resolve(None).ok().map(|places| places.config)
 }
 
 /// The default path of the configuration.
@@ -176,7 +179,7 @@ impl ConfigArg {
     /// root.
     pub(crate) fn file(&self) -> PathBuf {
         let usual = self.config == Path::new(CONFIG) && !self.config.exists();
-        let own = usual.then(own_config).flatten().filter(|file| file.exists());
+        let own = usual.then(user_config_path).flatten().filter(|file| file.exists());
         own.unwrap_or_else(|| self.config.clone())
     }
 }
@@ -217,7 +220,7 @@ impl CliError {
 
     /// The human-readable message. The help page of a code is printed by the `grayfin` binary, which is installed next
     /// to this one.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         let words = &self.words;
         self.code.map_or_else(
             || format!("error: {words}"),
@@ -248,20 +251,20 @@ pub(crate) fn plain_output() -> impl Write {
 pub(crate) fn print(write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>) -> Result<(), CliError> {
     let mut text = Vec::new();
     write(&mut text)?;
-    let text = command_line::for_stdout(&String::from_utf8_lossy(&text));
+    let text = command_line::format_for_stdout(&String::from_utf8_lossy(&text));
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
 /// Creates the runtime for a short-lived subcommand.
-pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
-    crate::threads::for_command().map_err(|e| no_runtime(&e))
+pub(crate) fn command_runtime() -> Result<tokio::runtime::Runtime, CliError> {
+    crate::threads::build_command_runtime().map_err(|e| runtime_error(&e))
 }
 
-pub(crate) fn no_runtime(error: &io::Error) -> CliError {
+pub(crate) fn runtime_error(error: &io::Error) -> CliError {
     CliError::internal(format!("start the runtime: {error}"))
 }
 
-pub(crate) fn load(file: &Path) -> Result<AgentConfig, CliError> {
+pub(crate) fn load_config(file: &Path) -> Result<AgentConfig, CliError> {
     AgentConfig::load(file).map_err(|e| {
         let is = |wanted: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == wanted);
         let remedy = match (is(io::ErrorKind::NotFound), is(io::ErrorKind::PermissionDenied)) {
@@ -274,10 +277,10 @@ pub(crate) fn load(file: &Path) -> Result<AgentConfig, CliError> {
 }
 
 /// Loads the configuration and picks the installation.
-pub(crate) fn choose(
+pub(crate) fn select_installation(
     chosen: &InstallationArgs,
 ) -> Result<(AgentConfig, Arc<Installation>), CliError> {
-    let settings = load(&chosen.config.file())?;
+    let settings = load_config(&chosen.config.file())?;
     let found = match (&chosen.cluster, settings.installations.as_slice()) {
         (None, [only]) => Some(Arc::clone(only)),
         (None, _) => None,
@@ -291,15 +294,17 @@ pub(crate) fn choose(
 }
 
 /// One prober for each installation.
-pub(crate) fn probers(settings: &AgentConfig) -> Result<BTreeMap<ClusterId, Prober>, CliError> {
+pub(crate) fn build_probers(
+    settings: &AgentConfig,
+) -> Result<BTreeMap<ClusterId, Prober>, CliError> {
     let make = |installation: &Arc<Installation>| {
-        Ok((installation.cluster.clone(), prober(settings, installation)?))
+        Ok((installation.cluster.clone(), build_prober(settings, installation)?))
     };
     settings.installations.iter().map(make).collect()
 }
 
 /// Creates the prober for an installation's nodes.
-pub(crate) fn prober(
+pub(crate) fn build_prober(
     settings: &AgentConfig,
     installation: &Arc<Installation>,
 ) -> Result<Prober, CliError> {
@@ -341,34 +346,34 @@ pub(crate) mod scripted {
     }
 
     impl ScriptedPrompter {
-        pub(crate) fn with(answers: &[&'static str]) -> Self {
+        pub(crate) fn with_answers(answers: &[&'static str]) -> Self {
             Self { answers: answers.iter().rev().copied().collect(), heard: Vec::new() }
         }
 
-        fn next(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
+        fn next_answer(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
             self.heard.push(format!("{question} [{offered}]"));
             match self.answers.pop() {
                 Some("") => Ok(offered.to_owned()),
                 Some(answer) => Ok(answer.to_owned()),
-                None => Err(gone(&io::ErrorKind::UnexpectedEof.into())),
+                None => Err(no_answer_error(&io::ErrorKind::UnexpectedEof.into())),
             }
         }
     }
 
     impl Prompter for ScriptedPrompter {
-        fn is_there(&self) -> bool {
+        fn is_interactive(&self) -> bool {
             !self.answers.is_empty()
         }
 
-        fn ask(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
-            self.next(question, offered)
+        fn prompt(&mut self, question: &str, offered: &str) -> Result<String, CliError> {
+            self.next_answer(question, offered)
         }
 
-        fn secret(&mut self, question: &str) -> Result<String, CliError> {
-            self.next(question, "")
+        fn prompt_password(&mut self, question: &str) -> Result<String, CliError> {
+            self.next_answer(question, "")
         }
 
-        fn tell(&mut self, text: &str) {
+        fn print(&mut self, text: &str) {
             self.heard.push(text.to_owned());
         }
     }

@@ -132,32 +132,32 @@ impl FaultyDisk {
 
     /// Also loses the bytes of files written by external processes, which append each path to `list`, one per line.
     #[must_use]
-    pub fn with_others(self, list: &Path) -> Self {
+    pub fn with_external_writes(self, list: &Path) -> Self {
         Self { others: Some(list.to_path_buf()), ..self }
     }
 
     /// Sets the next fault; operations are counted from here.
-    pub fn set(&self, fault: Fault) {
+    pub fn set_fault(&self, fault: Fault) {
         let mut state = self.state();
         (state.fault, state.operations, state.syncs) = (fault, 0, 0);
     }
 
     /// The number of mutating operations so far.
-    pub fn operations(&self) -> u64 {
+    pub fn operation_count(&self) -> u64 {
         self.state().operations
     }
 
     /// The number of mutating operations so far, excluding fsyncs.
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         let state = self.state();
         state.operations - state.syncs
     }
 
-    pub fn reads(&self) -> u64 {
+    pub fn read_count(&self) -> u64 {
         self.state().reads
     }
 
-    pub fn crashed(&self) -> bool {
+    pub fn has_crashed(&self) -> bool {
         self.state().crashed
     }
 
@@ -171,7 +171,7 @@ impl FaultyDisk {
     /// Reverts everything that was not durable. Afterwards the disk works again, without a fault.
     pub fn lose_power(&self) -> io::Result<()> {
         let mut state = self.state();
-        self.hear_of_others(&mut state)?;
+        self.track_external_writes(&mut state)?;
         for path in std::mem::take(&mut state.dirty) {
             if path.exists() {
                 File::options().write(true).open(&path)?.set_len(0)?;
@@ -205,16 +205,16 @@ impl FaultyDisk {
     }
 
     /// Marks as dirty the files that external processes have written since the last call.
-    fn hear_of_others(&self, state: &mut FaultState) -> io::Result<()> {
+    fn track_external_writes(&self, state: &mut FaultState) -> io::Result<()> {
         let Some(list) = self.others.as_ref().filter(|list| list.exists()) else { return Ok(()) };
         state.dirty.extend(fs::read_to_string(list)?.lines().map(PathBuf::from));
         fs::remove_file(list)
     }
 
     /// Counts a mutating operation, and fails it if the fault applies.
-    fn change(&self) -> io::Result<MutexGuard<'_, FaultState>> {
+    fn begin_change(&self) -> io::Result<MutexGuard<'_, FaultState>> {
         let mut state = self.state();
-        self.hear_of_others(&mut state)?;
+        self.track_external_writes(&mut state)?;
         let number = state.operations;
         state.operations += 1;
         if matches!(state.fault, Fault::Crash(at) if number >= at) {
@@ -232,14 +232,14 @@ impl FaultyDisk {
     }
 
     /// Counts an fsync as a mutating operation, and fails it if the fault applies.
-    fn sync(&self) -> io::Result<MutexGuard<'_, FaultState>> {
-        let mut state = self.change()?;
+    fn begin_sync(&self) -> io::Result<MutexGuard<'_, FaultState>> {
+        let mut state = self.begin_change()?;
         state.syncs += 1;
         Ok(state)
     }
 
     /// Hard-links a file into the trash and returns the link's path.
-    fn keep(&self, state: &mut FaultState, path: &Path) -> io::Result<PathBuf> {
+    fn link_into_trash(&self, state: &mut FaultState, path: &Path) -> io::Result<PathBuf> {
         let kept = self.trash.join(format!("{}-{}", self.born, state.trashed));
         state.trashed += 1;
         fs::hard_link(path, &kept)?;
@@ -248,19 +248,19 @@ impl FaultyDisk {
 }
 
 impl FaultState {
-    fn pend(&mut self, undo: Undo, names: &[&Path]) {
+    fn push_pending(&mut self, undo: Undo, names: &[&Path]) {
         let folders = names.iter().filter_map(|p| p.parent()).map(Path::to_path_buf).collect();
         self.pending.push(Pending { undo, folders });
     }
 
-    fn settle(&mut self, is_synced: impl Fn(&Path) -> bool) {
+    fn mark_synced(&mut self, is_synced: impl Fn(&Path) -> bool) {
         for pending in &mut self.pending {
             pending.folders.retain(|folder| !is_synced(folder));
         }
         self.pending.retain(|pending| !pending.folders.is_empty());
     }
 
-    fn moved(&mut self, from: &Path, to: &Path) {
+    fn track_rename(&mut self, from: &Path, to: &Path) {
         let moved: Vec<PathBuf> =
             self.dirty.iter().filter(|p| p.starts_with(from)).cloned().collect();
         for path in moved {
@@ -290,20 +290,20 @@ impl Disk for FaultyDisk {
     }
 
     fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
-        let mut state = self.change()?;
+        let mut state = self.begin_change()?;
         let file = RealDisk.create_file_in(folder, path, mode)?;
-        state.pend(Undo::RemoveFile(path.into()), &[path]);
+        state.push_pending(Undo::RemoveFile(path.into()), &[path]);
         Ok(file)
     }
 
     /// No reflinks: every copied byte is written, and counted.
-    fn share_blocks(&self, _: &File, _: &File, _: &Path) -> io::Result<bool> {
+    fn reflink(&self, _: &File, _: &File, _: &Path) -> io::Result<bool> {
         Ok(false)
     }
 
     fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let half = bytes.get(..bytes.len() / 2).unwrap_or_default();
-        match self.change() {
+        match self.begin_change() {
             Ok(mut state) => {
                 state.dirty.insert(path.into());
                 state.written += bytes.len() as u64;
@@ -324,64 +324,65 @@ impl Disk for FaultyDisk {
     }
 
     fn set_len(&self, file: &File, path: &Path, length: u64) -> io::Result<()> {
-        let mut state = self.change()?;
+        let mut state = self.begin_change()?;
         state.dirty.insert(path.into());
         RealDisk.set_len(file, path, length)
     }
 
     fn sync_file(&self, _: &File, path: &Path) -> io::Result<()> {
-        self.sync()?.dirty.remove(path);
+        self.begin_sync()?.dirty.remove(path);
         Ok(())
     }
 
     fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()> {
-        let mut state = self.change()?;
+        let mut state = self.begin_change()?;
         RealDisk.create_dir(path, mode)?;
-        state.pend(Undo::RemoveDir(path.into()), &[path]);
+        state.push_pending(Undo::RemoveDir(path.into()), &[path]);
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.sync()?.settle(|folder| folder == path);
+        self.begin_sync()?.mark_synced(|folder| folder == path);
         Ok(())
     }
 
     fn sync_volume(&self, _: &Path) -> io::Result<()> {
-        let mut state = self.sync()?;
-        state.settle(|_| true);
+        let mut state = self.begin_sync()?;
+        state.mark_synced(|_| true);
         state.dirty.clear();
         Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
+        let mut state = self.begin_change()?;
         RealDisk.rename(from, to)?;
-        state.moved(from, to);
+        state.track_rename(from, to);
         let undo = Undo::Rename { from: from.into(), to: to.into(), replaced: None };
-        state.pend(undo, &[from, to]);
+        state.push_pending(undo, &[from, to]);
         Ok(())
     }
 
     fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        let replaced = if to.exists() { Some(self.keep(&mut state, to)?) } else { None };
+        let mut state = self.begin_change()?;
+        let replaced = if to.exists() { Some(self.link_into_trash(&mut state, to)?) } else { None };
         RealDisk.rename_over(from, to)?;
-        state.moved(from, to);
-        state.pend(Undo::Rename { from: from.into(), to: to.into(), replaced }, &[from, to]);
+        state.track_rename(from, to);
+        state
+            .push_pending(Undo::Rename { from: from.into(), to: to.into(), replaced }, &[from, to]);
         Ok(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
-        let kept = self.keep(&mut state, path)?;
+        let mut state = self.begin_change()?;
+        let kept = self.link_into_trash(&mut state, path)?;
         RealDisk.remove_file(path)?;
         state.dirty.remove(path);
-        state.pend(Undo::Restore { path: path.into(), kept }, &[path]);
+        state.push_pending(Undo::Restore { path: path.into(), kept }, &[path]);
         Ok(())
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
+        let mut state = self.begin_change()?;
         RealDisk.remove_dir(path)?;
         // Pending changes inside a removed directory become durable with its removal.
         let above = path.parent().unwrap_or(path);
@@ -390,48 +391,48 @@ impl Disk for FaultyDisk {
                 pending.folders.insert(above.into());
             }
         }
-        state.pend(Undo::CreateDir(path.into()), &[path]);
+        state.push_pending(Undo::CreateDir(path.into()), &[path]);
         Ok(())
     }
 
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
-        let mut state = self.change()?;
+        let mut state = self.begin_change()?;
         RealDisk.symlink(target, path)?;
-        state.pend(Undo::RemoveFile(path.into()), &[path]);
+        state.push_pending(Undo::RemoveFile(path.into()), &[path]);
         Ok(())
     }
 
-    fn make(
+    fn create_with_attributes(
         &self,
         new: NewEntry<'_>,
         path: &Path,
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        let mut state = self.change()?;
-        RealDisk.make(new, path, to, owners)?;
+        let mut state = self.begin_change()?;
+        RealDisk.create_with_attributes(new, path, to, owners)?;
         let undo = match new {
             NewEntry::Folder => Undo::RemoveDir(path.into()),
             NewEntry::Link(_) => Undo::RemoveFile(path.into()),
         };
-        state.pend(undo, &[path]);
+        state.push_pending(undo, &[path]);
         Ok(())
     }
 
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
-        drop(self.change()?);
+        drop(self.begin_change()?);
         RealDisk.set_attributes(path, to, owners)
     }
 
-    fn set_attributes_of(
+    fn set_file_attributes(
         &self,
         file: &File,
         path: &Path,
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        drop(self.change()?);
-        RealDisk.set_attributes_of(file, path, to, owners)
+        drop(self.begin_change()?);
+        RealDisk.set_file_attributes(file, path, to, owners)
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
@@ -503,17 +504,17 @@ impl LossyFile {
     }
 
     /// Limits the file's length, as a full disk does.
-    pub fn set_room(&self, room: Option<usize>) {
+    pub fn set_capacity(&self, room: Option<usize>) {
         self.content().room = room;
     }
 
-    pub fn fail_sync(&self) {
+    pub fn fail_next_sync(&self) {
         self.content().sync_fails = true;
     }
 
     /// Makes the next sync block. It signals the returned receiver when it does, and resumes when the returned sender
     /// is dropped.
-    pub fn hang_sync(&self) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
+    pub fn block_next_sync(&self) -> (mpsc::Receiver<()>, mpsc::Sender<()>) {
         let ((hangs, hanging), (end, ended)) = (mpsc::channel(), mpsc::channel());
         self.content().sync_hangs = Some((hangs, ended));
         (hanging, end)
@@ -524,11 +525,11 @@ impl LossyFile {
         self.content().unreadable = unreadable;
     }
 
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn durable_bytes(&self) -> Vec<u8> {
         self.content().durable.clone()
     }
 
-    pub fn of(bytes: Vec<u8>) -> Self {
+    pub fn from_bytes(bytes: Vec<u8>) -> Self {
         let seen = bytes.clone();
         Self(Arc::new(Mutex::new(Content { durable: bytes, seen, ..Content::default() })))
     }
@@ -538,7 +539,7 @@ impl LossyFile {
     }
 }
 
-fn index(offset: u64) -> io::Result<usize> {
+fn offset_to_usize(offset: u64) -> io::Result<usize> {
     usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge.into())
 }
 
@@ -570,7 +571,7 @@ impl Storage for LossyFile {
     fn replace(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
         let mut content = self.content();
         let mut new = bytes.to_vec();
-        new.resize(bytes.len() + index(room)?, 0);
+        new.resize(bytes.len() + offset_to_usize(room)?, 0);
         if content.room.is_some_and(|room| content.seen.len() + new.len() > room) {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -580,7 +581,7 @@ impl Storage for LossyFile {
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let offset = index(offset)?;
+        let offset = offset_to_usize(offset)?;
         let mut content = self.content();
         content.grow(offset + bytes.len())?;
         content.pending.push((offset, bytes.to_vec()));
@@ -591,7 +592,7 @@ impl Storage for LossyFile {
     }
 
     fn truncate(&mut self, length: u64) -> io::Result<()> {
-        let length = index(length)?;
+        let length = offset_to_usize(length)?;
         let mut content = self.content();
         content.seen.truncate(length);
         content.pending.retain(|(offset, _)| *offset < length);
@@ -599,7 +600,7 @@ impl Storage for LossyFile {
     }
 
     fn allocate(&mut self, offset: u64, length: u64) -> io::Result<()> {
-        let length = index(offset.saturating_add(length))?;
+        let length = offset_to_usize(offset.saturating_add(length))?;
         self.content().grow(length)
     }
 
@@ -657,12 +658,12 @@ pub fn installation(dir: &Path) -> Installation {
 }
 
 /// A step input for host `host43` of cluster `trade`, with an empty plan. Tests change what they need.
-pub fn work() -> StepInput {
+pub fn step_input() -> StepInput {
     let host: HostId = "host43".parse().expect("a good id");
     let installation = installation(Path::new("/s"));
-    let host_plan = HostPlan::bare(host.clone());
+    let host_plan = HostPlan::minimal(host.clone());
     let target: DdbVersion = "2.00.8.12".parse().expect("a good version");
-    let plan = Plan::bare(installation.cluster.clone(), target, vec![host_plan.clone()]);
+    let plan = Plan::minimal(installation.cluster.clone(), target, vec![host_plan.clone()]);
     let rollout: RolloutId = "r1".parse().expect("a good id");
     StepInput {
         host,
@@ -721,77 +722,77 @@ impl FakeEnvironment {
 
     /// Everything that was recorded.
     pub fn records(&self) -> Vec<Event> {
-        self.with(|inner| inner.records.clone())
+        self.with_state(|inner| inner.records.clone())
     }
 
     /// Every transient report: step, undo flag, kind.
-    pub fn passing(&self) -> Vec<(Step, bool, ReportKind)> {
-        self.with(|inner| inner.passing.clone())
+    pub fn transient_reports(&self) -> Vec<(Step, bool, ReportKind)> {
+        self.with_state(|inner| inner.passing.clone())
     }
 
     /// The nodes of each permit request, in order.
-    pub fn asked(&self) -> Vec<Vec<NodeAlias>> {
-        self.with(|inner| inner.asked.clone())
+    pub fn permit_requests(&self) -> Vec<Vec<NodeAlias>> {
+        self.with_state(|inner| inner.asked.clone())
     }
 
     /// Denies every permit from now on.
-    pub fn deny(&self, denied: PermitDenied) {
-        self.with(|inner| inner.denied = Some(denied));
+    pub fn deny_permits(&self, denied: PermitDenied) {
+        self.with_state(|inner| inner.denied = Some(denied));
     }
 
     /// Fails every durable write from now on, as a full disk does; `None` repairs it.
     pub fn break_ledger(&self, error: Option<StepError>) {
-        self.with(|inner| inner.broken = error);
+        self.with_state(|inner| inner.broken = error);
     }
 
     /// Runs `act` during each append.
-    pub fn while_writing(&self, act: impl Fn(&Event) + Send + Sync + 'static) {
-        self.with(|inner| inner.meanwhile = Some(Meanwhile(Arc::new(act))));
+    pub fn on_append(&self, act: impl Fn(&Event) + Send + Sync + 'static) {
+        self.with_state(|inner| inner.meanwhile = Some(Meanwhile(Arc::new(act))));
     }
 
     /// Sets whether the first-start intent is durable.
     pub fn set_first_start(&self, on: bool) {
-        self.with(|inner| inner.first_start = on);
+        self.with_state(|inner| inner.first_start = on);
     }
 
     /// Sets the nodes that were stopped under this lock and whose undo failed.
     pub fn set_left_down(&self, nodes: Option<Vec<NodeAlias>>) {
-        self.with(|inner| inner.left_down = nodes);
+        self.with_state(|inner| inner.left_down = nodes);
     }
 
     /// Sets whether start and join are repeated without an operator's order.
     pub fn set_repeats(&self, on: bool) {
-        self.with(|inner| inner.repeats = on);
+        self.with_state(|inner| inner.repeats = on);
     }
 
     /// Sets whether an operator retries after a failed undo.
     pub fn set_backup_may_be_old(&self, on: bool) {
-        self.with(|inner| inner.backup_may_be_old = on);
+        self.with_state(|inner| inner.backup_may_be_old = on);
     }
 
     /// Serves these bytes as the package.
     pub fn serve_package(&self, bytes: Vec<u8>) {
-        self.with(|inner| inner.package = Some(bytes));
+        self.with_state(|inner| inner.package = Some(bytes));
     }
 
     /// Clears a step's journal, as its completed undo does.
-    pub fn undone(&self, undone: Step) {
-        self.with(|inner| {
+    pub fn clear_journal(&self, undone: Step) {
+        self.with_state(|inner| {
             inner.records.retain(|r| !matches!(r, Event::Journal { step, .. } if *step == undone));
         });
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut FakeState) -> T) -> T {
+    fn with_state<T>(&self, act: impl FnOnce(&mut FakeState) -> T) -> T {
         act(&mut self.inner.lock())
     }
 }
 
 impl Records for FakeEnvironment {
     fn append(&self, event: Event) -> Result<(), StepError> {
-        if let Some(meanwhile) = self.with(|inner| inner.meanwhile.clone()) {
+        if let Some(meanwhile) = self.with_state(|inner| inner.meanwhile.clone()) {
             meanwhile.0(&event);
         }
-        self.with(|inner| match &inner.broken {
+        self.with_state(|inner| match &inner.broken {
             Some(error) => Err(error.clone()),
             None => {
                 inner.records.push(event);
@@ -801,7 +802,7 @@ impl Records for FakeEnvironment {
     }
 
     fn captured(&self, wanted: &str) -> Option<Value> {
-        self.with(|inner| {
+        self.with_state(|inner| {
             inner.records.iter().find_map(|event| {
                 if let Event::GoingDown { marks, .. } = event {
                     return marks.iter().any(|mark| mark == wanted).then_some(Value::Bool(true));
@@ -813,7 +814,7 @@ impl Records for FakeEnvironment {
     }
 
     fn journal(&self, of: Step, wanted: &str) -> Vec<Value> {
-        self.with(|inner| {
+        self.with_state(|inner| {
             let lines = inner.records.iter().filter_map(|event| {
                 let Event::Journal { step, key, value } = event else { return None };
                 (*step == of && key == wanted).then(|| value.clone())
@@ -822,31 +823,31 @@ impl Records for FakeEnvironment {
         })
     }
 
-    fn first_start(&self) -> bool {
-        self.with(|inner| inner.first_start)
+    fn has_first_start(&self) -> bool {
+        self.with_state(|inner| inner.first_start)
     }
 
-    fn left_down(&self) -> Option<Vec<NodeAlias>> {
-        self.with(|inner| inner.left_down.clone())
+    fn nodes_left_down(&self) -> Option<Vec<NodeAlias>> {
+        self.with_state(|inner| inner.left_down.clone())
     }
 
-    fn repeats(&self) -> bool {
-        self.with(|inner| inner.repeats)
+    fn is_auto_retry(&self) -> bool {
+        self.with_state(|inner| inner.repeats)
     }
 
-    fn backup_may_be_old(&self) -> bool {
-        self.with(|inner| inner.backup_may_be_old)
+    fn is_backup_suspect(&self) -> bool {
+        self.with_state(|inner| inner.backup_may_be_old)
     }
 }
 
 impl Coordination for FakeEnvironment {
-    fn ask_permit<'a>(
+    fn request_permit<'a>(
         &'a self,
         _: &'a StepInput,
         nodes: &'a [NodeAlias],
         _: Duration,
     ) -> Boxed<'a, Result<(), PermitDenied>> {
-        let answer = self.with(|inner| {
+        let answer = self.with_state(|inner| {
             inner.asked.push(nodes.to_vec());
             inner.denied.clone().map_or(Ok(()), Err)
         });
@@ -860,7 +861,7 @@ impl Coordination for FakeEnvironment {
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>> {
         let missing = || StepError::new(Code::PackageMissing, package.file.clone());
-        let bytes = self.with(|inner| inner.package.clone()).ok_or_else(missing);
+        let bytes = self.with_state(|inner| inner.package.clone()).ok_or_else(missing);
         let written = bytes.and_then(|bytes| {
             fs::write(target, bytes)
                 .map_err(|e| StepError::new(Code::PackageMissing, e.to_string()))
@@ -870,7 +871,7 @@ impl Coordination for FakeEnvironment {
 }
 
 impl Reporting for FakeEnvironment {
-    fn passing(&self, step: Step, undo: bool, happened: ReportKind) {
-        self.with(|inner| inner.passing.push((step, undo, happened)));
+    fn send_transient(&self, step: Step, undo: bool, happened: ReportKind) {
+        self.with_state(|inner| inner.passing.push((step, undo, happened)));
     }
 }

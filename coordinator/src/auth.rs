@@ -23,14 +23,14 @@ use tonic::{
 };
 
 pub(crate) use self::limited_body::LimitedBody;
-pub use self::rpc_status::{CODE, LEADER, STALE, refused, status_with};
+pub use self::rpc_status::{CODE, LEADER, STALE, refusal_status, status_with};
 pub(crate) use self::rpc_status::{bad_request, describe_status, has_code, is_refusal};
 use crate::raft::Store;
 
 /// A read waits up to 2 s for leadership to be confirmed.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(5);
 
-pub(crate) async fn bounded<T>(
+pub(crate) async fn with_deadline<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<Response<T>, Status> {
@@ -44,14 +44,15 @@ pub(crate) async fn bounded<T>(
     }
 }
 
-pub(crate) fn read<T: DeserializeOwned>(
+pub(crate) fn parse_document<T: DeserializeOwned>(
     what: &'static str,
     found: Option<&Document>,
 ) -> Result<T, Status> {
-    documents::read_request(what, found).map_err(|e| bad_request(&format!("{e}{}", cause(&e))))
+    documents::read_request(what, found)
+        .map_err(|e| bad_request(&format!("{e}{}", source_suffix(&e))))
 }
 
-fn cause(error: &dyn std::error::Error) -> String {
+fn source_suffix(error: &dyn std::error::Error) -> String {
     error.source().map(|source| format!(": {source}")).unwrap_or_default()
 }
 
@@ -95,7 +96,7 @@ pub(crate) fn check_reason(reason: &str) -> Result<(), Status> {
 }
 
 /// Generates a rollout id that people can type. `apply` refuses one that is taken.
-pub(crate) fn new_id(state: &State) -> RolloutId {
+pub(crate) fn new_rollout_id(state: &State) -> RolloutId {
     loop {
         let random = uuid::Uuid::new_v4().simple().to_string();
         let short = random.get(..8).unwrap_or(&random);
@@ -107,8 +108,8 @@ pub(crate) fn new_id(state: &State) -> RolloutId {
 }
 
 /// Returns the caller's identity.
-pub fn identity<T>(request: &Request<T>) -> Result<Identity, Status> {
-    certificates::of_peer(request)
+pub fn caller_identity<T>(request: &Request<T>) -> Result<Identity, Status> {
+    certificates::peer_identity(request)
         .map_err(|e| status_with(Code::BadIdentity, tonic::Code::Unauthenticated, &e.to_string()))
 }
 
@@ -127,10 +128,10 @@ pub struct Operator {
 }
 
 /// Requires an operator, and returns it. The certificate that was used is logged.
-pub fn operator<T>(request: &Request<T>) -> Result<Operator, Status> {
-    match identity(request)? {
+pub fn require_operator<T>(request: &Request<T>) -> Result<Operator, Status> {
+    match caller_identity(request)? {
         Identity::Operator(name) => {
-            let certificate = certificates::serial_of_peer(request);
+            let certificate = certificates::peer_serial(request);
             tracing::info!(route = route(request), by = name, certificate, "an operator calls");
             Ok(Operator { name, certificate })
         }
@@ -142,12 +143,12 @@ pub fn operator<T>(request: &Request<T>) -> Result<Operator, Status> {
 
 /// Returns whether the caller is an operator, for calls that a viewer may make as well. Nothing is logged.
 pub fn is_operator<T>(request: &Request<T>) -> bool {
-    matches!(identity(request), Ok(Identity::Operator(_)))
+    matches!(caller_identity(request), Ok(Identity::Operator(_)))
 }
 
 /// Requires a viewer or an operator, and returns the name.
-pub fn viewer<T>(request: &Request<T>) -> Result<String, Status> {
-    match identity(request)? {
+pub fn require_viewer<T>(request: &Request<T>) -> Result<String, Status> {
+    match caller_identity(request)? {
         Identity::Operator(name) | Identity::Viewer(name) => Ok(name),
         other @ (Identity::HostAgent { .. } | Identity::Coordinator(_)) => {
             Err(not_allowed(&other, "call the operators' service"))
@@ -156,9 +157,9 @@ pub fn viewer<T>(request: &Request<T>) -> Result<String, Status> {
 }
 
 /// Requires a host agent or a coordinator: only they may fetch packages.
-pub fn fetcher<T>(request: &Request<T>, state: &State) -> Result<(), Status> {
-    match identity(request)? {
-        Identity::HostAgent { .. } => enrolled(request, state).map(drop),
+pub fn authorize_fetch<T>(request: &Request<T>, state: &State) -> Result<(), Status> {
+    match caller_identity(request)? {
+        Identity::HostAgent { .. } => require_current_agent(request, state).map(drop),
         Identity::Coordinator(_) => Ok(()),
         other @ (Identity::Operator(_) | Identity::Viewer(_)) => {
             Err(not_allowed(&other, "fetch packages"))
@@ -167,8 +168,8 @@ pub fn fetcher<T>(request: &Request<T>, state: &State) -> Result<(), Status> {
 }
 
 /// Requires another coordinator, and returns its id.
-pub fn coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
-    match identity(request)? {
+pub fn require_coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
+    match caller_identity(request)? {
         Identity::Coordinator(id) => Ok(id),
         other @ (Identity::Operator(_) | Identity::Viewer(_) | Identity::HostAgent { .. }) => {
             let why =
@@ -180,9 +181,12 @@ pub fn coordinator<T>(request: &Request<T>) -> Result<u64, Status> {
 
 /// Requires a host agent whose certificate is current: no newer one was issued, and the host has not left. Returns its
 /// host and generation. A session is refused with a message of its own.
-pub fn enrolled<T>(request: &Request<T>, state: &State) -> Result<(HostId, Generation), Status> {
-    let (host, generation) = host_agent(request)?;
-    if state.is_spent(&host, generation) {
+pub fn require_current_agent<T>(
+    request: &Request<T>,
+    state: &State,
+) -> Result<(HostId, Generation), Status> {
+    let (host, generation) = require_host_agent(request)?;
+    if state.is_superseded(&host, generation) {
         let why =
             format!("`{host}` has left, or has a newer certificate: this one is no longer valid");
         return Err(status_with(Code::BadIdentity, tonic::Code::PermissionDenied, &why));
@@ -191,8 +195,8 @@ pub fn enrolled<T>(request: &Request<T>, state: &State) -> Result<(HostId, Gener
 }
 
 /// Requires a host agent, and returns its host and generation.
-pub fn host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation), Status> {
-    match identity(request)? {
+pub fn require_host_agent<T>(request: &Request<T>) -> Result<(HostId, Generation), Status> {
+    match caller_identity(request)? {
         Identity::HostAgent { host, generation } => Ok((host, generation)),
         other @ (Identity::Operator(_) | Identity::Viewer(_) | Identity::Coordinator(_)) => {
             Err(not_allowed(&other, "speak as a host agent"))
@@ -236,27 +240,27 @@ pub(crate) struct AuthLayer<S> {
 
 impl<S> AuthLayer<S> {
     /// Admits any caller with a certificate: each handler checks the role.
-    pub(crate) fn of_anybody(service: S, store: &Arc<dyn Store>) -> Self {
-        Self { store: Some(Arc::clone(store)), ..Self::before(service, OF_ANYBODY, |_| Ok(())) }
+    pub(crate) fn for_any_role(service: S, store: &Arc<dyn Store>) -> Self {
+        Self { store: Some(Arc::clone(store)), ..Self::new(service, OF_ANYBODY, |_| Ok(())) }
     }
 
     /// Admits operators and viewers.
-    pub(crate) fn of_people(service: S, store: &Arc<dyn Store>) -> Self {
-        Self { may: |it| viewer(it).map(drop), ..Self::of_anybody(service, store) }
+    pub(crate) fn for_users(service: S, store: &Arc<dyn Store>) -> Self {
+        Self { may: |it| require_viewer(it).map(drop), ..Self::for_any_role(service, store) }
     }
 
     /// Admits other coordinators.
-    pub(crate) fn of_coordinators(service: S) -> Self {
-        Self::before(service, OF_ANYBODY, |it| coordinator(it).map(drop))
+    pub(crate) fn for_coordinators(service: S) -> Self {
+        Self::new(service, OF_ANYBODY, |it| require_coordinator(it).map(drop))
     }
 
     /// Admits host agents.
-    pub(crate) fn of_host_agents(service: S) -> Self {
-        let calls = Self::before(service, OF_HOST_AGENT, |it| host_agent(it).map(drop));
+    pub(crate) fn for_host_agents(service: S) -> Self {
+        let calls = Self::new(service, OF_HOST_AGENT, |it| require_host_agent(it).map(drop));
         Self { large: Some(Arc::default()), ..calls }
     }
 
-    fn before(service: S, max: usize, may: fn(&Request<()>) -> Result<(), Status>) -> Self {
+    fn new(service: S, max: usize, may: fn(&Request<()>) -> Result<(), Status>) -> Self {
         Self { service, may, max, under_way: Arc::default(), large: None, store: None }
     }
 
@@ -264,7 +268,7 @@ impl<S> AuthLayer<S> {
     fn admit(&self, request: &Request<()>) -> Result<Arc<CallSlot>, Status> {
         (self.may)(request)?;
         if let Some(store) = self.store.as_deref().filter(|store| store.is_diverged())
-            && viewer(request).is_ok()
+            && require_viewer(request).is_ok()
             && route(request) != GROUP_STATUS
         {
             // It would respond from a wrong state, and does not know all revoked certificates. This code makes the CLI
@@ -272,8 +276,8 @@ impl<S> AuthLayer<S> {
             let why = describe_divergence(store.id());
             return Err(status_with(Code::NoQuorum, tonic::Code::Unavailable, &why));
         }
-        let who = identity(request)?.to_string();
-        let place = self.under_way.take(&who, self.max);
+        let who = caller_identity(request)?.to_string();
+        let place = self.under_way.try_acquire(&who, self.max);
         let why = || format!("`{who}` has {} calls under way: try again", self.max);
         place.map(Arc::new).ok_or_else(|| Status::unavailable(why()))
     }
@@ -297,13 +301,13 @@ where
         parts.extensions.insert(Route(parts.uri.path().to_owned()));
         let asked =
             Request::from_parts(MetadataMap::new(), std::mem::take(&mut parts.extensions), ());
-        let (call, admitted) = (Call::of(&asked), self.admit(&asked));
+        let (call, admitted) = (Call::from_request(&asked), self.admit(&asked));
         let (_, extensions, ()) = asked.into_parts();
         parts.extensions = extensions;
         let place = match admitted {
             Ok(place) => place,
             Err(refused) => {
-                call.refused(&refused);
+                call.log_refusal(&refused);
                 return Box::pin(async move { Ok(refused.into_http::<Body>()) });
             }
         };
@@ -317,7 +321,7 @@ where
             let answer = answering.await?;
             // The call was in flight until here. A stream that continues holds the slot itself.
             drop(place);
-            Ok(call.judged(answer))
+            Ok(call.inspect_response(answer))
         })
     }
 }
@@ -348,27 +352,28 @@ struct Call {
 }
 
 impl Call {
-    fn of(request: &Request<()>) -> Self {
-        let who = identity(request).map_or_else(|_| "nobody".to_owned(), |it| it.to_string());
+    fn from_request(request: &Request<()>) -> Self {
+        let who =
+            caller_identity(request).map_or_else(|_| "nobody".to_owned(), |it| it.to_string());
         Self { route: route(request).to_owned(), who, from: request.remote_addr() }
     }
 
-    fn refused(&self, status: &Status) {
+    fn log_refusal(&self, status: &Status) {
         let Self { route, who, from } = self;
         tracing::warn!(route, who, ?from, why = status.message(), "call refused");
     }
 
     /// Inspects a service's response. A request that was too large is refused with a message that says what to do.
-    fn judged(&self, answer: http::Response<Body>) -> http::Response<Body> {
+    fn inspect_response(&self, answer: http::Response<Body>) -> http::Response<Body> {
         let Some(status) = Status::from_header_map(answer.headers()) else { return answer };
         // No handler returns this code: the request was not read.
         if status.code() == tonic::Code::OutOfRange {
             let status = too_large(&status);
-            self.refused(&status);
+            self.log_refusal(&status);
             return status.into_http::<Body>();
         }
         if is_refusal(&status) {
-            self.refused(&status);
+            self.log_refusal(&status);
         }
         answer
     }
@@ -412,15 +417,15 @@ mod tests {
         let large = Arc::default();
         let body = |who| LimitedBody::new(Body::empty(), who, &large);
         let mut all: Vec<LimitedBody> = (0..AT_ONCE).map(|_| body("db1")).collect();
-        assert!(all.iter_mut().all(|one| one.takes(&head(LARGE + 1))));
-        assert!(!body("db1").takes(&head(LARGE + 1)));
-        assert!(body("db2").takes(&head(LARGE + 1)));
-        assert!(body("db1").takes(&[head(2), vec![7, 7], head(0), head(LARGE)].concat()));
+        assert!(all.iter_mut().all(|one| one.admit_data(&head(LARGE + 1))));
+        assert!(!body("db1").admit_data(&head(LARGE + 1)));
+        assert!(body("db2").admit_data(&head(LARGE + 1)));
+        assert!(body("db1").admit_data(&[head(2), vec![7, 7], head(0), head(LARGE)].concat()));
         // The first one is there, and a small one follows: its head comes in two parts.
         let first = all.first_mut().unwrap();
-        assert!(first.takes(&vec![7; LARGE]) && first.takes(&[7, 0, 0]));
-        assert!(!body("db1").takes(&head(LARGE + 1)), "it may not have been read yet");
-        assert!(first.takes(&[0, 0, 1, 7]));
-        assert!(body("db1").takes(&head(LARGE + 1)));
+        assert!(first.admit_data(&vec![7; LARGE]) && first.admit_data(&[7, 0, 0]));
+        assert!(!body("db1").admit_data(&head(LARGE + 1)), "it may not have been read yet");
+        assert!(first.admit_data(&[0, 0, 1, 7]));
+        assert!(body("db1").admit_data(&head(LARGE + 1)));
     }
 }

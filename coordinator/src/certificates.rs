@@ -11,7 +11,7 @@ use std::{
 };
 
 use grayfin_proto::{
-    certificate_files::{self, CertMismatch, RenewalError, Validity, day},
+    certificate_files::{self, CertMismatch, RenewalError, Validity, format_day},
     client::error_chain,
     clock::system_ms,
     server,
@@ -54,7 +54,7 @@ pub(crate) async fn run(shared: Arc<CoordinatorContext>, server: server::TlsServ
 
 /// Reloads the certificate and key; open streams continue with the old ones. With a mismatched pair nobody could
 /// connect any more.
-pub(crate) fn read_again(config: &Config, server: &server::TlsServer) -> Result<(), String> {
+pub(crate) fn reload_tls(config: &Config, server: &server::TlsServer) -> Result<(), String> {
     config.tls.check().map_err(|e| error_chain(&e))?;
     config.own_identity().map_err(|e| error_chain(&e))?;
     server.reload().map_err(|e| error_chain(&e))
@@ -67,36 +67,36 @@ fn check_expiry(
     server: &server::TlsServer,
 ) -> Result<(), String> {
     let unusable = |why: String| {
-        let help = by_hand(config, config.issuer_dir.as_deref());
+        let help = manual_renewal_help(config, config.issuer_dir.as_deref());
         format!(
             "{why}. This coordinator goes on with the certificate that it had, but could not start again. {help}"
         )
     };
-    if !server.is_current().map_err(|e| unusable(error_chain(&e)))? {
-        read_again(config, server).map_err(unusable)?;
+    if !server.is_certificate_current().map_err(|e| unusable(error_chain(&e)))? {
+        reload_tls(config, server).map_err(unusable)?;
         tracing::info!("there is another certificate: new connections get it");
     }
-    let life = config.tls.lifetime().map_err(|e| unusable(error_chain(&e)))?;
+    let life = config.tls.validity().map_err(|e| unusable(error_chain(&e)))?;
     let now_ms = system_ms();
     // A certificate that is not valid yet was issued while the clock was ahead.
-    if !life.is_late(now_ms) && life.from_ms <= now_ms {
+    if !life.is_renewal_due(now_ms) && life.from_ms <= now_ms {
         return Ok(());
     }
     // The same key has the same serial number.
     let serial = config.tls.serial().map_err(|e| unusable(error_chain(&e)))?;
     let renewed = renew(config, revoked.contains(&serial));
-    let life = renewed.map_err(|why| format!("{}. {why}", how_long(life, now_ms)))?;
-    read_again(config, server).map_err(unusable)?;
+    let life = renewed.map_err(|why| format!("{}. {why}", describe_validity(life, now_ms)))?;
+    reload_tls(config, server).map_err(unusable)?;
     tracing::info!(
         serial,
-        until = day(life.until_ms),
+        until = format_day(life.until_ms),
         "this coordinator's certificate was renewed"
     );
     Ok(())
 }
 
-fn how_long(life: Validity, now_ms: u64) -> String {
-    let (from, until) = (day(life.from_ms), day(life.until_ms));
+fn describe_validity(life: Validity, now_ms: u64) -> String {
+    let (from, until) = (format_day(life.from_ms), format_day(life.until_ms));
     if now_ms < life.from_ms {
         format!("this coordinator's certificate is not valid before {from}")
     } else if now_ms < life.until_ms {
@@ -111,23 +111,23 @@ fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
     let file = config.file.display();
     let Some(ca) = config.issuer_dir.as_deref() else {
         let why = format!("It is not renewed by itself: `issuer_dir` is not set in `{file}`");
-        return Err(format!("{why}. {}", by_hand(config, None)));
+        return Err(format!("{why}. {}", manual_renewal_help(config, None)));
     };
     if is_revoked {
         // Anyone who has stolen the key could use the new certificate, too.
         return Err(format!(
             "It was revoked, so its key is not used again. {}",
-            by_hand(config, Some(ca))
+            manual_renewal_help(config, Some(ca))
         ));
     }
-    config.tls.renew_with(ca).map_err(|error| {
-        let help = help(config, ca, &error);
+    config.tls.renew_with_ca(ca).map_err(|error| {
+        let help = renewal_help(config, ca, &error);
         format!("It could not be renewed: {}. {help}", error_chain(&error))
     })
 }
 
 /// Describes what to run when the CA in `issuer_dir` has not renewed the certificate.
-fn help(config: &Config, ca: &Path, error: &RenewalError) -> String {
+fn renewal_help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     let cannot_read = || {
         let (file, folder, key) = (config.file.display(), ca.display(), config.tls.key.display());
         format!(
@@ -138,14 +138,14 @@ fn help(config: &Config, ca: &Path, error: &RenewalError) -> String {
         RenewalError::Files(certificate_files::Error::Write { source, .. })
             if source.kind() == io::ErrorKind::ReadOnlyFilesystem =>
         {
-            config::how_to_open_folder(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
+            config::write_access_hint(config.tls.cert.parent().unwrap_or_else(|| Path::new("/")))
         }
         RenewalError::Misfit(CertMismatch::Files(certificate_files::Error::Read {
             file, ..
         })) if file.starts_with(ca) => cannot_read(),
         RenewalError::Issuer(_) => cannot_read(),
         RenewalError::Misfit(CertMismatch::OtherCa { .. }) | RenewalError::Names { .. } => {
-            by_hand(config, None)
+            manual_renewal_help(config, None)
         }
         RenewalError::Misfit(
             CertMismatch::Files(_)
@@ -153,12 +153,12 @@ fn help(config: &Config, ca: &Path, error: &RenewalError) -> String {
             | CertMismatch::CertificateAsKey(_)
             | CertMismatch::OtherKey { .. },
         )
-        | RenewalError::Files(_) => by_hand(config, Some(ca)),
+        | RenewalError::Files(_) => manual_renewal_help(config, Some(ca)),
     }
 }
 
 /// Describes how to issue a certificate by hand. The CA may be on another machine, or not be Grayfin's.
-fn by_hand(config: &Config, ca: Option<&Path>) -> String {
+fn manual_renewal_help(config: &Config, ca: Option<&Path>) -> String {
     let (id, cert, key) = (config.id, config.tls.cert.display(), config.tls.key.display());
     let Some(ca) = ca.map(Path::display) else {
         return format!(
@@ -190,11 +190,11 @@ mod tests {
     /// Makes a CA, a certificate `NAME.pem` that is valid for so long, and its key.
     fn issue(dir: &Path, name: &str, life: Duration) {
         if !dir.join("ca.pem").exists() {
-            certificates::make_ca(dir).unwrap();
+            certificates::create_ca(dir).unwrap();
         }
         let identity = Identity::Coordinator(1);
         let terms = certificates::CertParams { identity: &identity, clusters: &[], life };
-        certificates::issue_as(dir, &terms, &dir.join(name)).unwrap();
+        certificates::issue_with_params(dir, &terms, &dir.join(name)).unwrap();
     }
 
     /// Reads a configuration with these lines. Nothing is served.
@@ -214,14 +214,14 @@ mod tests {
         issue(dir.path(), "own", SHORT);
         let (config, server) = configured(dir.path(), "issuer_dir = \".\"");
         let (key, serial) = (fs::read(&config.tls.key).unwrap(), config.tls.serial().unwrap());
-        assert!(config.tls.lifetime().unwrap().is_late(system_ms()));
+        assert!(config.tls.validity().unwrap().is_renewal_due(system_ms()));
         check_expiry(&config, &BTreeSet::new(), &server).unwrap();
-        let after = config.tls.lifetime().unwrap();
-        assert!(!after.is_late(system_ms()) && server.is_current().unwrap());
+        let after = config.tls.validity().unwrap();
+        assert!(!after.is_renewal_due(system_ms()) && server.is_certificate_current().unwrap());
         assert_eq!(fs::read(&config.tls.key).unwrap(), key);
         assert_eq!(config.tls.serial().unwrap(), serial, "revoking one revokes both");
         check_expiry(&config, &BTreeSet::new(), &server).unwrap();
-        assert_eq!(config.tls.lifetime().unwrap(), after, "once is enough");
+        assert_eq!(config.tls.validity().unwrap(), after, "once is enough");
     }
 
     #[test]
@@ -229,8 +229,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, others) = (dir.path(), dir.path().join("others"));
         issue(dir, "own", SHORT);
-        certificates::make_ca(&others).unwrap();
-        let serial = certificate_files::serial_of(&dir.join("own.pem")).unwrap();
+        certificates::create_ca(&others).unwrap();
+        let serial = certificate_files::read_serial(&dir.join("own.pem")).unwrap();
         let (none, stolen) = (BTreeSet::new(), BTreeSet::from([serial.clone()]));
         // A folder in the place of the new file stands for one that cannot be written.
         fs::create_dir(dir.join("own.pem.new")).unwrap();
@@ -259,9 +259,9 @@ mod tests {
         fs::rename(file("new.pem"), file("own.pem")).unwrap();
         let told = check_expiry(&config, &BTreeSet::new(), &server).unwrap_err();
         assert!(told.contains("does not belong to"), "{told}");
-        assert!(!server.is_current().unwrap(), "nobody could connect with half of it");
+        assert!(!server.is_certificate_current().unwrap(), "nobody could connect with half of it");
         fs::rename(file("new.key"), file("own.key")).unwrap();
         check_expiry(&config, &BTreeSet::new(), &server).unwrap();
-        assert!(server.is_current().unwrap());
+        assert!(server.is_certificate_current().unwrap());
     }
 }

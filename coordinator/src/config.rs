@@ -80,7 +80,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("`{}` line {line}{}: {why}", file.display(), shown(text))]
+    #[error("`{}` line {line}{}: {why}", file.display(), quote_line(text))]
     Line {
         file: PathBuf,
         /// The line number, from 1.
@@ -90,7 +90,7 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    #[error("`{}` field `{field}`: {why}", file.display(), field = text::cut(.field))]
+    #[error("`{}` field `{field}`: {why}", file.display(), field = text::truncate_foreign(.field))]
     Value {
         file: PathBuf,
         field: String,
@@ -179,8 +179,8 @@ pub struct WebConfig {
 }
 
 impl RawWebConfig {
-    fn check(self, config: &Config, base: &Path) -> Result<WebConfig, Error> {
-        let listen = address(&config.file, "web.listen", &self.listen)?;
+    fn validate(self, config: &Config, base: &Path) -> Result<WebConfig, Error> {
+        let listen = resolve_address(&config.file, "web.listen", &self.listen)?;
         let own = config.tls.clone();
         let tls = match (self.cert, self.key) {
             (None, None) if !self.plain => Some(own),
@@ -192,9 +192,9 @@ impl RawWebConfig {
             }),
             _ if self.plain => {
                 let why = "is only for a loopback address, and without `cert`: logins would cross the network in clear text";
-                return Err(config.value("web.plain", why));
+                return Err(config.value_error("web.plain", why));
             }
-            _ => return Err(config.value("web.cert", "and `key` go together")),
+            _ => return Err(config.value_error("web.cert", "and `key` go together")),
         };
         let url = self.url.unwrap_or_else(|| match config.advertise.rsplit_once(':') {
             Some((host, _)) if listen.ip().is_unspecified() => {
@@ -210,7 +210,7 @@ impl RawWebConfig {
                 && uri.query().is_none()
         };
         if !url.parse().is_ok_and(is_bare) {
-            return Err(config.value(
+            return Err(config.value_error(
                 "web.url",
                 "must be `https://HOST` or `https://HOST:PORT`, without a path",
             ));
@@ -302,15 +302,16 @@ impl Config {
         let document: toml::Table = toml::from_str(text).map_err(|e| located(&e))?;
         let policies = merged_policies(file, &document, fragment.cluster.keys())?;
         let base = file.parent().unwrap_or_else(|| Path::new("."));
-        let listen = address(file, "listen", &fragment.listen)?;
+        let listen = resolve_address(file, "listen", &fragment.listen)?;
         let notify = fragment.notify.map(|notify| {
-            notify.check(base).map_err(|(field, why)| Error::Value {
+            notify.validate(base).map_err(|(field, why)| Error::Value {
                 file: file.to_owned(),
                 field,
                 why,
             })
         });
-        let metrics = fragment.metrics.map(|it| address(file, "metrics.listen", &it.listen));
+        let metrics =
+            fragment.metrics.map(|it| resolve_address(file, "metrics.listen", &it.listen));
         let mut config = Self {
             file: file.to_owned(),
             id: fragment.id,
@@ -336,8 +337,8 @@ impl Config {
             policy: fragment.policy,
             policies,
         };
-        config.check()?;
-        config.web = fragment.web.map(|web| web.check(&config, base)).transpose()?;
+        config.validate()?;
+        config.web = fragment.web.map(|web| web.validate(&config, base)).transpose()?;
         Ok(config)
     }
 
@@ -353,7 +354,7 @@ impl Config {
         if identity == Identity::Coordinator(self.id) {
             Ok(identity)
         } else {
-            Err(self.value(
+            Err(self.value_error(
                 "id",
                 format!(
                     "it is {}, but the certificate `{}` belongs to `{identity}` (GF0103): issue one with `grayfin pki issue --dir FOLDER --out NAME coordinator {}`, where FOLDER has the CA's key",
@@ -365,14 +366,14 @@ impl Config {
         }
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), Error> {
         if self.id == 0 {
-            return Err(self.value("id", "coordinators are numbered from 1"));
+            return Err(self.value_error("id", "coordinators are numbered from 1"));
         }
         if self.advertise.rsplit_once(':').is_none_or(|(host, port)| {
             host.is_empty() || port.parse::<u16>().map_or(true, |port| port == 0)
         }) {
-            return Err(self.value(
+            return Err(self.value_error(
                 "advertise",
                 "not of the form host:port with a port from 1 to 65535, which others need to reach it",
             ));
@@ -381,45 +382,47 @@ impl Config {
         let allowed = std::time::Duration::from_millis(LOOK_INTERVAL_MIN_MS)
             ..=std::time::Duration::from_millis(LOOK_INTERVAL_MAX_MS);
         if !allowed.contains(&look) {
-            return Err(self.value(
+            return Err(self.value_error(
                 "look_interval_ms",
                 format!("must be from {LOOK_INTERVAL_MIN_MS} to {LOOK_INTERVAL_MAX_MS}"),
             ));
         }
         if self.host_agents_max == 0 {
-            return Err(self.value("host_agents_max", "must be at least 1"));
+            return Err(self.value_error("host_agents_max", "must be at least 1"));
         }
-        self.check_raft()?;
-        self.check_policy("policy", &self.policy)?;
+        self.validate_raft()?;
+        self.validate_policy("policy", &self.policy)?;
         for (cluster, policy) in &self.policies {
-            self.check_policy(&format!("cluster.{cluster}.policy"), policy)?;
+            self.validate_policy(&format!("cluster.{cluster}.policy"), policy)?;
         }
         Ok(())
     }
 
-    fn check_raft(&self) -> Result<(), Error> {
+    fn validate_raft(&self) -> Result<(), Error> {
         let RaftConfig { heartbeat_ms, election_min_ms, election_max_ms } = self.raft;
         if heartbeat_ms < 10 {
-            return Err(self.value("raft.heartbeat_ms", "must be at least 10"));
+            return Err(self.value_error("raft.heartbeat_ms", "must be at least 10"));
         }
         // Two lost heartbeats must not trigger an election.
         if election_min_ms < heartbeat_ms.saturating_mul(3) {
-            return Err(self.value(
+            return Err(self.value_error(
                 "raft.election_min_ms",
                 format!("must be at least three heartbeats: {}", heartbeat_ms.saturating_mul(3)),
             ));
         }
         if election_max_ms <= election_min_ms {
-            return Err(self.value("raft.election_max_ms", "must be more than `election_min_ms`"));
+            return Err(
+                self.value_error("raft.election_max_ms", "must be more than `election_min_ms`")
+            );
         }
         Ok(())
     }
 
-    fn check_policy(&self, section: &str, policy: &Policy) -> Result<(), Error> {
+    fn validate_policy(&self, section: &str, policy: &Policy) -> Result<(), Error> {
         let age = std::time::Duration::from_millis(policy.fact_age_max_ms);
         if age < self.look_interval.saturating_mul(2) {
             // One late probe would block the rollout forever.
-            return Err(self.value(
+            return Err(self.value_error(
                 &format!("{section}.fact_age_max_ms"),
                 format!(
                     "must be at least twice `look_interval_ms`: {}",
@@ -428,10 +431,12 @@ impl Config {
             ));
         }
         if policy.start_attempts == 0 {
-            return Err(self.value(&format!("{section}.start_attempts"), "must be at least 1"));
+            return Err(
+                self.value_error(&format!("{section}.start_attempts"), "must be at least 1")
+            );
         }
         if policy.backups_kept == 0 {
-            return Err(self.value(
+            return Err(self.value_error(
                 &format!("{section}.backups_kept"),
                 "must be at least 1: the newest backup is the way back",
             ));
@@ -439,7 +444,7 @@ impl Config {
         Ok(())
     }
 
-    fn value(&self, field: &str, why: impl Into<String>) -> Error {
+    fn value_error(&self, field: &str, why: impl Into<String>) -> Error {
         Error::Value { file: self.file.clone(), field: field.to_owned(), why: why.into() }
     }
 }
@@ -469,10 +474,10 @@ fn merged_policies<'a>(
         .collect()
 }
 
-fn address(file: &Path, field: &str, text: &str) -> Result<SocketAddr, Error> {
+fn resolve_address(file: &Path, field: &str, text: &str) -> Result<SocketAddr, Error> {
     let bad = |why: String| Error::Value { file: file.to_owned(), field: field.to_owned(), why };
     let resolved = text.to_socket_addrs();
-    let text = text::cut(text);
+    let text = text::truncate_foreign(text);
     resolved
         .map_err(|e| bad(format!("`{text}` is not an address of the form host:port: {e}")))?
         .next()
@@ -490,14 +495,14 @@ pub(crate) fn line_error(file: &Path, text: &str, error: &toml::de::Error) -> Er
     let start = error.span().map_or(0, |span| span.start);
     let before = text.get(..start).unwrap_or_default();
     let line = before.matches('\n').count() + 1;
-    let told = |text: &str| text::cut(&without_addresses(text)).into_owned();
-    let why = told(error.message()) + &text::misleading_in(text, line);
+    let told = |text: &str| text::truncate_foreign(&redact_urls(text)).into_owned();
+    let why = told(error.message()) + &text::line_lookalike_hint(text, line);
     let text = text.lines().nth(line - 1).unwrap_or_default().trim();
     Error::Line { file: file.to_owned(), line, text: told(text), why }
 }
 
 /// Redacts everything in a URL after the scheme: a webhook URL may hold a secret, and errors are logged.
-fn without_addresses(text: &str) -> String {
+fn redact_urls(text: &str) -> String {
     let mut parts = text.split("://");
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -508,14 +513,14 @@ fn without_addresses(text: &str) -> String {
     out
 }
 
-fn shown(line: &str) -> String {
+fn quote_line(line: &str) -> String {
     if line.is_empty() { String::new() } else { format!(" (`{line}`)") }
 }
 
 // The shipped unit lets the service write only to its own directories. These hints explain how to allow another one.
 
 /// Explains how to let the service write to a directory.
-pub(crate) fn how_to_open_folder(folder: &Path) -> String {
+pub(crate) fn write_access_hint(folder: &Path) -> String {
     format!(
         "Let the service write there: type `sudo systemctl edit grayfin-coordinator`, write the two lines `[Service]` and `ReadWriteDirectories={}`, then type `sudo systemctl restart grayfin-coordinator`",
         folder.display()
@@ -526,7 +531,7 @@ pub(crate) fn how_to_open_folder(folder: &Path) -> String {
 pub(crate) fn read_only_remedy(path: &Path, error: &io::Error) -> Option<String> {
     // Listing a missing directory would keep the service from starting.
     let folder = path.ancestors().find(|it| it.is_dir())?;
-    (error.kind() == io::ErrorKind::ReadOnlyFilesystem).then(|| how_to_open_folder(folder))
+    (error.kind() == io::ErrorKind::ReadOnlyFilesystem).then(|| write_access_hint(folder))
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ pub async fn run(shared: Arc<CoordinatorContext>) {
         let end = drive(&shared, lead.term).await;
         shared.driving.send_replace(None);
         DOZES.store(false, Ordering::Relaxed);
-        shared.agent_sessions.end_all(&shared.sent_on());
+        shared.agent_sessions.disconnect_all(&shared.redirect_to_leader());
         // Observing is up to the next leader; this view would be stale by the time this one leads again.
         shared.view.update(|view| *view = View::default());
         if end == DriverExit::Stopped {
@@ -93,18 +93,18 @@ async fn drive(shared: &Arc<CoordinatorContext>, term: Term) -> DriverExit {
         () = shared.stopped() => DriverExit::Stopped,
         // Cancels the loop immediately, wherever it is.
         _ = leadership.wait_for(lost) => DriverExit::LeadLost,
-        () = rounds(shared, term) => DriverExit::LeadLost,
+        () = run_rounds(shared, term) => DriverExit::LeadLost,
         () = fleet::run(shared) => DriverExit::LeadLost,
     }
 }
 
 /// Confirms and records leadership, then runs decision rounds. Returns when leadership is lost.
-async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
-    if take_over(shared, term).await.is_err() {
+async fn run_rounds(shared: &Arc<CoordinatorContext>, term: Term) {
+    if assume_leadership(shared, term).await.is_err() {
         return;
     }
     shared.driving.send_replace(Some(term));
-    coordinators::correct_address(shared).await;
+    coordinators::sync_own_address(shared).await;
     let mut changes = shared.store.changes();
     let mut seen = shared.view.changes();
     let violations = shared.store.violations();
@@ -117,7 +117,7 @@ async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
         narrator.log_new(shared.store.as_ref());
         let begun = Instant::now();
         let next = if found.is_empty() {
-            round(shared, &mut windows).await
+            run_round(shared, &mut windows).await
         } else {
             halt_all(shared, &found).await
         };
@@ -129,7 +129,7 @@ async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
                 tokio::select! {
                     _ = changes.changed() => {}
                     _ = seen.changed() => {}
-                    () = shared.agent_sessions.is_expedited() => {}
+                    () = shared.agent_sessions.wait_for_expedite() => {}
                     () = tokio::time::sleep(tick) => {}
                 }
             }
@@ -142,10 +142,10 @@ async fn rounds(shared: &Arc<CoordinatorContext>, term: Term) {
     }
 }
 
-async fn take_over(shared: &CoordinatorContext, term: Term) -> Result<(), StoreRefusal> {
+async fn assume_leadership(shared: &CoordinatorContext, term: Term) -> Result<(), StoreRefusal> {
     let store = &shared.store;
     loop {
-        match store.linearizable().await {
+        match store.ensure_linearizable().await {
             Ok(()) => break,
             Err(StoreRefusal::NoQuorum) => tokio::time::sleep(CONFIRM_AGAIN).await,
             Err(refused) => return Err(refused),
@@ -171,21 +171,21 @@ async fn take_over(shared: &CoordinatorContext, term: Term) -> Result<(), StoreR
 }
 
 /// Runs one round. Returns the longest delay until the next one; `None` for immediately.
-async fn round(
+async fn run_round(
     shared: &CoordinatorContext,
     windows: &mut Windows,
 ) -> Result<Option<Duration>, StoreRefusal> {
     let (begun, state) = (Instant::now(), shared.store.state());
-    let openings = windows.renewed(&state);
+    let openings = windows.refresh_if_stale(&state);
     let look_interval = shared.config.look_interval;
     let (Decision { commands, wanted, waiting }, tempo) = shared.view.update_silently(|view| {
         let now = monotonic_ms();
         windows::update_view(view, openings);
         view.tick(&state, now);
-        view.supervise(&state, now);
+        view.track_down_nodes(&state, now);
         let mut decision = decide(&state, view, now);
         view.debounce(&mut decision, now);
-        let pace = pace(&state, view, &mut decision, now, look_interval);
+        let pace = plan_probe_pace(&state, view, &mut decision, now, look_interval);
         let whole = decision.wanted.looks.iter().filter(|look| look.whole_cluster);
         let scans = whole.map(|look| (look.cluster.clone(), view.known_scan(&look.cluster)));
         let tempo = ProbeInterval { look_interval, pace, scans: scans.collect() };
@@ -233,7 +233,7 @@ async fn round(
 fn is_idle(state: &State, wanted: &DesiredRequests) -> bool {
     let mut members = state.fleet.active().into_iter().flat_map(|it| it.members.values());
     *wanted == DesiredRequests::default()
-        && state.unfinished().next().is_none()
+        && state.unfinished_rollouts().next().is_none()
         && members.all(|member| member.state != ClusterState::Soaking)
 }
 
@@ -277,7 +277,7 @@ static DOZES: AtomicBool = AtomicBool::new(false);
 
 /// Called by a runtime thread that has run out of work.
 #[expect(clippy::disallowed_methods, reason = "it would sleep anyway")]
-pub(crate) fn doze() {
+pub(crate) fn coalesce_wakeups() {
     if DOZES.load(Ordering::Relaxed) {
         std::thread::sleep(DOZE);
     }
@@ -298,7 +298,7 @@ const SHORTEST: Duration = Duration::from_millis(200);
 const PART: u32 = 20;
 
 /// Returns the probe interval of each waiting cluster. Also requests probes of the current host from its own agent.
-fn pace(
+fn plan_probe_pace(
     state: &State,
     view: &View,
     decision: &mut Decision,
@@ -308,22 +308,22 @@ fn pace(
     let mut pace = BTreeMap::new();
     let Decision { waiting, wanted, .. } = decision;
     for rollout in waiting.keys().filter_map(|id| state.rollouts.get(id)) {
-        let turn = rollout.host_in_turn();
-        if !waits_for_looks(rollout, turn) {
+        let turn = rollout.current_host();
+        if !is_awaiting_probes(rollout, turn) {
             continue;
         }
-        let soaking = turn.and_then(|_| soak_left(view, rollout, now_ms));
-        let gap = soaking.unwrap_or_else(|| waited(view, rollout, now_ms) / PART);
+        let soaking = turn.and_then(|_| soak_remaining(view, rollout, now_ms));
+        let gap = soaking.unwrap_or_else(|| time_in_state(view, rollout, now_ms) / PART);
         pace.insert(rollout.cluster.clone(), gap.max(SHORTEST).min(look_interval));
-        if let Some(run) = turn.or_else(|| watched(rollout)) {
-            ask_host(&mut wanted.looks, run, &rollout.cluster);
+        if let Some(run) = turn.or_else(|| watched_host(rollout)) {
+            request_host_probe(&mut wanted.looks, run, &rollout.cluster);
         }
     }
     pace
 }
 
 /// Returns how long a rollout and its current host have been in their present state.
-fn waited(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
+fn time_in_state(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
     let rollouts_ms = view.stages.get(&rollout.id).map(|seen| seen.at_ms);
     let hosts_ms = view.turns.get(&rollout.id).and_then(|turn| turn.since_ms);
     let since_ms = rollouts_ms.max(hosts_ms).unwrap_or(now_ms);
@@ -331,7 +331,7 @@ fn waited(view: &View, rollout: &Rollout, now_ms: u64) -> Duration {
 }
 
 /// Whether the rollout's next step depends on probe results.
-fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
+fn is_awaiting_probes(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
     match rollout.state {
         RolloutState::Running | RolloutState::Paused => match turn.map(|run| run.phase()) {
             None => rollout.state == RolloutState::Running,
@@ -347,9 +347,10 @@ fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
             ) => false,
         },
         RolloutState::Verifying => true,
-        RolloutState::Staging => {
-            !rollout.hosts.iter().any(|run| !run.ended() && run.staging == StagingProgress::Ordered)
-        }
+        RolloutState::Staging => !rollout
+            .hosts
+            .iter()
+            .any(|run| !run.has_ended() && run.staging == StagingProgress::Ordered),
         RolloutState::Halted
         | RolloutState::Aborting
         | RolloutState::Succeeded
@@ -360,13 +361,13 @@ fn waits_for_looks(rollout: &Rollout, turn: Option<&HostRun>) -> bool {
 }
 
 /// Returns the host that was staged first and alone, while the others wait for it to be observed.
-fn watched(rollout: &Rollout) -> Option<&HostRun> {
+fn watched_host(rollout: &Rollout) -> Option<&HostRun> {
     let watched = rollout.watched.as_ref().filter(|_| rollout.state == RolloutState::Staging)?;
     rollout.host(&watched.host)
 }
 
 /// Returns the remaining time of a healthy soak: its last probe is due then.
-fn soak_left(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Duration> {
+fn soak_remaining(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Duration> {
     let (soak, soak_ms) = (view.soaks.get(&rollout.id)?, rollout.plan.policy.soak_ms);
     if soak.soaked_ms() >= Some(soak_ms) {
         // What is still missing, such as a chunk scan, may take minutes.
@@ -376,7 +377,7 @@ fn soak_left(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Duration> {
     Some(Duration::from_millis(end.saturating_sub(now_ms)))
 }
 
-fn ask_host(looks: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &ClusterId) {
+fn request_host_probe(looks: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &ClusterId) {
     if !looks.iter().any(|l| l.host == run.host && &l.cluster == cluster) {
         looks.push(ProbeDemand {
             host: run.host.clone(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
     State,
-    status_view::{canary, waits},
+    status_view::{describe_canary, describe_waits},
 };
 use grayfin_types::{
     Code, RolloutId, Seq,
@@ -15,7 +15,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{RolloutState, RolloutStatus},
     status_view::Wait,
-    text::{duration, part, some},
+    text::{format_duration, format_progress, pluralize},
 };
 use jiff::{Timestamp, tz::TimeZone};
 use tracing::field::display;
@@ -86,14 +86,14 @@ pub(crate) fn describe_event(event: &Event) -> String {
             if let Some(turn) = &plan.turn {
                 return format!("started by {who}: {}, {turn}", plan.cluster);
             }
-            let hosts = some(plan.hosts.len(), "host");
+            let hosts = pluralize(plan.hosts.len(), "host");
             let evidence = plan.compatibility.evidence.as_ref();
             let evidence = evidence.filter(|evidence| evidence.kind != EvidenceKind::Patch);
             let versions = evidence.map_or_else(String::new, |it| format!("; versions: {it}"));
             format!("started by {who}: {} to {}, {hosts}{versions}", plan.cluster, plan.target)
         }
         EventBody::Gates { host, findings } => {
-            let pass = findings.iter().filter(|f| f.decision.passes()).count();
+            let pass = findings.iter().filter(|f| f.decision.is_pass()).count();
             let aside = findings.iter().filter(|f| f.overridden.is_some()).count();
             let about = host.as_ref().map_or("the cluster", |h| h.as_str());
             let mut text = format!("checks for {about}: {pass} of {} pass", findings.len());
@@ -105,7 +105,10 @@ pub(crate) fn describe_event(event: &Event) -> String {
         EventBody::Baseline { chunks, kept } => {
             let many = usize::try_from(*kept).unwrap_or(usize::MAX).max(chunks.len());
             let they = if many == 1 { "it needs" } else { "they need" };
-            format!("{} had too few copies before the rollout; {they} no more", some(many, "chunk"))
+            format!(
+                "{} had too few copies before the rollout; {they} no more",
+                pluralize(many, "chunk")
+            )
         }
         EventBody::TokenAllotted { host, token } => {
             format!("{host} is next; the other hosts must agree, token {token}")
@@ -116,17 +119,17 @@ pub(crate) fn describe_event(event: &Event) -> String {
         }
         EventBody::Go { host, action, allowed: true, .. } => format!("{host}: may stop {action}"),
         EventBody::Go { host, action, allowed: false, reasons, .. } => {
-            format!("{host}: may not stop {action}: {}", reasons_in_line(reasons))
+            format!("{host}: may not stop {action}: {}", join_reasons(reasons))
         }
-        EventBody::Reported { report } => reported(report),
+        EventBody::Reported { report } => describe_report(report),
         EventBody::LeaderChanged { from: Some(from), to } => {
             format!("the leading DolphinDB controller changed from {from} to {to}")
         }
         EventBody::LeaderChanged { from: None, to } => format!("DolphinDB controller {to} leads"),
         EventBody::Waiting { reasons } if reasons.is_empty() => "goes on".to_owned(),
-        EventBody::Waiting { reasons } => format!("waits: {}", reasons_in_line(reasons)),
+        EventBody::Waiting { reasons } => format!("waits: {}", join_reasons(reasons)),
         EventBody::HostVerified { host, soaked_ms } => {
-            format!("{host}: the cluster has been healthy for {}", duration(*soaked_ms))
+            format!("{host}: the cluster has been healthy for {}", format_duration(*soaked_ms))
         }
         EventBody::Released { host, token } => format!("{host}: lock released, token {token}"),
         EventBody::Skipped { host, reason } => format!("{host}: left out, {reason}"),
@@ -134,10 +137,10 @@ pub(crate) fn describe_event(event: &Event) -> String {
             format!("{}: {action}", event.by)
         }
         EventBody::Operator { action, reason } => format!("{}: {action}, {reason}", event.by),
-        EventBody::Canary { canary: now } => format!("canary: {}", canary(now)),
-        EventBody::State { state } => state_words(*state).to_owned(),
+        EventBody::Canary { canary: now } => format!("canary: {}", describe_canary(now)),
+        EventBody::State { state } => describe_state(*state).to_owned(),
         EventBody::FinalVerification { versions, ok: true } => {
-            format!("all {} run the new version", some(versions.len(), "node"))
+            format!("all {} run the new version", pluralize(versions.len(), "node"))
         }
         EventBody::FinalVerification { versions, ok: false } => {
             let seen: Vec<_> =
@@ -154,7 +157,7 @@ pub(crate) fn describe_event(event: &Event) -> String {
     }
 }
 
-const fn state_words(state: RolloutState) -> &'static str {
+const fn describe_state(state: RolloutState) -> &'static str {
     match state {
         RolloutState::Staging => "preparing the hosts",
         RolloutState::Running => "the rollout is running",
@@ -169,17 +172,17 @@ const fn state_words(state: RolloutState) -> &'static str {
     }
 }
 
-fn reported(report: &Report) -> String {
+fn describe_report(report: &Report) -> String {
     let (host, step) = (&report.host, report.step.spec().wording);
     let step = if report.undo { format!("undoing: {step}") } else { step.to_owned() };
     let seen = if report.seen.is_empty() { String::new() } else { format!(" ({})", report.seen) };
     match &report.happened {
         ReportKind::Started => format!("{host}: {step}{seen}"),
         ReportKind::Progress { done, total, unit } => {
-            format!("{host}: {step}, {}{seen}", part(*done, *total, unit))
+            format!("{host}: {step}, {}{seen}", format_progress(*done, *total, unit))
         }
         ReportKind::Finished { took_ms, .. } => {
-            format!("{host}: {step} took {}{seen}", duration(*took_ms))
+            format!("{host}: {step} took {}{seen}", format_duration(*took_ms))
         }
         ReportKind::Failed { code: Code::VolumeSilent, message } => {
             format!("{host}: {step}, {message}")
@@ -214,17 +217,17 @@ fn reported(report: &Report) -> String {
     }
 }
 
-fn reasons_in_line(reasons: &[Reason]) -> String {
-    joined(&waits(reasons))
+fn join_reasons(reasons: &[Reason]) -> String {
+    join_waits(&describe_waits(reasons))
 }
 
 /// Formats waits as one line.
-pub(crate) fn joined(waits: &[Wait]) -> String {
+pub(crate) fn join_waits(waits: &[Wait]) -> String {
     let words: Vec<_> = waits.iter().map(|wait| format!("{} ({})", wait.text, wait.code)).collect();
     words.join("; ")
 }
 
-pub(crate) fn title(status: &RolloutStatus) -> String {
+pub(crate) fn rollout_title(status: &RolloutStatus) -> String {
     match &status.turn {
         Some(turn) => format!("{}, {turn}", status.cluster),
         None => format!("{} to {}", status.cluster, status.target),
@@ -232,7 +235,7 @@ pub(crate) fn title(status: &RolloutStatus) -> String {
 }
 
 /// Formats a timestamp in a time zone.
-pub(crate) fn formatted(ms: u64, zone: &TimeZone, form: &str) -> Option<String> {
+pub(crate) fn format_timestamp(ms: u64, zone: &TimeZone, form: &str) -> Option<String> {
     let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
     Some(at.to_zoned(zone.clone()).strftime(form).to_string())
 }
@@ -264,7 +267,7 @@ pub(crate) const fn cluster_label(state: ClusterState) -> &'static str {
 }
 
 /// The display order of states when there are many clusters.
-pub(crate) const fn rank(state: ClusterState) -> u8 {
+pub(crate) const fn display_rank(state: ClusterState) -> u8 {
     match state {
         ClusterState::Halted => 0,
         ClusterState::Failed => 1,

@@ -39,13 +39,13 @@ impl ConnectInfo {
     }
 
     /// Marks the client as authenticated, so that the connection may stay open.
-    pub(crate) fn keep_alive(&self) {
+    pub(crate) fn mark_authenticated(&self) {
         self.client().is_known = true;
     }
 
     /// Marks the client as authenticated if `count` finds a slot among the user's connections. Returns whether the
     /// connection may stay open.
-    pub(crate) fn keep_alive_counted(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
+    pub(crate) fn try_mark_authenticated(&self, count: impl FnOnce() -> Option<CallSlot>) -> bool {
         let mut client = self.client();
         if !client.is_known
             && let Some(place) = count()

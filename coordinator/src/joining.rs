@@ -40,9 +40,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    auth::{self, bad_request, bounded, check_reason, control_answer},
+    auth::{self, bad_request, check_reason, control_answer, with_deadline},
     context::CoordinatorContext,
-    coordinators::{self, leads, must_lead},
+    coordinators::{self, confirm_leadership, require_leader},
     operators::CONTROL_MAX,
     raft::{StoreRefusal, sha256_hex},
 };
@@ -90,18 +90,18 @@ pub(crate) async fn run(
     std::future::pending().await
 }
 
-fn refused(why: impl Into<String>) -> JoinAnswer {
-    refused_with(Code::JoinRefused, why)
+fn refuse(why: impl Into<String>) -> JoinAnswer {
+    refuse_with(Code::JoinRefused, why)
 }
 
-fn refused_with(code: Code, why: impl Into<String>) -> JoinAnswer {
+fn refuse_with(code: Code, why: impl Into<String>) -> JoinAnswer {
     JoinAnswer { code: code.to_string(), why: why.into(), ..JoinAnswer::default() }
 }
 
-async fn read(file: &Path) -> Result<String, JoinFailure> {
+async fn read_ca_file(file: &Path) -> Result<String, JoinFailure> {
     tokio::fs::read_to_string(file).await.map_err(|e| {
         tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
-        refused("the coordinator cannot read its CA: its log says why").into()
+        refuse("the coordinator cannot read its CA: its log says why").into()
     })
 }
 
@@ -118,7 +118,7 @@ impl From<JoinAnswer> for JoinFailure {
 }
 
 /// Dry-runs a join on a copy of the state.
-fn ensure_would_join(
+fn dry_run_join(
     state: &State,
     known: &JoinToken,
     token: &str,
@@ -130,52 +130,52 @@ fn ensure_would_join(
     if let Applied::Refused { code, why } =
         apply(&mut state.clone(), &command, &sha256_hex).response
     {
-        return Err(refused_with(code, why).into());
+        return Err(refuse_with(code, why).into());
     }
     Ok(())
 }
 
 impl JoiningService {
-    async fn answer(&self, request: JoinRequest) -> Result<JoinAnswer, JoinFailure> {
+    async fn handle_join(&self, request: JoinRequest) -> Result<JoinAnswer, JoinFailure> {
         if request.wire != WIRE {
-            return Err(refused(format!(
+            return Err(refuse(format!(
                 "its version of Grayfin does not fit these coordinators (wire version {}, not {WIRE}): install the same version of Grayfin on both sides",
                 request.wire
             ))
             .into());
         }
-        match leads(&self.shared).await {
+        match confirm_leadership(&self.shared).await {
             Ok(()) => {}
             Err(StoreRefusal::NotLeader { leader: Some((_, leader)) }) => {
                 return Ok(JoinAnswer { leader, ..JoinAnswer::default() });
             }
-            Err(other) => return Err(JoinFailure::Call(auth::refused(&other))),
+            Err(other) => return Err(JoinFailure::Call(auth::refusal_status(&other))),
         }
         let state = self.shared.store.state();
-        let secret = joining::hash_of(&request.secret);
+        let secret = joining::hash_secret(&request.secret);
         let known = state.joining.tokens.get(&request.token).filter(|it| it.secret == secret);
         let Some(known) = known else {
             tracing::warn!("somebody wants to join with a token that is not known");
-            return Err(refused(
+            return Err(refuse(
                 "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one",
             )
             .into());
         };
         // Check this first, or the token would be consumed for nothing.
-        self.issuer_file("ca.key").await?;
+        self.read_issuer_file("ca.key").await?;
         match request.who {
             Some(Who::Host(host)) if request.trial => {
-                self.try_host(&state, known, &request.token, &host)
+                self.dry_run_host(&state, known, &request.token, &host)
             }
-            Some(Who::Host(host)) => self.host(known, &request.token, host).await,
-            Some(Who::Coordinator(_)) if request.trial => self.try_coordinator(known),
-            Some(Who::Coordinator(one)) => self.coordinator(known, &request.token, one).await,
-            None => Err(refused("it does not say who wants to join").into()),
+            Some(Who::Host(host)) => self.join_host(known, &request.token, host).await,
+            Some(Who::Coordinator(_)) if request.trial => self.dry_run_coordinator(known),
+            Some(Who::Coordinator(one)) => self.join_coordinator(known, &request.token, one).await,
+            None => Err(refuse("it does not say who wants to join").into()),
         }
     }
 
     /// The dry run for a host: returns what it should know before it prompts its operator.
-    fn try_host(
+    fn dry_run_host(
         &self,
         state: &State,
         known: &JoinToken,
@@ -183,26 +183,26 @@ impl JoiningService {
         host: &HostJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
         let TokenScope::Host(only) = &known.admits else {
-            return Err(refused("the token is for a coordinator, not for a host").into());
+            return Err(refuse("the token is for a coordinator, not for a host").into());
         };
         let named = only.as_ref().map_or(host.name.as_str(), HostId::as_str);
         if let Some(used) = &known.used {
-            return Err(refused(format!(
+            return Err(refuse(format!(
                 "the token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
                 used.by
             ))
             .into());
         }
-        if !known.is_open(wall_ms()) {
+        if !known.is_redeemable(wall_ms()) {
             return Err(
-                refused("the token has expired: `grayfin token create` makes a new one").into()
+                refuse("the token has expired: `grayfin token create` makes a new one").into()
             );
         }
         // An older host agent, or one without a name yet, sends no machine id.
         if !host.machine.is_empty() {
-            let name = HostId::new(named).map_err(|e| refused(e.to_string()))?;
-            self.ensure_free(&name)?;
-            ensure_would_join(
+            let name = HostId::new(named).map_err(|e| refuse(e.to_string()))?;
+            self.ensure_name_free(&name)?;
+            dry_run_join(
                 state,
                 known,
                 token,
@@ -217,56 +217,56 @@ impl JoiningService {
         Ok(JoinAnswer {
             accepted: true,
             host: named.to_owned(),
-            clusters: self.clusters(state),
-            coordinators: self.addresses(),
+            clusters: self.known_clusters(state),
+            coordinators: self.coordinator_addresses(),
             ..JoinAnswer::default()
         })
     }
 
     /// Refuses a name that another host agent is using.
-    fn ensure_free(&self, name: &HostId) -> Result<(), JoinFailure> {
+    fn ensure_name_free(&self, name: &HostId) -> Result<(), JoinFailure> {
         if self.shared.view.read(|view| view.is_connected(name)) {
-            return Err(refused(format!(
+            return Err(refuse(format!(
                 "another host agent is connected as `{name}`: choose another name with `--host`; if this machine is to take its place, stop that one first"
             ))
             .into());
         }
-        self.shared.awaits(name).map_or(Ok(()), |why| Err(refused(why).into()))
+        self.shared.pending_reconnect(name).map_or(Ok(()), |why| Err(refuse(why).into()))
     }
 
-    fn try_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
-        let good = known.admits == TokenScope::Coordinator && known.is_open(wall_ms());
+    fn dry_run_coordinator(&self, known: &JoinToken) -> Result<JoinAnswer, JoinFailure> {
+        let good = known.admits == TokenScope::Coordinator && known.is_redeemable(wall_ms());
         if !good {
-            return Err(refused(
+            return Err(refuse(
                 "the token is not for a coordinator, was used, or has expired: `grayfin token create --coordinator` makes a new one",
             )
             .into());
         }
-        let coordinators = self.addresses();
+        let coordinators = self.coordinator_addresses();
         Ok(JoinAnswer { accepted: true, coordinators, ..JoinAnswer::default() })
     }
 
-    async fn host(
+    async fn join_host(
         &self,
         known: &JoinToken,
         token: &str,
         host: HostJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
-        let name = HostId::new(host.name).map_err(|e| refused(e.to_string()))?;
+        let name = HostId::new(host.name).map_err(|e| refuse(e.to_string()))?;
         let clusters = host.clusters.into_iter().map(ClusterId::new).collect::<Result<Vec<_>, _>>();
-        let clusters = clusters.map_err(|e| refused(e.to_string()))?;
+        let clusters = clusters.map_err(|e| refuse(e.to_string()))?;
         let long = host.addresses.iter().any(|it| it.len() > MAX_ID_BYTES * 2);
         if clusters.len() > CLUSTERS_MAX || host.addresses.len() > ADDRESSES_MAX || long {
-            return Err(refused("it names too many clusters or addresses").into());
+            return Err(refuse("it names too many clusters or addresses").into());
         }
         if host.machine.len() > MAX_ID_BYTES {
-            return Err(refused("its machine has too long an id").into());
+            return Err(refuse("its machine has too long an id").into());
         }
-        let key = certificates::key_of(&host.request).map_err(|e| refused(e.to_string()))?;
+        let key = certificates::csr_key_hash(&host.request).map_err(|e| refuse(e.to_string()))?;
         // A host that retries may already be connected.
         let again = known.used.as_ref().is_some_and(|used| used.key == key);
         if !again {
-            self.ensure_free(&name)?;
+            self.ensure_name_free(&name)?;
         }
         let party = Joiner::Host {
             name: name.clone(),
@@ -274,66 +274,68 @@ impl JoiningService {
             addresses: host.addresses.into_iter().collect(),
             replace: host.replace,
         };
-        self.join(known, token, key, party).await?;
+        self.consume_token(known, token, key, party).await?;
         let state = self.shared.store.state();
         let generation = state.joining.hosts.get(&name).map(|it| it.generation);
         let generation =
-            generation.ok_or_else(|| refused("the host left in the same moment: try again"))?;
+            generation.ok_or_else(|| refuse("the host left in the same moment: try again"))?;
         let identity = Identity::HostAgent { host: name.clone(), generation };
         let clusters: Vec<String> = clusters.iter().map(ToString::to_string).collect();
-        let certificate = self.issue(identity, clusters, host.request).await?;
+        let certificate = self.issue_certificate(identity, clusters, host.request).await?;
         tracing::info!(host = %name, %generation, token, "a host has joined");
         Ok(JoinAnswer {
             accepted: true,
             host: name.to_string(),
-            coordinators: self.addresses(),
-            clusters: self.clusters(&state),
-            ca: self.ca().await?,
+            coordinators: self.coordinator_addresses(),
+            clusters: self.known_clusters(&state),
+            ca: self.read_ca().await?,
             certificate,
             ..JoinAnswer::default()
         })
     }
 
-    async fn coordinator(
+    async fn join_coordinator(
         &self,
         known: &JoinToken,
         token: &str,
         one: CoordinatorJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
-        let key = certificates::key_of(&one.request).map_err(|e| refused(e.to_string()))?;
+        let key = certificates::csr_key_hash(&one.request).map_err(|e| refuse(e.to_string()))?;
         let operator = Identity::Operator(one.operator.clone());
         if !matches!(operator.to_string().parse(), Ok(Identity::Operator(_)))
             || one.operator.len() > MAX_ID_BYTES
         {
             return Err(
-                refused(format!("`{}` cannot be the name of an operator", one.operator)).into()
+                refuse(format!("`{}` cannot be the name of an operator", one.operator)).into()
             );
         }
-        let next = coordinators::next_number(&self.shared);
-        self.join(known, token, key, Joiner::Coordinator(next)).await?;
+        let next = coordinators::next_member_id(&self.shared);
+        self.consume_token(known, token, key, Joiner::Coordinator(next)).await?;
         // A coordinator that retries already has an id.
         let state = self.shared.store.state();
         let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
         let id = used.and_then(TokenUse::coordinator);
-        let id = id.ok_or_else(|| refused("the token was revoked in the same moment"))?;
-        let certificate = self.issue(Identity::Coordinator(id), Vec::new(), one.request).await?;
-        let operator_certificate = self.issue(operator, Vec::new(), one.operator_request).await?;
+        let id = id.ok_or_else(|| refuse("the token was revoked in the same moment"))?;
+        let certificate =
+            self.issue_certificate(Identity::Coordinator(id), Vec::new(), one.request).await?;
+        let operator_certificate =
+            self.issue_certificate(operator, Vec::new(), one.operator_request).await?;
         tracing::info!(coordinator = id, address = one.address, token, "a coordinator may join");
         Ok(JoinAnswer {
             accepted: true,
             id,
-            coordinators: self.addresses(),
-            ca: self.ca().await?,
+            coordinators: self.coordinator_addresses(),
+            ca: self.read_ca().await?,
             certificate,
             operator_certificate,
-            issuer_certificate: self.issuer_file("ca.pem").await?,
-            issuer_key: self.issuer_file("ca.key").await?,
+            issuer_certificate: self.read_issuer_file("ca.pem").await?,
+            issuer_key: self.read_issuer_file("ca.key").await?,
             ..JoinAnswer::default()
         })
     }
 
     /// Consumes the token, so that nobody else can join with it.
-    async fn join(
+    async fn consume_token(
         &self,
         known: &JoinToken,
         token: &str,
@@ -342,9 +344,9 @@ impl JoiningService {
     ) -> Result<(), JoinFailure> {
         let join = Join { token: token.to_owned(), secret: known.secret.clone(), key, party };
         let applied = self.shared.store.propose(Cmd::Admission(Admission::Join(join))).await;
-        match applied.map_err(|e| JoinFailure::Call(auth::refused(&e)))? {
+        match applied.map_err(|e| JoinFailure::Call(auth::refusal_status(&e)))? {
             Applied::Done => Ok(()),
-            Applied::Refused { code, why } => Err(refused_with(code, why).into()),
+            Applied::Refused { code, why } => Err(refuse_with(code, why).into()),
             Applied::Ignored { why } => Err(JoinFailure::Call(Status::unavailable(why))),
             other @ (Applied::Enrolled { .. }
             | Applied::Started { .. }
@@ -356,7 +358,7 @@ impl JoiningService {
         }
     }
 
-    async fn issue(
+    async fn issue_certificate(
         &self,
         identity: Identity,
         clusters: Vec<String>,
@@ -369,36 +371,36 @@ impl JoiningService {
                 clusters: &clusters,
                 life: certificates::YEAR,
             };
-            certificates::grant(&ca, &terms, &request)
+            certificates::sign_csr(&ca, &terms, &request)
         });
         let issued =
             issued.await.map_err(|e| JoinFailure::Call(Status::internal(e.to_string())))?;
         issued.map_err(|e| {
             tracing::error!(error = %e, "a certificate could not be issued");
-            refused("the coordinator cannot issue certificates: its log says why. When that is mended, `grayfin token create` makes another token").into()
+            refuse("the coordinator cannot issue certificates: its log says why. When that is mended, `grayfin token create` makes another token").into()
         })
     }
 
     fn issuer_dir(&self) -> Result<std::path::PathBuf, JoinFailure> {
         let dir = self.shared.config.issuer_dir.clone();
-        dir.ok_or_else(|| refused("this coordinator issues no certificates (`issuer_dir`)").into())
+        dir.ok_or_else(|| refuse("this coordinator issues no certificates (`issuer_dir`)").into())
     }
 
-    async fn ca(&self) -> Result<String, JoinFailure> {
-        read(&self.shared.config.tls.ca).await
+    async fn read_ca(&self) -> Result<String, JoinFailure> {
+        read_ca_file(&self.shared.config.tls.ca).await
     }
 
-    async fn issuer_file(&self, name: &str) -> Result<String, JoinFailure> {
+    async fn read_issuer_file(&self, name: &str) -> Result<String, JoinFailure> {
         let file = self.issuer_dir()?.join(name);
-        read(&file).await
+        read_ca_file(&file).await
     }
 
-    fn addresses(&self) -> Vec<String> {
+    fn coordinator_addresses(&self) -> Vec<String> {
         self.shared.store.members().into_iter().map(|member| member.address).collect()
     }
 
     /// The clusters that host agents see, by their controllers.
-    fn clusters(&self, state: &State) -> Vec<KnownCluster> {
+    fn known_clusters(&self, state: &State) -> Vec<KnownCluster> {
         // The node addresses of hosts that have joined. A host whose agent never connected may belong to any cluster.
         let mut by_cluster: BTreeMap<&ClusterId, BTreeSet<String>> = BTreeMap::new();
         let mut of_any: BTreeSet<String> = BTreeSet::new();
@@ -443,7 +445,7 @@ impl JoiningService {
 impl Joining for JoiningService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinAnswer>, Status> {
         let peer = request.remote_addr();
-        match self.answer(request.into_inner()).await {
+        match self.handle_join(request.into_inner()).await {
             Ok(answer) => Ok(Response::new(answer)),
             Err(JoinFailure::Answer(answer)) => {
                 tracing::warn!(?peer, why = answer.why, "somebody could not join");
@@ -470,13 +472,13 @@ impl AdmissionService {
     }
 
     async fn propose(&self, with: &str, wish: Admission) -> Result<Applied, Status> {
-        must_lead(&self.shared).await?;
+        require_leader(&self.shared).await?;
         let applied = self.shared.store.propose_signed(with, Cmd::Admission(wish)).await;
-        applied.map_err(|e| auth::refused(&e))
+        applied.map_err(|e| auth::refusal_status(&e))
     }
 
-    async fn create(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
-        let by = auth::operator(&request)?;
+    async fn issue_token(&self, request: Request<TokenRequest>) -> Result<TokenAnswer, Status> {
+        let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
         let host = match wish.host.as_str() {
             "" => None,
@@ -498,16 +500,19 @@ impl AdmissionService {
         }
         let unusable = |e: &dyn std::fmt::Display| Status::internal(format!("GF9999: {e}"));
         let ca = self.shared.config.tls.issuer().map_err(|e| unusable(&e))?;
-        let coordinators = self.coordinators();
-        let made =
-            joining::JoinToken::make(Fingerprint::of(&ca), coordinators.clone(), host.clone());
+        let coordinators = self.coordinator_addresses();
+        let made = joining::JoinToken::generate(
+            Fingerprint::from_certificate(&ca),
+            coordinators.clone(),
+            host.clone(),
+        );
         let made = made.ok_or_else(|| unusable(&"the system has no randomness"))?;
         let until_ms = wall_ms().saturating_add(wish.valid_ms);
         let admits =
             if wish.coordinator { TokenScope::Coordinator } else { TokenScope::Host(host) };
         let offer = Admission::Offer {
             id: made.id.clone(),
-            secret: joining::hash_of(made.secret()),
+            secret: joining::hash_secret(made.secret()),
             admits,
             until_ms,
             by: by.name,
@@ -518,30 +523,30 @@ impl AdmissionService {
             accepted = answer.accepted,
             "a token to join with was made"
         );
-        let token = if answer.accepted { made.text() } else { String::new() };
+        let token = if answer.accepted { made.encode() } else { String::new() };
         let ControlAnswer { accepted, code, why } = answer;
         Ok(TokenAnswer { accepted, code, why, id: made.id, token, until_ms, coordinators })
     }
 
     /// The coordinator addresses for a joiner; this one first, as it is known to be reachable.
-    fn coordinators(&self) -> Vec<String> {
+    fn coordinator_addresses(&self) -> Vec<String> {
         let own = self.shared.config.advertise.clone();
         let others = self.shared.store.members().into_iter().map(|member| member.address);
         let others = others.filter(|address| *address != own).collect::<Vec<_>>();
         std::iter::once(own).chain(others).collect()
     }
 
-    async fn list(&self, request: &Request<Empty>) -> Result<Document, Status> {
-        auth::operator(request)?;
-        must_lead(&self.shared).await?;
+    async fn token_list(&self, request: &Request<Empty>) -> Result<Document, Status> {
+        auth::require_operator(request)?;
+        require_leader(&self.shared).await?;
         let (state, now_ms) = (self.shared.store.state(), wall_ms());
         let lines: Vec<JoinTokenLine> =
-            state.joining.tokens.iter().map(|(id, kept)| line(id, kept, now_ms)).collect();
-        Ok(documents::wrap(&lines))
+            state.joining.tokens.iter().map(|(id, kept)| token_line(id, kept, now_ms)).collect();
+        Ok(documents::to_document(&lines))
     }
 
     /// Removes a host. Its agent's session ends, and its certificate becomes useless.
-    async fn leave(
+    async fn deregister_host(
         &self,
         host: HostId,
         reason: String,
@@ -551,44 +556,49 @@ impl AdmissionService {
         let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
         let applied = self.propose(&by.certificate, leave).await?;
         if applied == Applied::Done {
-            self.shared.agent_sessions.end(&host, Status::permission_denied("the host has left"));
+            self.shared
+                .agent_sessions
+                .disconnect(&host, Status::permission_denied("the host has left"));
         }
         Ok(control_answer(applied))
     }
 
-    async fn remove(&self, request: Request<HostName>) -> Result<ControlAnswer, Status> {
-        let by = auth::operator(&request)?;
+    async fn remove_disconnected_host(
+        &self,
+        request: Request<HostName>,
+    ) -> Result<ControlAnswer, Status> {
+        let by = auth::require_operator(&request)?;
         let HostName { name, reason } = request.into_inner();
         let host = HostId::new(name).map_err(|e| bad_request(&e.to_string()))?;
         check_reason(&reason)?;
         // Host agents connect to the leader, so only the leader knows whether this one runs.
-        must_lead(&self.shared).await?;
+        require_leader(&self.shared).await?;
         if self.shared.view.read(|view| view.is_connected(&host)) {
             let why =
                 format!("the agent of `{host}` is connected: run `grayfin-agent leave` there");
             return Ok(control_answer(Applied::Refused { code: Code::WrongState, why }));
         }
-        if let Some(why) = self.shared.awaits(&host) {
+        if let Some(why) = self.shared.pending_reconnect(&host) {
             return Ok(control_answer(Applied::Refused { code: Code::WrongState, why }));
         }
-        self.leave(host, reason, by).await
+        self.deregister_host(host, reason, by).await
     }
 
-    fn greeting(&self, request: &Request<Empty>) -> Result<Greeting, Status> {
-        let who = auth::identity(request)?;
+    fn build_greeting(&self, request: &Request<Empty>) -> Result<Greeting, Status> {
+        let who = auth::caller_identity(request)?;
         let shared = &self.shared;
         let leader = shared.leadership().leader;
         let mut greeting = Greeting {
             coordinator: shared.store.id(),
             group: shared.store.state().group.clone(),
-            leads: shared.drives(),
+            leads: shared.is_driving(),
             leader_address: leader.map(|(_, address)| address).unwrap_or_default(),
             connected: false,
             refused: String::new(),
         };
         if let Identity::HostAgent { host, .. } = who {
             greeting.connected = shared.view.read(|view| view.is_connected(&host));
-            let refused = shared.refusals.of(&host).filter(|_| !greeting.connected);
+            let refused = shared.refusals.reason_for(&host).filter(|_| !greeting.connected);
             greeting.refused =
                 refused.map(|(code, why)| format!("{code}: {why}")).unwrap_or_default();
         }
@@ -596,7 +606,7 @@ impl AdmissionService {
     }
 }
 
-fn line(id: &str, kept: &Kept, now_ms: u64) -> JoinTokenLine {
+fn token_line(id: &str, kept: &Kept, now_ms: u64) -> JoinTokenLine {
     let state = match &kept.used {
         Some(used) => format!("used by {}", used.by),
         None if now_ms >= kept.until_ms => "expired".to_owned(),
@@ -617,42 +627,42 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
         &self,
         request: Request<TokenRequest>,
     ) -> Result<Response<TokenAnswer>, Status> {
-        bounded(CONTROL_MAX, self.create(request)).await
+        with_deadline(CONTROL_MAX, self.issue_token(request)).await
     }
 
     async fn list_tokens(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(CONTROL_MAX, self.list(&request)).await
+        with_deadline(CONTROL_MAX, self.token_list(&request)).await
     }
 
     async fn revoke_token(
         &self,
         request: Request<TokenName>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let id = request.into_inner().id;
         let (token, by_name) = (id.chars().take(32).collect::<String>(), &by.name);
         tracing::info!(token, by = by_name, "a token is revoked");
         let withdraw = Admission::Withdraw { id, by: by.name.clone() };
         let withdrawn = self.propose(&by.certificate, withdraw);
-        bounded(CONTROL_MAX, async { withdrawn.await.map(control_answer) }).await
+        with_deadline(CONTROL_MAX, async { withdrawn.await.map(control_answer) }).await
     }
 
     async fn remove_host(
         &self,
         request: Request<HostName>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        bounded(CONTROL_MAX, self.remove(request)).await
+        with_deadline(CONTROL_MAX, self.remove_disconnected_host(request)).await
     }
 
     async fn leave(&self, request: Request<Empty>) -> Result<Response<ControlAnswer>, Status> {
-        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
-        let certificate = certificates::serial_of_peer(&request);
+        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
+        let certificate = certificates::peer_serial(&request);
         let by = auth::Operator { name: format!("host {host}"), certificate };
         let reason = "`grayfin-agent leave`".to_owned();
-        bounded(CONTROL_MAX, self.leave(host, reason, by)).await
+        with_deadline(CONTROL_MAX, self.deregister_host(host, reason, by)).await
     }
 
     async fn greet(&self, request: Request<Empty>) -> Result<Response<Greeting>, Status> {
-        self.greeting(&request).map(Response::new)
+        self.build_greeting(&request).map(Response::new)
     }
 }

@@ -29,7 +29,9 @@ use prometheus::{GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
 
-use crate::{context::CoordinatorContext, coordinators::leads, http, raft::monotonic_ms};
+use crate::{
+    context::CoordinatorContext, coordinators::confirm_leadership, http, raft::monotonic_ms,
+};
 
 /// Serves until the coordinator stops.
 pub(crate) async fn serve(
@@ -43,7 +45,7 @@ pub(crate) async fn serve(
             () = shared.stopped() => return,
         };
         let chain = connection.connect_info().peer_certs().unwrap_or_default();
-        let who = chain.first().and_then(|own| certificates::of_certificate(own).ok());
+        let who = chain.first().and_then(|own| certificates::identity_from_der(own).ok());
         let routes = routes.clone().layer(Extension(who));
         tokio::spawn(http::serve(
             Arc::clone(&shared),
@@ -62,8 +64,8 @@ async fn scrape(
     if !matches!(who, Some(Identity::Viewer(_) | Identity::Operator(_))) {
         return (StatusCode::FORBIDDEN, "metrics are for a viewer's certificate\n").into_response();
     }
-    visit.keep_alive();
-    let leads = leads(&shared).await.is_ok();
+    visit.mark_authenticated();
+    let leads = confirm_leadership(&shared).await.is_ok();
     let _turn = shared.drawing.lock().await;
     let own = Arc::clone(&shared);
     match tokio::task::spawn_blocking(move || gather(&own, leads)).await {
@@ -117,28 +119,28 @@ fn gather(shared: &CoordinatorContext, leads: bool) -> prometheus::Result<String
         &[],
         leads,
     )?;
-    if let Ok(life) = shared.config.tls.lifetime() {
+    if let Ok(life) = shared.config.tls.validity() {
         let name = "grayfin_coordinator_certificate_expiry_timestamp_seconds";
         out.set(name, "When its certificate ends.", &[], seconds(life.until_ms))?;
     }
     if leads {
         let (state, view, now_ms) =
             (shared.store.state(), shared.view.read(View::clone), monotonic_ms());
-        hosts(&mut out, &state, &view, now_ms)?;
+        gather_hosts(&mut out, &state, &view, now_ms)?;
         let mut newest = BTreeMap::new();
         for status in lists::list(&state, Some((&view, now_ms))) {
             newest.entry(status.cluster.clone()).or_insert(status);
         }
         for status in newest.values() {
-            rollout(&mut out, shared, (&state, &view, now_ms), status)?;
+            gather_rollout(&mut out, shared, (&state, &view, now_ms), status)?;
         }
-        fleet(&mut out, &state, &view)?;
+        gather_fleet(&mut out, &state, &view)?;
     }
     TextEncoder::new().encode_to_string(&out.registry.gather())
 }
 
-fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
-    for line in lists::enrolled(state, view, now_ms) {
+fn gather_hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteResult {
+    for line in lists::enrolled_hosts(state, view, now_ms) {
         for cluster in &line.clusters {
             let at = [("cluster", cluster.as_str()), ("host", line.host.as_str())];
             out.set(
@@ -167,7 +169,7 @@ fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteRes
             for node in &seen.value.nodes {
                 let role = node.spec.role.to_string();
                 let at = [at[0], at[1], ("node", node.spec.alias.as_str()), ("role", &role)];
-                if let Some(runs) = lists::runs(node) {
+                if let Some(runs) = lists::is_running(node) {
                     out.set("grayfin_node_up", "1 if the node has a process.", &at, runs)?;
                 }
                 if let Some(version) = node.version.known().map(ToString::to_string) {
@@ -186,7 +188,7 @@ fn hosts(out: &mut Samples, state: &State, view: &View, now_ms: u64) -> WriteRes
 }
 
 /// Gathers the metrics of a cluster's newest rollout.
-fn rollout(
+fn gather_rollout(
     out: &mut Samples,
     shared: &CoordinatorContext,
     (state, view, now_ms): (&State, &View, u64),
@@ -219,7 +221,7 @@ fn rollout(
             one == status.state,
         )?;
     }
-    let now = status_view::of(state, rollout, status, Some((view, now_ms)), wall_ms());
+    let now = status_view::build(state, rollout, status, Some((view, now_ms)), wall_ms());
     for (group, word) in [
         (HostGroup::ToCome, "to_come"),
         (HostGroup::InTurn, "in_turn"),
@@ -247,7 +249,7 @@ fn rollout(
     if let Some(ended_ms) = status.ended_ms {
         out.set("grayfin_rollout_end_timestamp_seconds", "When it ended.", &at, seconds(ended_ms))?;
     } else {
-        let urgent = impact::of(state, view, rollout, now_ms).urgent;
+        let urgent = impact::for_rollout(state, view, rollout, now_ms).urgent;
         out.set(
             "grayfin_rollout_urgent",
             "1 if the database may not serve, or nobody knows.",
@@ -255,7 +257,7 @@ fn rollout(
             urgent,
         )?;
     }
-    let unsent = shared.has_unsent(&status.id);
+    let unsent = shared.has_delivery_failure(&status.id);
     out.set("grayfin_rollout_notice_unsent", "1 if a notice of it did not go out.", &at, unsent)?;
     let canary = &status.canary;
     if canary.acknowledged > 0 {
@@ -282,8 +284,8 @@ fn rollout(
     Ok(())
 }
 
-fn fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
-    for line in fleet::shown(state, view).clusters {
+fn gather_fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
+    for line in fleet::fleet_overview(state, view).clusters {
         let at = [("cluster", line.cluster.as_str())];
         out.set(
             "grayfin_window_open",

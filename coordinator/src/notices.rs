@@ -74,13 +74,13 @@ impl DeliveryState {
 
     /// Collects the results of the last round, and starts the next one when it is due. Returns whether there is nothing
     /// more to do.
-    fn go_on(&mut self, notice: &Notice, round: &DeliveryContext<'_>) -> bool {
+    fn advance(&mut self, notice: &Notice, round: &DeliveryContext<'_>) -> bool {
         let DeliveryContext { settings, unsent, message } = round;
         let mut heard = false;
         while let Some(tried) = self.trying.try_join_next() {
             heard = true;
             if let Ok(tried) = tried {
-                self.hear(notice, tried, unsent);
+                self.record_result(notice, tried, unsent);
             }
         }
         if !self.trying.is_empty() {
@@ -98,12 +98,12 @@ impl DeliveryState {
             }
         }
         if self.next.is_some_and(|next| next <= Instant::now()) {
-            self.begin(&message(notice), settings);
+            self.start_round(&message(notice), settings);
         }
         self.next.is_none()
     }
 
-    fn begin(&mut self, message: &Message, settings: &NotifyConfig) {
+    fn start_round(&mut self, message: &Message, settings: &NotifyConfig) {
         self.count += 1;
         for (number, way) in settings.ways.iter().enumerate() {
             if !self.told.contains(&number) {
@@ -116,13 +116,13 @@ impl DeliveryState {
         }
     }
 
-    fn hear(
+    fn record_result(
         &mut self,
         notice: &Notice,
         (number, way, told): DeliveryResult,
         unsent: &DeliveryFailures,
     ) {
-        unsent.note(notice, &way, &told);
+        unsent.record(notice, &way, &told);
         let notice = notice.id.as_str();
         match told {
             Ok(()) => {
@@ -137,7 +137,7 @@ impl DeliveryState {
     }
 
     /// Whether a delivery is still in flight.
-    fn is_under_way(&mut self) -> bool {
+    fn is_in_flight(&mut self) -> bool {
         while self.trying.try_join_next().is_some() {}
         !self.trying.is_empty()
     }
@@ -147,18 +147,18 @@ impl DeliveryState {
 pub async fn run(shared: Arc<CoordinatorContext>) {
     tokio::select! {
         () = shared.stopped() => {}
-        () = work(&shared) => {}
+        () = delivery_loop(&shared) => {}
     }
 }
 
-async fn work(shared: &CoordinatorContext) {
+async fn delivery_loop(shared: &CoordinatorContext) {
     let mut all: BTreeMap<String, DeliveryState> = BTreeMap::new();
     let mut waits = WaitTracker::default();
     loop {
         tokio::time::sleep(TICK).await;
-        if !shared.drives() {
+        if !shared.is_driving() {
             // The new leader sends them anyway, but a running command of the site is not killed for that.
-            all.retain(|_, telling| telling.is_under_way());
+            all.retain(|_, telling| telling.is_in_flight());
             waits = WaitTracker::default();
             continue;
         }
@@ -169,12 +169,13 @@ async fn work(shared: &CoordinatorContext) {
         let mut ids: Vec<String> = pending.iter().map(|notice| notice.id.clone()).collect();
         if let Some(settings) = &shared.config.notify {
             let (now_ms, wait_ms) = (wall_ms(), millis(settings.wait));
-            commands.extend(waits.overdue(&state, now_ms, wait_ms).into_iter().map(Cmd::Notice));
-            pending.extend(waits.of_campaign(&state, now_ms, wait_ms));
-            let message = &|notice: &Notice| message(shared, &state, notice);
+            commands
+                .extend(waits.overdue_waits(&state, now_ms, wait_ms).into_iter().map(Cmd::Notice));
+            pending.extend(waits.overdue_fleet_notice(&state, now_ms, wait_ms));
+            let message = &|notice: &Notice| build_message(shared, &state, notice);
             let since_ms = shared.view.read(|view| view.fleet.since_ms);
             let led_ms = since_ms.map_or(0, |ms| monotonic_ms().saturating_sub(ms));
-            pending.retain(|it| all.contains_key(&it.id) || may_begin(led_ms, || message(it)));
+            pending.retain(|it| all.contains_key(&it.id) || can_send(led_ms, || message(it)));
             let over = start_deliveries(
                 &DeliveryContext { settings, unsent: &shared.unsent, message },
                 &pending,
@@ -195,15 +196,15 @@ async fn work(shared: &CoordinatorContext) {
 }
 
 /// Whether a coordinator that has been the leader for `led_ms` may send a message.
-fn may_begin(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
+fn can_send(led_ms: u64, message: impl FnOnce() -> Message) -> bool {
     led_ms >= FIRST_LOOKS_MS || !message().outlook.urgent
 }
 
-fn message(shared: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
+fn build_message(shared: &CoordinatorContext, state: &State, notice: &Notice) -> Message {
     let rollout = notice.rollout.as_ref().and_then(|id| state.rollouts.get(id));
     let outlook = shared.view.read(|view| match rollout {
-        Some(rollout) => impact::of(state, view, rollout, monotonic_ms()),
-        None => impact::of_all(state, view, monotonic_ms()),
+        Some(rollout) => impact::for_rollout(state, view, rollout, monotonic_ms()),
+        None => impact::for_fleet(state, view, monotonic_ms()),
     });
     let path = rollout.map_or_else(|| "fleet".to_owned(), |it| format!("rollout/{}", it.id));
     let page = shared.config.web.as_ref().map(|web| format!("{}/{path}", web.url));
@@ -221,7 +222,7 @@ fn start_deliveries(
     let mut over = Vec::new();
     for notice in pending {
         let telling = all.entry(notice.id.clone()).or_insert_with(DeliveryState::new);
-        if telling.go_on(notice, round) {
+        if telling.advance(notice, round) {
             over.push(notice.id.clone());
         }
     }
@@ -245,12 +246,13 @@ impl NoticeService {
 impl Notices for NoticeService {
     /// Works on any coordinator: each may become the leader and have to notify.
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
-        let by = auth::operator(&request)?.name;
+        let by = auth::require_operator(&request)?.name;
         let coordinator = self.shared.store.id();
         let text = format!("A test by {by}: coordinator {coordinator} can send you notices");
         let id = format!("test-{}", uuid::Uuid::new_v4().simple());
         let language = self.shared.config.language;
-        let message = Message { language, ..Message::test(Notice::test(id, text, wall_ms())) };
+        let message =
+            Message { language, ..Message::for_test(Notice::for_test(id, text, wall_ms())) };
         let mut trying = JoinSet::new();
         let Some(settings) = &self.shared.config.notify else {
             return Ok(Response::new(NoticesTried { coordinator, ways: Vec::new() }));
@@ -292,7 +294,7 @@ mod tests {
         all: &mut BTreeMap<String, DeliveryState>,
     ) {
         let over = async {
-            let message = &|notice: &Notice| Message::test(notice.clone());
+            let message = &|notice: &Notice| Message::for_test(notice.clone());
             let round = DeliveryContext { settings, unsent: &DeliveryFailures::default(), message };
             while !start_deliveries(&round, pending, all).iter().any(|one| one == id) {
                 // Nobody waits for the pause.
@@ -305,7 +307,7 @@ mod tests {
     }
 
     fn notice(id: &str) -> Notice {
-        Notice::test(id.to_owned(), String::new(), 0)
+        Notice::for_test(id.to_owned(), String::new(), 0)
     }
 
     fn lines(folder: &Path, file: &str) -> usize {
@@ -316,11 +318,11 @@ mod tests {
     fn a_new_leader_wakes_nobody_before_it_has_looked() {
         let message = |urgent| {
             let outlook = impact::ImpactSummary { urgent, ..impact::ImpactSummary::default() };
-            Message { outlook, ..Message::test(notice("a")) }
+            Message { outlook, ..Message::for_test(notice("a")) }
         };
-        assert!(may_begin(0, || message(false)));
-        assert!(!may_begin(FIRST_LOOKS_MS - 1, || message(true)));
-        assert!(may_begin(FIRST_LOOKS_MS, || message(true)));
+        assert!(can_send(0, || message(false)));
+        assert!(!can_send(FIRST_LOOKS_MS - 1, || message(true)));
+        assert!(can_send(FIRST_LOOKS_MS, || message(true)));
     }
 
     #[tokio::test]
@@ -353,6 +355,6 @@ mod tests {
         let settings = NotifyConfig { ways: vec![hangs], limit, wait: limit };
         let (pending, mut all) = ([notice("slow"), notice("quick")], BTreeMap::new());
         until_over("quick", &settings, &pending, &mut all).await;
-        assert!(all.get_mut("slow").unwrap().is_under_way());
+        assert!(all.get_mut("slow").unwrap().is_in_flight());
     }
 }

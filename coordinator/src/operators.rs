@@ -27,9 +27,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use crate::{
-    auth::{self, bad_request, bounded, check_reason, check_request_id, control_answer, read},
+    auth::{
+        self, bad_request, check_reason, check_request_id, control_answer, parse_document,
+        with_deadline,
+    },
     context::{CoordinatorContext, events::EventSubscriber},
-    coordinators::{self, leads, must_lead},
+    coordinators::{self, confirm_leadership, require_leader},
     planning,
     raft::{Error, StoreRefusal, monotonic_ms},
 };
@@ -59,53 +62,53 @@ impl OperatorService {
     /// Returns whether a response from here may be stale: no leader is known, or leadership could not be confirmed. If
     /// another leader is known, redirects the caller.
     async fn is_stale(&self) -> Result<bool, Status> {
-        match leads(&self.shared).await {
+        match confirm_leadership(&self.shared).await {
             Ok(()) => Ok(false),
             Err(elsewhere @ StoreRefusal::NotLeader { leader: Some(_) }) => {
-                Err(auth::refused(&elsewhere))
+                Err(auth::refusal_status(&elsewhere))
             }
             Err(_) => Ok(true),
         }
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Document, Status> {
-        let by = auth::viewer(&request)?;
-        let wanted: PlanRequest = read("PlanRequest", Some(request.get_ref()))?;
-        planning::plan(&self.shared, wanted, by).await.map(documents::wrap_with_facts)
+        let by = auth::require_viewer(&request)?;
+        let wanted: PlanRequest = parse_document("PlanRequest", Some(request.get_ref()))?;
+        planning::plan(&self.shared, wanted, by).await.map(documents::to_document_with_facts)
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<StartAnswer, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
-        let wanted: PlanRequest = read("PlanRequest", wish.request.as_ref())?;
+        let wanted: PlanRequest = parse_document("PlanRequest", wish.request.as_ref())?;
         planning::start(&self.shared, &wish, wanted, by).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<PossiblyStale, Status> {
-        self.status_of(request, false).await
+        self.query_status(request, false).await
     }
 
     async fn renew_turn(&self, request: Request<RolloutName>) -> Result<PossiblyStale, Status> {
         // A waiting client calls four times a second, so only a refusal is logged.
         if !auth::is_operator(&request) {
-            auth::operator(&request)?;
+            auth::require_operator(&request)?;
         }
-        self.status_of(request, true).await
+        self.query_status(request, true).await
     }
 
-    async fn status_of(
+    async fn query_status(
         &self,
         request: Request<RolloutName>,
         renews: bool,
     ) -> Result<PossiblyStale, Status> {
-        let by = auth::viewer(&request)?;
+        let by = auth::require_viewer(&request)?;
         let acts = auth::is_operator(&request);
         let stale = self.is_stale().await?;
         let state = self.shared.store.state();
-        let rollout = match find(&state, request.get_ref()) {
+        let rollout = match find_rollout(&state, request.get_ref()) {
             // Perhaps it was started since.
             Err(_) if stale => {
-                return Err(auth::refused(&StoreRefusal::NotLeader { leader: None }));
+                return Err(auth::refusal_status(&StoreRefusal::NotLeader { leader: None }));
             }
             found => found?,
         };
@@ -119,30 +122,30 @@ impl OperatorService {
             core_status::describe(&state, rollout, live, wall_ms())
         });
         if let Some(now) = &mut status.situation {
-            now.unsent = self.shared.unsent.of(&status.id, acts);
+            now.unsent = self.shared.unsent.describe(&status.id, acts);
         }
-        Ok(PossiblyStale { document: documents::wrap_with_facts(status), stale })
+        Ok(PossiblyStale { document: documents::to_document_with_facts(status), stale })
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<PossiblyStale, Status> {
-        auth::viewer(&request)?;
+        auth::require_viewer(&request)?;
         let stale = self.is_stale().await?;
         let state = self.shared.store.state();
         let list = self.shared.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
             core_status::describe_list(&state, live, wall_ms())
         });
-        Ok(PossiblyStale { document: documents::wrap_with_facts(list), stale })
+        Ok(PossiblyStale { document: documents::to_document_with_facts(list), stale })
     }
 
     async fn control(&self, request: Request<ControlRequest>) -> Result<ControlAnswer, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
         check_request_id(&wish.request_id)?;
         check_reason(&wish.reason)?;
-        must_lead(&self.shared).await?;
+        require_leader(&self.shared).await?;
         let state = self.shared.store.state();
-        let action = match self.judged(&wish, &state, &by.name)? {
+        let action = match self.resolve_action(&wish, &state, &by.name)? {
             Ok(action) => action,
             Err(refused) => return Ok(control_answer(refused)),
         };
@@ -156,13 +159,13 @@ impl OperatorService {
                         ),
                     }));
                 }
-                if let Some(why) = self.shared.awaits(host) {
+                if let Some(why) = self.shared.pending_reconnect(host) {
                     let refused = Applied::Refused { code: Code::WrongState, why };
                     return Ok(control_answer(refused));
                 }
-                rollout_of(&state, host)
+                rollout_for_host(&state, host)
             }
-            ControlAction::Readmit { host, .. } => rollout_of(&state, host),
+            ControlAction::Readmit { host, .. } => rollout_for_host(&state, host),
             ControlAction::Pause
             | ControlAction::Resume
             | ControlAction::Abort
@@ -172,7 +175,9 @@ impl OperatorService {
             | ControlAction::GiveBack
             | ControlAction::Vouch { .. }
             | ControlAction::AcknowledgeLoss
-            | ControlAction::BreakLock { .. } => named(&state, &wish.rollout)?.id.clone(),
+            | ControlAction::BreakLock { .. } => {
+                find_named_rollout(&state, &wish.rollout)?.id.clone()
+            }
         };
         tracing::info!(%rollout, action = action.label(), by = by.name, "operator's request");
         let readmitted = if let ControlAction::Readmit { host, .. } = &action {
@@ -188,19 +193,19 @@ impl OperatorService {
             by: by.name,
         });
         let proposed = self.shared.store.propose_signed(&by.certificate, command).await;
-        let applied = proposed.map_err(|e| auth::refused(&e))?;
+        let applied = proposed.map_err(|e| auth::refusal_status(&e))?;
         if let Some(host) = readmitted.filter(|_| applied == Applied::Done) {
             // The host agent receives the readmission at its next hello.
             self.shared
                 .agent_sessions
-                .end(&host, Status::unavailable("the host was readmitted: connect again"));
+                .disconnect(&host, Status::unavailable("the host was readmitted: connect again"));
         }
         Ok(control_answer(applied))
     }
 
     /// Resolves a request to an action. A readmission (S8) and a vouch (S9) are reviewed here, against the current
     /// view.
-    fn judged(
+    fn resolve_action(
         &self,
         wish: &ControlRequest,
         state: &State,
@@ -211,7 +216,7 @@ impl OperatorService {
             v1::ControlAction::RetryVouching | v1::ControlAction::ResumeVouching
         ) {
             let request = vouch_request(wish, by)?;
-            let rollout = named(state, &wish.rollout)?;
+            let rollout = find_named_rollout(state, &wish.rollout)?;
             let review =
                 |view: &_| vouching::review(state, view, rollout, &request, monotonic_ms());
             return Ok(self.shared.view.read(review));
@@ -220,7 +225,7 @@ impl OperatorService {
             return Err(bad_request("this action takes no overrides"));
         }
         if wish.action() != v1::ControlAction::Readmit {
-            return plain(wish).map(Ok);
+            return parse_simple_action(wish).map(Ok);
         }
         if wish.reason.trim().is_empty() {
             return Err(bad_request("readmitting a host needs a reason"));
@@ -228,44 +233,42 @@ impl OperatorService {
         let host = HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()))?;
         let cluster =
             ClusterId::new(wish.cluster.clone()).map_err(|e| bad_request(&e.to_string()))?;
-        let judged = self
-            .shared
-            .view
-            .read(|view| lost_state::prove(state, view, &cluster, &host, monotonic_ms()));
-        Ok(judged.map_err(|against| lost_state::refusal(&host, &against)))
+        let judged = self.shared.view.read(|view| {
+            lost_state::check_readmission(state, view, &cluster, &host, monotonic_ms())
+        });
+        Ok(judged.map_err(|against| lost_state::readmission_refusal(&host, &against)))
     }
 
     async fn hosts(&self, request: Request<Empty>) -> Result<Document, Status> {
-        auth::viewer(&request)?;
-        must_lead(&self.shared).await?;
+        auth::require_viewer(&request)?;
+        require_leader(&self.shared).await?;
         planning::probe_hosts(&self.shared).await;
         let (shared, state) = (&self.shared, self.shared.store.state());
         let mut lines = shared.view.read(|view| core_status::hosts(&state, view, monotonic_ms()));
-        shared.refusals.add_to(&mut lines, &state, &shared.config);
-        Ok(documents::wrap(&lines))
+        shared.refusals.annotate_hosts(&mut lines, &state, &shared.config);
+        Ok(documents::to_document(&lines))
     }
 
     async fn holds(&self, request: Request<Empty>) -> Result<Document, Status> {
-        auth::viewer(&request)?;
-        must_lead(&self.shared).await?;
-        Ok(documents::wrap(&core_status::holds(&self.shared.store.state())))
+        auth::require_viewer(&request)?;
+        require_leader(&self.shared).await?;
+        Ok(documents::to_document(&core_status::lock_statuses(&self.shared.store.state())))
     }
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Document, Status> {
-        auth::viewer(&request)?;
+        auth::require_viewer(&request)?;
         let acts = auth::is_operator(&request);
-        must_lead(&self.shared).await?;
+        require_leader(&self.shared).await?;
         let state = self.shared.store.state();
-        let id = find(&state, request.get_ref())?.id.clone();
-        let explained = self
-            .shared
-            .view
-            .read(|view| core_status::explained(&state, view, &id, monotonic_ms(), wall_ms()));
+        let id = find_rollout(&state, request.get_ref())?.id.clone();
+        let explained = self.shared.view.read(|view| {
+            core_status::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms())
+        });
         let mut explained = explained.ok_or_else(|| no_such_rollout(id.as_str()))?;
         if let Some(now) = &mut explained.situation {
-            now.unsent = self.shared.unsent.of(&id, acts);
+            now.unsent = self.shared.unsent.describe(&id, acts);
         }
-        Ok(documents::wrap_with_facts(explained))
+        Ok(documents::to_document_with_facts(explained))
     }
 }
 
@@ -276,7 +279,7 @@ struct PossiblyStale {
 }
 
 impl PossiblyStale {
-    fn answer(aged: Response<Self>) -> Response<Document> {
+    fn into_response(aged: Response<Self>) -> Response<Document> {
         let Self { document, stale } = aged.into_inner();
         let mut answer = Response::new(document);
         if stale {
@@ -291,20 +294,22 @@ fn no_such_rollout(name: &str) -> Status {
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
-fn none_yet(cluster: Option<&ClusterId>) -> Status {
+fn no_rollout_yet(cluster: Option<&ClusterId>) -> Status {
     let of = cluster.map(|cluster| format!(" of `{cluster}`")).unwrap_or_default();
     let why = format!("there was no rollout{of} yet: `grayfin rollout start` begins one");
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why)
 }
 
 /// Finds a rollout by its id or an id prefix; without an id, the newest.
-fn find<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout, Status> {
+fn find_rollout<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout, Status> {
     if name.id.is_empty() {
         let cluster = match name.cluster.as_str() {
             "" => None,
             text => Some(ClusterId::new(text).map_err(|e| bad_request(&e.to_string()))?),
         };
-        return state.newest(cluster.as_ref()).ok_or_else(|| none_yet(cluster.as_ref()));
+        return state
+            .newest_rollout(cluster.as_ref())
+            .ok_or_else(|| no_rollout_yet(cluster.as_ref()));
     }
     if let Some(exact) = RolloutId::new(&*name.id).ok().and_then(|id| state.rollouts.get(&id)) {
         return Ok(exact);
@@ -320,16 +325,16 @@ fn find<'a>(state: &'a State, name: &RolloutName) -> Result<&'a Rollout, Status>
 }
 
 /// Finds the rollout that is to be changed. A refused start returns an empty ID, which must not select the newest.
-fn named<'a>(state: &'a State, id: &str) -> Result<&'a Rollout, Status> {
+fn find_named_rollout<'a>(state: &'a State, id: &str) -> Result<&'a Rollout, Status> {
     if id.is_empty() {
         return Err(bad_request("the ID of the rollout is missing: nothing was changed"));
     }
-    find(state, &RolloutName { id: id.to_owned(), cluster: String::new() })
+    find_rollout(state, &RolloutName { id: id.to_owned(), cluster: String::new() })
 }
 
 /// Finds the rollout that an action on a host belongs to: the newest one that includes the host. If there is none, the
 /// action is recorded with the host alone.
-fn rollout_of(state: &State, host: &HostId) -> RolloutId {
+fn rollout_for_host(state: &State, host: &HostId) -> RolloutId {
     let named = state.rollouts.values().filter(|r| r.host(host).is_some());
     named
         .max_by_key(|r| (!r.state.is_final(), r.started_ms))
@@ -347,7 +352,7 @@ fn vouch_request(wish: &ControlRequest, by: &str) -> Result<vouching::Request, S
     })
 }
 
-fn plain(wish: &ControlRequest) -> Result<ControlAction, Status> {
+fn parse_simple_action(wish: &ControlRequest) -> Result<ControlAction, Status> {
     let host = || HostId::new(wish.host.clone()).map_err(|e| bad_request(&e.to_string()));
     Ok(match wish.action() {
         v1::ControlAction::Unspecified
@@ -381,11 +386,11 @@ fn plain(wish: &ControlRequest) -> Result<ControlAction, Status> {
 #[tonic::async_trait]
 impl Operator for OperatorService {
     async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
-        bounded(PLAN_MAX, self.plan(request)).await
+        with_deadline(PLAN_MAX, self.plan(request)).await
     }
 
     async fn start(&self, request: Request<StartRequest>) -> Result<Response<StartAnswer>, Status> {
-        bounded(PLAN_MAX, self.start(request)).await
+        with_deadline(PLAN_MAX, self.start(request)).await
     }
 
     type WatchStream = ReceiverStream<Result<Document, Status>>;
@@ -394,73 +399,78 @@ impl Operator for OperatorService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let who = auth::viewer(&request)?;
+        let who = auth::require_viewer(&request)?;
         let wanted = request.into_inner();
         let rollout = RolloutId::new(wanted.rollout).map_err(|e| bad_request(&e.to_string()))?;
-        let place = self.watches.take(&who, WATCHES_MAX).ok_or_else(|| {
+        let place = self.watches.try_acquire(&who, WATCHES_MAX).ok_or_else(|| {
             let route = "/grayfin.v1.Operator/Watch";
             tracing::warn!(route, who, max = WATCHES_MAX, "call refused: it watches too often");
             Status::unavailable(format!("`{who}` watches {WATCHES_MAX} times already: end some"))
         })?;
-        bounded(auth::READ_MAX, start_watch(&self.shared, rollout, wanted.from, place)).await
+        with_deadline(auth::READ_MAX, start_watch(&self.shared, rollout, wanted.from, place)).await
     }
 
     async fn status(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
-        bounded(auth::READ_MAX, self.status(request)).await.map(PossiblyStale::answer)
+        with_deadline(auth::READ_MAX, self.status(request)).await.map(PossiblyStale::into_response)
     }
 
     async fn renew_turn(
         &self,
         request: Request<RolloutName>,
     ) -> Result<Response<Document>, Status> {
-        bounded(auth::READ_MAX, self.renew_turn(request)).await.map(PossiblyStale::answer)
+        with_deadline(auth::READ_MAX, self.renew_turn(request))
+            .await
+            .map(PossiblyStale::into_response)
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(auth::READ_MAX, self.list(request)).await.map(PossiblyStale::answer)
+        with_deadline(auth::READ_MAX, self.list(request)).await.map(PossiblyStale::into_response)
     }
 
     async fn control(
         &self,
         request: Request<ControlRequest>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        bounded(CONTROL_MAX, self.control(request)).await
+        with_deadline(CONTROL_MAX, self.control(request)).await
     }
 
     async fn hosts(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(auth::READ_MAX, self.hosts(request)).await
+        with_deadline(auth::READ_MAX, self.hosts(request)).await
     }
 
     async fn holds(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        bounded(auth::READ_MAX, self.holds(request)).await
+        with_deadline(auth::READ_MAX, self.holds(request)).await
     }
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Response<Document>, Status> {
-        bounded(auth::READ_MAX, self.explain(request)).await
+        with_deadline(auth::READ_MAX, self.explain(request)).await
     }
 
     async fn coordinators(
         &self,
         request: Request<Empty>,
     ) -> Result<Response<CoordinatorsAnswer>, Status> {
-        auth::viewer(&request)?;
-        bounded(auth::READ_MAX, async { Ok(coordinators::describe(&self.shared).await) }).await
+        auth::require_viewer(&request)?;
+        with_deadline(auth::READ_MAX, async {
+            Ok(coordinators::describe_group(&self.shared).await)
+        })
+        .await
     }
 
     async fn change_coordinators(
         &self,
         request: Request<CoordinatorsRequest>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
-        let work = coordinators::change(&self.shared, request.into_inner(), by);
-        bounded(coordinators::CHANGE_MAX, work).await
+        let by = auth::require_operator(&request)?;
+        let work = coordinators::change_group(&self.shared, request.into_inner(), by);
+        with_deadline(coordinators::CHANGE_MAX, work).await
     }
 
     async fn revoked(
         &self,
         request: Request<Empty>,
     ) -> Result<Response<RevokedCertificates>, Status> {
-        auth::viewer(&request)?;
+        auth::require_viewer(&request)?;
         let state = self.shared.store.state();
         let revoked = state.coordinators.revoked.iter().cloned().collect();
         Ok(Response::new(RevokedCertificates { revoked }))
@@ -494,7 +504,7 @@ async fn start_watch(
     }
     let (out, stream) = mpsc::channel(QUEUE);
     let shared = Arc::clone(shared);
-    let news = shared.feeds.follow(&shared, &rollout);
+    let news = shared.feeds.subscribe(&shared, &rollout);
     tokio::spawn(async move {
         let watcher = Watcher { shared, rollout, news, next: Seq(from.max(1)), out };
         watcher.run().await;
@@ -518,7 +528,7 @@ struct Watcher {
 impl Watcher {
     async fn run(mut self) {
         loop {
-            self.news.mark();
+            self.news.mark_seen();
             match self.send_new().await {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -531,7 +541,7 @@ impl Watcher {
             tokio::select! {
                 () = self.news.changed() => {}
                 () = self.out.closed() => return,
-                () = leaderless(&self.shared) => {
+                () = wait_until_leaderless(&self.shared) => {
                     let end = Status::unavailable("cut off: nobody is known to lead here");
                     drop(self.out.try_send(Err(end)));
                     return;
@@ -553,7 +563,10 @@ impl Watcher {
         drop(state);
         loop {
             let store = self.shared.store.as_ref();
-            let events = self.news.events(store, self.next, READ_MAX).map_err(|e| damaged(&e))?;
+            let events = self
+                .news
+                .events(store, self.next, READ_MAX)
+                .map_err(|e| store_damaged_status(&e))?;
             if events.is_empty() {
                 break;
             }
@@ -575,7 +588,7 @@ impl Watcher {
 }
 
 /// Resolves once no leader has been known for a while.
-async fn leaderless(shared: &CoordinatorContext) {
+async fn wait_until_leaderless(shared: &CoordinatorContext) {
     let mut leadership = shared.store.leadership();
     loop {
         if leadership.wait_for(|l| l.leader.is_none()).await.is_err() {
@@ -588,7 +601,7 @@ async fn leaderless(shared: &CoordinatorContext) {
     }
 }
 
-fn damaged(error: &Error) -> Status {
+fn store_damaged_status(error: &Error) -> Status {
     tracing::error!(%error, "read events");
     auth::status_with(Code::StoreDamaged, tonic::Code::DataLoss, &error.to_string())
 }

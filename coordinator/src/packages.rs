@@ -15,7 +15,7 @@ use std::{
 use data_encoding::HEXLOWER;
 use grayfin_coordinator_core::{
     Cmd,
-    packages::{lines, offered},
+    packages::{offers_for, package_lines},
     state::{
         PackageRecord,
         commands::{PackageAction, PackageRequest as Wish},
@@ -50,9 +50,9 @@ use crate::{
     auth::{self, READ_MAX, check_reason, check_request_id, control_answer, slot_of},
     context::{
         CoordinatorContext,
-        package_store::{Error, PackageStore, piece_for},
+        package_store::{Error, PackageStore, chunk_size_for},
     },
-    coordinators::{must_lead, revoked},
+    coordinators::{require_leader, revoked_certificates},
     raft::Member,
 };
 
@@ -68,7 +68,7 @@ pub(crate) struct PackageService {
     helped: Arc<AtomicU64>,
 }
 
-fn refused(error: &Error) -> Status {
+fn error_status(error: &Error) -> Status {
     let kind = match error {
         Error::Bad(_) | Error::TooLarge { .. } => tonic::Code::InvalidArgument,
         Error::Missing(_) => tonic::Code::NotFound,
@@ -79,9 +79,9 @@ fn refused(error: &Error) -> Status {
     auth::status_with(error.code(), kind, &error.describe())
 }
 
-fn named(package: Option<PackageFile>) -> Result<PackageFile, Status> {
+fn require_package(package: Option<PackageFile>) -> Result<PackageFile, Status> {
     let missing = || Error::Bad("the package is not named".to_owned());
-    package.ok_or_else(|| refused(&missing()))
+    package.ok_or_else(|| error_status(&missing()))
 }
 
 impl PackageService {
@@ -91,7 +91,7 @@ impl PackageService {
 
     /// Refuses a different package of the same name, which must be removed first, so that a name is unambiguous.
     /// Returns whether this very package was already added.
-    fn refuse_another(&self, package: &PackageFile) -> Result<bool, Status> {
+    fn check_name_conflict(&self, package: &PackageFile) -> Result<bool, Status> {
         let state = self.shared.store.state();
         let Some(known) = state.packages.get(&package.file) else { return Ok(false) };
         if known.sha256 == package.sha256 {
@@ -104,14 +104,14 @@ impl PackageService {
         Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
     }
 
-    async fn act(&self, with: &str, wish: Wish) -> Result<ControlAnswer, Status> {
+    async fn propose_change(&self, with: &str, wish: Wish) -> Result<ControlAnswer, Status> {
         tracing::info!(file = wish.file, by = wish.by, what = ?wish.what, "operator's request");
         let applied = self.shared.store.propose_signed(with, Cmd::Package(wish)).await;
-        applied.map(control_answer).map_err(|e| auth::refused(&e))
+        applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
 
     /// Adds how much of each package each coordinator has.
-    async fn copies(&self, lines: &mut [PackageLine]) {
+    async fn add_coordinator_copies(&self, lines: &mut [PackageLine]) {
         let own = self.shared.store.id();
         let mut asked = JoinSet::new();
         for member in self.shared.store.members() {
@@ -120,7 +120,7 @@ impl PackageService {
             asked.spawn(async move {
                 let held = match here {
                     Some(held) => Ok(held),
-                    None => ask(&shared, &member).await,
+                    None => query_peer_packages(&shared, &member).await,
                 };
                 (member.id, held)
             });
@@ -129,7 +129,7 @@ impl PackageService {
         answers.sort_by_key(|(id, _)| *id);
         for (id, held) in &answers {
             for line in &mut *lines {
-                let copy = copy(*id, held.as_ref(), line);
+                let copy = coordinator_copy(*id, held.as_ref(), line);
                 line.coordinators.push(copy);
             }
         }
@@ -138,9 +138,9 @@ impl PackageService {
     fn held(&self) -> PackagesHeld {
         let state = self.shared.store.state();
         let held = state.packages.iter().map(|(file, added)| {
-            let package = file_of(file, added);
-            let received = self.shared.shelf.received(&package);
-            let why = self.shared.shelf.record_problem(&package);
+            let package = to_package_file(file, added);
+            let received = self.shared.shelf.received_bytes(&package);
+            let why = self.shared.shelf.fetch_error(&package);
             PackageHeld { package: Some(package), received, why }
         });
         PackagesHeld { packages: held.collect() }
@@ -148,18 +148,18 @@ impl PackageService {
 
     /// Proxies a chunk from another coordinator to a host agent. The leader may lack the disk space for a package, or
     /// have lost it, and host agents know no other coordinator.
-    async fn ask_others(
+    async fn proxy_chunk(
         &self,
         package: PackageFile,
         offset: u64,
     ) -> Result<Response<PackagePiece>, Status> {
         // This costs more than a local read, even if nobody has the package, so it is rate-limited too.
-        let piece = piece_for(self.shared.store.state().hosts.len());
-        match self.shared.shelf.reserve(Instant::now(), piece) {
+        let piece = chunk_size_for(self.shared.store.state().hosts.len());
+        match self.shared.shelf.reserve_bandwidth(Instant::now(), piece) {
             Ok(line) => tokio::time::sleep(line).await,
-            Err(line) => return Ok(later(line)),
+            Err(line) => return Ok(retry_after(line)),
         }
-        let missing = refused(&Error::Missing(package.file.clone()));
+        let missing = error_status(&Error::Missing(package.file.clone()));
         let asked = PackageGet { package: Some(package), offset };
         let (own, first) = (self.shared.store.id(), self.helped.load(Ordering::Relaxed));
         let mut others = self.shared.store.members();
@@ -179,13 +179,16 @@ impl PackageService {
 }
 
 /// Tells the caller to retry after this delay: others are served first.
-fn later(line: Duration) -> Response<PackagePiece> {
+fn retry_after(line: Duration) -> Response<PackagePiece> {
     let again_ms = u32::try_from(millis(line)).unwrap_or(u32::MAX);
     Response::new(PackagePiece { data: Vec::new(), again_ms })
 }
 
 /// Asks another coordinator which packages it has.
-async fn ask(shared: &CoordinatorContext, member: &Member) -> Result<PackagesHeld, String> {
+async fn query_peer_packages(
+    shared: &CoordinatorContext,
+    member: &Member,
+) -> Result<PackagesHeld, String> {
     let channel = channel_to(shared, &member.address)?;
     let call = async move { PackagesClient::new(channel).held(Empty {}).await };
     match tokio::time::timeout(READ_MAX / 2, call).await {
@@ -196,7 +199,11 @@ async fn ask(shared: &CoordinatorContext, member: &Member) -> Result<PackagesHel
     }
 }
 
-fn copy(id: u64, held: Result<&PackagesHeld, &String>, line: &PackageLine) -> CoordinatorCopy {
+fn coordinator_copy(
+    id: u64,
+    held: Result<&PackagesHeld, &String>,
+    line: &PackageLine,
+) -> CoordinatorCopy {
     let held = match held {
         Ok(held) => held,
         Err(why) => return CoordinatorCopy { id, bytes: None, why: why.clone() },
@@ -215,42 +222,46 @@ impl Packages for PackageService {
     async fn put(&self, request: Request<PackagePut>) -> Result<Response<PackageReceived>, Status> {
         // Every operator call is logged; for an upload, logging the offset query before its chunks is enough.
         let goes_on = !request.get_ref().data.is_empty()
-            && matches!(certificates::of_peer(&request), Ok(Identity::Operator(_)));
+            && matches!(certificates::peer_identity(&request), Ok(Identity::Operator(_)));
         if !goes_on {
-            auth::operator(&request)?;
+            auth::require_operator(&request)?;
         }
-        if !goes_on || !self.shared.drives() {
-            must_lead(&self.shared).await?;
+        if !goes_on || !self.shared.is_driving() {
+            require_leader(&self.shared).await?;
         }
         let PackagePut { package, offset, data } = request.into_inner();
-        let package = named(package)?;
-        let added = self.refuse_another(&package)?;
-        let put =
-            on_shelf(&self.shared.shelf, &package, move |shelf, it| shelf.put(it, offset, &data));
-        let bytes = put.await.map_err(|e| refused(&e))?;
-        let added = added && self.shared.shelf.has(&package);
+        let package = require_package(package)?;
+        let added = self.check_name_conflict(&package)?;
+        let put = with_store_blocking(&self.shared.shelf, &package, move |shelf, it| {
+            shelf.write_chunk(it, offset, &data)
+        });
+        let bytes = put.await.map_err(|e| error_status(&e))?;
+        let added = added && self.shared.shelf.contains(&package);
         Ok(Response::new(PackageReceived { bytes, added }))
     }
 
     async fn add(&self, request: Request<PackageWish>) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
-        must_lead(&self.shared).await?;
-        let package = named(package)?;
-        self.refuse_another(&package)?;
+        require_leader(&self.shared).await?;
+        let package = require_package(package)?;
+        self.check_name_conflict(&package)?;
         let shelf = &self.shared.shelf;
-        on_shelf(shelf, &package, |shelf, it| shelf.prove(it)).await.map_err(|e| refused(&e))?;
+        with_store_blocking(shelf, &package, |shelf, it| shelf.verify(it))
+            .await
+            .map_err(|e| error_status(&e))?;
         let PackageFile { file, sha256, bytes } = package.clone();
         let what = PackageAction::Add { sha256, bytes };
-        let answer =
-            self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name }).await?;
+        let answer = self
+            .propose_change(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
+            .await?;
         if answer.accepted {
             // If this coordinator crashes here, it completes the rename at its next start.
-            on_shelf(shelf, &package, |shelf, it| shelf.settle(it))
+            with_store_blocking(shelf, &package, |shelf, it| shelf.commit(it))
                 .await
-                .map_err(|e| refused(&e))?;
+                .map_err(|e| error_status(&e))?;
         }
         Ok(Response::new(answer))
     }
@@ -259,58 +270,62 @@ impl Packages for PackageService {
         &self,
         request: Request<PackageWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let PackageWish { request_id, package, reason } = request.into_inner();
         check_request_id(&request_id)?;
         check_reason(&reason)?;
-        must_lead(&self.shared).await?;
-        let file = named(package)?.file;
+        require_leader(&self.shared).await?;
+        let file = require_package(package)?.file;
         let what = PackageAction::Remove;
-        self.act(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
+        self.propose_change(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
             .await
             .map(Response::new)
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        auth::viewer(&request)?;
-        must_lead(&self.shared).await?;
+        auth::require_viewer(&request)?;
+        require_leader(&self.shared).await?;
         let state = self.shared.store.state();
-        let mut all = self.shared.view.read(|view| lines(&state, view));
+        let mut all = self.shared.view.read(|view| package_lines(&state, view));
         drop(state);
-        self.copies(&mut all).await;
-        Ok(Response::new(documents::wrap(&all)))
+        self.add_coordinator_copies(&mut all).await;
+        Ok(Response::new(documents::to_document(&all)))
     }
 
     async fn get(&self, request: Request<PackageGet>) -> Result<Response<PackagePiece>, Status> {
         let state = self.shared.store.state();
-        auth::fetcher(&request, &state)?;
-        let most = piece_for(state.hosts.len());
+        auth::authorize_fetch(&request, &state)?;
+        let most = chunk_size_for(state.hosts.len());
         drop(state);
         // Proxy only for host agents: coordinators ask each other directly.
-        let is_host = matches!(certificates::of_peer(&request), Ok(Identity::HostAgent { .. }));
+        let is_host =
+            matches!(certificates::peer_identity(&request), Ok(Identity::HostAgent { .. }));
         let PackageGet { package, offset } = request.into_inner();
-        let package = named(package)?;
+        let package = require_package(package)?;
         let shelf = &self.shared.shelf;
         // Thousands of hosts may keep retrying: read nothing for a caller that is throttled.
-        if let Err(line) = shelf.reserve(Instant::now(), 0) {
-            return Ok(later(line));
+        if let Err(line) = shelf.reserve_bandwidth(Instant::now(), 0) {
+            return Ok(retry_after(line));
         }
-        let read = on_shelf(shelf, &package, move |shelf, it| shelf.read(it, offset, most)).await;
+        let read = with_store_blocking(shelf, &package, move |shelf, it| {
+            shelf.read_chunk(it, offset, most)
+        })
+        .await;
         if is_host && matches!(read, Err(Error::Missing(_))) {
-            return self.ask_others(package, offset).await;
+            return self.proxy_chunk(package, offset).await;
         }
-        let data = read.map_err(|e| refused(&e))?;
-        match shelf.reserve(Instant::now(), data.len()) {
+        let data = read.map_err(|e| error_status(&e))?;
+        match shelf.reserve_bandwidth(Instant::now(), data.len()) {
             Ok(line) => {
                 tokio::time::sleep(line).await;
                 Ok(Response::new(PackagePiece { data, again_ms: 0 }))
             }
-            Err(line) => Ok(later(line)),
+            Err(line) => Ok(retry_after(line)),
         }
     }
 
     async fn held(&self, request: Request<Empty>) -> Result<Response<PackagesHeld>, Status> {
-        auth::coordinator(&request)?;
+        auth::require_coordinator(&request)?;
         Ok(Response::new(self.held()))
     }
 
@@ -320,12 +335,12 @@ impl Packages for PackageService {
         &self,
         request: Request<Streaming<Document>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
-        if !self.shared.drives() {
-            must_lead(&self.shared).await?;
+        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
+        if !self.shared.is_driving() {
+            require_leader(&self.shared).await?;
         }
         let counted = slot_of(&request);
-        let stream = begin(&self.shared, host, request.into_inner(), counted);
+        let stream = spawn_sync_stream(&self.shared, host, request.into_inner(), counted);
         Ok(Response::new(stream))
     }
 }
@@ -346,7 +361,7 @@ const SAID_MAX: usize = 1_000;
 static STREAMS: AtomicU64 = AtomicU64::new(1);
 
 /// Starts the bidirectional package stream with a host agent. It holds the slot `counted` until it ends.
-fn begin(
+fn spawn_sync_stream(
     shared: &Arc<CoordinatorContext>,
     host: HostId,
     said: Streaming<Document>,
@@ -356,12 +371,12 @@ fn begin(
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         let number = STREAMS.fetch_add(1, Ordering::Relaxed);
-        shared.view.update_silently(|view| view.packages.last_report(&host, number, Vec::new()));
+        shared.view.update_silently(|view| view.packages.record_report(&host, number, Vec::new()));
         let end = tokio::select! {
             () = shared.stopped() => Status::unavailable("the coordinator stops"),
-            end = follow(&shared, &host, number, said, &out) => end,
+            end = run_sync_stream(&shared, &host, number, said, &out) => end,
         };
-        shared.view.update_silently(|view| view.packages.ended(&host, number));
+        shared.view.update_silently(|view| view.packages.on_stream_ended(&host, number));
         // The host agent may be gone already.
         drop(out.try_send(Err(end)));
         drop(counted);
@@ -369,7 +384,7 @@ fn begin(
     ReceiverStream::new(stream)
 }
 
-async fn follow(
+async fn run_sync_stream(
     shared: &CoordinatorContext,
     host: &HostId,
     number: u64,
@@ -384,10 +399,10 @@ async fn follow(
     loop {
         tokio::select! {
             _ = look.tick() => {
-                if !shared.drives() {
-                    return shared.sent_on();
+                if !shared.is_driving() {
+                    return shared.redirect_to_leader();
                 }
-                let now = wanted(shared, host);
+                let now = wanted_packages(shared, host);
                 if told.as_ref() != Some(&now) {
                     if out.send(Ok(now.clone())).await.is_err() {
                         return Status::cancelled("the host agent is gone");
@@ -396,8 +411,8 @@ async fn follow(
                 }
             }
             message = said.message() => match message {
-                Ok(Some(message)) => match read(&message) {
-                    Ok(all) => shared.view.update_silently(|view| view.packages.last_report(host, number, all)),
+                Ok(Some(message)) => match parse_transfers(&message) {
+                    Ok(all) => shared.view.update_silently(|view| view.packages.record_report(host, number, all)),
                     Err(why) => return Status::invalid_argument(why),
                 },
                 Ok(None) => return Status::cancelled("the host agent closed the stream"),
@@ -407,7 +422,7 @@ async fn follow(
     }
 }
 
-fn read(message: &Document) -> Result<Vec<PackageTransfer>, String> {
+fn parse_transfers(message: &Document) -> Result<Vec<PackageTransfer>, String> {
     let all: Vec<PackageTransfer> = documents::read("PackageArrival list", Some(message))
         .map_err(|e| format!("GF0703: {e}"))?;
     if all.len() > SAID_MAX {
@@ -416,13 +431,13 @@ fn read(message: &Document) -> Result<Vec<PackageTransfer>, String> {
     Ok(all)
 }
 
-fn wanted(shared: &CoordinatorContext, host: &HostId) -> PackagesWanted {
+fn wanted_packages(shared: &CoordinatorContext, host: &HostId) -> PackagesWanted {
     let state = shared.store.state();
-    let offered = shared.view.read(|view| offered(&state, view, host));
+    let offered = shared.view.read(|view| offers_for(&state, view, host));
     let one = |it: grayfin_coordinator_core::packages::PackageOffer| PackageWanted {
         free_floor_bytes: shared.config.policy(&it.cluster).free_floor_bytes,
         cluster: it.cluster.to_string(),
-        package: Some(file_of(&it.file, &it.package)),
+        package: Some(to_package_file(&it.file, &it.package)),
         needed: it.needed,
     };
     PackagesWanted { packages: offered.into_iter().map(one).collect() }
@@ -441,32 +456,32 @@ const AGAIN: Duration = Duration::from_secs(10);
 const AGAIN_MIN: Duration = Duration::from_millis(50);
 
 /// Fetches and removes packages until the coordinator stops.
-pub async fn keep_packages(shared: Arc<CoordinatorContext>) {
+pub async fn replicate_packages(shared: Arc<CoordinatorContext>) {
     tokio::select! {
         () = shared.stopped() => {}
-        () = keep(&shared) => {}
+        () = replication_loop(&shared) => {}
     }
 }
 
-async fn keep(shared: &Arc<CoordinatorContext>) {
+async fn replication_loop(shared: &Arc<CoordinatorContext>) {
     let mut changes = shared.store.changes();
     let (mut before, mut fetches) = (BTreeMap::new(), Fetches::default());
     loop {
         let now = shared.store.state().packages.clone();
-        fetches.keep_only(|file| now.get(file) == before.get(file));
+        fetches.retain(|file| now.get(file) == before.get(file));
         let shelf = Arc::clone(&shared.shelf);
         let (old, new) = (before, now.clone());
-        let removed = tokio::task::spawn_blocking(move || shelf.tidy(&old, &new)).await;
+        let removed = tokio::task::spawn_blocking(move || shelf.clean_up(&old, &new)).await;
         for file in removed.unwrap_or_default() {
             tracing::info!(file, "an old package was removed");
         }
         for (file, added) in &now {
-            let package = file_of(file, added);
-            if !shared.shelf.has(&package) {
+            let package = to_package_file(file, added);
+            if !shared.shelf.contains(&package) {
                 let shared = Arc::clone(shared);
-                fetches.begin(file, async move {
-                    let fetched = fetch_from_others(&shared, &package).await;
-                    shared.shelf.problem(&package.file, fetched.err());
+                fetches.ensure_running(file, async move {
+                    let fetched = fetch_from_peers(&shared, &package).await;
+                    shared.shelf.set_fetch_error(&package.file, fetched.err());
                 });
             }
         }
@@ -483,7 +498,7 @@ struct Fetches(BTreeMap<String, JoinSet<()>>);
 
 impl Fetches {
     /// Spawns a fetch, unless one is running for that file.
-    fn begin(&mut self, file: &str, fetch: impl Future<Output = ()> + Send + 'static) {
+    fn ensure_running(&mut self, file: &str, fetch: impl Future<Output = ()> + Send + 'static) {
         let work = self.0.entry(file.to_owned()).or_default();
         if work.try_join_next().is_some() || work.is_empty() {
             work.spawn(fetch);
@@ -491,34 +506,36 @@ impl Fetches {
     }
 
     /// Aborts the fetches of all other files.
-    fn keep_only(&mut self, wanted: impl Fn(&str) -> bool) {
+    fn retain(&mut self, wanted: impl Fn(&str) -> bool) {
         self.0.retain(|file, _| wanted(file));
     }
 }
 
 /// Converts a package record to its wire form.
-fn file_of(file: &str, added: &PackageRecord) -> PackageFile {
+fn to_package_file(file: &str, added: &PackageRecord) -> PackageFile {
     PackageFile { file: file.to_owned(), sha256: added.sha256.clone(), bytes: added.bytes }
 }
 
-async fn fetch_from_others(
+async fn fetch_from_peers(
     shared: &CoordinatorContext,
     package: &PackageFile,
 ) -> Result<(), String> {
     // An operator's upload may have completed right before this coordinator exited.
-    if settle(&shared.shelf, package).await.is_ok() {
+    if verify_and_commit(&shared.shelf, package).await.is_ok() {
         return Ok(());
     }
     let own = shared.store.id();
     let mut whys = Vec::new();
     for member in shared.store.members().into_iter().filter(|member| member.id != own) {
         let fetched = match channel_to(shared, &member.address) {
-            Ok(channel) => in_time(from(&shared.shelf, package, channel)).await,
+            Ok(channel) => {
+                with_fetch_timeout(fetch_from_peer(&shared.shelf, package, channel)).await
+            }
             Err(why) => Err(PeerFetchError::There(why)),
         };
         match fetched {
             Ok(()) => {
-                settle(&shared.shelf, package).await.map_err(|e| e.describe())?;
+                verify_and_commit(&shared.shelf, package).await.map_err(|e| e.describe())?;
                 let (file, bytes) = (&package.file, package.bytes);
                 tracing::info!(file, bytes, from = member.id, "a package has arrived");
                 return Ok(());
@@ -538,13 +555,16 @@ async fn fetch_from_others(
 
 /// Creates a channel to another coordinator. A peer with a revoked certificate is rejected.
 fn channel_to(shared: &CoordinatorContext, address: &str) -> Result<Channel, String> {
-    let revoked = revoked(shared.store.as_ref());
-    shared.config.tls.channel_without(address, revoked).map_err(|e| e.to_string())
+    let revoked = revoked_certificates(shared.store.as_ref());
+    shared.config.tls.channel_with_revoked(address, revoked).map_err(|e| e.to_string())
 }
 
 /// Verifies a received package, and renames it to its final name.
-async fn settle(shelf: &Arc<PackageStore>, package: &PackageFile) -> Result<(), Error> {
-    on_shelf(shelf, package, |shelf, it| shelf.prove(it).and_then(|()| shelf.settle(it))).await
+async fn verify_and_commit(shelf: &Arc<PackageStore>, package: &PackageFile) -> Result<(), Error> {
+    with_store_blocking(shelf, package, |shelf, it| {
+        shelf.verify(it).and_then(|()| shelf.commit(it))
+    })
+    .await
 }
 
 /// Why a package could not be fetched from another coordinator.
@@ -566,7 +586,7 @@ impl From<Status> for PeerFetchError {
     }
 }
 
-async fn in_time(
+async fn with_fetch_timeout(
     fetch: impl Future<Output = Result<(), PeerFetchError>>,
 ) -> Result<(), PeerFetchError> {
     let late =
@@ -574,13 +594,14 @@ async fn in_time(
     tokio::time::timeout(FETCH_MAX, fetch).await.map_err(late)?
 }
 
-async fn from(
+async fn fetch_from_peer(
     shelf: &Arc<PackageStore>,
     package: &PackageFile,
     channel: Channel,
 ) -> Result<(), PeerFetchError> {
     let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-    let mut have = on_shelf(shelf, package, |shelf, it| shelf.put(it, 0, &[])).await;
+    let mut have =
+        with_store_blocking(shelf, package, |shelf, it| shelf.write_chunk(it, 0, &[])).await;
     loop {
         let offset = have.map_err(PeerFetchError::Here)?;
         if offset == package.bytes {
@@ -594,12 +615,15 @@ async fn from(
             let again = Duration::from_millis(piece.again_ms.into());
             tokio::time::sleep(again.clamp(AGAIN_MIN, PIECE_MAX)).await;
         }
-        have = on_shelf(shelf, package, move |shelf, it| shelf.put(it, offset, &piece.data)).await;
+        have = with_store_blocking(shelf, package, move |shelf, it| {
+            shelf.write_chunk(it, offset, &piece.data)
+        })
+        .await;
     }
 }
 
 /// Runs an operation of the package store on a blocking thread.
-async fn on_shelf<T: Send + 'static>(
+async fn with_store_blocking<T: Send + 'static>(
     shelf: &Arc<PackageStore>,
     package: &PackageFile,
     work: impl FnOnce(&PackageStore, &PackageFile) -> Result<T, Error> + Send + 'static,
@@ -634,7 +658,7 @@ pub(crate) async fn send_to_host(
         ));
     }
     let by_hand = shared.config.package_dir.as_ref().map(|dir| dir.join(&request.file));
-    let paths = [shared.shelf.whole_of(&request.file, &request.sha256), by_hand];
+    let paths = [shared.shelf.path_by_digest(&request.file, &request.sha256), by_hand];
     let opened = tokio::task::spawn_blocking(move || open_first(paths.into_iter().flatten()));
     let opened = opened.await.map_err(|e| Status::internal(e.to_string()))?;
     let file = opened.map_err(|e| {
@@ -676,7 +700,7 @@ async fn send_file(
 ) -> Result<(), Status> {
     let mut digest = Sha256::new();
     loop {
-        let read = tokio::task::spawn_blocking(move || read_piece(file, digest)).await;
+        let read = tokio::task::spawn_blocking(move || read_chunk(file, digest)).await;
         let read = read.map_err(|e| Status::internal(e.to_string()))?;
         let (rest, so_far, data) =
             read.map_err(|e| Status::data_loss(format!("read the package: {e}")))?;
@@ -697,7 +721,7 @@ async fn send_file(
 }
 
 /// Reads the next chunk, and adds it to the digest; an empty one marks the end.
-fn read_piece(mut file: fs::File, mut digest: Sha256) -> io::Result<(fs::File, Sha256, Vec<u8>)> {
+fn read_chunk(mut file: fs::File, mut digest: Sha256) -> io::Result<(fs::File, Sha256, Vec<u8>)> {
     let mut data = vec![0; PIECE];
     let count = file.read(&mut data)?;
     data.truncate(count);
@@ -715,8 +739,8 @@ mod tests {
         for (file, comes) in [("a", false), ("a", true), ("b", true)] {
             let say = say.clone();
             let fetch = async move { if comes { Ok(()) } else { std::future::pending().await } };
-            fetches.begin(file, async move {
-                say.send((file, in_time(fetch).await.is_ok())).await.unwrap();
+            fetches.ensure_running(file, async move {
+                say.send((file, with_fetch_timeout(fetch).await.is_ok())).await.unwrap();
             });
         }
         assert_eq!((said.recv().await, said.recv().await), (Some(("b", true)), Some(("a", false))));

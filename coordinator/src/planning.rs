@@ -17,9 +17,9 @@ use grayfin_types::{
 use tonic::Status;
 
 use crate::{
-    auth::{self, check_request_id, new_id},
+    auth::{self, check_request_id, new_rollout_id},
     context::CoordinatorContext,
-    coordinators::must_lead,
+    coordinators::require_leader,
     raft::{monotonic_ms, sha256_hex},
 };
 
@@ -37,18 +37,18 @@ pub(crate) async fn plan(
     by: String,
 ) -> Result<PlanResponse, Status> {
     request.by = by;
-    must_lead(shared).await?;
+    require_leader(shared).await?;
     // An invalid version is refused without probing the cluster.
     let state = shared.store.state();
-    if let Ok(target) = shared.view.read(|view| plan::target_of(&state, view, &request)) {
+    if let Ok(target) = shared.view.read(|view| plan::resolve_target(&state, view, &request)) {
         // Probe the request's own cluster last: the plan is built from its facts.
-        for cluster in state.beside(&request.cluster, request.turn.as_ref()) {
-            look_closely(shared, cluster, &request.by, &target).await;
+        for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
+            deep_probe(shared, cluster, &request.by, &target).await;
         }
-        look_closely(shared, &request.cluster, &request.by, &target).await;
+        deep_probe(shared, &request.cluster, &request.by, &target).await;
     }
     // Probing took a while: leadership may be lost, and the state may have changed.
-    must_lead(shared).await?;
+    require_leader(shared).await?;
     let state = shared.store.state();
     let policy = shared.config.policy(&request.cluster).clone();
     let view = shared.view.read(|view| view.for_plan(&state, &request.cluster));
@@ -66,19 +66,19 @@ pub(crate) async fn start(
     by: auth::Operator,
 ) -> Result<StartAnswer, Status> {
     check_request_id(&wish.request_id)?;
-    must_lead(shared).await?;
+    require_leader(shared).await?;
     let state = shared.store.state();
-    if requests::is_other_start(&state, &wish.request_id, &request, &sha256_hex) {
-        return Ok(reused(&wish.request_id));
+    if requests::is_start_id_reused(&state, &wish.request_id, &request, &sha256_hex) {
+        return Ok(refuse_reused_id(&wish.request_id));
     }
-    if let Some(answer) = remembered(&state, &wish.request_id) {
+    if let Some(answer) = replay_start(&state, &wish.request_id) {
         return Ok(answer);
     }
     drop(state);
     let digest = requests::start_digest(&request, &sha256_hex);
     let answer = plan(shared, request, by.name.clone()).await?;
     let Some(plan) = answer.plan.clone().filter(|_| answer.ready) else {
-        return Ok(answered(String::new(), answer));
+        return Ok(start_answer(String::new(), answer));
     };
     if !wish.plan_hash.is_empty() && wish.plan_hash != plan.hash {
         let reason = Reason::new(
@@ -87,11 +87,11 @@ pub(crate) async fn start(
             "the cluster has changed since the plan was shown, and the plan with it",
             format!("look at the new plan: `grayfin plan {} --to {}`", plan.cluster, plan.target),
         );
-        return Ok(refuse(answer, reason));
+        return Ok(refuse_start(answer, reason));
     }
     let command = Cmd::Start(Box::new(rollout::RolloutStart {
         request_id: wish.request_id.clone(),
-        rollout: new_id(&shared.store.state()),
+        rollout: new_rollout_id(&shared.store.state()),
         plan: plan.clone(),
         findings: answer.findings.clone(),
         by: by.name,
@@ -100,14 +100,14 @@ pub(crate) async fn start(
         .store
         .propose_request(&by.certificate, digest, command)
         .await
-        .map_err(|e| auth::refused(&e))?
+        .map_err(|e| auth::refusal_status(&e))?
     {
-        Response::Started { rollout } => Ok(answered(rollout.to_string(), answer)),
+        Response::Started { rollout } => Ok(start_answer(rollout.to_string(), answer)),
         Response::Refused { code, why } => {
             let remedy =
                 format!("`grayfin preflight {} --to {}` says more", plan.cluster, plan.target);
             let subject = plan.cluster.to_string();
-            Ok(refuse(answer, Reason::new(code, subject, why, remedy)))
+            Ok(refuse_start(answer, Reason::new(code, subject, why, remedy)))
         }
         other @ (Response::Done
         | Response::Ignored { .. }
@@ -120,28 +120,31 @@ pub(crate) async fn start(
     }
 }
 
-fn remembered(state: &State, request_id: &str) -> Option<StartAnswer> {
-    let Response::Started { rollout } = state.remembered(request_id)? else { return None };
+fn replay_start(state: &State, request_id: &str) -> Option<StartAnswer> {
+    let Response::Started { rollout } = state.cached_response(request_id)? else { return None };
     let plan = state.rollouts.get(rollout).map(|r| r.plan.clone());
-    Some(answered(rollout.to_string(), unchecked(plan)))
+    Some(start_answer(rollout.to_string(), unchecked_response(plan)))
 }
 
-fn reused(request_id: &str) -> StartAnswer {
+fn refuse_reused_id(request_id: &str) -> StartAnswer {
     let remedy = "`grayfin rollout list` shows what was started";
-    refuse(unchecked(None), Reason::new(Code::BadRequest, request_id, requests::ID_REUSED, remedy))
+    refuse_start(
+        unchecked_response(None),
+        Reason::new(Code::BadRequest, request_id, requests::ID_REUSED, remedy),
+    )
 }
 
 /// A response for which no check was run.
-const fn unchecked(plan: Option<Plan>) -> PlanResponse {
+const fn unchecked_response(plan: Option<Plan>) -> PlanResponse {
     PlanResponse { plan, findings: Vec::new(), ready: true, assessment: None, preflight: None }
 }
 
 /// `rollout` is empty where none was started.
-fn answered(rollout: String, answer: PlanResponse) -> StartAnswer {
-    StartAnswer { rollout, answer: Some(documents::wrap_with_facts(answer)) }
+fn start_answer(rollout: String, answer: PlanResponse) -> StartAnswer {
+    StartAnswer { rollout, answer: Some(documents::to_document_with_facts(answer)) }
 }
 
-fn refuse(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
+fn refuse_start(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
     answer.ready = false;
     answer.findings.push(Finding {
         gate: "start".to_owned(),
@@ -150,12 +153,12 @@ fn refuse(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
         overridden: None,
         note: None,
     });
-    answered(String::new(), answer)
+    start_answer(String::new(), answer)
 }
 
 /// Requests a deep probe from every host agent of the cluster, and waits for the results. One request at a time: two
 /// concurrent versions would alternate at the hosts, and neither would get all of its results.
-async fn look_closely(
+async fn deep_probe(
     shared: &CoordinatorContext,
     cluster: &ClusterId,
     by: &str,
@@ -168,10 +171,10 @@ async fn look_closely(
     let asked_ms = monotonic_ms();
     let is_seen = || {
         let state = shared.store.state();
-        shared.view.read(|view| seen_closely(&state, view, cluster, target, asked_ms))
+        shared.view.read(|view| has_plan_facts(&state, view, cluster, target, asked_ms))
     };
     let looking = async {
-        let _turn = shared.turns.take(cluster, by).await;
+        let _turn = shared.turns.acquire(cluster, by).await;
         // The previous request in the queue may have fetched the same facts.
         if is_seen() {
             return;
@@ -181,7 +184,7 @@ async fn look_closely(
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
         // Before the driver wakes up, or it would request the same probes twice.
         shared.agent_sessions.expedite(cluster);
-        shared.view.update(|view| view.demand(cluster, Some(target.clone()), until_ms));
+        shared.view.update(|view| view.request_probes(cluster, Some(target.clone()), until_ms));
         let _question = DeepProbeGuard { shared, cluster };
         // Its sender is part of `shared`.
         drop(changes.wait_for(|_| is_seen()).await);
@@ -232,13 +235,13 @@ struct DeepProbeGuard<'a> {
 
 impl Drop for DeepProbeGuard<'_> {
     fn drop(&mut self) {
-        self.shared.view.update(|view| view.answered(self.cluster));
+        self.shared.view.update(|view| view.finish_probe_request(self.cluster));
     }
 }
 
 /// Whether everything that a plan needs was observed since `asked_ms`. Hosts with disconnected agents are not waited
 /// for: the checks report them.
-fn seen_closely(
+fn has_plan_facts(
     state: &State,
     view: &View,
     cluster: &ClusterId,
@@ -252,8 +255,8 @@ fn seen_closely(
                 p.intact.known().is_some_and(|intact| !intact)
                     || (p.sha256.known().is_some() && p.unpacked_bytes.known().is_some())
             };
-            is_later(seen.at_ms, seen.value.asked_ms, asked_ms)
-                && is_weighed(&seen.value.backup, seen.value.asked_ms)
+            is_after_request(seen.at_ms, seen.value.asked_ms, asked_ms)
+                && is_backup_measured(&seen.value.backup, seen.value.asked_ms)
                 && packages.into_iter().all(read)
         })
     });
@@ -261,7 +264,7 @@ fn seen_closely(
         let is_seen = c.facts.as_ref().is_some_and(|seen| {
             let (at_ms, answers_ms) = (seen.at_ms, seen.value.asked_ms);
             let scanned = c.chunks.is_some() || has_no_scan(at_ms, answers_ms, asked_ms);
-            scanned && is_later(at_ms, answers_ms, asked_ms)
+            scanned && is_after_request(at_ms, answers_ms, asked_ms)
         });
         // No observer, nobody to wait for.
         is_seen || (c.observer.is_none() && hosts)
@@ -271,7 +274,7 @@ fn seen_closely(
 
 /// Whether a backup's size was measured. A host agent that names the request it answers has measured all that it can: a
 /// directory that Grayfin does not know is not backed up, and never has a size.
-fn is_weighed(parts: &[BackupPart], answers_ms: Option<u64>) -> bool {
+fn is_backup_measured(parts: &[BackupPart], answers_ms: Option<u64>) -> bool {
     // The installation itself is always part of it.
     !parts.is_empty()
         && (answers_ms.is_some() || parts.iter().all(|part| part.bytes.known().is_some()))
@@ -296,7 +299,7 @@ fn has_no_scan(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool
 
 /// Whether a probe began after a request: one that was already in flight, or that reuses earlier measurements, may have
 /// missed later changes. Older host agents do not report which request a probe follows.
-fn is_later(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
+fn is_after_request(received_ms: u64, answers_ms: Option<u64>, asked_ms: u64) -> bool {
     answers_ms.map_or(received_ms > asked_ms, |answers_ms| answers_ms >= asked_ms)
 }
 
@@ -316,9 +319,9 @@ mod tests {
             bytes,
         };
         let parts = [part(Observed::Known(Some(7))), part(Observed::Unknown("never".to_owned()))];
-        assert!(is_weighed(&parts, Some(3)));
-        assert!(!is_weighed(&parts, None), "an older host agent may still weigh it");
-        assert!(is_weighed(&parts[..1], None) && !is_weighed(&[], Some(3)));
+        assert!(is_backup_measured(&parts, Some(3)));
+        assert!(!is_backup_measured(&parts, None), "an older host agent may still weigh it");
+        assert!(is_backup_measured(&parts[..1], None) && !is_backup_measured(&[], Some(3)));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use self::file_limit::raise;
+use self::file_limit::raise_file_limit;
 use crate::{
     auth::AuthLayer,
     certificates,
@@ -100,7 +100,7 @@ impl CoordinatorHandle {
         config.tls.check()?;
         let identity = config.own_identity()?;
         let browsers = if config.web.is_some() { web::CONNECTIONS_MAX } else { 0 };
-        let room = raise(config.host_agents_max.saturating_add(browsers));
+        let room = raise_file_limit(config.host_agents_max.saturating_add(browsers));
         // If there are not enough file descriptors for all, browsers get a quarter.
         let browsers = browsers.min(room.saturating_sub(config.host_agents_max).max(room / 4));
         config.host_agents_max = room - browsers;
@@ -150,7 +150,7 @@ impl CoordinatorHandle {
         }
         let shared = CoordinatorContext::new(config, Arc::new(store.clone()));
         // Before the first connection is accepted.
-        tls.revoke(shared.store.state().coordinators.revoked.clone());
+        tls.set_revoked(shared.store.state().coordinators.revoked.clone());
         let group = GroupService::new(&store, &shared.config.tls);
         let (asking, driving) = (group.clone(), driver::run(Arc::clone(&shared)));
         let driver = tokio::spawn(async move {
@@ -158,7 +158,7 @@ impl CoordinatorHandle {
             driving.await;
         });
         // These tasks exit when the coordinator shuts down.
-        tokio::spawn(packages::keep_packages(Arc::clone(&shared)));
+        tokio::spawn(packages::replicate_packages(Arc::clone(&shared)));
         tokio::spawn(notices::run(Arc::clone(&shared)));
         let pages = web::WebService::new(&shared, entrance.as_ref());
         if let Some((entrance, listener)) = entrance.zip(for_browsers) {
@@ -167,7 +167,7 @@ impl CoordinatorHandle {
         if let Some(listener) = for_metrics {
             tokio::spawn(metrics::serve(Arc::clone(&shared), tls.incoming(listener)));
         }
-        let served = serve_calls(Arc::clone(&shared), group.clone(), pages, tls.clone(), listener);
+        let served = serve_grpc(Arc::clone(&shared), group.clone(), pages, tls.clone(), listener);
         let server = tokio::spawn(served);
         Ok(Self { shared, store, group, address, driver, server, tls })
     }
@@ -177,7 +177,7 @@ impl CoordinatorHandle {
         self.address
     }
 
-    pub const fn shared(&self) -> &Arc<CoordinatorContext> {
+    pub const fn context(&self) -> &Arc<CoordinatorContext> {
         &self.shared
     }
 
@@ -187,22 +187,22 @@ impl CoordinatorHandle {
 
     /// Reloads certificate and key; open streams continue with the old ones.
     pub fn reload_tls(&self) {
-        match certificates::read_again(&self.shared.config, &self.tls) {
+        match certificates::reload_tls(&self.shared.config, &self.tls) {
             Ok(()) => tracing::info!("certificate and key were read again"),
             Err(error) => tracing::error!(error, "the old certificate stays in use"),
         }
     }
 
     /// Waits for an error that the coordinator cannot recover from.
-    pub async fn failed(&mut self) -> Error {
+    pub async fn wait_for_failure(&mut self) -> Error {
         let mut leadership = self.shared.store.leadership();
         tokio::select! {
             fatal = leadership.wait_for(|l| l.fatal.is_some()) => {
                 let why = fatal.ok().and_then(|l| l.fatal.clone());
                 Error::Fatal(why.unwrap_or_else(|| "without a reason".to_owned()))
             }
-            said = service::removed(&self.store, &self.shared.config.tls) => Error::Removed { said },
-            said = self.group.is_old_copy() => Error::Removed { said },
+            said = service::wait_until_removed(&self.store, &self.shared.config.tls) => Error::Removed { said },
+            said = self.group.detect_stale_copy() => Error::Removed { said },
             ended = &mut self.server => match ended {
                 Ok(Err(error)) => error.into(),
                 Ok(Ok(())) => Error::Fatal("the server ended".to_owned()),
@@ -255,7 +255,7 @@ pub async fn run(config_file: &Path) -> Result<(), Error> {
         tokio::select! {
             _ = terminate.recv() => break None,
             _ = interrupt.recv() => break None,
-            error = running.failed() => break Some(error),
+            error = running.wait_for_failure() => break Some(error),
             _ = hang_up.recv() => running.reload_tls(),
         }
     };
@@ -295,7 +295,7 @@ const CALLS_MAX: u32 = 64;
 const REVOKED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Serves until shutdown is requested and the running calls have finished.
-pub async fn serve_calls(
+pub async fn serve_grpc(
     shared: Arc<CoordinatorContext>,
     group: GroupService,
     pages: web::WebService,
@@ -313,8 +313,8 @@ pub async fn serve_calls(
         .max_encoding_message_size(MESSAGE_MAX);
     let admission = AdmissionServer::new(AdmissionService::new(Arc::clone(&shared)))
         .max_decoding_message_size(REQUEST_MAX);
-    shared.refusals.watch(server.clone());
-    let arrivals = arrivals(&shared, &server, listener);
+    shared.refusals.attach_server(server.clone());
+    let arrivals = accept_connections(&shared, &server, listener);
     let letting_in = joining::run(Arc::clone(&shared), arrivals.joining);
     let packages = PackagesServer::new(packages::PackageService::new(Arc::clone(&shared)))
         .max_decoding_message_size(PIECE_REQUEST_MAX);
@@ -327,19 +327,19 @@ pub async fn serve_calls(
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
     let renewing = certificates::run(Arc::clone(&shared), server.clone());
-    let (refusing, stopping) = (refuse_revoked(&shared, &server), Arc::clone(&shared));
+    let (refusing, stopping) = (sync_revocations(&shared, &server), Arc::clone(&shared));
     let serving = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(Some(CALLS_MAX))
-        .add_service(AuthLayer::of_people(operators, &shared.store))
-        .add_service(AuthLayer::of_host_agents(agents))
-        .add_service(AuthLayer::of_coordinators(group))
-        .add_service(AuthLayer::of_anybody(admission, &shared.store))
-        .add_service(AuthLayer::of_anybody(packages, &shared.store))
-        .add_service(AuthLayer::of_people(notices, &shared.store))
-        .add_service(AuthLayer::of_people(fleet, &shared.store))
-        .add_service(AuthLayer::of_anybody(pages, &shared.store))
+        .add_service(AuthLayer::for_users(operators, &shared.store))
+        .add_service(AuthLayer::for_host_agents(agents))
+        .add_service(AuthLayer::for_coordinators(group))
+        .add_service(AuthLayer::for_any_role(admission, &shared.store))
+        .add_service(AuthLayer::for_any_role(packages, &shared.store))
+        .add_service(AuthLayer::for_users(notices, &shared.store))
+        .add_service(AuthLayer::for_users(fleet, &shared.store))
+        .add_service(AuthLayer::for_any_role(pages, &shared.store))
         .serve_with_incoming_shutdown(arrivals.members, async move {
             stopping.stopped().await;
         });
@@ -352,39 +352,39 @@ pub async fn serve_calls(
 }
 
 /// Clients without a certificate are accepted only if this coordinator issues certificates.
-fn arrivals(
+fn accept_connections(
     shared: &CoordinatorContext,
     server: &server::TlsServer,
     listener: TcpListener,
 ) -> Incoming {
     if shared.config.issuer_dir.is_some() {
-        server.arrivals(listener)
+        server.accept_with_joining(listener)
     } else {
-        server.members(listener)
+        server.accept_members(listener)
     }
 }
 
 /// Periodically passes the revoked certificates to the TLS server, which refuses them.
-async fn refuse_revoked(shared: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
+async fn sync_revocations(shared: &CoordinatorContext, server: &server::TlsServer) -> Infallible {
     let mut look = tokio::time::interval(REVOKED_WITHIN);
     loop {
         look.tick().await;
-        server.revoke(shared.store.state().coordinators.revoked.clone());
+        server.set_revoked(shared.store.state().coordinators.revoked.clone());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::file_limit::{OTHERS, headroom, needed};
+    use super::file_limit::{OTHERS, agent_capacity, descriptors_needed};
 
     #[test]
     fn what_fits_is_never_more_than_the_limit_allows() {
         for limit in [0, 100, 1_024, 4_096, 20_000, 524_288] {
-            let room = headroom(limit);
+            let room = agent_capacity(limit);
             assert!(u64::from(room) <= limit, "{limit}: {room}");
-            assert!(limit < 2 * OTHERS || needed(room) <= limit, "{limit}: {room}");
+            assert!(limit < 2 * OTHERS || descriptors_needed(room) <= limit, "{limit}: {room}");
         }
-        assert!(headroom(needed(10_000)) >= 10_000);
-        assert!(headroom(1_024) > 300, "a few hundred host agents are served in any case");
+        assert!(agent_capacity(descriptors_needed(10_000)) >= 10_000);
+        assert!(agent_capacity(1_024) > 300, "a few hundred host agents are served in any case");
     }
 }

@@ -38,7 +38,7 @@ struct Market {
 
 impl Market {
     /// `None` for a day outside the calendar.
-    fn trades_on(&self, day: Date) -> Option<bool> {
+    fn is_trading_day(&self, day: Date) -> Option<bool> {
         let known = self.trades.first()? <= &day && &day <= self.trades.last()?;
         known.then(|| self.trades.contains(&day))
     }
@@ -48,24 +48,24 @@ impl Market {
 pub type OpenWindows = BTreeMap<ClusterId, Arc<Vec<OpenWindow>>>;
 
 /// Returns the open windows of every cluster that is restricted by windows or freezes.
-pub fn openings(state: &State, now: Timestamp) -> OpenWindows {
+pub fn all_open_windows(state: &State, now: Timestamp) -> OpenWindows {
     let fleet = &state.fleet;
     if fleet.changes == 0 {
         return OpenWindows::new();
     }
     let mut clusters = state.hosts.clusters();
     clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
-    let bounded = clusters.into_iter().filter(|cluster| fleet.is_bounded(cluster));
+    let bounded = clusters.into_iter().filter(|cluster| fleet.has_time_limits(cluster));
     bounded
         .map(|cluster| {
-            let all = of_cluster(fleet, &cluster, now);
+            let all = cluster_windows(fleet, &cluster, now);
             (cluster, Arc::new(all))
         })
         .collect()
 }
 
 /// Returns the current and upcoming open windows of a cluster, in order.
-pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<OpenWindow> {
+pub fn cluster_windows(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<OpenWindow> {
     let declared = fleet.settings().and_then(|settings| settings.clusters.get(cluster));
     let windows = declared.map(|declared| declared.windows.as_slice()).unwrap_or_default();
     let market = fleet
@@ -74,13 +74,13 @@ pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<Ope
     let mut spans = if windows.is_empty() {
         vec![Span { from_ms: 0, until_ms: u64::MAX }]
     } else {
-        windows.iter().flat_map(|window| of_window(window, market.as_ref(), now)).collect()
+        windows.iter().flat_map(|window| window_spans(window, market.as_ref(), now)).collect()
     };
-    spans = joined(spans);
+    spans = merge_spans(spans);
     for freeze in fleet.freezes_of(cluster) {
-        spans = without(spans, freeze.from_ms, freeze.until_ms);
+        spans = subtract_span(spans, freeze.from_ms, freeze.until_ms);
     }
-    let now_ms = ms_of(now);
+    let now_ms = to_epoch_ms(now);
     let zone = windows.first().map_or("UTC", |window| window.zone.as_str());
     let tz = TimeZone::get(zone).unwrap_or(TimeZone::UTC);
     let spans = spans.into_iter().filter(|span| now_ms < span.until_ms);
@@ -88,30 +88,30 @@ pub fn of_cluster(fleet: &Fleet, cluster: &ClusterId, now: Timestamp) -> Vec<Ope
 }
 
 /// Converts a timestamp to the representation of the view and the state.
-pub fn ms_of(at: Timestamp) -> u64 {
+pub fn to_epoch_ms(at: Timestamp) -> u64 {
     u64::try_from(at.as_millisecond()).unwrap_or(0)
 }
 
-fn of_window(window: &MaintenanceWindow, market: Option<&Market>, now: Timestamp) -> Vec<Span> {
+fn window_spans(window: &MaintenanceWindow, market: Option<&Market>, now: Timestamp) -> Vec<Span> {
     // A window in an unknown time zone never opens.
     let Ok(tz) = TimeZone::get(&window.zone) else { return Vec::new() };
     let today = now.to_zoned(tz.clone()).date();
     // A window that began days ago may still be open.
     let back = i32::try_from(window.duration_ms / DAY_MS).unwrap_or(DAYS_AHEAD).min(DAYS_AHEAD) + 1;
     let days = (-back..=DAYS_AHEAD).filter_map(|off| today.checked_add(off.days()).ok());
-    let begins = days.filter(|day| is_meant(window, market, *day)).filter_map(|day| {
+    let begins = days.filter(|day| is_window_day(window, market, *day)).filter_map(|day| {
         let (hour, minute) = (window.start.hour, window.start.minute);
         let at = day.at(i8::try_from(hour).ok()?, i8::try_from(minute).ok()?, 0, 0);
         // A time that daylight saving skips moves an hour later; for an ambiguous time the first occurrence counts.
-        Some(ms_of(at.to_zoned(tz.clone()).ok()?.timestamp()))
+        Some(to_epoch_ms(at.to_zoned(tz.clone()).ok()?.timestamp()))
     });
     begins
         .map(|from_ms| Span { from_ms, until_ms: from_ms.saturating_add(window.duration_ms) })
         .collect()
 }
 
-fn is_meant(window: &MaintenanceWindow, market: Option<&Market>, date: Date) -> bool {
-    let trades = || market.and_then(|market| market.trades_on(date));
+fn is_window_day(window: &MaintenanceWindow, market: Option<&Market>, date: Date) -> bool {
+    let trades = || market.and_then(|market| market.is_trading_day(date));
     let weekday = date.weekday().to_monday_zero_offset();
     window.days.is_empty()
         || window.days.iter().any(|day| match day {
@@ -128,7 +128,7 @@ fn is_meant(window: &MaintenanceWindow, market: Option<&Market>, date: Date) -> 
 }
 
 /// Sorts the spans, and merges those that touch or overlap.
-fn joined(mut spans: Vec<Span>) -> Vec<Span> {
+fn merge_spans(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_by_key(|span| span.from_ms);
     let mut out: Vec<Span> = Vec::new();
     for span in spans {
@@ -140,7 +140,7 @@ fn joined(mut spans: Vec<Span>) -> Vec<Span> {
     out
 }
 
-fn without(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
+fn subtract_span(spans: Vec<Span>, from_ms: u64, until_ms: u64) -> Vec<Span> {
     let parts = |span: Span| {
         let before = Span { until_ms: span.until_ms.min(from_ms), ..span };
         let after = Span { from_ms: span.from_ms.max(until_ms), ..span };
@@ -170,7 +170,7 @@ pub(crate) struct Windows {
 impl Windows {
     /// Recomputes the open windows if that is due. It takes a while for hundreds of clusters, so it should not block
     /// others.
-    pub(crate) fn renewed(&mut self, state: &State) -> Option<OpenWindows> {
+    pub(crate) fn refresh_if_stale(&mut self, state: &State) -> Option<OpenWindows> {
         let fleet = &state.fleet;
         let known = self.known.as_ref().filter(|(_, since)| since.elapsed() < RENEWED_AFTER);
         if known.is_some_and(|(of, _)| of.changes == fleet.changes) {
@@ -184,13 +184,13 @@ impl Windows {
             // Only calendars have changed. Hundreds of clusters report theirs within a minute, one after the other.
             let asked_ms = |of: &Fleet, it: &ClusterId| of.calendars.get(it).map(|it| it.asked_ms);
             let told = fleet.calendars.keys().filter(|&it| asked_ms(of, it) != asked_ms(fleet, it));
-            for cluster in told.filter(|&it| fleet.is_bounded(it)) {
-                let own = of_cluster(fleet, cluster, now);
+            for cluster in told.filter(|&it| fleet.has_time_limits(it)) {
+                let own = cluster_windows(fleet, cluster, now);
                 self.openings.insert(cluster.clone(), Arc::new(own));
             }
             *since
         } else {
-            self.openings = openings(state, now);
+            self.openings = all_open_windows(state, now);
             Instant::now()
         };
         // Holding on to the fleet rollouts as well would force a copy of them on each change.
@@ -211,41 +211,50 @@ pub(crate) fn update_view(view: &mut View, openings: Option<OpenWindows>) {
 const DAYS_MAX: usize = 800;
 
 /// Records the calendars that a host agent reports, and returns those that its clusters should be queried for.
-pub(crate) async fn calendars_received(
+pub(crate) async fn handle_calendars(
     shared: &CoordinatorContext,
     host: &HostId,
     said: &Document,
 ) -> Result<CalendarsWanted, Status> {
     let said: Vec<CalendarFacts> = documents::read("CalendarFacts", Some(said))
         .map_err(|e| auth::bad_request(&e.to_string()))?;
-    let commands = commands(&shared.store.state(), host, said, wall_ms());
+    let commands = calendar_commands(&shared.store.state(), host, said, wall_ms());
     if !commands.is_empty() {
-        shared.store.propose_all(commands).await.map_err(|refused| auth::refused(&refused))?;
+        shared
+            .store
+            .propose_all(commands)
+            .await
+            .map_err(|refused| auth::refusal_status(&refused))?;
     }
     let (state, now_ms) = (shared.store.state(), wall_ms());
-    let wanted = clusters(&state, host).into_iter().filter_map(|cluster| {
-        let market = state.fleet.market_wanted(cluster, now_ms)?.to_owned();
+    let wanted = host_clusters(&state, host).into_iter().filter_map(|cluster| {
+        let market = state.fleet.market_to_query(cluster, now_ms)?.to_owned();
         Some(CalendarWanted { cluster: cluster.to_string(), market })
     });
     Ok(CalendarsWanted { wanted: wanted.collect() })
 }
 
-fn clusters<'a>(state: &'a State, host: &HostId) -> BTreeSet<&'a ClusterId> {
+fn host_clusters<'a>(state: &'a State, host: &HostId) -> BTreeSet<&'a ClusterId> {
     state.hosts.get(host).into_iter().flat_map(|known| &known.clusters).collect()
 }
 
 /// Only requested calendars are recorded, and once per cluster, however many host agents report.
-fn commands(state: &State, host: &HostId, said: Vec<CalendarFacts>, now_ms: u64) -> Vec<Cmd> {
-    let mut own = clusters(state, host);
+fn calendar_commands(
+    state: &State,
+    host: &HostId,
+    said: Vec<CalendarFacts>,
+    now_ms: u64,
+) -> Vec<Cmd> {
+    let mut own = host_clusters(state, host);
     let wanted = |facts: &CalendarFacts| {
-        state.fleet.market_wanted(&facts.cluster, now_ms) == Some(facts.market.as_str())
+        state.fleet.market_to_query(&facts.cluster, now_ms) == Some(facts.market.as_str())
             && own.remove(&facts.cluster)
     };
     let said = said.into_iter().filter(wanted);
-    said.map(|facts| Cmd::Fleet(FleetCmd::Calendar(checked(facts)))).collect()
+    said.map(|facts| Cmd::Fleet(FleetCmd::Calendar(sanitize_calendar(facts)))).collect()
 }
 
-fn checked(facts: CalendarFacts) -> CalendarFacts {
+fn sanitize_calendar(facts: CalendarFacts) -> CalendarFacts {
     let is_day = |day: &String| day.parse::<Date>().is_ok_and(|date| date.to_string() == *day);
     let trading_days = match facts.trading_days {
         Observed::Known(days) if days.len() <= DAYS_MAX && days.iter().all(is_day) => {
@@ -254,7 +263,9 @@ fn checked(facts: CalendarFacts) -> CalendarFacts {
         Observed::Known(_) => {
             Observed::Unknown("the host agent sent something that is not a calendar".to_owned())
         }
-        Observed::Unknown(why) => Observed::Unknown(grayfin_types::text::cut(&why).into_owned()),
+        Observed::Unknown(why) => {
+            Observed::Unknown(grayfin_types::text::truncate_foreign(&why).into_owned())
+        }
     };
     CalendarFacts { trading_days, ..facts }
 }
@@ -293,9 +304,9 @@ window = { zone = "UTC", start = "10:00", duration = "6h" }
         state.fleet.changes = 1;
         let (a, b) = (ClusterId::new("a").unwrap(), ClusterId::new("b").unwrap());
         let mut windows = Windows::default();
-        let before = windows.renewed(&state).unwrap();
+        let before = windows.refresh_if_stale(&state).unwrap();
         assert!(before[&a].is_empty() && !before[&b].is_empty());
-        assert!(windows.renewed(&state).is_none(), "nothing has changed");
+        assert!(windows.refresh_if_stale(&state).is_none(), "nothing has changed");
 
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         let days = (-1..40).map(|day: i32| today.checked_add(day.days()).unwrap().to_string());
@@ -303,7 +314,7 @@ window = { zone = "UTC", start = "10:00", duration = "6h" }
         let calendar = MarketCalendar { market, asked_ms: 5, problem: None, trading_days };
         state.fleet.calendars.insert(a.clone(), calendar);
         state.fleet.changes = 2;
-        let after = windows.renewed(&state).unwrap();
+        let after = windows.refresh_if_stale(&state).unwrap();
         assert!(!after[&a].is_empty());
         assert!(Arc::ptr_eq(&before[&b], &after[&b]));
     }
@@ -359,10 +370,10 @@ calendar = { market = "XSHG" }
         let good = said("trade", "XSHG", &days);
         let others = [said("trade", "CCFX", &days), said("risk", "XSHG", &days)];
         let all = [vec![good.clone(); 2], others.to_vec()].concat();
-        let taken = commands(&state, &db1, all, u64::MAX);
+        let taken = calendar_commands(&state, &db1, all, u64::MAX);
         assert_eq!(taken, [Cmd::Fleet(FleetCmd::Calendar(good))]);
         for bad in ["soon", "2026-12-21T10:00"] {
-            let strange = checked(said("trade", "XSHG", &[bad]));
+            let strange = sanitize_calendar(said("trade", "XSHG", &[bad]));
             assert!(strange.trading_days.why_unknown().is_some(), "{strange:?}");
         }
     }

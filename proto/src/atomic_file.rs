@@ -9,17 +9,22 @@ use std::{
 
 /// Writes a file atomically: after a crash it has the old content or the new one. It gets `mode` regardless of `umask`.
 pub fn write(file: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    write_as(file, bytes, mode, None)
+    write_with_owner(file, bytes, mode, None)
 }
 
 /// Like [`write()`], for a file that exists. Owner and mode stay, and so does a symlink to it.
 pub fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = fs::canonicalize(file)?;
     let old = fs::metadata(&file)?;
-    write_as(&file, bytes, old.mode(), Some((old.uid(), old.gid())))
+    write_with_owner(&file, bytes, old.mode(), Some((old.uid(), old.gid())))
 }
 
-fn write_as(file: &Path, bytes: &[u8], mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
+fn write_with_owner(
+    file: &Path,
+    bytes: &[u8],
+    mode: u32,
+    owner: Option<(u32, u32)>,
+) -> io::Result<()> {
     // A fixed name, so that crashes leave one temporary file at most.
     let mut temporary = file.as_os_str().to_owned();
     temporary.push(".new");

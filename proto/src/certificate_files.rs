@@ -23,7 +23,7 @@ pub use self::revocation::RevocationFile;
 use crate::certificates;
 
 /// Whether the certificate is expired or not yet valid.
-pub(crate) const fn is_over(why: &CertificateError) -> bool {
+pub(crate) const fn is_outside_validity(why: &CertificateError) -> bool {
     matches!(
         why,
         CertificateError::Expired
@@ -35,7 +35,7 @@ pub(crate) const fn is_over(why: &CertificateError) -> bool {
 
 /// Whether a CA other than the trusted one issued the certificate. All CAs that Grayfin creates have the same name, so
 /// only the signature differs.
-pub(crate) const fn is_of_another_ca(why: &CertificateError) -> bool {
+pub(crate) const fn is_untrusted_issuer(why: &CertificateError) -> bool {
     matches!(why, CertificateError::UnknownIssuer | CertificateError::BadSignature)
 }
 
@@ -101,57 +101,58 @@ fn read(file: &Path) -> Result<Vec<u8>, Error> {
 }
 
 /// Reads the serial number of the first certificate in a PEM file.
-pub fn serial_of(file: &Path) -> Result<String, Error> {
-    only(file).serial()
+pub fn read_serial(file: &Path) -> Result<String, Error> {
+    cert_only(file).serial()
 }
 
 /// Reads the identity from the certificate in a PEM file.
-pub fn identity_of(file: &Path) -> Result<certificates::Identity, Error> {
-    only(file).own_identity()
+pub fn read_identity(file: &Path) -> Result<certificates::Identity, Error> {
+    cert_only(file).own_identity()
 }
 
-fn only(cert: &Path) -> TlsFiles {
+fn cert_only(cert: &Path) -> TlsFiles {
     TlsFiles { ca: PathBuf::new(), cert: cert.to_owned(), key: PathBuf::new() }
 }
 
 impl TlsFiles {
     /// Reads the serial number of this party's own certificate.
     pub fn serial(&self) -> Result<String, Error> {
-        let chain = self.chain()?;
-        let first = chain.first().map(|der| certificates::serial(der));
+        let chain = self.read_chain()?;
+        let first = chain.first().map(|der| certificates::serial_from_der(der));
         first
             .filter(|serial| !serial.is_empty())
-            .ok_or_else(|| self.content("certificate", "it has no serial number"))
+            .ok_or_else(|| self.content_error("certificate", "it has no serial number"))
     }
 
     /// Reads this party's own identity from its certificate.
     pub fn own_identity(&self) -> Result<certificates::Identity, Error> {
-        let chain = self.chain()?;
+        let chain = self.read_chain()?;
         let first =
-            chain.first().ok_or_else(|| self.content("certificate", "the file is empty"))?;
-        certificates::of_certificate(first).map_err(|e| self.content("certificate", &e.to_string()))
+            chain.first().ok_or_else(|| self.content_error("certificate", "the file is empty"))?;
+        certificates::identity_from_der(first)
+            .map_err(|e| self.content_error("certificate", &e.to_string()))
     }
 
-    pub(crate) fn chain(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
-        self.chain_of(&read(&self.cert)?)
+    pub(crate) fn read_chain(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
+        self.parse_chain(&read(&self.cert)?)
     }
 
-    fn chain_of(&self, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    fn parse_chain(&self, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
         CertificateDer::pem_slice_iter(pem)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|e| self.content("certificate", &e.to_string()))
+            .map_err(|e| self.content_error("certificate", &e.to_string()))
     }
 
-    pub(crate) fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
+    pub(crate) fn ca_certificates(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         let read = CertificateDer::pem_slice_iter(&read(&self.ca)?).collect::<Result<Vec<_>, _>>();
         let bad = |why: String| Error::Content { file: self.ca.clone(), what: "certificate", why };
         let all = read.map_err(|e| bad(e.to_string()))?;
         if all.is_empty() { Err(bad("there is none in it".to_owned())) } else { Ok(all) }
     }
 
-    pub(crate) fn roots(&self) -> Result<rustls::RootCertStore, Error> {
+    pub(crate) fn root_store(&self) -> Result<rustls::RootCertStore, Error> {
         let mut roots = rustls::RootCertStore::empty();
-        for certificate in self.authorities()? {
+        for certificate in self.ca_certificates()? {
             roots.add(certificate).map_err(|e| Error::Setup(e.to_string()))?;
         }
         Ok(roots)
@@ -165,27 +166,27 @@ impl TlsFiles {
         })
     }
 
-    pub(crate) fn certified(&self) -> Result<rustls::sign::CertifiedKey, Error> {
+    pub(crate) fn certified_key(&self) -> Result<rustls::sign::CertifiedKey, Error> {
         let bad_key =
             |why: String| Error::Content { file: self.key.clone(), what: "private key", why };
         let key = self.private_key()?;
         let signer = rustls::crypto::ring::sign::any_supported_type(&key)
             .map_err(|_| bad_key("key type not supported".to_owned()))?;
-        Ok(rustls::sign::CertifiedKey::new(self.chain()?, signer))
+        Ok(rustls::sign::CertifiedKey::new(self.read_chain()?, signer))
     }
 
     /// Checks that the key matches the certificate, regardless of the issuer.
     pub fn check_pair(&self) -> Result<(), Error> {
         let why = format!("it does not go with the key `{}`", self.key.display());
-        self.certified()?.keys_match().map_err(|_| self.content("certificate", &why))
+        self.certified_key()?.keys_match().map_err(|_| self.content_error("certificate", &why))
     }
 
     /// Reads the key's bytes, to derive other keys from.
-    pub fn secret(&self) -> Result<Vec<u8>, Error> {
+    pub fn key_bytes(&self) -> Result<Vec<u8>, Error> {
         Ok(self.private_key()?.secret_der().to_vec())
     }
 
-    fn content(&self, what: &'static str, why: &str) -> Error {
+    fn content_error(&self, what: &'static str, why: &str) -> Error {
         Error::Content { file: self.cert.clone(), what, why: why.to_owned() }
     }
 }
@@ -236,15 +237,15 @@ pub enum CertMismatch {
 
 impl TlsFiles {
     /// Checks that certificate and key match. Expiry is not checked, since it depends on the verifier's clock: see
-    /// [`TlsFiles::lifetime`].
+    /// [`TlsFiles::validity`].
     pub fn check(&self) -> Result<(), CertMismatch> {
         let (cert, key) = (self.cert.clone(), self.key.clone());
-        let chain = self.chain()?;
+        let chain = self.read_chain()?;
         if chain.is_empty() {
             return Err(if PrivateKeyDer::from_pem_file(&cert).is_ok() {
                 CertMismatch::KeyAsCertificate(cert)
             } else {
-                self.content("certificate", "there is none in it").into()
+                self.content_error("certificate", "there is none in it").into()
             });
         }
         if let Err(error) = self.private_key() {
@@ -256,7 +257,7 @@ impl TlsFiles {
             });
         }
         let inconsistent = rustls::InconsistentKeys::KeyMismatch.into();
-        if self.certified()?.keys_match() == Err(inconsistent) {
+        if self.certified_key()?.keys_match() == Err(inconsistent) {
             return Err(CertMismatch::OtherKey { key, cert });
         }
         Ok(())
@@ -264,8 +265,8 @@ impl TlsFiles {
 
     /// Checks that the CA issued the certificate. During a CA rotation it may be from the older CA, and still be valid.
     pub fn check_issuer(&self) -> Result<(), CertMismatch> {
-        let chain = self.chain()?;
-        if is_issued(&chain, self.roots()?) {
+        let chain = self.read_chain()?;
+        if is_issued_by(&chain, self.root_store()?) {
             return Ok(());
         }
         Err(CertMismatch::OtherCa { cert: self.cert.clone(), ca: self.ca.clone() })
@@ -273,26 +274,28 @@ impl TlsFiles {
 
     /// Returns the certificate of the CA that this party's own certificate is from.
     pub fn issuer(&self) -> Result<CertificateDer<'static>, Error> {
-        let chain = self.chain()?;
+        let chain = self.read_chain()?;
         let of_ours = |ca: &CertificateDer<'static>| {
             let mut roots = rustls::RootCertStore::empty();
-            roots.add(ca.clone()).is_ok() && is_issued(&chain, roots)
+            roots.add(ca.clone()).is_ok() && is_issued_by(&chain, roots)
         };
-        let found = self.authorities()?.into_iter().find(of_ours);
-        found.ok_or_else(|| self.content("certificate", "none of the CA's certificates signed it"))
+        let found = self.ca_certificates()?.into_iter().find(of_ours);
+        found.ok_or_else(|| {
+            self.content_error("certificate", "none of the CA's certificates signed it")
+        })
     }
 }
 
 /// Whether one of these CAs issued the certificate. Any other defect is ignored.
-fn is_issued(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) -> bool {
+fn is_issued_by(chain: &[CertificateDer<'static>], roots: rustls::RootCertStore) -> bool {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let built = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let (Ok(verifier), Some((own, rest))) = (built, chain.split_first()) else { return false };
     // Verify in the middle of the validity period, so that expiry does not hide the issuer.
-    let at_ms = Validity::of(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
+    let at_ms = Validity::from_der(own).map_or(0, |life| life.from_ms.midpoint(life.until_ms));
     let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
     let verified = verifier.verify_client_cert(own, rest, at);
-    !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_of_another_ca(&why))
+    !matches!(verified, Err(rustls::Error::InvalidCertificate(why)) if is_untrusted_issuer(&why))
 }
 
 /// A day, in milliseconds.
@@ -336,13 +339,13 @@ pub struct Validity {
 const LAST_DAY_MS: u64 = 253_402_214_400_000;
 
 /// Formats Unix milliseconds as a date such as `2026-12-19` (UTC).
-pub fn day(ms: u64) -> String {
+pub fn format_day(ms: u64) -> String {
     let since_1970 = Duration::from_millis(ms.min(LAST_DAY_MS));
     (rcgen::date_time_ymd(1970, 1, 1) + since_1970).date().to_string()
 }
 
 impl Validity {
-    pub fn of(der: &[u8]) -> Option<Self> {
+    pub fn from_der(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let validity = certificate.validity();
         let ms = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000);
@@ -358,7 +361,7 @@ impl Validity {
     }
 
     /// Whether less than a third of the lifetime is left, and less than four months: time to renew and to warn.
-    pub const fn is_late(&self, now_ms: u64) -> bool {
+    pub const fn is_renewal_due(&self, now_ms: u64) -> bool {
         let left_ms = self.until_ms.saturating_sub(now_ms);
         left_ms < LATE_MS && left_ms < self.until_ms.saturating_sub(self.from_ms) / 3
     }
@@ -366,17 +369,18 @@ impl Validity {
 
 impl TlsFiles {
     /// Reads the validity period of this party's own certificate.
-    pub fn lifetime(&self) -> Result<Validity, Error> {
-        let chain = self.chain()?;
-        let first = chain.first().and_then(|der| Validity::of(der));
-        first.ok_or_else(|| self.content("certificate", "it cannot be read"))
+    pub fn validity(&self) -> Result<Validity, Error> {
+        let chain = self.read_chain()?;
+        let first = chain.first().and_then(|der| Validity::from_der(der));
+        first.ok_or_else(|| self.content_error("certificate", "it cannot be read"))
     }
 
     /// Replaces this party's certificate with a renewed one: the same identity and key, and a later expiry. New
     /// connections use it.
-    pub fn renew(&self, pem: &str) -> Result<Validity, Error> {
-        let (chain, old) = (self.chain_of(pem.as_bytes())?, self.chain()?);
-        let refused = |why: &str| self.content("certificate", &format!("the renewed one {why}"));
+    pub fn install_renewed(&self, pem: &str) -> Result<Validity, Error> {
+        let (chain, old) = (self.parse_chain(pem.as_bytes())?, self.read_chain()?);
+        let refused =
+            |why: &str| self.content_error("certificate", &format!("the renewed one {why}"));
         let (Some(new), Some(old)) = (chain.first(), old.first()) else {
             return Err(refused("is empty"));
         };
@@ -384,14 +388,14 @@ impl TlsFiles {
             let parsed = x509_parser::parse_x509_certificate(der).ok();
             parsed.map(|(_, certificate)| certificate.public_key().raw.to_vec())
         };
-        if certificates::of_certificate(new).ok() != certificates::of_certificate(old).ok() {
+        if certificates::identity_from_der(new).ok() != certificates::identity_from_der(old).ok() {
             return Err(refused("is of somebody else"));
         }
         if key(new) != key(old) {
             return Err(refused("is for another key"));
         }
         // Every peer would reject such a certificate.
-        if !is_issued(&chain, self.roots()?) {
+        if !is_issued_by(&chain, self.root_store()?) {
             return Err(refused("is from another CA: look at `issuer_dir` of the coordinator"));
         }
         // An old certificate that starts later than the new one was issued while a clock was ahead, and is not valid
@@ -399,8 +403,8 @@ impl TlsFiles {
         let is_better = |new: &Validity, old: Validity| {
             new.until_ms > old.until_ms || new.from_ms < old.from_ms
         };
-        let later = Validity::of(new)
-            .filter(|new| Validity::of(old).is_some_and(|old| is_better(new, old)));
+        let later = Validity::from_der(new)
+            .filter(|new| Validity::from_der(old).is_some_and(|old| is_better(new, old)));
         let later = later.ok_or_else(|| refused("does not last longer"))?;
         replace(&self.cert, pem.as_bytes())
             .map_err(|source| Error::Write { file: self.cert.clone(), source })?;
@@ -409,25 +413,25 @@ impl TlsFiles {
 
     /// Issues a new certificate for the same key and names from the CA in `ca_dir`, and installs it. It is valid for a
     /// year, even if the CA expires earlier: TLS does not check the expiry of a trust anchor.
-    pub fn renew_with(&self, ca_dir: &Path) -> Result<Validity, RenewalError> {
+    pub fn renew_with_ca(&self, ca_dir: &Path) -> Result<Validity, RenewalError> {
         self.check()?;
         // Peers may trust only the CA that issued the old certificate.
         Self { ca: ca_dir.join("ca.pem"), ..self.clone() }.check_issuer()?;
-        let chain = self.chain()?;
-        let old = chain.first().ok_or_else(|| self.content("certificate", "it is empty"))?;
+        let chain = self.read_chain()?;
+        let old = chain.first().ok_or_else(|| self.content_error("certificate", "it is empty"))?;
         let pem = certificates::renew(ca_dir, old, certificates::YEAR)?;
-        let new = self.chain_of(pem.as_bytes())?;
-        let kept = new.first().map(|der| names(der)).unwrap_or_default();
-        let lost: Vec<String> = names(old).difference(&kept).cloned().collect();
+        let new = self.parse_chain(pem.as_bytes())?;
+        let kept = new.first().map(|der| subject_alt_names(der)).unwrap_or_default();
+        let lost: Vec<String> = subject_alt_names(old).difference(&kept).cloned().collect();
         if !lost.is_empty() {
             return Err(RenewalError::Names { cert: self.cert.clone(), names: lost.join(", ") });
         }
-        Ok(self.renew(&pem)?)
+        Ok(self.install_renewed(&pem)?)
     }
 }
 
 /// Each name includes its kind.
-fn names(der: &[u8]) -> BTreeSet<String> {
+fn subject_alt_names(der: &[u8]) -> BTreeSet<String> {
     let Ok((_, certificate)) = x509_parser::parse_x509_certificate(der) else {
         return BTreeSet::new();
     };
@@ -465,20 +469,20 @@ mod tests {
         let file = folder.path().join("revoked");
         let (revoked, told) = (RevocationFile::new(file.clone()), ["3f".to_owned()]);
         fs::create_dir(file.with_extension("new")).unwrap();
-        revoked.learn(&told).unwrap_err();
-        assert!(revoked.names().unwrap().contains("3f"));
+        revoked.merge(&told).unwrap_err();
+        assert!(revoked.revoked_names().unwrap().contains("3f"));
         fs::remove_dir(file.with_extension("new")).unwrap();
 
         let watch = inotify::init(CreateFlags::NONBLOCK).unwrap();
         inotify::add_watch(&watch, folder.path(), WatchFlags::MOVED_TO | WatchFlags::OPEN).unwrap();
-        revoked.learn(&told).unwrap();
+        revoked.merge(&told).unwrap();
         let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
         let mut events = inotify::Reader::new(&watch, &mut buffer);
         let next = || events.next().ok().map(|it| (it.events(), it.file_name().is_none()));
         let seen: Vec<(ReadFlags, bool)> = std::iter::from_fn(next).collect();
         let mut after = seen.iter().skip_while(|(what, _)| !what.contains(ReadFlags::MOVED_TO));
         assert!(after.any(|(what, itself)| *itself && what.contains(ReadFlags::OPEN)), "{seen:?}");
-        assert!(RevocationFile::new(file).names().unwrap().contains("3f"));
+        assert!(RevocationFile::new(file).revoked_names().unwrap().contains("3f"));
     }
 
     #[test]
@@ -487,15 +491,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let dir = folder.path();
         let (ours, theirs) = (dir.join("ours"), dir.join("theirs"));
-        certificates::make_ca(&ours).unwrap();
-        certificates::make_ca(&theirs).unwrap();
+        certificates::create_ca(&ours).unwrap();
+        certificates::create_ca(&theirs).unwrap();
         let (ann, bob) = (files(&ours, "ann"), files(&ours, "bob"));
         ann.check().unwrap();
         ann.check_issuer().unwrap();
         assert_eq!(ann.issuer().unwrap(), CertificateDer::from_pem_file(&ann.ca).unwrap());
         let own = CertificateDer::from_pem_file(&ann.cert).unwrap();
-        let renewed =
-            |ca: &Path| ann.renew(&certificates::renew(ca, &own, certificates::YEAR * 2).unwrap());
+        let renewed = |ca: &Path| {
+            ann.install_renewed(&certificates::renew(ca, &own, certificates::YEAR * 2).unwrap())
+        };
         assert!(renewed(&theirs).unwrap_err().to_string().contains("is from another CA"));
         renewed(&ours).unwrap();
         let says = |files: TlsFiles| {
@@ -564,7 +569,7 @@ mod tests {
         let dir = dir.path();
         make_ca(dir, (-600, 6_000));
         let files = issue(dir, &[], (-300, 60));
-        assert!(files.lifetime().unwrap().is_late(system_ms()));
+        assert!(files.validity().unwrap().is_renewal_due(system_ms()));
         fs::set_permissions(&files.cert, fs::Permissions::from_mode(0o640)).unwrap();
         // Only root can give a file away.
         drop(chown(&files.cert, Some(7), Some(7)));
@@ -577,9 +582,9 @@ mod tests {
         // A run that was cut off has left it.
         fs::write(dir.join("own.pem.new"), "half").unwrap();
         let linked = TlsFiles { cert: link.clone(), ..files.clone() };
-        let life = linked.renew_with(dir).unwrap();
-        assert!(!life.is_late(system_ms()) && life.from_ms < system_ms());
-        assert_eq!((files.lifetime().unwrap(), owner(&files.cert)), (life, before));
+        let life = linked.renew_with_ca(dir).unwrap();
+        assert!(!life.is_renewal_due(system_ms()) && life.from_ms < system_ms());
+        assert_eq!((files.validity().unwrap(), owner(&files.cert)), (life, before));
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert!(!dir.join("own.pem.new").exists());
         files.check().unwrap();
@@ -592,7 +597,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         make_ca(dir.path(), (-600, 6_000));
         let files = issue(dir.path(), &["db1.example"], (-300, 60));
-        let (before, refused) = (files.serial().unwrap(), files.renew_with(dir.path()));
+        let (before, refused) = (files.serial().unwrap(), files.renew_with_ca(dir.path()));
         let refused = refused.unwrap_err().to_string();
         assert!(refused.contains("db1.example") && !refused.contains("urn:"), "{refused}");
         assert_eq!(files.serial().unwrap(), before);
@@ -606,9 +611,9 @@ mod tests {
         make_ca(dir.path(), (-600, 6_000));
         for days in [(-300, 60), (1_000, 1_366)] {
             let files = issue(dir.path(), &[], days);
-            let (old, new) = (files.lifetime().unwrap(), files.renew_with(dir.path()).unwrap());
+            let (old, new) = (files.validity().unwrap(), files.renew_with_ca(dir.path()).unwrap());
             assert!(new.from_ms <= old.from_ms && new.until_ms >= old.until_ms, "{old:?} {new:?}");
-            assert!(new.from_ms < system_ms() && !new.is_late(system_ms()), "{new:?}");
+            assert!(new.from_ms < system_ms() && !new.is_renewal_due(system_ms()), "{new:?}");
         }
     }
 
@@ -616,7 +621,7 @@ mod tests {
     fn one_for_many_years_is_renewed_when_the_new_one_lasts_longer() {
         let now_ms = 4_000 * DAY_MS;
         let life = |left: u64| Validity { from_ms: 0, until_ms: now_ms + left * DAY_MS };
-        assert!(!life(300).is_late(now_ms) && life(121).is_late(now_ms));
+        assert!(!life(300).is_renewal_due(now_ms) && life(121).is_renewal_due(now_ms));
     }
 
     /// So nobody has to be told when a CA ends.
@@ -626,11 +631,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         make_ca(dir.path(), (-600, -10));
         let files = issue(dir.path(), &[], (-300, 60));
-        files.renew_with(dir.path()).unwrap();
+        files.renew_with_ca(dir.path()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let roots = Arc::new(files.roots().unwrap());
+        let roots = Arc::new(files.root_store().unwrap());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
-        let (chain, now) = (files.chain().unwrap(), Duration::from_millis(system_ms()));
+        let (chain, now) = (files.read_chain().unwrap(), Duration::from_millis(system_ms()));
         let now = UnixTime::since_unix_epoch(now);
         let verified = verifier.unwrap().verify_client_cert(&chain[0], &[], now);
         assert!(verified.is_ok(), "{verified:?}");
@@ -641,14 +646,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("revoked");
         let load = || RevocationFile::new(file.clone());
-        assert!(load().names().unwrap().is_empty());
+        assert!(load().revoked_names().unwrap().is_empty());
         for told in [&["3f2a".to_owned()][..], &["77".to_owned()], &[]] {
-            load().learn(told).unwrap();
+            load().merge(told).unwrap();
         }
-        assert_eq!(load().names().unwrap().iter().collect::<Vec<_>>(), ["3f2a", "77"]);
+        assert_eq!(load().revoked_names().unwrap().iter().collect::<Vec<_>>(), ["3f2a", "77"]);
         // Damaged: that is not the same as none, and it is not written over.
         fs::write(&file, [0xff]).unwrap();
-        assert!(load().names().is_err() && load().learn(&["5".to_owned()]).is_err());
+        assert!(load().revoked_names().is_err() && load().merge(&["5".to_owned()]).is_err());
         assert_eq!(fs::read(&file).unwrap(), [0xff]);
     }
 }

@@ -68,7 +68,7 @@ pub struct CertParams<'a> {
 }
 
 impl CertParams<'_> {
-    fn params(&self) -> Result<CertificateParams, Error> {
+    fn to_rcgen(&self) -> Result<CertificateParams, Error> {
         let names = match self.identity {
             Identity::Coordinator(_) => vec![crate::COORDINATOR_NAME.to_owned()],
             Identity::HostAgent { .. } | Identity::Operator(_) | Identity::Viewer(_) => Vec::new(),
@@ -82,12 +82,12 @@ impl CertParams<'_> {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        last(&mut params, self.life);
+        set_validity(&mut params, self.life);
         Ok(params)
     }
 }
 
-fn last(params: &mut CertificateParams, life: Duration) {
+fn set_validity(params: &mut CertificateParams, life: Duration) {
     let since_1970 = Duration::from_millis(crate::clock::system_ms());
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + since_1970.saturating_sub(CLOCKS_DIFFER);
@@ -96,7 +96,7 @@ fn last(params: &mut CertificateParams, life: Duration) {
 
 /// Creates a CA in `dir`: `ca.pem` and `ca.key`. A key without a certificate is left from an interrupted run, and is
 /// reused.
-pub fn make_ca(dir: &Path) -> Result<(), Error> {
+pub fn create_ca(dir: &Path) -> Result<(), Error> {
     let (ca_file, key_file) = (dir.join("ca.pem"), dir.join("ca.key"));
     if ca_file.exists() {
         return Err(Error::Exists(ca_file));
@@ -110,7 +110,7 @@ pub fn make_ca(dir: &Path) -> Result<(), Error> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.distinguished_name.push(DnType::CommonName, "Grayfin CA");
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    last(&mut params, CA_LIFE);
+    set_validity(&mut params, CA_LIFE);
     let key = if key_file.exists() {
         read_key(key_file)?
     } else {
@@ -123,13 +123,13 @@ pub fn make_ca(dir: &Path) -> Result<(), Error> {
 
 /// Issues a certificate for `identity`, valid for a year, from the CA in `ca_dir`: `<out>.pem` and `<out>.key`.
 pub fn issue(ca_dir: &Path, identity: &Identity, out: &Path) -> Result<(), Error> {
-    issue_as(ca_dir, &CertParams { identity, clusters: &[], life: YEAR }, out)
+    issue_with_params(ca_dir, &CertParams { identity, clusters: &[], life: YEAR }, out)
 }
 
 /// Like `issue`, with explicit clusters and lifetime.
-pub fn issue_as(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(), Error> {
+pub fn issue_with_params(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(), Error> {
     let key = KeyPair::generate()?;
-    let certificate = terms.params()?.signed_by(&key, &issuer(ca_dir)?)?;
+    let certificate = terms.to_rcgen()?.signed_by(&key, &load_issuer(ca_dir)?)?;
     write_new(&with_suffix(out, ".key"), key.serialize_pem().as_bytes(), 0o600)?;
     write_new(&with_suffix(out, ".pem"), certificate.pem().as_bytes(), 0o644)
 }
@@ -138,15 +138,15 @@ pub fn issue_as(ca_dir: &Path, terms: &CertParams<'_>, out: &Path) -> Result<(),
 /// includes the old one: otherwise a wrong clock here would make others reject it.
 pub fn renew(ca_dir: &Path, certificate: &[u8], life: Duration) -> Result<String, Error> {
     let not_ours = |e: &dyn fmt::Display| Error::NotOurs(e.to_string());
-    let identity = of_certificate(certificate).map_err(|e| not_ours(&e))?;
+    let identity = identity_from_der(certificate).map_err(|e| not_ours(&e))?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| not_ours(&e))?;
     let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
-    let clusters = clusters(certificate);
+    let clusters = clusters_from_der(certificate);
     let terms = CertParams { identity: &identity, clusters: &clusters, life };
-    let (mut params, old) = (terms.params()?, parsed.validity());
+    let (mut params, old) = (terms.to_rcgen()?, parsed.validity());
     params.not_before = params.not_before.min(old.not_before.to_datetime());
     params.not_after = params.not_after.max(old.not_after.to_datetime());
-    Ok(params.signed_by(&key, &issuer(ca_dir)?)?.pem())
+    Ok(params.signed_by(&key, &load_issuer(ca_dir)?)?.pem())
 }
 
 /// A new private key and its certificate signing request, both PEM.
@@ -159,30 +159,30 @@ pub struct KeyAndCsr {
 
 impl fmt::Debug for KeyAndCsr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Asking").field("request", &self.request).finish_non_exhaustive()
+        f.debug_struct("KeyAndCsr").field("request", &self.request).finish_non_exhaustive()
     }
 }
 
 /// Generates a key and a certificate signing request. The issuer decides on the identity.
-pub fn ask() -> Result<KeyAndCsr, Error> {
+pub fn generate_csr() -> Result<KeyAndCsr, Error> {
     let key = KeyPair::generate()?;
     let request = CertificateParams::new(Vec::new())?.serialize_request(&key)?;
     Ok(KeyAndCsr { key: key.serialize_pem(), request: request.pem()? })
 }
 
 /// Verifies the signature of a CSR and returns a hash of its public key.
-pub fn key_of(request: &str) -> Result<String, Error> {
+pub fn csr_key_hash(request: &str) -> Result<String, Error> {
     let asked = CertificateSigningRequestParams::from_pem(request)?;
     Ok(HEXLOWER.encode(&Sha256::digest(asked.public_key.der_bytes())))
 }
 
 /// Issues a certificate for the key of a CSR. Everything else in the CSR is ignored.
-pub fn grant(ca_dir: &Path, terms: &CertParams<'_>, request: &str) -> Result<String, Error> {
+pub fn sign_csr(ca_dir: &Path, terms: &CertParams<'_>, request: &str) -> Result<String, Error> {
     let asked = CertificateSigningRequestParams::from_pem(request)?;
-    Ok(terms.params()?.signed_by(&asked.public_key, &issuer(ca_dir)?)?.pem())
+    Ok(terms.to_rcgen()?.signed_by(&asked.public_key, &load_issuer(ca_dir)?)?.pem())
 }
 
-fn issuer(ca_dir: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
+fn load_issuer(ca_dir: &Path) -> Result<Issuer<'static, KeyPair>, Error> {
     let (ca_file, key_file) = (ca_dir.join("ca.pem"), ca_dir.join("ca.key"));
     let ca = read_text(&ca_file)?;
     Issuer::from_ca_cert_pem(&ca, read_key(key_file)?)
@@ -291,27 +291,27 @@ impl std::str::FromStr for Identity {
 }
 
 /// Reads the identity of a request's peer from its certificate.
-pub fn of_peer<T>(request: &tonic::Request<T>) -> Result<Identity, IdentityError> {
+pub fn peer_identity<T>(request: &tonic::Request<T>) -> Result<Identity, IdentityError> {
     let certificates = request.peer_certs().ok_or(IdentityError::NoCertificate)?;
-    of_certificate(certificates.first().ok_or(IdentityError::NoCertificate)?)
+    identity_from_der(certificates.first().ok_or(IdentityError::NoCertificate)?)
 }
 
 /// Reads the serial number of a request's peer's certificate, as tools print it; empty without one.
-pub fn serial_of_peer<T>(request: &tonic::Request<T>) -> String {
+pub fn peer_serial<T>(request: &tonic::Request<T>) -> String {
     let certificates = request.peer_certs();
     let first = certificates.as_ref().and_then(|all| all.first());
-    first.map(|der| serial(der)).unwrap_or_default()
+    first.map(|der| serial_from_der(der)).unwrap_or_default()
 }
 
 /// Empty if the bytes are not a certificate.
-pub fn serial(der: &[u8]) -> String {
+pub fn serial_from_der(der: &[u8]) -> String {
     let parsed = x509_parser::parse_x509_certificate(der);
     let text = parsed.map(|(_, certificate)| certificate.raw_serial_as_string());
-    text.ok().and_then(|text| normal_serial(&text)).unwrap_or_default()
+    text.ok().and_then(|text| normalize_serial(&text)).unwrap_or_default()
 }
 
 /// Normalizes a serial number for comparison, however a tool has printed it: `3F:2A`, `0x3f2a`, `003f2a`.
-pub fn normal_serial(text: &str) -> Option<String> {
+pub fn normalize_serial(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let digits: String = text.trim_start_matches("0x").chars().filter(|c| *c != ':').collect();
     let digits = digits.trim_start_matches('0');
@@ -322,25 +322,25 @@ pub fn normal_serial(text: &str) -> Option<String> {
 
 /// Reads the clusters that a host agent's certificate was issued for. Empty if it names none, as with older
 /// certificates.
-pub fn clusters_of_peer<T>(request: &tonic::Request<T>) -> Vec<String> {
+pub fn peer_clusters<T>(request: &tonic::Request<T>) -> Vec<String> {
     let certificates = request.peer_certs();
     let first = certificates.as_ref().and_then(|all| all.first());
-    first.map(|der| clusters(der)).unwrap_or_default()
+    first.map(|der| clusters_from_der(der)).unwrap_or_default()
 }
 
 /// Reads the clusters that a DER certificate was issued for.
-pub fn clusters(der: &[u8]) -> Vec<String> {
+pub fn clusters_from_der(der: &[u8]) -> Vec<String> {
     let named = |uri: &str| uri.strip_prefix(CLUSTER).map(str::to_owned);
-    uris(der).unwrap_or_default().iter().filter_map(|uri| named(uri)).collect()
+    uri_names(der).unwrap_or_default().iter().filter_map(|uri| named(uri)).collect()
 }
 
-pub fn of_certificate(der: &[u8]) -> Result<Identity, IdentityError> {
-    let uris = uris(der)?;
+pub fn identity_from_der(der: &[u8]) -> Result<Identity, IdentityError> {
+    let uris = uri_names(der)?;
     let first = uris.iter().find(|uri| !uri.starts_with(CLUSTER));
     first.ok_or_else(|| IdentityError::NotOurs("no URI name".to_owned()))?.parse()
 }
 
-fn uris(der: &[u8]) -> Result<Vec<String>, IdentityError> {
+fn uri_names(der: &[u8]) -> Result<Vec<String>, IdentityError> {
     let not_ours = |e: &dyn fmt::Display| IdentityError::NotOurs(e.to_string());
     let (_, certificate) = x509_parser::parse_x509_certificate(der).map_err(|e| not_ours(&e))?;
     let names = certificate.subject_alternative_name().map_err(|e| not_ours(&e))?;
@@ -362,10 +362,10 @@ mod tests {
     #[test]
     fn a_serial_number_is_the_same_however_it_is_printed() {
         for text in ["3F:2A:01", "0x3f2a01", "003f2a01", " 3f2a01\n"] {
-            assert_eq!(normal_serial(text).as_deref(), Some("3f2a01"), "{text}");
+            assert_eq!(normalize_serial(text).as_deref(), Some("3f2a01"), "{text}");
         }
         for text in ["", "0", "ann", "3f-2a", &"a".repeat(41)] {
-            assert_eq!(normal_serial(text), None, "{text}");
+            assert_eq!(normalize_serial(text), None, "{text}");
         }
     }
 

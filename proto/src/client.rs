@@ -27,10 +27,11 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 
-pub use self::address::{AddressError, PORT, host_of, read_address};
+pub use self::address::{AddressError, PORT, host_of, parse_address};
 use crate::{
     certificate_files::{
-        self, Error, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, TlsFiles, is_of_another_ca, is_over,
+        self, Error, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, TlsFiles, is_outside_validity,
+        is_untrusted_issuer,
     },
     certificates::{self, Identity},
     dial,
@@ -73,12 +74,12 @@ impl Connector {
 
     /// Creates a lazily connecting channel to a coordinator at `address` (host:port). A coordinator whose certificate's
     /// serial number is in `revoked` is refused.
-    pub fn channel_without(
+    pub fn channel_with_revoked(
         &self,
         address: &str,
         revoked: Arc<BTreeSet<String>>,
     ) -> Result<Channel, Error> {
-        let endpoint = endpoint(address)?.http2_keep_alive_interval(self.ping_after);
+        let endpoint = base_endpoint(address)?.http2_keep_alive_interval(self.ping_after);
         let told = Arc::new(ConnectErrorContext {
             address: address.to_owned(),
             ca: self.ca.clone(),
@@ -103,38 +104,38 @@ impl Connector {
 
 impl TlsFiles {
     /// Reads the files once, for all channels that the connector creates.
-    pub fn caller(&self) -> Result<Connector, Error> {
+    pub fn connector(&self) -> Result<Connector, Error> {
         Ok(Connector {
-            config: Arc::new(self.client()?),
+            config: Arc::new(self.client_config()?),
             ca: format!("`{}`", self.ca.display()),
             cert: self.cert.display().to_string(),
-            ends_ms: self.lifetime().map_or(0, |life| life.until_ms),
+            ends_ms: self.validity().map_or(0, |life| life.until_ms),
             ping_after: KEEPALIVE_INTERVAL,
         })
     }
 
     /// Creates a lazily connecting channel to a coordinator at `address` (host:port).
     pub fn channel(&self, address: &str) -> Result<Channel, Error> {
-        self.channel_without(address, Arc::default())
+        self.channel_with_revoked(address, Arc::default())
     }
 
     /// Like `channel`, but refuses a coordinator whose certificate's serial number is in `revoked`.
-    pub fn channel_without(
+    pub fn channel_with_revoked(
         &self,
         address: &str,
         revoked: Arc<BTreeSet<String>>,
     ) -> Result<Channel, Error> {
-        self.caller()?.channel_without(address, revoked)
+        self.connector()?.channel_with_revoked(address, revoked)
     }
 
-    pub(crate) fn client(&self) -> Result<rustls::ClientConfig, Error> {
+    pub(crate) fn client_config(&self) -> Result<rustls::ClientConfig, Error> {
         let setup = |e: rustls::Error| Error::Setup(e.to_string());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(setup)?
-            .with_root_certificates(self.roots()?)
-            .with_client_auth_cert(self.chain()?, self.private_key()?)
+            .with_root_certificates(self.root_store()?)
+            .with_client_auth_cert(self.read_chain()?, self.private_key()?)
             .map_err(setup)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         if let Ok(Identity::Operator(_) | Identity::Viewer(_)) = self.own_identity() {
@@ -148,7 +149,7 @@ impl TlsFiles {
 
 /// The settings that all channels share. The connector does the TLS, so to the layers above the connection is plain
 /// HTTP.
-pub(crate) fn endpoint(address: &str) -> Result<Endpoint, Error> {
+pub(crate) fn base_endpoint(address: &str) -> Result<Endpoint, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Error::Address { address: address.to_owned() })?;
     Ok(endpoint
@@ -163,41 +164,42 @@ pub(crate) async fn dial(
     told: &ConnectErrorContext,
     revoked: &BTreeSet<String>,
 ) -> Result<AcceptedStream, ConnectError> {
-    let places = find_name(&told.address).await.map_err(|error| {
+    let places = resolve_address(&told.address).await.map_err(|error| {
         let may_pass = error.kind() == io::ErrorKind::TimedOut;
-        if may_pass { told.silent(&error.to_string()) } else { told.nameless(&error) }
+        if may_pass { told.unreachable_error(&error.to_string()) } else { told.dns_error(&error) }
     })?;
-    let shaken = timeout(CONNECT_MAX, shake(config, told, &places)).await;
-    let stream = shaken.map_err(|_| told.silent(&late().to_string()))??;
+    let shaken = timeout(CONNECT_MAX, tls_handshake(config, told, &places)).await;
+    let stream =
+        shaken.map_err(|_| told.unreachable_error(&connect_timeout_error().to_string()))??;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let serial = certificates.first().map(|der| certificates::serial(der));
+    let serial = certificates.first().map(|der| certificates::serial_from_der(der));
     if serial.is_some_and(|serial| revoked.contains(&serial)) {
         return Err(ConnectError::Revoked { address: told.address.clone() });
     }
     let mut stream = BufReader::new(stream);
     let speaks = match timeout(FIRST_WORD_MAX, stream.fill_buf()).await {
-        Ok(first) => first.map(|bytes| !bytes.is_empty()).map_err(|e| told.of_handshake(&e))?,
+        Ok(first) => first.map(|bytes| !bytes.is_empty()).map_err(|e| told.handshake_error(&e))?,
         Err(_) => true,
     };
-    if speaks { Ok(stream) } else { Err(told.hung_up()) }
+    if speaks { Ok(stream) } else { Err(told.closed_error()) }
 }
 
-async fn shake(
+async fn tls_handshake(
     config: Arc<rustls::ClientConfig>,
     told: &ConnectErrorContext,
     places: &[SocketAddr],
 ) -> Result<TlsStream<TcpStream>, ConnectError> {
-    let silent = |why: &dyn std::fmt::Display| told.silent(&why.to_string());
+    let silent = |why: &dyn std::fmt::Display| told.unreachable_error(&why.to_string());
     let name = ServerName::try_from(crate::COORDINATOR_NAME).map_err(|e| silent(&e))?;
-    let stream = connect(places).await.map_err(|e| silent(&e))?;
+    let stream = connect_any(places).await.map_err(|e| silent(&e))?;
     stream.set_nodelay(true).map_err(|e| silent(&e))?;
     let connecting = TlsConnector::from(config).connect(name, stream);
-    connecting.await.map_err(|e| told.of_handshake(&e))
+    connecting.await.map_err(|e| told.handshake_error(&e))
 }
 
 /// Connects to the first address that responds. Each gets a share of the remaining time: a server has addresses in
 /// several networks, and a firewall may drop the packets to one of them.
-async fn connect(places: &[SocketAddr]) -> io::Result<TcpStream> {
+async fn connect_any(places: &[SocketAddr]) -> io::Result<TcpStream> {
     let ends = Instant::now() + CONNECT_MAX;
     let mut left = u32::try_from(places.len()).unwrap_or(u32::MAX);
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "its name has no address");
@@ -207,13 +209,13 @@ async fn connect(places: &[SocketAddr]) -> io::Result<TcpStream> {
         match timeout(share, dial::connect(place)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => failed = error,
-            Err(_) => failed = late(),
+            Err(_) => failed = connect_timeout_error(),
         }
     }
     Err(failed)
 }
 
-fn late() -> io::Error {
+fn connect_timeout_error() -> io::Error {
     let text = format!("no answer in {} s", CONNECT_MAX.as_secs());
     io::Error::new(io::ErrorKind::TimedOut, text)
 }
@@ -310,7 +312,7 @@ pub fn error_chain(error: &(dyn StdError + 'static)) -> String {
 
 impl ConnectError {
     /// Finds a connect error among an error and its sources.
-    pub fn find<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
+    pub fn find_in_chain<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Self> {
         let mut next = Some(error);
         while let Some(error) = next {
             if let Some(found) = error.downcast_ref::<Self>() {
@@ -322,7 +324,7 @@ impl ConnectError {
     }
 
     /// Whether retrying cannot help.
-    pub const fn lasts(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         // A peer that closes the connection may be shutting down.
         !matches!(self, Self::Silent { .. } | Self::Refused { why: CertRejection::Unsaid, .. })
     }
@@ -344,36 +346,36 @@ pub(crate) struct ConnectErrorContext {
 }
 
 impl ConnectErrorContext {
-    fn silent(&self, why: &str) -> ConnectError {
+    fn unreachable_error(&self, why: &str) -> ConnectError {
         ConnectError::Silent { address: self.address.clone(), why: why.to_owned() }
     }
 
-    fn nameless(&self, error: &io::Error) -> ConnectError {
+    fn dns_error(&self, error: &io::Error) -> ConnectError {
         let host = host_of(&self.address).to_owned();
         ConnectError::Nameless { host, why: error.to_string() }
     }
 
     /// The other side accepted the handshake and closed the connection.
-    fn hung_up(&self) -> ConnectError {
-        self.refused(CertRejection::Unsaid)
+    fn closed_error(&self) -> ConnectError {
+        self.rejection_error(CertRejection::Unsaid)
     }
 
-    fn refused(&self, why: CertRejection) -> ConnectError {
+    fn rejection_error(&self, why: CertRejection) -> ConnectError {
         ConnectError::Refused { address: self.address.clone(), cert: self.cert.clone(), why }
     }
 
     /// Classifies an error during or right after the handshake.
-    fn of_handshake(&self, error: &io::Error) -> ConnectError {
+    fn handshake_error(&self, error: &io::Error) -> ConnectError {
         let address = self.address.clone();
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>());
-        let Some(inner) = inner else { return self.silent(&error.to_string()) };
+        let Some(inner) = inner else { return self.unreachable_error(&error.to_string()) };
         if let Tls::AlertReceived(alert) = inner {
-            return self.of_alert(*alert);
+            return self.alert_error(*alert);
         }
         if let Tls::InvalidCertificate(why) = inner {
-            return if is_over(why) {
+            return if is_outside_validity(why) {
                 ConnectError::CoordinatorEnded { address }
-            } else if is_of_another_ca(why) {
+            } else if is_untrusted_issuer(why) {
                 ConnectError::OtherCa { address, ca: self.ca.clone() }
             } else {
                 ConnectError::Other { address }
@@ -382,23 +384,23 @@ impl ConnectErrorContext {
         if matches!(inner, Tls::InvalidMessage(_)) {
             return ConnectError::Other { address };
         }
-        self.silent(&inner.to_string())
+        self.unreachable_error(&inner.to_string())
     }
 
-    fn of_alert(&self, alert: AlertDescription) -> ConnectError {
+    fn alert_error(&self, alert: AlertDescription) -> ConnectError {
         if alert == AlertDescription::NoApplicationProtocol {
             return ConnectError::Closed { address: self.address.clone() };
         }
         let why = if alert == AlertDescription::CertificateExpired {
-            CertRejection::Ended(certificate_files::day(self.ends_ms))
+            CertRejection::Ended(certificate_files::format_day(self.ends_ms))
         } else if alert == AlertDescription::CertificateRevoked {
             CertRejection::Revoked
         } else if [AlertDescription::UnknownCA, AlertDescription::DecryptError].contains(&alert) {
             CertRejection::OtherCa
         } else {
-            return self.silent(&format!("it ended the handshake ({alert:?})"));
+            return self.unreachable_error(&format!("it ended the handshake ({alert:?})"));
         };
-        self.refused(why)
+        self.rejection_error(why)
     }
 }
 
@@ -412,16 +414,16 @@ const AGAIN_MAX: Duration = Duration::from_millis(500);
 /// The last resolved addresses of each name.
 static KNOWN: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
 
-fn known() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
+fn dns_cache() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
     KNOWN.lock()
 }
 
 /// Resolves `host:port`. Falls back to the cached addresses if the lookup fails or times out.
-async fn find_name(address: &str) -> io::Result<Vec<SocketAddr>> {
-    let before = known().get(address).cloned();
+async fn resolve_address(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let before = dns_cache().get(address).cloned();
     let patience = if before.is_some() { AGAIN_MAX } else { FIRST_MAX };
     // The lookup continues after the timeout, so that the next call has its result.
-    let asking = tokio::spawn(look_up(address.to_owned()));
+    let asking = tokio::spawn(lookup_and_cache(address.to_owned()));
     let found = match timeout(patience, asking).await {
         Ok(Ok(found)) => found,
         Ok(Err(panic)) => Err(io::Error::other(panic)),
@@ -433,9 +435,9 @@ async fn find_name(address: &str) -> io::Result<Vec<SocketAddr>> {
     found.or_else(|error| before.ok_or(error))
 }
 
-async fn look_up(address: String) -> io::Result<Vec<SocketAddr>> {
+async fn lookup_and_cache(address: String) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<SocketAddr> = tokio::net::lookup_host(&address).await?.collect();
-    known().insert(address, found.clone());
+    dns_cache().insert(address, found.clone());
     Ok(found)
 }
 
@@ -455,8 +457,8 @@ mod tests {
     }
 
     fn words(error: Tls) -> String {
-        let trouble = told().of_handshake(&io::Error::new(io::ErrorKind::InvalidData, error));
-        assert!(trouble.lasts(), "{trouble}");
+        let trouble = told().handshake_error(&io::Error::new(io::ErrorKind::InvalidData, error));
+        assert!(trouble.is_permanent(), "{trouble}");
         trouble.to_string()
     }
 
@@ -483,23 +485,23 @@ mod tests {
     #[test]
     fn what_may_pass_is_told_from_what_lasts() {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
-        let silent = told().of_handshake(&refused);
-        assert!(!silent.lasts() && !silent.is_refusal(), "{silent}");
-        let nameless = told().nameless(&refused);
-        assert!(nameless.lasts() && !nameless.is_refusal(), "{nameless}");
-        let hung_up = told().hung_up();
-        assert!(hung_up.is_refusal() && !hung_up.lasts(), "{hung_up}");
+        let silent = told().handshake_error(&refused);
+        assert!(!silent.is_permanent() && !silent.is_refusal(), "{silent}");
+        let nameless = told().dns_error(&refused);
+        assert!(nameless.is_permanent() && !nameless.is_refusal(), "{nameless}");
+        let hung_up = told().closed_error();
+        assert!(hung_up.is_refusal() && !hung_up.is_permanent(), "{hung_up}");
         let wrapped = Box::new(silent.clone());
-        assert_eq!(ConnectError::find(&*wrapped), Some(&silent));
+        assert_eq!(ConnectError::find_in_chain(&*wrapped), Some(&silent));
     }
 
     #[tokio::test]
     async fn a_name_that_cannot_be_found_any_more_leads_where_it_led() {
         // Without a port no resolver is asked.
         let (name, place) = ("a name of no use", SocketAddr::from(([127, 0, 0, 1], 7430)));
-        assert!(find_name(name).await.is_err());
-        known().insert(name.to_owned(), vec![place]);
-        assert_eq!(find_name(name).await.unwrap(), [place]);
+        assert!(resolve_address(name).await.is_err());
+        dns_cache().insert(name.to_owned(), vec![place]);
+        assert_eq!(resolve_address(name).await.unwrap(), [place]);
     }
 
     #[test]
@@ -514,14 +516,14 @@ mod tests {
             ("[fd00::1]", "[fd00::1]:7430"),
             ("[fd00::1]:9", "[fd00::1]:9"),
         ] {
-            assert_eq!(read_address(text).as_deref(), Ok(address), "{text}");
+            assert_eq!(parse_address(text).as_deref(), Ok(address), "{text}");
         }
         assert_eq!(host_of("[fd00::1]:9"), "fd00::1");
         assert_eq!(host_of("db1:7430"), "db1");
         for bad in ["", ":7430", "db1:", "db1:0", "db1:x", "db1:99999", "a b:1", "a/b:1", "a,b"] {
-            assert!(read_address(bad).unwrap_err().to_string().contains("`db1:7430`"), "{bad}");
+            assert!(parse_address(bad).unwrap_err().to_string().contains("`db1:7430`"), "{bad}");
         }
-        let schemed = read_address("https://db7:7430/").unwrap_err();
+        let schemed = parse_address("https://db7:7430/").unwrap_err();
         assert_eq!(schemed.to_string(), "write the address as `db7:7430`, without `https://`");
     }
 }

@@ -15,8 +15,8 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 pub use self::man_pages::write_manual;
 pub use self::wrap::{
-    SanitizingWriter, columns, fitted, for_stderr, for_stdout, sanitize, sanitize_json,
-    sanitize_line, wrap,
+    SanitizingWriter, format_for_stderr, format_for_stdout, sanitize, sanitize_json, sanitize_line,
+    terminal_width, wrap, wrap_long_lines,
 };
 use crate::joining::{self, JoinToken};
 
@@ -33,11 +33,11 @@ pub struct LanguageOption {
 
 impl LanguageOption {
     /// Sets the language of this process, and prints a warning if it is not the requested one.
-    pub fn grant(self) {
+    pub fn apply(self) {
         let chosen = Language::choose(self.lang, &locale(), io::stdout().is_terminal());
         if self.lang.is_some_and(|wish| wish != chosen) {
             let why = "This locale is not UTF-8, so the language is English. For Chinese, set the terminal to UTF-8, and `export LC_ALL=zh_CN.UTF-8`.";
-            drop(writeln!(io::stderr(), "{}", for_stderr(why)));
+            drop(writeln!(io::stderr(), "{}", format_for_stderr(why)));
         }
         chosen.set_language();
     }
@@ -67,7 +67,7 @@ pub enum TokenInputError {
 }
 
 /// Whether stdin and stderr are terminals, so that the user can be prompted.
-pub fn is_somebody_there() -> bool {
+pub fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
@@ -80,14 +80,14 @@ pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if let Some(text) = env::var(TOKEN).ok().filter(|text| !text.trim().is_empty()) {
         return Ok(text.parse()?);
     }
-    if !is_somebody_there() {
+    if !is_interactive() {
         return Err(TokenInputError::Missing);
     }
-    Ok(hidden("Token (it is not shown): ")?.parse()?)
+    Ok(prompt_secret("Token (it is not shown): ")?.parse()?)
 }
 
 /// Prompts for input with echo turned off.
-pub fn hidden(question: &str) -> io::Result<String> {
+pub fn prompt_secret(question: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let before = tcgetattr(io::stdin())?;
     let mut silent = before.clone();
@@ -105,7 +105,7 @@ pub fn hidden(question: &str) -> io::Result<String> {
 }
 
 /// Prompts for a line; an empty answer means `offered`.
-pub fn ask_openly(question: &str, offered: &str) -> io::Result<String> {
+pub fn prompt_with_default(question: &str, offered: &str) -> io::Result<String> {
     let mut stderr = io::stderr().lock();
     let offer = if offered.is_empty() { String::new() } else { format!(" [{offered}]") };
     write!(stderr, "{}: ", sanitize(&format!("{}{offer}", translate(question))))?;
@@ -122,15 +122,19 @@ pub fn ask_openly(question: &str, offered: &str) -> io::Result<String> {
 mod tests {
     use clap::{Arg, Command};
 
-    use super::{wrap::is_obeyed, *};
+    use super::{wrap::is_terminal_control, *};
 
     #[test]
     fn nothing_that_a_terminal_obeys_is_left_in_a_text() {
         let name = "data\x1b[2K\x1b]0;title\x07\u{9b}1A\r\u{202e}x\u{7f}";
         let mut written = Vec::new();
         writeln!(SanitizingWriter(&mut written), "{name}").unwrap();
-        for text in [&for_stderr(name), &for_stdout(name), std::str::from_utf8(&written).unwrap()] {
-            assert!(!text.trim_end().contains(is_obeyed), "{text:?}");
+        for text in [
+            &format_for_stderr(name),
+            &format_for_stdout(name),
+            std::str::from_utf8(&written).unwrap(),
+        ] {
+            assert!(!text.trim_end().contains(is_terminal_control), "{text:?}");
             assert!(text.starts_with("data\u{fffd}[2K"), "{text:?}");
         }
         assert_eq!(sanitize("控制\ta\n"), "控制\ta\n");
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn lines_that_are_too_long_are_broken_and_others_stay_as_they_are() {
         let text = "a  b\n  one two three\n\nend";
-        assert_eq!(fitted(text, 11), "a  b\n  one two\n  three\n\nend");
+        assert_eq!(wrap_long_lines(text, 11), "a  b\n  one two\n  three\n\nend");
     }
 
     #[test]

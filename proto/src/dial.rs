@@ -33,7 +33,7 @@ const TRIES: usize = 2_000;
 static NODES: RwLock<BTreeSet<u16>> = RwLock::new(BTreeSet::new());
 
 /// Makes all later connections of this process avoid these source ports.
-pub fn keep_off(ports: impl IntoIterator<Item = u16>) {
+pub fn avoid_ports(ports: impl IntoIterator<Item = u16>) {
     let new: Vec<u16> = {
         let known = NODES.read();
         ports.into_iter().filter(|port| !known.contains(port)).collect()
@@ -59,7 +59,7 @@ pub async fn connect(to: impl ToSocketAddrs) -> io::Result<TcpStream> {
     loop {
         let next = left.next();
         if let Some(place) = next {
-            trying.spawn(one(place));
+            trying.spawn(connect_one(place));
         }
         let patience = if left.len() == 0 { Duration::MAX } else { ALONE };
         match timeout(patience, trying.join_next()).await {
@@ -72,8 +72,8 @@ pub async fn connect(to: impl ToSocketAddrs) -> io::Result<TcpStream> {
     }
 }
 
-async fn one(place: SocketAddr) -> io::Result<TcpStream> {
-    match SourcePorts::now() {
+async fn connect_one(place: SocketAddr) -> io::Result<TcpStream> {
+    match SourcePorts::from_kernel() {
         Some(free) => free.connect(place).await,
         None => TcpStream::connect(place).await,
     }
@@ -88,21 +88,21 @@ struct SourcePorts {
 
 impl SourcePorts {
     /// `None` if the kernel would never assign a node's port.
-    fn now() -> Option<Self> {
+    fn from_kernel() -> Option<Self> {
         let nodes = NODES.read().clone();
         if nodes.is_empty() {
             return None;
         }
         let reserved = fs::read_to_string(RESERVED).unwrap_or_default();
-        Self::of(&nodes, &fs::read_to_string(RANGE).ok()?, &reserved)
+        Self::parse(&nodes, &fs::read_to_string(RANGE).ok()?, &reserved)
     }
 
-    fn of(nodes: &BTreeSet<u16>, range: &str, reserved: &str) -> Option<Self> {
+    fn parse(nodes: &BTreeSet<u16>, range: &str, reserved: &str) -> Option<Self> {
         let mut ends = range.split_ascii_whitespace().map(str::parse::<u16>);
         let (Some(Ok(first)), Some(Ok(last))) = (ends.next(), ends.next()) else { return None };
         let range = first..=last;
         let mut not: Vec<RangeInclusive<u16>> =
-            reserved.trim().split(',').filter_map(range_of).collect();
+            reserved.trim().split(',').filter_map(parse_port_range).collect();
         let given = |port: &&u16| range.contains(port) && !not.iter().any(|it| it.contains(port));
         let own: Vec<u16> = nodes.iter().filter(given).copied().collect();
         if own.is_empty() {
@@ -113,7 +113,7 @@ impl SourcePorts {
     }
 
     /// The usable ports, from a random offset: those at the start of the range would soon be used up.
-    fn ports(&self) -> impl Iterator<Item = u16> {
+    fn candidates(&self) -> impl Iterator<Item = u16> {
         let count = self.range.clone().count().max(1);
         let anywhere = usize::try_from(RandomState::new().hash_one(0) >> 33).unwrap_or(0) % count;
         let all = self.range.clone().chain(self.range.clone()).skip(anywhere).take(count);
@@ -126,7 +126,7 @@ impl SourcePorts {
         let is_used = |error: &io::Error| {
             matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable)
         };
-        for port in self.ports().take(TRIES) {
+        for port in self.candidates().take(TRIES) {
             let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
             // Leftovers of an earlier connection must not block the port.
             socket.set_reuseaddr(true)?;
@@ -145,7 +145,7 @@ impl SourcePorts {
 }
 
 /// `8920` or `8920-8929`.
-fn range_of(text: &str) -> Option<RangeInclusive<u16>> {
+fn parse_port_range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
@@ -159,12 +159,12 @@ mod tests {
     #[test]
     fn ports_are_chosen_only_where_the_kernel_would_give_a_nodes_port_away() {
         let nodes = BTreeSet::from([8920, 8921]);
-        let free = |range: &str, reserved: &str| SourcePorts::of(&nodes, range, reserved);
+        let free = |range: &str, reserved: &str| SourcePorts::parse(&nodes, range, reserved);
         assert!(free("32768\t60999\n", "\n").is_none());
         assert!(free("8900\t8999\n", "8920-8922,9000\n").is_none());
         assert!(free("", "").is_none());
         let free = free("8918\t8925\n", "8923,8925-8930\n").unwrap();
-        let mut ports: Vec<u16> = free.ports().collect();
+        let mut ports: Vec<u16> = free.candidates().collect();
         ports.sort_unstable();
         assert_eq!(ports, [8918, 8919, 8922, 8924]);
     }

@@ -45,7 +45,7 @@ pub enum Error {
 }
 
 /// Serializes a value. Never panics: our types have no maps with non-string keys.
-pub fn wrap<T: Serialize>(value: &T) -> Document {
+pub fn to_document<T: Serialize>(value: &T) -> Document {
     Document {
         schema: grayfin_types::SCHEMA,
         json: serde_json::to_vec(value).expect("plain data types always serialise"),
@@ -53,12 +53,14 @@ pub fn wrap<T: Serialize>(value: &T) -> Document {
 }
 
 /// Serializes a value, and adds to each of its reasons the placeholder values of the reason's texts.
-pub fn wrap_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
+pub fn to_document_with_facts<T: Serialize + HasReasons>(mut value: T) -> Document {
     for reason in value.reasons_mut() {
-        let facts = grayfin_language::facts([reason.evidence.as_str(), &reason.remedy]).into_iter();
+        let facts =
+            grayfin_language::placeholder_values([reason.evidence.as_str(), &reason.remedy])
+                .into_iter();
         reason.facts = Some(facts.map(|(name, it)| (name.to_owned(), it.to_owned())).collect());
     }
-    wrap(&value)
+    to_document(&value)
 }
 
 /// Deserializes a required document.
@@ -81,7 +83,9 @@ pub fn read_request<T: DeserializeOwned>(
     let mut unknown = None;
     let json: serde_json::Value = read(what, document)?;
     let request = serde_ignored::deserialize(json, |path| {
-        unknown.get_or_insert_with(|| grayfin_types::text::cut(&path.to_string()).to_string());
+        unknown.get_or_insert_with(|| {
+            grayfin_types::text::truncate_foreign(&path.to_string()).to_string()
+        });
     });
     match unknown {
         // Reported first, because a misspelt key is also a missing one.
@@ -98,7 +102,7 @@ pub const REQUEST_MAX: usize = 1 << 20;
 pub const PIECE_SENT: usize = 256 << 10;
 
 /// The size of a request on the wire, in bytes.
-pub fn size(request: &impl prost::Message) -> usize {
+pub fn encoded_size(request: &impl prost::Message) -> usize {
     request.encoded_len()
 }
 

@@ -19,15 +19,15 @@ pub struct SentFacts {
 }
 
 impl SentFacts {
-    pub fn after(welcome: &Welcome) -> Self {
+    pub fn for_session(welcome: &Welcome) -> Self {
         Self { takes_looked_again: welcome.takes_looked_again, newest: BTreeMap::new() }
     }
 
     /// Encodes a probe's facts, in full or as a delta. Every message must be sent, in this order.
-    pub fn message(&mut self, facts: HostFacts) -> Message {
+    pub fn encode(&mut self, facts: HostFacts) -> Message {
         let known = self.newest.get_mut(&facts.cluster);
         if !self.takes_looked_again || known.as_ref().is_some_and(|known| known.look > facts.look) {
-            return Message::HostFacts(documents::wrap(&facts));
+            return Message::HostFacts(documents::to_document(&facts));
         }
         if let Some(known) = known {
             let again = LookedAgain {
@@ -37,12 +37,12 @@ impl SentFacts {
                 asked_ms: facts.asked_ms,
                 free_bytes: facts.volumes.iter().map(|volume| volume.free_bytes).collect(),
             };
-            again.renew(known);
+            again.apply_to(known);
             if *known == facts {
                 return Message::LookedAgain(again);
             }
         }
-        let message = Message::HostFacts(documents::wrap(&facts));
+        let message = Message::HostFacts(documents::to_document(&facts));
         self.newest.insert(facts.cluster.clone(), facts);
         message
     }
@@ -50,7 +50,7 @@ impl SentFacts {
 
 impl LookedAgain {
     /// Applies this delta to the previous facts.
-    pub fn renew(&self, facts: &mut HostFacts) {
+    pub fn apply_to(&self, facts: &mut HostFacts) {
         (facts.look, facts.asked_ms) = (self.look, self.asked_ms);
         for (volume, free_bytes) in facts.volumes.iter_mut().zip(&self.free_bytes) {
             volume.free_bytes = *free_bytes;

@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 pub const EXIT_CODE: i32 = 77;
 
 /// The environment variable that names the fail point.
-pub const VARIABLE: &str = TestSwitch::FailPoint.variable();
+pub const VARIABLE: &str = TestSwitch::FailPoint.env_var();
 
 /// The environment variable that names the stop points, at which the process suspends itself.
-pub const STOPS: &str = TestSwitch::StopPoints.variable();
+pub const STOPS: &str = TestSwitch::StopPoints.env_var();
 
 /// The log target of this module; debug builds trace every fail point that is hit.
 pub const TARGET: &str = "grayfin_failpoint";
@@ -39,7 +39,7 @@ struct ArmedFailPoint {
 
 impl ArmedFailPoint {
     /// Parses `NAME[:N],…`.
-    fn all(text: &str) -> Vec<Self> {
+    fn parse_list(text: &str) -> Vec<Self> {
         let arm = |place: &str| {
             let (name, times) = place.rsplit_once(':').unwrap_or((place, "1"));
             let left = AtomicU32::new(times.parse().unwrap_or(1));
@@ -49,28 +49,30 @@ impl ArmedFailPoint {
     }
 
     /// Counts a hit if `parts` name this fail point. True on the N-th hit.
-    fn fires(&self, parts: &[&str]) -> bool {
+    fn record_hit(&self, parts: &[&str]) -> bool {
         self.name.split('.').eq(parts.iter().flat_map(|part| part.split('.')))
             && self.left.fetch_sub(1, Ordering::SeqCst) == 1
     }
 }
 
-fn armed() -> &'static [ArmedFailPoint] {
+fn armed_fail_points() -> &'static [ArmedFailPoint] {
     static ARMED: OnceLock<Vec<ArmedFailPoint>> = OnceLock::new();
-    ARMED.get_or_init(|| ArmedFailPoint::all(&TestSwitch::FailPoint.value().unwrap_or_default()))
+    ARMED.get_or_init(|| {
+        ArmedFailPoint::parse_list(&TestSwitch::FailPoint.value().unwrap_or_default())
+    })
 }
 
 /// Counts a hit of the fail point named by `parts`, and returns whether the process should exit now.
-pub fn is_fail_point(parts: &[&str]) -> bool {
+pub fn should_fail_at(parts: &[&str]) -> bool {
     if cfg!(debug_assertions) {
         // For tests that check which fail points a run hits.
         tracing::trace!(target: TARGET, place = parts.join("."), "passed");
     }
-    armed().iter().any(|armed| armed.fires(parts))
+    armed_fail_points().iter().any(|armed| armed.record_hit(parts))
 }
 
 /// Removes the point from the pending stop points, and returns whether it was one.
-fn is_stop(parts: &[&str]) -> bool {
+fn take_stop_point(parts: &[&str]) -> bool {
     static LEFT: OnceLock<Mutex<Vec<String>>> = OnceLock::new();
     let left = LEFT.get_or_init(|| {
         let text = TestSwitch::StopPoints.value();
@@ -89,7 +91,7 @@ fn wait_for_stop() {
 
 /// Suspends the process until SIGCONT. Another thread may take the signal, so this one must not continue until the
 /// whole process has stopped.
-fn stand_still(place: &str) {
+fn suspend_process(place: &str) {
     tracing::warn!(target: TARGET, place, "stop point reached");
     let own = rustix::process::getpid();
     if let Err(error) = rustix::process::kill_process(own, rustix::process::Signal::STOP) {
@@ -100,18 +102,18 @@ fn stand_still(place: &str) {
 
 /// Suspends or exits the process if a test has armed this point. Steps may have their own points, named
 /// `step.NAME.WHAT`.
-pub fn pass_fail_point(parts: &[&str]) {
-    if is_stop(parts) {
-        stand_still(&parts.join("."));
+pub fn hit_fail_point(parts: &[&str]) {
+    if take_stop_point(parts) {
+        suspend_process(&parts.join("."));
     }
-    if is_fail_point(parts) {
-        end_at_fail_point(&parts.join("."));
+    if should_fail_at(parts) {
+        exit_at_fail_point(&parts.join("."));
     }
 }
 
 /// Exits immediately, without unwinding, flushing or a graceful shutdown.
 #[expect(clippy::exit, reason = "a fail point stands in for kill -9")]
-pub fn end_at_fail_point(place: &str) -> ! {
+pub fn exit_at_fail_point(place: &str) -> ! {
     tracing::error!(target: TARGET, place, "fail point reached");
     std::process::exit(EXIT_CODE)
 }
@@ -122,9 +124,9 @@ mod tests {
 
     #[test]
     fn a_fail_point_fires_at_its_own_place_and_only_the_nth_time() {
-        assert!(ArmedFailPoint::all("").is_empty());
-        let armed = ArmedFailPoint::all("ledger.made.before:2,act.tidy.after");
-        let fires = |parts: &[&str]| armed.iter().any(|it| it.fires(parts));
+        assert!(ArmedFailPoint::parse_list("").is_empty());
+        let armed = ArmedFailPoint::parse_list("ledger.made.before:2,act.tidy.after");
+        let fires = |parts: &[&str]| armed.iter().any(|it| it.record_hit(parts));
         assert!(!fires(&["ledger.made", "after"]) && !fires(&["ledger.made"]));
         assert_eq!([(); 3].map(|()| fires(&["ledger.made", "before"])), [false, true, false]);
         assert!(fires(&["act", "tidy", "after"]));

@@ -29,7 +29,7 @@ use tonic::{
 
 use crate::{
     certificate_files::{self, Reloadable},
-    client::{ConnectError, ConnectErrorContext, dial, endpoint},
+    client::{ConnectError, ConnectErrorContext, base_endpoint, dial},
     v1::{JoinAnswer, JoinRequest, joining_client::JoiningClient},
 };
 
@@ -40,12 +40,12 @@ pub(crate) const PROTOCOL: &[u8] = b"grayfin-join/1";
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 /// The TLS configuration for clients without a certificate.
-pub(crate) fn server(
+pub(crate) fn server_config(
     resolver: &Arc<Reloadable>,
 ) -> Result<rustls::ServerConfig, certificate_files::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let shows =
-        ChainResolver { own: Arc::clone(resolver), authorities: resolver.files.authorities()? };
+        ChainResolver { own: Arc::clone(resolver), authorities: resolver.files.ca_certificates()? };
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| certificate_files::Error::Setup(e.to_string()))?
@@ -72,10 +72,10 @@ impl ResolvesServerCert for ChainResolver {
 
 /// The error of a join that has reached no coordinator, with each one's reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", listed(.0))]
+#[error("{}", format_errors(.0))]
 pub struct UnreachableCoordinators(pub Vec<String>);
 
-fn listed(troubles: &[String]) -> String {
+fn format_errors(troubles: &[String]) -> String {
     if troubles.is_empty() {
         return "the token names no coordinator, and none was given".to_owned();
     }
@@ -83,7 +83,7 @@ fn listed(troubles: &[String]) -> String {
 }
 
 /// Sends a join request to the leader. Tries `first`, if given, then the coordinators that the token names.
-pub async fn ask(
+pub async fn request_join(
     token: &JoinToken,
     first: Option<&str>,
     request: &JoinRequest,
@@ -96,7 +96,7 @@ pub async fn ask(
         if !tried.insert(address.clone()) {
             continue;
         }
-        match ask_one(token, &address, request).await {
+        match request_join_at(token, &address, request).await {
             Ok(answer) if answer.leader.is_empty() => return Ok(answer),
             Ok(answer) => {
                 troubles.push(format!("`{address}` does not lead, `{}` does", answer.leader));
@@ -108,13 +108,13 @@ pub async fn ask(
     Err(UnreachableCoordinators(troubles))
 }
 
-async fn ask_one(
+async fn request_join_at(
     token: &JoinToken,
     address: &str,
     request: &JoinRequest,
 ) -> Result<JoinAnswer, String> {
     let failed = |why: &dyn fmt::Display| format!("`{address}`: {why}");
-    let channel = channel(&token.ca, address).await?;
+    let channel = connect_pinned(&token.ca, address).await?;
     let call = async { JoiningClient::new(channel).join(Request::new(request.clone())).await };
     match tokio::time::timeout(ANSWER_MAX, call).await {
         Ok(answer) => answer.map(Response::into_inner).map_err(|status| failed(&status.message())),
@@ -123,7 +123,7 @@ async fn ask_one(
 }
 
 /// Connects without a client certificate, and verifies that the coordinator's certificate is from this CA.
-pub async fn channel(ca: &Fingerprint, address: &str) -> Result<Channel, String> {
+pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, String> {
     let failed = |why: &dyn fmt::Display| format!("`{address}`: {why}");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let known = Arc::new(PinnedCaVerifier { ca: ca.clone(), provider: Arc::clone(&provider) });
@@ -134,18 +134,18 @@ pub async fn channel(ca: &Fingerprint, address: &str) -> Result<Channel, String>
         .with_custom_certificate_verifier(known)
         .with_no_client_auth();
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    let (config, told) = (Arc::new(config), Arc::new(told(address)));
-    let endpoint = endpoint(address).map_err(|e| failed(&e))?;
+    let (config, told) = (Arc::new(config), Arc::new(error_context(address)));
+    let endpoint = base_endpoint(address).map_err(|e| failed(&e))?;
     let connector = tower::service_fn(move |_: Uri| {
         let (config, told) = (Arc::clone(&config), Arc::clone(&told));
         async move { dial(config, &told, &BTreeSet::new()).await.map(TokioIo::new) }
     });
     endpoint.connect_with_connector(connector).await.map_err(|error| {
-        ConnectError::find(&error).map_or_else(|| failed(&error), ToString::to_string)
+        ConnectError::find_in_chain(&error).map_or_else(|| failed(&error), ToString::to_string)
     })
 }
 
-fn told(address: &str) -> ConnectErrorContext {
+fn error_context(address: &str) -> ConnectErrorContext {
     ConnectErrorContext {
         address: address.to_owned(),
         ca: "the CA that the token names".to_owned(),
@@ -171,7 +171,10 @@ impl ServerCertVerifier for PinnedCaVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let other = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let ca = shown.iter().find(|ca| Fingerprint::of(ca) == self.ca).ok_or_else(other)?;
+        let ca = shown
+            .iter()
+            .find(|ca| Fingerprint::from_certificate(ca) == self.ca)
+            .ok_or_else(other)?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
         let provider = Arc::clone(&self.provider);
@@ -262,7 +265,7 @@ pub enum Error {
 }
 
 impl Fingerprint {
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         let hash = Sha256::digest(certificate);
         Self(hash.iter().copied().take(FINGERPRINT).collect())
     }
@@ -288,11 +291,11 @@ impl fmt::Debug for JoinToken {
 
 impl JoinToken {
     /// Generates a token with a new id and secret; `None` if the system has no randomness.
-    pub fn make(ca: Fingerprint, addresses: Vec<String>, host: Option<HostId>) -> Option<Self> {
+    pub fn generate(ca: Fingerprint, addresses: Vec<String>, host: Option<HostId>) -> Option<Self> {
         let mut random = [0_u8; ID + SECRET];
         rustls::crypto::ring::default_provider().secure_random.fill(&mut random).ok()?;
         let (id, secret) = random.split_at(ID);
-        Some(Self { id: id_of(id), secret: secret.to_vec(), ca, addresses, host })
+        Some(Self { id: encode_id(id), secret: secret.to_vec(), ca, addresses, host })
     }
 
     /// Returns the secret as it is sent.
@@ -301,7 +304,7 @@ impl JoinToken {
     }
 
     /// Encodes the token as text: the only output that reveals the secret.
-    pub fn text(&self) -> String {
+    pub fn encode(&self) -> String {
         let id = BASE32_NOPAD.decode(self.id.to_ascii_uppercase().as_bytes()).unwrap_or_default();
         let host = self.host.as_ref().map(HostId::as_str).unwrap_or_default();
         let named = format!("{}\n{host}", self.addresses.join(","));
@@ -309,21 +312,21 @@ impl JoinToken {
         for part in [&id, &self.secret, &self.ca.0, named.as_bytes()] {
             bytes.extend_from_slice(part);
         }
-        bytes.extend(check(&bytes));
+        bytes.extend(token_checksum(&bytes));
         format!("{PREFIX}{}", BASE32_NOPAD.encode(&bytes))
     }
 }
 
 /// The hash that the coordinators store in place of a secret.
-pub fn hash_of(secret: &[u8]) -> String {
+pub fn hash_secret(secret: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(secret))
 }
 
-fn id_of(bytes: &[u8]) -> String {
+fn encode_id(bytes: &[u8]) -> String {
     BASE32_NOPAD.encode(bytes).to_ascii_lowercase()
 }
 
-fn check(bytes: &[u8]) -> Vec<u8> {
+fn token_checksum(bytes: &[u8]) -> Vec<u8> {
     Sha256::digest(bytes).iter().copied().take(CHECK).collect()
 }
 
@@ -341,7 +344,7 @@ impl FromStr for JoinToken {
         let bytes = BASE32_NOPAD.decode(inner.as_bytes()).map_err(|_| Error::Damaged)?;
         let split = bytes.len().checked_sub(CHECK).ok_or(Error::Damaged)?;
         let (bytes, seen) = bytes.split_at(split);
-        if check(bytes) != seen {
+        if token_checksum(bytes) != seen {
             return Err(Error::Damaged);
         }
         let (form, rest) = bytes.split_first().ok_or(Error::Damaged)?;
@@ -359,7 +362,7 @@ impl FromStr for JoinToken {
         };
         let addresses = addresses.split(',').filter(|it| !it.is_empty()).map(str::to_owned);
         Ok(Self {
-            id: id_of(id),
+            id: encode_id(id),
             secret: secret.to_vec(),
             ca: Fingerprint(ca.to_vec()),
             addresses: addresses.collect(),
@@ -373,16 +376,16 @@ mod tests {
     use super::*;
 
     fn token(host: Option<&str>) -> JoinToken {
-        let ca = Fingerprint::of(&CertificateDer::from(vec![1, 2, 3]));
+        let ca = Fingerprint::from_certificate(&CertificateDer::from(vec![1, 2, 3]));
         let addresses = vec!["db1:7430".to_owned(), "10.0.0.2:7430".to_owned()];
-        JoinToken::make(ca, addresses, host.map(|name| name.parse().unwrap())).unwrap()
+        JoinToken::generate(ca, addresses, host.map(|name| name.parse().unwrap())).unwrap()
     }
 
     #[test]
     fn a_token_survives_being_copied() {
         for host in [None, Some("db-1.trade")] {
             let token = token(host);
-            let text = token.text();
+            let text = token.encode();
             assert!(text.chars().all(|c| c.is_ascii_alphanumeric()), "one word: {text}");
             assert_eq!(text.parse::<JoinToken>(), Ok(token.clone()));
             let (one, two) = text.split_at(20);
@@ -394,7 +397,7 @@ mod tests {
     #[test]
     fn what_is_wrong_with_it_is_told_without_the_secret() {
         let token = token(None);
-        let text = token.text();
+        let text = token.encode();
         let mut other = text.clone().into_bytes();
         let last = other.len() - 9;
         other[last] = if other[last] == b'A' { b'B' } else { b'A' };
@@ -409,7 +412,7 @@ mod tests {
             assert_eq!(text.parse::<JoinToken>(), Err(error), "{text}");
         }
         let shown = format!("{token:?}");
-        assert!(shown.contains(&token.id) && !shown.contains(&hash_of(token.secret())));
+        assert!(shown.contains(&token.id) && !shown.contains(&hash_secret(token.secret())));
         assert!(!shown.contains("secret"), "{shown}");
     }
 }

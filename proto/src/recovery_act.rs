@@ -53,7 +53,7 @@ pub fn sign(
         return Err(Error::NotOperator(files.own_identity()?));
     };
     let text = serde_json::to_string(recovery_act).map_err(invalid)?;
-    let certified = files.certified()?;
+    let certified = files.certified_key()?;
     let signer = certified
         .key
         .choose_scheme(&SCHEMES)
@@ -100,8 +100,8 @@ fn verify_at(
     is_valid(now).or_else(|_| is_valid(UnixTime::since_unix_epoch(signed_at))).map_err(|e| {
         invalid(format!("the signer's certificate, on the day of the signature: {e}"))
     })?;
-    let Identity::Operator(by) = certificates::of_certificate(&certificate)? else {
-        return Err(Error::NotOperator(certificates::of_certificate(&certificate)?));
+    let Identity::Operator(by) = certificates::identity_from_der(&certificate)? else {
+        return Err(Error::NotOperator(certificates::identity_from_der(&certificate)?));
     };
     let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).map_err(invalid)?;
     let key = &parsed.public_key().subject_public_key.data;
@@ -139,8 +139,8 @@ mod tests {
         certificate_files::install_provider();
         let folder = tempfile::tempdir().unwrap();
         let (dir, other) = (folder.path().join("ours"), folder.path().join("other"));
-        certificates::make_ca(&dir).unwrap();
-        certificates::make_ca(&other).unwrap();
+        certificates::create_ca(&dir).unwrap();
+        certificates::create_ca(&other).unwrap();
         let recovery_act = RecoveryAct {
             group: "g".to_owned(),
             from: Incarnation(1),

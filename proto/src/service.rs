@@ -68,7 +68,7 @@ enum ServiceManager {
 
 impl Service {
     /// Returns the service if this machine has a service manager that can run it.
-    pub fn here(self) -> Option<Self> {
+    pub fn if_supported(self) -> Option<Self> {
         self.manager().map(|_| self)
     }
 
@@ -85,23 +85,23 @@ impl Service {
     }
 
     /// The unit's file, whoever installed it; `None` without systemd.
-    pub fn file(&self) -> Option<PathBuf> {
+    pub fn unit_file(&self) -> Option<PathBuf> {
         let all = std::iter::once(&OWN).chain(&OTHERS);
         all.map(|folder| Path::new(folder).join(self.unit)).find(|file| file.exists())
     }
 
     /// Creates the systemd unit for a binary, unless a unit or an init script exists.
     pub fn install(&self, program: &Path) -> Result<(), Error> {
-        if self.manager() != Some(ServiceManager::Systemd) || self.file().is_some() {
+        if self.manager() != Some(ServiceManager::Systemd) || self.unit_file().is_some() {
             return Ok(());
         }
         let file = Path::new(OWN).join(self.unit);
         let failed = |source| Error::File { action: "write", file: file.clone(), source };
-        fs::write(&file, self.text(program)).map_err(failed)
+        fs::write(&file, self.unit_text(program)).map_err(failed)
     }
 
     /// The shipped unit, with the binary's actual directory.
-    fn text(&self, program: &Path) -> String {
+    fn unit_text(&self, program: &Path) -> String {
         let folder = program.parent().unwrap_or_else(|| Path::new("/"));
         let place = format!("{}/", folder.display().to_string().trim_end_matches('/'));
         format!("{MARK}\n{}", self.shipped.replace(SHIPPED, &place))
@@ -150,7 +150,7 @@ impl Service {
     }
 
     /// The command that a user types to start the service.
-    pub fn how_to_start(&self) -> String {
+    pub fn start_command(&self) -> String {
         match self.manager() {
             Some(ServiceManager::Script(script)) => format!("sudo {} start", script.display()),
             // `enable --now` is newer than systemd 219.
@@ -161,7 +161,7 @@ impl Service {
     }
 
     /// The command that a user types to make the service reread its configuration.
-    pub fn how_to_restart(&self) -> String {
+    pub fn restart_command(&self) -> String {
         match self.manager() {
             Some(ServiceManager::Script(script)) => format!("sudo {} restart", script.display()),
             Some(ServiceManager::Systemd) | None => {
@@ -171,7 +171,7 @@ impl Service {
     }
 
     /// Where a user finds the service's log.
-    pub fn log(&self) -> String {
+    pub fn log_location(&self) -> String {
         match self.manager() {
             Some(ServiceManager::Script(_)) => format!("`/var/log/{}.log`", self.name()),
             Some(ServiceManager::Systemd) | None => format!("`journalctl -u {}`", self.name()),
@@ -207,10 +207,10 @@ mod tests {
     fn a_unit_starts_the_program_from_where_it_is() {
         let shipped = "[Service]\nExecStart=/opt/grayfin/bin/grayfin-agent run --config /x\n";
         let service = Service { unit: "grayfin-agent.service", shipped };
-        let text = service.text(Path::new("/usr/local/bin/grayfin-agent"));
+        let text = service.unit_text(Path::new("/usr/local/bin/grayfin-agent"));
         assert!(text.contains("\nExecStart=/usr/local/bin/grayfin-agent run --config /x\n"));
         assert!(text.starts_with(MARK));
-        let text = service.text(Path::new("/grayfin-agent"));
+        let text = service.unit_text(Path::new("/grayfin-agent"));
         assert!(text.contains("ExecStart=/grayfin-agent run"), "{text}");
     }
 }

@@ -86,11 +86,7 @@ pub enum EntryBody {
         boot_id: String,
     },
     /// Staging progress.
-    Staging {
-        cluster: ClusterId,
-        number: OrderNumber,
-        event: StagingEvent,
-    },
+    Staging { cluster: ClusterId, number: OrderNumber, event: StagingEvent },
     /// A canary order was executed and its report was handed off.
     CanaryAnswered { cluster: ClusterId, number: OrderNumber },
     /// Intent: these temporary settings are about to be applied to this host's controller (S10). Without changes, the
@@ -271,15 +267,9 @@ pub enum StagingEvent {
         attempt: u32,
     },
     /// The package is here, verified and unpacked.
-    Finished {
-        seen: String,
-        took_ms: u64,
-    },
+    Finished { seen: String, took_ms: u64 },
     /// It failed; nothing was disturbed.
-    Failed {
-        code: Code,
-        message: String,
-    },
+    Failed { code: Code, message: String },
 }
 
 /// A host sequence event in the ledger.
@@ -307,11 +297,7 @@ pub enum Event {
         units_down: Vec<String>,
     },
     /// The step refused or failed.
-    Failed {
-        step: Step,
-        code: Code,
-        message: String,
-    },
+    Failed { step: Step, code: Code, message: String },
     /// Intent: the step is about to be undone. For the step `start` this checks whether it changed anything: the
     /// executable is held again, and the metadata are compared with the backup.
     UndoStarted {
@@ -325,22 +311,11 @@ pub enum Event {
     },
     /// The step is undone and its journal cleared. For the step `start`: the new version cannot have done anything that
     /// the old one could not follow, so rollback is possible again (S12).
-    Undone {
-        step: Step,
-        seen: String,
-        took_ms: u64,
-    },
+    Undone { step: Step, seen: String, took_ms: u64 },
     /// The step could not be undone.
-    UndoFailed {
-        step: Step,
-        code: Code,
-        message: String,
-    },
+    UndoFailed { step: Step, code: Code, message: String },
     /// An original value, captured once for the whole lock (S10).
-    Captured {
-        key: String,
-        value: Value,
-    },
+    Captured { key: String, value: Value },
     /// A line of a step's journal.
     Journal {
         step: Step,
@@ -376,14 +351,19 @@ type ReportContent = (Token, Step, bool, ReportKind, String);
 
 /// Returns the report for the entry at `position`, if it has one. `chain` is the ledger's running hash at that
 /// position.
-pub fn report_of(host: &HostId, position: u64, chain: &str, entry: &LedgerEntry) -> Option<Report> {
+pub fn entry_report(
+    host: &HostId,
+    position: u64,
+    chain: &str,
+    entry: &LedgerEntry,
+) -> Option<Report> {
     let (token, step, undo, happened, seen) = match &entry.body {
         EntryBody::Ordered { order, answer, .. } if answer.accepted && order.task.needs_token() => {
             let state = answer.state.clone()?;
-            (order.token, step_of(&state), false, ReportKind::State { state }, String::new())
+            (order.token, reported_step(&state), false, ReportKind::State { state }, String::new())
         }
-        EntryBody::Sequence { token, event } => sequence(*token, event)?,
-        EntryBody::Staging { event, .. } => staging(event),
+        EntryBody::Sequence { token, event } => sequence_report(*token, event)?,
+        EntryBody::Staging { event, .. } => staging_report(event),
         EntryBody::Made { .. }
         | EntryBody::Raised { .. }
         | EntryBody::Welcomed { .. }
@@ -401,7 +381,7 @@ pub fn report_of(host: &HostId, position: u64, chain: &str, entry: &LedgerEntry)
     Some(Report { host, token, cluster, step, undo, happened, seen, position, chain, at_ms })
 }
 
-fn sequence(token: Token, event: &Event) -> Option<ReportContent> {
+fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
     let nothing = String::new;
     Some(match event {
         Event::Started { step, attempt } => {
@@ -441,9 +421,13 @@ fn sequence(token: Token, event: &Event) -> Option<ReportContent> {
             let happened = ReportKind::Failed { code: *code, message: message.clone() };
             (token, *step, true, happened, nothing())
         }
-        Event::Ended { state } => {
-            (token, step_of(state), false, ReportKind::State { state: state.clone() }, nothing())
-        }
+        Event::Ended { state } => (
+            token,
+            reported_step(state),
+            false,
+            ReportKind::State { state: state.clone() },
+            nothing(),
+        ),
         Event::FirstStart
         | Event::Captured { .. }
         | Event::Journal { .. }
@@ -452,7 +436,7 @@ fn sequence(token: Token, event: &Event) -> Option<ReportContent> {
     })
 }
 
-fn staging(event: &StagingEvent) -> ReportContent {
+fn staging_report(event: &StagingEvent) -> ReportContent {
     let (happened, seen) = match event {
         StagingEvent::Started { .. } => (ReportKind::Started, String::new()),
         StagingEvent::Finished { seen, took_ms } => (ReportKind::finished(*took_ms), seen.clone()),
@@ -464,7 +448,7 @@ fn staging(event: &StagingEvent) -> ReportContent {
 }
 
 /// Returns the step that a state refers to.
-const fn step_of(state: &SequenceState) -> Step {
+const fn reported_step(state: &SequenceState) -> Step {
     match state {
         SequenceState::Running { step }
         | SequenceState::Refused { step, .. }

@@ -62,17 +62,17 @@ pub enum OrderVerdict {
     Refuse(Refusal),
 }
 
-fn stale(why: String) -> Refusal {
+fn stale_token(why: String) -> Refusal {
     Refusal { code: Code::TokenStale, why }
 }
 
-fn outdated(why: String) -> Refusal {
+fn coordinator_refused(why: String) -> Refusal {
     Refusal { code: Code::CoordinatorRefused, why }
 }
 
 /// Checks a coordinator that claims to be the leader. The signature of `recovery_act` must already be verified. Returns
 /// the entry to record before the coordinator is obeyed.
-pub fn welcome(
+pub fn check_welcome(
     state: &State,
     asked: &Authority,
     membership: u64,
@@ -87,15 +87,15 @@ pub fn welcome(
                 && recovery_act.from >= known.incarnation
         });
         if !check_rule("raise-proven", proven) {
-            return Err(outdated(format!(
+            return Err(coordinator_refused(format!(
                 "it has incarnation {}, this host agent knows {}, and no operator's signed act raises it",
                 asked.incarnation, known.incarnation
             )));
         }
     } else {
-        authority(state, asked)?;
+        check_authority(state, asked)?;
         if !check_rule("membership-not-older", membership >= state.membership) {
-            return Err(outdated(format!(
+            return Err(coordinator_refused(format!(
                 "it knows the group's membership of log entry {membership}, this host agent has seen that of {}: it was removed, or is a copy from before the group changed",
                 state.membership
             )));
@@ -105,21 +105,21 @@ pub fn welcome(
     Ok(news.then(|| EntryBody::Welcomed { authority: asked.clone(), membership }))
 }
 
-/// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the proof that [`welcome`]
+/// Checks a coordinator's authority. A higher incarnation is never accepted here: it needs the proof that [`check_welcome`]
 /// checks.
-pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refusal> {
+pub fn check_authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refusal> {
     if asked.group.is_empty() {
-        return Err(stale("it names no coordinator group".to_owned()));
+        return Err(stale_token("it names no coordinator group".to_owned()));
     }
     let Some(known) = &state.authority else { return Ok(AuthorityRank::Higher) };
     if known.group != asked.group {
-        return Err(stale(format!(
+        return Err(stale_token(format!(
             "it comes from coordinator group `{}`, this host agent belongs to `{}`",
             asked.group, known.group
         )));
     }
     if asked.incarnation > known.incarnation {
-        return Err(outdated(format!(
+        return Err(coordinator_refused(format!(
             "incarnation {} is higher than {} and was not proven by an operator's act",
             asked.incarnation, known.incarnation
         )));
@@ -129,7 +129,7 @@ pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refu
         std::cmp::Ordering::Less if mutant_active("authority-not-older") => {
             Ok(AuthorityRank::Known)
         }
-        std::cmp::Ordering::Less => Err(stale(format!(
+        std::cmp::Ordering::Less => Err(stale_token(format!(
             "it comes from incarnation {} term {}, this host agent has seen incarnation {} term {}",
             asked.incarnation, asked.term, known.incarnation, known.term
         ))),
@@ -140,14 +140,14 @@ pub fn authority(state: &State, asked: &Authority) -> Result<AuthorityRank, Refu
 
 /// Checks a request to promise that every token up to `token` will be refused here. `held` is the host to be locked
 /// under it, if the coordinator sends it.
-pub fn promise(
+pub fn check_promise(
     state: &State,
     asked: &Authority,
     cluster: &ClusterId,
     token: Token,
     held: Option<&HostId>,
 ) -> PromiseVerdict {
-    let standing = match authority(state, asked) {
+    let standing = match check_authority(state, asked) {
         Ok(standing) => standing,
         Err(refusal) => return PromiseVerdict::Refuse(refusal),
     };
@@ -177,7 +177,7 @@ pub fn promise(
 /// Checks an operator's readmission that came with the welcome of `by` (S8). `stale_ledger` is set if the coordinators
 /// consider this ledger stale. Otherwise an open lock must finish first: its sequence ends, and after a reboot the host
 /// is up again. The caller ensures that no process of an earlier step still runs.
-pub fn readmission(
+pub fn check_readmission(
     state: &State,
     by: &Authority,
     readmit: &Readmit,
@@ -187,7 +187,7 @@ pub fn readmission(
     if state.readmitted.as_ref() == Some(&readmit.act) {
         return ReadmissionVerdict::Already;
     }
-    if let Err(refusal) = authority(state, by) {
+    if let Err(refusal) = check_authority(state, by) {
         return ReadmissionVerdict::Refuse(refusal);
     }
     if let Some(lock) = &state.lock {
@@ -198,9 +198,9 @@ pub fn readmission(
             );
             return ReadmissionVerdict::Refuse(Refusal { code: Code::LockOpen, why });
         }
-        let lock = lock.in_boot(boot_id);
+        let lock = lock.for_boot(boot_id);
         if !stale_ledger
-            && (!matches!(lock.phase, Phase::Ended(_)) || lock.repeated_undo().is_some())
+            && (!matches!(lock.phase, Phase::Ended(_)) || lock.undo_to_repeat().is_some())
         {
             let why = format!("lock {} is {}", lock.token, describe_state(&lock.state()));
             return ReadmissionVerdict::Refuse(Refusal { code: Code::WrongState, why });
@@ -211,21 +211,21 @@ pub fn readmission(
 }
 
 /// Checks an order. `boot_id` is the kernel's current boot id.
-pub fn order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict {
-    if let Err(refusal) = authority(state, &order.authority) {
+pub fn check_order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict {
+    if let Err(refusal) = check_authority(state, &order.authority) {
         return OrderVerdict::Refuse(refusal);
     }
     let last = state.cluster(&order.cluster).and_then(|c| c.last_order.as_ref());
     if let Some(last) = last
         && !check_rule("each-order-once", order.number > last.number)
     {
-        if last.is(order) {
+        if last.matches(order) {
             return OrderVerdict::Repeat(last.answer.clone());
         }
-        return OrderVerdict::Refuse(stale(not_in_turn(order, last)));
+        return OrderVerdict::Refuse(stale_token(describe_out_of_order(order, last)));
     }
     if order.number.0 == 0 {
-        return OrderVerdict::Refuse(stale("an order needs a number".to_owned()));
+        return OrderVerdict::Refuse(stale_token("an order needs a number".to_owned()));
     }
     let answer = evaluate(state, order, boot_id);
     let body = EntryBody::Ordered {
@@ -237,7 +237,7 @@ pub fn order(state: &State, order: &Order, boot_id: &str) -> OrderVerdict {
 }
 
 /// Explains why an order is neither the next one nor a duplicate of the last.
-fn not_in_turn(order: &Order, last: &LastOrder) -> String {
+fn describe_out_of_order(order: &Order, last: &LastOrder) -> String {
     if order.number < last.number {
         return format!("order {} comes after order {} was taken", order.number, last.number);
     }
@@ -252,16 +252,16 @@ fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
         return OrderResponse::reject(Code::BadRequest, "this order needs a token");
     }
     match &order.task {
-        Task::Run { plan } => run(state, order, plan),
-        Task::Stage { plan } => match plan_fits(state, order, plan) {
+        Task::Run { plan } => evaluate_run(state, order, plan),
+        Task::Stage { plan } => match validate_plan(state, order, plan) {
             Ok(()) => OrderResponse::accept(None),
             Err(answer) => answer,
         },
-        Task::Retry => on_lock(state, order, retry),
-        Task::Undo => on_lock(state, order, undo),
-        Task::Vouch { .. } => on_lock(state, order, |_| OrderResponse::accept(None)),
-        Task::Abort => on_lock(state, order, |lock| after(lock, HostLock::abort)),
-        Task::Close => close(state, order, boot_id),
+        Task::Retry => with_open_lock(state, order, evaluate_retry),
+        Task::Undo => with_open_lock(state, order, evaluate_undo),
+        Task::Vouch { .. } => with_open_lock(state, order, |_| OrderResponse::accept(None)),
+        Task::Abort => with_open_lock(state, order, |lock| accept_with(lock, HostLock::abort)),
+        Task::Close => evaluate_close(state, order, boot_id),
         Task::CanaryStart { canary }
         | Task::CanaryStop { canary }
         | Task::CanaryCheck { canary } => {
@@ -275,7 +275,7 @@ fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     }
 }
 
-fn plan_fits(
+fn validate_plan(
     state: &State,
     order: &Order,
     plan: &grayfin_types::plan::Plan,
@@ -291,7 +291,7 @@ fn plan_fits(
     }
 }
 
-fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderResponse {
+fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderResponse {
     if let Some(lock) = &state.lock
         && !mutant_active("one-lock-at-a-time")
     {
@@ -308,7 +308,7 @@ fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderR
         );
         return OrderResponse::reject(Code::TokenStale, why);
     }
-    match plan_fits(state, order, plan) {
+    match validate_plan(state, order, plan) {
         Ok(()) if plan.turn.is_some() => {
             OrderResponse::accept(Some(SequenceState::Running { step: Step::Guard }))
         }
@@ -317,7 +317,7 @@ fn run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) -> OrderR
     }
 }
 
-fn on_lock(
+fn with_open_lock(
     state: &State,
     order: &Order,
     evaluate: impl Fn(&HostLock) -> OrderResponse,
@@ -335,14 +335,14 @@ fn on_lock(
     }
 }
 
-fn retry(lock: &HostLock) -> OrderResponse {
+fn evaluate_retry(lock: &HostLock) -> OrderResponse {
     match &lock.phase {
         Phase::Ended(
             SequenceState::Lent
             | SequenceState::Refused { .. }
             | SequenceState::Undone { .. }
             | SequenceState::Failed { .. },
-        ) => after(lock, HostLock::retry),
+        ) => accept_with(lock, HostLock::retry),
         Phase::Ended(
             state @ (SequenceState::Up | SequenceState::Running { .. } | SequenceState::Closed),
         ) => OrderResponse::reject(
@@ -356,28 +356,28 @@ fn retry(lock: &HostLock) -> OrderResponse {
     }
 }
 
-fn undo(lock: &HostLock) -> OrderResponse {
+fn evaluate_undo(lock: &HostLock) -> OrderResponse {
     if !check_rule("no-undo-after-first-start", !lock.first_start) {
         let why = "processes of the new version may have run on this host, and the first start rewrites metadata that the old version cannot read; the way is forward";
         return OrderResponse::reject(Code::UndoImpossible, why);
     }
-    after(lock, HostLock::undo)
+    accept_with(lock, HostLock::undo)
 }
 
 /// Accepts the order, with the state that results from `change`.
-fn after(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> OrderResponse {
+fn accept_with(lock: &HostLock, change: impl FnOnce(&mut HostLock)) -> OrderResponse {
     let mut lock = lock.clone();
     change(&mut lock);
     OrderResponse::accept(Some(lock.state()))
 }
 
-fn close(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
+fn evaluate_close(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     let closed = || OrderResponse::accept(Some(SequenceState::Closed));
     match &state.lock {
         Some(lock) if lock.token == order.token => {
             // The sequence may not have noticed a reboot yet, and nothing else brings the nodes up.
-            let lock = lock.in_boot(boot_id);
-            if lock.may_close() && lock.repeated_undo().is_none() {
+            let lock = lock.for_boot(boot_id);
+            if lock.can_close() && lock.undo_to_repeat().is_none() {
                 return closed();
             }
             let why = format!("the host is not whole: {}", describe_state(&lock.state()));

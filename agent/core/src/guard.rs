@@ -42,7 +42,7 @@ pub struct GuardInput<'a> {
 }
 
 /// Runs the safety check. Returns a description of what stays up, or the first reason not to stop the nodes.
-pub fn judge(question: &GuardInput<'_>) -> Result<String, Refusal> {
+pub fn check_safety(question: &GuardInput<'_>) -> Result<String, Refusal> {
     match evaluate(question) {
         Err(why) if why.code == Code::FactUnknown && mutant_active("guard-knows") => {
             Ok(why.message)
@@ -53,18 +53,18 @@ pub fn judge(question: &GuardInput<'_>) -> Result<String, Refusal> {
 
 fn evaluate(question: &GuardInput<'_>) -> Result<String, Refusal> {
     let GuardInput { facts, gone, .. } = question;
-    known("the leading DolphinDB controller", &facts.leader)?;
-    let nodes = known("the list of nodes", &facts.nodes)?;
+    require_known("the leading DolphinDB controller", &facts.leader)?;
+    let nodes = require_known("the list of nodes", &facts.nodes)?;
     if let Some(stranger) = gone.iter().find(|a| !nodes.iter().any(|n| n.spec.alias == **a)) {
         let message = format!("`{stranger}` of this host is not in the live configuration");
         return Err(refuse(Code::NodesDiffer, message));
     }
-    let up = cluster::up(nodes);
+    let up = cluster::up_nodes(nodes);
     let outage = Outage { up: &up, gone };
-    let controllers = controllers(nodes, &outage)?;
-    groups(facts, &outage)?;
-    let chunks = chunks(question, &outage)?;
-    let data_nodes = capacity(question, nodes, &outage)?;
+    let controllers = check_controllers(nodes, &outage)?;
+    check_raft_groups(facts, &outage)?;
+    let chunks = check_chunks(question, &outage)?;
+    let data_nodes = check_capacity(question, nodes, &outage)?;
     if !question.runs {
         let words = "nothing runs on this host, so no replica goes with it";
         return Ok(format!("{controllers} and {data_nodes} stay; {words}"));
@@ -72,7 +72,7 @@ fn evaluate(question: &GuardInput<'_>) -> Result<String, Refusal> {
     Ok(format!("{controllers}, {data_nodes} and a current replica of each of {chunks} chunks stay"))
 }
 
-fn known<'a, T>(what: &str, probe: &'a Observed<T>) -> Result<&'a T, Refusal> {
+fn require_known<'a, T>(what: &str, probe: &'a Observed<T>) -> Result<&'a T, Refusal> {
     match probe {
         Observed::Known(value) => Ok(value),
         Observed::Unknown(why) => {
@@ -81,9 +81,9 @@ fn known<'a, T>(what: &str, probe: &'a Observed<T>) -> Result<&'a T, Refusal> {
     }
 }
 
-fn controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Refusal> {
-    let all = of_role(nodes, NodeRole::Controller);
-    let QuorumMargin { stay, of, enough } = outage.controllers(&all);
+fn check_controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Refusal> {
+    let all = aliases_with_role(nodes, NodeRole::Controller);
+    let QuorumMargin { stay, of, enough } = outage.controller_margin(&all);
     if !enough {
         let silent = all.iter().filter(|alias| !outage.up.contains(*alias));
         let silent: Vec<String> = silent
@@ -100,9 +100,9 @@ fn controllers(nodes: &[ClusterNode], outage: &Outage<'_>) -> Result<String, Ref
     Ok(format!("{stay} of {of} controllers"))
 }
 
-fn groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Refusal> {
-    for group in known("the list of Raft groups", &facts.raft_groups)? {
-        let QuorumMargin { stay, of, enough } = outage.raft_group(group);
+fn check_raft_groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Refusal> {
+    for group in require_known("the list of Raft groups", &facts.raft_groups)? {
+        let QuorumMargin { stay, of, enough } = outage.raft_group_margin(group);
         if !enough {
             let why = format!(
                 "{stay} of {of} members of {} group `{}` would stay, a majority must",
@@ -114,13 +114,13 @@ fn groups(facts: &ClusterFacts, outage: &Outage<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
-    let chunks = known("the state of the chunks", &question.facts.chunks)?;
-    if chunks.age_ms > question.fact_age_max_ms.saturating_add(chunks.rationed_ms()) {
+fn check_chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal> {
+    let chunks = require_known("the state of the chunks", &question.facts.chunks)?;
+    if chunks.age_ms > question.fact_age_max_ms.saturating_add(chunks.staleness_allowance_ms()) {
         let why = format!("the last scan of the chunks is {} ms old", chunks.age_ms);
         return Err(refuse(Code::FactStale, why));
     }
-    let placed = chunks.placed();
+    let placed = chunks.placed_count();
     if placed != chunks.total {
         let why = format!("{} chunks were counted and {placed} placed", chunks.total);
         return Err(refuse(Code::FactUnknown, why));
@@ -128,7 +128,8 @@ fn chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal
     if mutant_active("replica-elsewhere") || !question.runs {
         return Ok(chunks.total);
     }
-    for loss in chunks.without(|node| outage.up.contains(node), std::slice::from_ref(question.gone))
+    for loss in
+        chunks.replica_losses(|node| outage.up.contains(node), std::slice::from_ref(question.gone))
     {
         if let Some(placement) = loss.lost.first() {
             let why = format!(
@@ -148,26 +149,26 @@ fn chunks(question: &GuardInput<'_>, outage: &Outage<'_>) -> Result<u64, Refusal
     Ok(chunks.total)
 }
 
-fn capacity(
+fn check_capacity(
     question: &GuardInput<'_>,
     nodes: &[ClusterNode],
     outage: &Outage<'_>,
 ) -> Result<String, Refusal> {
-    let (facts, data) = (question.facts, of_role(nodes, NodeRole::DataNode));
+    let (facts, data) = (question.facts, aliases_with_role(nodes, NodeRole::DataNode));
     let stay = data.iter().filter(|alias| outage.up.contains(*alias));
     let stay = stay.filter(|alias| !outage.gone.contains(*alias)).count();
     let words = format!("{stay} of {} data nodes", data.len());
     if question.capacity_overridden || data.is_disjoint(outage.gone) {
         return Ok(words);
     }
-    let factor = *known("dfsReplicationFactor", &facts.replication_factor)?;
-    let level = *known("dfsReplicaReliabilityLevel", &facts.reliability_level)?;
+    let factor = *require_known("dfsReplicationFactor", &facts.replication_factor)?;
+    let level = *require_known("dfsReplicaReliabilityLevel", &facts.reliability_level)?;
     // A node that is not in the plan is placed by its address.
     let place = |node: &ClusterNode| {
         let host = question.hosts.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())
     };
-    match outage.partitions(facts, nodes, (factor, level), place).first() {
+    match outage.data_node_shortages(facts, nodes, (factor, level), place).first() {
         None => Ok(words),
         Some(DataNodeShortage { stay, what, zone, needed }) => Err(refuse(
             Code::PartitionCapacity,
@@ -176,7 +177,7 @@ fn capacity(
     }
 }
 
-fn of_role(nodes: &[ClusterNode], role: NodeRole) -> BTreeSet<NodeAlias> {
+fn aliases_with_role(nodes: &[ClusterNode], role: NodeRole) -> BTreeSet<NodeAlias> {
     let of_role = nodes.iter().filter(|node| node.spec.role == role);
     of_role.map(|node| node.spec.alias.clone()).collect()
 }

@@ -102,23 +102,23 @@ pub struct StepFailure {
 
 impl HostLock {
     /// Whether a down action was started under this lock.
-    pub fn disturbed(&self) -> bool {
+    pub fn is_disturbed(&self) -> bool {
         !self.down.is_empty()
     }
 
     /// Whether the step was started and not undone since.
-    pub fn begun(&self, step: Step) -> bool {
+    pub fn has_begun(&self, step: Step) -> bool {
         self.steps.get(&step).is_some_and(|progress| *progress != StepProgress::Undone)
     }
 
-    pub fn done(&self, step: Step) -> bool {
+    pub fn is_done(&self, step: Step) -> bool {
         self.steps.get(&step) == Some(&StepProgress::Done)
     }
 
     /// Returns the step whose undo must be repeated to bring the host up. An earlier undo does not count after a retry,
     /// because a reboot or a person may have stopped nodes since. So a disturbed host is verified to be up before the
     /// sequence ends as undone, and again after a reboot.
-    pub fn repeated_undo(&self) -> Option<Step> {
+    pub fn undo_to_repeat(&self) -> Option<Step> {
         let forgotten = match &self.phase {
             Phase::Undoing => !self.steps.contains_key(&Step::Quiesce),
             Phase::Ended(SequenceState::Undone { .. }) => {
@@ -126,15 +126,15 @@ impl HostLock {
             }
             Phase::Ended(_) | Phase::Forward | Phase::Stuck => false,
         };
-        (forgotten && self.disturbed() && !self.first_start).then_some(Step::Quiesce)
+        (forgotten && self.is_disturbed() && !self.first_start).then_some(Step::Quiesce)
     }
 
     /// Returns the nodes that this lock left down after a failed undo, from an operator's retry until the guard has
     /// passed. `None` if nothing was stopped, or if everything was rolled back. Empty for a host that was down from the
     /// beginning: it had no nodes to stop, but its interlock is on.
-    pub fn left_down(&self) -> Option<&[NodeAlias]> {
-        let kept_down = self.disturbed() || self.begun(Step::Backup);
-        let left = kept_down && self.begun(Step::Quiesce) && !self.done(Step::Guard);
+    pub fn nodes_left_down(&self) -> Option<&[NodeAlias]> {
+        let kept_down = self.is_disturbed() || self.has_begun(Step::Backup);
+        let left = kept_down && self.has_begun(Step::Quiesce) && !self.is_done(Step::Guard);
         left.then_some(self.down.as_slice())
     }
 
@@ -149,10 +149,10 @@ impl HostLock {
     }
 
     /// Returns the first step, in order, that is not done.
-    pub fn current(&self) -> Option<Step> {
+    pub fn current_step(&self) -> Option<Step> {
         let left_out = |step: Step| step == Step::Backup && mutant_active("backup-before-upgrade");
         let steps: &[Step] = if self.is_turn() { &TURN } else { &Step::ALL };
-        steps.iter().copied().find(|step| !self.done(*step) && !left_out(*step))
+        steps.iter().copied().find(|step| !self.is_done(*step) && !left_out(*step))
     }
 
     /// Whether this lock is another tool's turn.
@@ -161,12 +161,12 @@ impl HostLock {
     }
 
     /// Whether the other tool has returned the host.
-    fn is_given_back(&self) -> bool {
-        self.is_turn() && self.done(Step::Stop)
+    fn is_returned(&self) -> bool {
+        self.is_turn() && self.is_done(Step::Stop)
     }
 
-    fn lends_next(&self) -> bool {
-        self.is_turn() && self.current() == Some(Step::Stop)
+    fn is_ready_to_lend(&self) -> bool {
+        self.is_turn() && self.current_step() == Some(Step::Stop)
     }
 
     fn is_lent(&self) -> bool {
@@ -176,12 +176,12 @@ impl HostLock {
     /// Whether an operator's request makes the sequence roll back now (Commitment).
     pub fn must_roll_back(&self) -> bool {
         self.phase == Phase::Forward
-            && !self.is_given_back()
+            && !self.is_returned()
             && match self.wanted {
                 OperatorRequest::Nothing => false,
                 OperatorRequest::Abort if mutant_active("abort-turns-round") => false,
                 OperatorRequest::Abort if mutant_active("abort-finishes-started-host") => true,
-                OperatorRequest::Abort => !self.first_start && !self.begun(Step::Upgrade),
+                OperatorRequest::Abort => !self.first_start && !self.has_begun(Step::Upgrade),
                 OperatorRequest::Undo => !self.first_start,
             }
     }
@@ -189,8 +189,10 @@ impl HostLock {
     /// Returns the state as reported to the coordinator.
     pub fn state(&self) -> SequenceState {
         match &self.phase {
-            Phase::Ended(state) if self.repeated_undo().is_none() => state.clone(),
-            Phase::Forward => SequenceState::Running { step: self.current().unwrap_or(Step::Join) },
+            Phase::Ended(state) if self.undo_to_repeat().is_none() => state.clone(),
+            Phase::Forward => {
+                SequenceState::Running { step: self.current_step().unwrap_or(Step::Join) }
+            }
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {
                 let failed = self.failure.as_ref().map(|failure| failure.step);
                 SequenceState::Running { step: failed.unwrap_or(Step::Guard) }
@@ -215,8 +217,8 @@ impl HostLock {
 
 impl HostLock {
     /// Whether the lock may be closed: the host is up with the new version, was never disturbed, or is up again with
-    /// the old version (S3). A later reboot is handled by [`Self::in_boot`] and [`Self::repeated_undo`].
-    pub(crate) fn may_close(&self) -> bool {
+    /// the old version (S3). A later reboot is handled by [`Self::for_boot`] and [`Self::undo_to_repeat`].
+    pub(crate) fn can_close(&self) -> bool {
         match &self.phase {
             Phase::Ended(
                 SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. },
@@ -236,20 +238,20 @@ impl HostLock {
     pub(crate) fn retry(&mut self) {
         // The start was undone: all earlier steps are still in effect, and the executable is held.
         let taken_back = self.steps.get(&Step::Start) == Some(&StepProgress::Undone);
-        if self.is_lent() || self.is_given_back() {
+        if self.is_lent() || self.is_returned() {
             self.steps.insert(Step::Stop, StepProgress::Done);
             self.steps.remove(&Step::Join);
         } else if self.first_start || taken_back {
-            self.start_again();
+            self.reset_start_steps();
             self.start_failures = 0;
         } else {
             // An undone step starts over. A half-done step stays begun, so that it is undone if the guard, which always
             // runs again (S4), refuses.
             self.steps.retain(|step, now| *step != Step::Guard && *now != StepProgress::Undone);
-            self.backup_may_be_old = self.begun(Step::Backup);
+            self.backup_may_be_old = self.has_begun(Step::Backup);
             // The package was moved into the installation and back, and anybody may have changed it there.
             // It is verified again before anything is stopped (S5).
-            if !self.begun(Step::Upgrade) {
+            if !self.has_begun(Step::Upgrade) {
                 self.steps.remove(&Step::Stage);
             }
             for progress in self.steps.values_mut().filter(|now| **now != StepProgress::Done) {
@@ -264,10 +266,10 @@ impl HostLock {
     }
 
     /// Returns the lock as it stands for the given boot, whether or not the reboot is recorded yet.
-    pub(crate) fn in_boot(&self, boot_id: &str) -> Self {
+    pub(crate) fn for_boot(&self, boot_id: &str) -> Self {
         let mut now = self.clone();
         if now.boot_id != boot_id {
-            now.host_restarted(boot_id);
+            now.apply_host_restarted(boot_id);
         }
         now
     }
@@ -276,7 +278,7 @@ impl HostLock {
         match &self.phase {
             _ if self.is_turn() => self.abort(),
             Phase::Forward => self.wanted = OperatorRequest::Undo,
-            Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
+            Phase::Ended(SequenceState::Failed { .. }) => self.retry_undo(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
         }
     }
@@ -287,17 +289,17 @@ impl HostLock {
             Phase::Ended(SequenceState::Failed { .. }) if self.first_start || self.is_turn() => {
                 self.retry();
             }
-            Phase::Ended(SequenceState::Failed { .. }) => self.undo_again(),
+            Phase::Ended(SequenceState::Failed { .. }) => self.retry_undo(),
             Phase::Undoing | Phase::Stuck | Phase::Ended(_) => {}
         }
     }
 
     /// Repeats start and join. After the first start no earlier step is repeated.
-    fn start_again(&mut self) {
+    fn reset_start_steps(&mut self) {
         self.steps.retain(|step, _| !step.is_past_first_start());
     }
 
-    fn undo_again(&mut self) {
+    fn retry_undo(&mut self) {
         for progress in self.steps.values_mut() {
             if matches!(progress, StepProgress::UndoBegun(_) | StepProgress::UndoFailed) {
                 // Resets the attempt count.
@@ -314,7 +316,7 @@ impl HostLock {
     /// something is never assumed done.
     pub(crate) fn skip_unknown_steps(&mut self, event: &Event) {
         let (Event::Started { step, .. } | Event::Failed { step, .. }) = event else { return };
-        while let Some(missing) = self.current()
+        while let Some(missing) = self.current_step()
             && missing < *step
             && !self.steps.contains_key(&missing)
             && missing.spec().rollback == Rollback::None
@@ -325,20 +327,24 @@ impl HostLock {
 
     pub(crate) fn apply(&mut self, event: &Event) -> Result<(), String> {
         match event {
-            Event::Started { step, attempt } => self.started(*step, *attempt)?,
+            Event::Started { step, attempt } => self.apply_started(*step, *attempt)?,
             Event::FirstStart => {
-                self.expect(Step::Start, Phase::Forward, |p| matches!(p, StepProgress::Begun(_)))?;
-                self.may_go_on()?;
+                self.require_progress(Step::Start, Phase::Forward, |p| {
+                    matches!(p, StepProgress::Begun(_))
+                })?;
+                self.check_can_continue()?;
                 self.first_start = true;
             }
             Event::Finished { step, .. } => {
-                self.expect(*step, Phase::Forward, |p| matches!(p, StepProgress::Begun(_)))?;
+                self.require_progress(*step, Phase::Forward, |p| {
+                    matches!(p, StepProgress::Begun(_))
+                })?;
                 if !check_rule("first-start-written", *step != Step::Start || self.first_start) {
                     return Err("a start without the first-start intent".to_owned());
                 }
                 self.steps.insert(*step, StepProgress::Done);
             }
-            Event::Failed { step, code, message } => self.failed(*step, *code, message)?,
+            Event::Failed { step, code, message } => self.apply_failed(*step, *code, message)?,
             Event::UndoStarted { step: Step::Start, attempt, .. } => {
                 if !self.needs_start_proof() {
                     return Err("a start is taken back that has not failed for good".to_owned());
@@ -346,24 +352,24 @@ impl HostLock {
                 self.steps.insert(Step::Start, StepProgress::UndoBegun(*attempt));
             }
             Event::Undone { step: Step::Start, .. } => {
-                self.expect(Step::Start, Phase::Stuck, |p| {
+                self.require_progress(Step::Start, Phase::Stuck, |p| {
                     matches!(p, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(Step::Start, StepProgress::Undone);
                 (self.first_start, self.start_failures) = (false, 0);
-                self.add_to_failure("the metadata are as they were, so you can also go back");
+                self.append_to_failure("the metadata are as they were, so you can also go back");
             }
             Event::UndoFailed { step: Step::Start, message, .. } => {
-                self.expect(Step::Start, Phase::Stuck, |p| {
+                self.require_progress(Step::Start, Phase::Stuck, |p| {
                     matches!(p, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(Step::Start, StepProgress::UndoFailed);
-                self.add_to_failure(&format!("there is no way back: {message}"));
+                self.append_to_failure(&format!("there is no way back: {message}"));
             }
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {
-                    self.expect(*step, Phase::Undoing, |p| p != StepProgress::Undone)?;
-                } else if self.repeated_undo() != Some(*step) {
+                    self.require_progress(*step, Phase::Undoing, |p| p != StepProgress::Undone)?;
+                } else if self.undo_to_repeat() != Some(*step) {
                     return Err(format!("step `{step}` is not one to be undone again"));
                 }
                 if !check_rule("no-undo-after-first-start", !self.first_start) {
@@ -374,15 +380,19 @@ impl HostLock {
                 self.steps.insert(*step, StepProgress::UndoBegun(*attempt));
             }
             Event::Undone { step, .. } => {
-                self.expect(*step, Phase::Undoing, |p| matches!(p, StepProgress::UndoBegun(_)))?;
+                self.require_progress(*step, Phase::Undoing, |p| {
+                    matches!(p, StepProgress::UndoBegun(_))
+                })?;
                 self.steps.insert(*step, StepProgress::Undone);
                 self.journal.retain(|(of, _, _)| of != step);
             }
             Event::UndoFailed { step, code, message } => {
-                self.expect(*step, Phase::Undoing, |p| matches!(p, StepProgress::UndoBegun(_)))?;
+                self.require_progress(*step, Phase::Undoing, |p| {
+                    matches!(p, StepProgress::UndoBegun(_))
+                })?;
                 self.steps.insert(*step, StepProgress::UndoFailed);
                 self.phase = Phase::Stuck;
-                self.undo_failed(*step, *code, message);
+                self.apply_undo_failed(*step, *code, message);
             }
             Event::Captured { key, value } => {
                 // The first captured value wins (S10).
@@ -394,14 +404,14 @@ impl HostLock {
             Event::Journal { step, key, value } => {
                 self.journal.push((*step, key.clone(), value.clone()));
             }
-            Event::GoingDown { nodes, marks } => self.going_down(nodes, marks)?,
-            Event::HostRestarted { boot_id } => self.host_restarted(boot_id),
-            Event::Ended { state } => self.ended(state)?,
+            Event::GoingDown { nodes, marks } => self.apply_going_down(nodes, marks)?,
+            Event::HostRestarted { boot_id } => self.apply_host_restarted(boot_id),
+            Event::Ended { state } => self.apply_ended(state)?,
         }
         Ok(())
     }
 
-    fn expect(
+    fn require_progress(
         &self,
         step: Step,
         phase: Phase,
@@ -417,27 +427,27 @@ impl HostLock {
     }
 
     /// An order that arrived while an action was being prepared takes precedence.
-    fn may_go_on(&self) -> Result<(), String> {
+    fn check_can_continue(&self) -> Result<(), String> {
         if self.must_roll_back() || self.restarted {
             return Err("an operator, or a restart of the machine, turned the sequence".to_owned());
         }
         Ok(())
     }
 
-    fn started(&mut self, step: Step, attempt: u32) -> Result<(), String> {
+    fn apply_started(&mut self, step: Step, attempt: u32) -> Result<(), String> {
         if self.phase != Phase::Forward {
             return Err(format!("step `{step}` begins while the sequence is {:?}", self.phase));
         }
-        if self.current() != Some(step) {
+        if self.current_step() != Some(step) {
             return Err(format!("step `{step}` begins before its turn or again"));
         }
-        self.may_go_on()?;
+        self.check_can_continue()?;
         self.steps.insert(step, StepProgress::Begun(attempt));
         Ok(())
     }
 
-    fn failed(&mut self, step: Step, code: Code, message: &str) -> Result<(), String> {
-        if self.phase != Phase::Forward || self.current() != Some(step) {
+    fn apply_failed(&mut self, step: Step, code: Code, message: &str) -> Result<(), String> {
+        if self.phase != Phase::Forward || self.current_step() != Some(step) {
             return Err(format!("step `{step}` failed while it was not its turn"));
         }
         if self.steps.contains_key(&step) {
@@ -447,25 +457,25 @@ impl HostLock {
         if self.first_start {
             self.start_failures = self.start_failures.saturating_add(1);
             if self.start_failures <= self.plan.policy.start_attempts {
-                self.start_again();
+                self.reset_start_steps();
                 return Ok(());
             }
         }
         self.failure = Some(StepFailure { step, code, message: message.to_owned() });
         let back =
-            check_rule("no-undo-after-first-start", !self.first_start) && !self.is_given_back();
+            check_rule("no-undo-after-first-start", !self.first_start) && !self.is_returned();
         self.phase = if back { Phase::Undoing } else { Phase::Stuck };
         Ok(())
     }
 
-    fn add_to_failure(&mut self, words: &str) {
+    fn append_to_failure(&mut self, words: &str) {
         if let Some(failure) = &mut self.failure {
             failure.message.push_str("; ");
             failure.message.push_str(words);
         }
     }
 
-    fn undo_failed(&mut self, step: Step, code: Code, message: &str) {
+    fn apply_undo_failed(&mut self, step: Step, code: Code, message: &str) {
         self.undone_for = self.failure.take();
         let because = self.undone_for.as_ref().map_or_else(String::new, |f| {
             format!(
@@ -482,14 +492,14 @@ impl HostLock {
         });
     }
 
-    fn going_down(&mut self, nodes: &[NodeAlias], marks: &[String]) -> Result<(), String> {
+    fn apply_going_down(&mut self, nodes: &[NodeAlias], marks: &[String]) -> Result<(), String> {
         let stopping = self.phase == Phase::Forward
-            && self.done(Step::Guard)
-            && self.current().is_some_and(Step::takes_nodes_down);
+            && self.is_done(Step::Guard)
+            && self.current_step().is_some_and(Step::takes_nodes_down);
         if !stopping {
             return Err("nodes go down outside `quiesce` and `stop`".to_owned());
         }
-        self.may_go_on()?;
+        self.check_can_continue()?;
         for node in nodes {
             if !self.down.contains(node) {
                 self.down.push(node.clone());
@@ -501,20 +511,20 @@ impl HostLock {
         Ok(())
     }
 
-    fn host_restarted(&mut self, boot_id: &str) {
+    fn apply_host_restarted(&mut self, boot_id: &str) {
         boot_id.clone_into(&mut self.boot_id);
         match &self.phase {
             // The observed nodes are gone. The tool may still run elsewhere: the coordinators keep the host lent.
-            _ if self.is_lent() || self.is_given_back() => self.retry(),
+            _ if self.is_lent() || self.is_returned() => self.retry(),
             // Processes of the new version are gone: they are started again.
             Phase::Forward | Phase::Ended(SequenceState::Up) if self.first_start => {
-                self.start_again();
+                self.reset_start_steps();
                 self.phase = Phase::Forward;
             }
             // The interlock is on and the backup complete: nothing can have run, so the upgrade may continue.
-            Phase::Forward if self.done(Step::Backup) => {}
+            Phase::Forward if self.is_done(Step::Backup) => {}
             // It is unknown which nodes have started: roll back.
-            Phase::Forward if self.begun(Step::Quiesce) => self.restarted = true,
+            Phase::Forward if self.has_begun(Step::Quiesce) => self.restarted = true,
             // Nothing was disturbed, but the guard's facts predate the reboot, so it runs again.
             Phase::Forward => {
                 self.steps.remove(&Step::Guard);
@@ -532,13 +542,13 @@ impl HostLock {
         }
     }
 
-    fn ended(&mut self, state: &SequenceState) -> Result<(), String> {
+    fn apply_ended(&mut self, state: &SequenceState) -> Result<(), String> {
         let fits = match state {
-            SequenceState::Up => self.phase == Phase::Forward && self.current().is_none(),
+            SequenceState::Up => self.phase == Phase::Forward && self.current_step().is_none(),
             SequenceState::Lent => {
-                self.phase == Phase::Forward && self.lends_next() && !self.must_roll_back()
+                self.phase == Phase::Forward && self.is_ready_to_lend() && !self.must_roll_back()
             }
-            SequenceState::Refused { .. } => self.phase == Phase::Undoing && !self.disturbed(),
+            SequenceState::Refused { .. } => self.phase == Phase::Undoing && !self.is_disturbed(),
             SequenceState::Undone { .. } => self.phase == Phase::Undoing,
             SequenceState::Failed { .. } => self.phase == Phase::Stuck,
             SequenceState::Running { .. } | SequenceState::Closed => false,
@@ -633,24 +643,24 @@ pub enum NextAction {
 }
 
 /// Returns the next action under an open lock.
-pub fn next(lock: &HostLock, seen: &Circumstances<'_>) -> NextAction {
+pub fn next_action(lock: &HostLock, seen: &Circumstances<'_>) -> NextAction {
     if lock.boot_id != seen.boot_id {
         return NextAction::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
     }
     match &lock.phase {
-        Phase::Forward => forward(lock, seen.outcome.as_ref()),
-        Phase::Undoing => undoing(lock, seen.outcome.as_ref()),
+        Phase::Forward => next_forward(lock, seen.outcome.as_ref()),
+        Phase::Undoing => next_rollback(lock, seen.outcome.as_ref()),
         Phase::Stuck if lock.needs_start_proof() => {
-            undo(lock, Step::Start, false, seen.outcome.as_ref())
+            undo_step(lock, Step::Start, false, seen.outcome.as_ref())
         }
-        Phase::Stuck => NextAction::Write(Event::Ended { state: failed(lock) }),
-        Phase::Ended(_) if lock.repeated_undo().is_some() => undoing(lock, None),
+        Phase::Stuck => NextAction::Write(Event::Ended { state: failed_state(lock) }),
+        Phase::Ended(_) if lock.undo_to_repeat().is_some() => next_rollback(lock, None),
         Phase::Ended(_) => NextAction::Rest,
     }
 }
 
-fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
-    let Some(step) = lock.current() else {
+fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
+    let Some(step) = lock.current_step() else {
         return NextAction::Write(Event::Ended { state: SequenceState::Up });
     };
     if lock.restarted {
@@ -660,10 +670,12 @@ fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     }
     match outcome {
         // A step's result is recorded even if an operator's request is pending.
-        Some(ActionOutcome::Ran(ran, result)) if *ran == step => return ended(lock, step, result),
+        Some(ActionOutcome::Ran(ran, result)) if *ran == step => {
+            return record_result(lock, step, result);
+        }
         Some(ActionOutcome::Checked(checked, _)) if *checked == step && lock.must_roll_back() => {}
         Some(ActionOutcome::Checked(checked, found)) if *checked == step => {
-            return checked_step(lock, step, found);
+            return next_after_precheck(lock, step, found);
         }
         // An outcome for another step or action is ignored.
         Some(ActionOutcome::Ran(..) | ActionOutcome::Checked(..) | ActionOutcome::Undid(..))
@@ -672,13 +684,13 @@ fn forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
     if lock.must_roll_back() {
         return fail(step, Code::Aborted, format!("an operator asked for it before step `{step}`"));
     }
-    if lock.lends_next() {
+    if lock.is_ready_to_lend() {
         return NextAction::Write(Event::Ended { state: SequenceState::Lent });
     }
     NextAction::Check(step)
 }
 
-fn ended(lock: &HostLock, step: Step, result: &Result<Success, StepFailure>) -> NextAction {
+fn record_result(lock: &HostLock, step: Step, result: &Result<Success, StepFailure>) -> NextAction {
     NextAction::Write(match result {
         Ok(success) => {
             let taken = lock.journal(step, BACKUP_TAKEN).last();
@@ -694,7 +706,7 @@ fn ended(lock: &HostLock, step: Step, result: &Result<Success, StepFailure>) -> 
     })
 }
 
-fn checked_step(lock: &HostLock, step: Step, found: &PrecheckResult) -> NextAction {
+fn next_after_precheck(lock: &HostLock, step: Step, found: &PrecheckResult) -> NextAction {
     let already = match found {
         PrecheckResult::Refused(failure) => {
             return fail(step, failure.code, failure.message.clone());
@@ -726,15 +738,20 @@ fn fail(step: Step, code: Code, message: String) -> NextAction {
     NextAction::Write(Event::Failed { step, code, message })
 }
 
-fn undoing(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
-    let begun = Step::rollback_order().find(|step| lock.begun(*step));
-    let Some(step) = begun.or_else(|| lock.repeated_undo()) else {
-        return NextAction::Write(Event::Ended { state: undone(lock) });
+fn next_rollback(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction {
+    let begun = Step::rollback_order().find(|step| lock.has_begun(*step));
+    let Some(step) = begun.or_else(|| lock.undo_to_repeat()) else {
+        return NextAction::Write(Event::Ended { state: undone_state(lock) });
     };
-    undo(lock, step, begun.is_none(), outcome)
+    undo_step(lock, step, begun.is_none(), outcome)
 }
 
-fn undo(lock: &HostLock, step: Step, again: bool, outcome: Option<&ActionOutcome>) -> NextAction {
+fn undo_step(
+    lock: &HostLock,
+    step: Step,
+    again: bool,
+    outcome: Option<&ActionOutcome>,
+) -> NextAction {
     let before =
         if let Some(StepProgress::UndoBegun(times)) = lock.steps.get(&step) { *times } else { 0 };
     if let Some(ActionOutcome::Undid(undid, result)) = outcome
@@ -761,21 +778,21 @@ fn undo(lock: &HostLock, step: Step, again: bool, outcome: Option<&ActionOutcome
     NextAction::Undo { intent, step, attempt }
 }
 
-fn undone(lock: &HostLock) -> SequenceState {
-    let (step, code, message) = reason(lock);
-    if lock.disturbed() {
+fn undone_state(lock: &HostLock) -> SequenceState {
+    let (step, code, message) = failure_reason(lock);
+    if lock.is_disturbed() {
         SequenceState::Undone { step, code, message }
     } else {
         SequenceState::Refused { step, code, message }
     }
 }
 
-fn failed(lock: &HostLock) -> SequenceState {
-    let (step, code, message) = reason(lock);
+fn failed_state(lock: &HostLock) -> SequenceState {
+    let (step, code, message) = failure_reason(lock);
     SequenceState::Failed { step, code, message, first_start: lock.first_start }
 }
 
-fn reason(lock: &HostLock) -> (Step, Code, String) {
+fn failure_reason(lock: &HostLock) -> (Step, Code, String) {
     lock.failure.as_ref().map_or_else(
         || (Step::Guard, Code::Internal, "the reason was not recorded".to_owned()),
         |f| (f.step, f.code, f.message.clone()),

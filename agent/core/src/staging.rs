@@ -25,7 +25,10 @@ pub enum StagingAction {
 }
 
 /// Returns the next staging action.
-pub fn next(staging: &Staging, outcome: Option<&Result<Success, StepFailure>>) -> StagingAction {
+pub fn next_action(
+    staging: &Staging,
+    outcome: Option<&Result<Success, StepFailure>>,
+) -> StagingAction {
     let StagingState::Pending(begun) = staging.stage else { return StagingAction::Rest };
     match outcome {
         Some(Ok(success)) if begun > 0 => StagingAction::Write(StagingEvent::Finished {

@@ -97,7 +97,7 @@ pub struct OrderFingerprint {
 
 impl LastOrder {
     /// Whether `order` is a duplicate of this one. The caller has checked its authority.
-    pub fn is(&self, order: &Order) -> bool {
+    pub fn matches(&self, order: &Order) -> bool {
         self.number == order.number
             && self.taken.as_ref().is_some_and(|taken| {
                 taken.incarnation == order.authority.incarnation
@@ -145,24 +145,24 @@ impl State {
     }
 
     /// Returns the number of the last order of a cluster, 0 for none.
-    pub fn last_order(&self, cluster: &ClusterId) -> OrderNumber {
+    pub fn last_order_number(&self, cluster: &ClusterId) -> OrderNumber {
         let last = self.cluster(cluster).and_then(|c| c.last_order.as_ref());
         last.map_or(OrderNumber(0), |last| last.number)
     }
 
     /// Returns a cluster whose controller here still has temporary settings.
-    pub fn unrestored(&self) -> Option<&ClusterId> {
+    pub fn unrestored_cluster(&self) -> Option<&ClusterId> {
         let changed = self.clusters.iter().find(|(_, it)| !it.temporary.changed.is_empty());
         changed.map(|(cluster, _)| cluster)
     }
 
     /// Returns the recorded temporary settings of a cluster's local controller.
-    pub fn temporary(&self, cluster: &ClusterId) -> RecordedSettings {
+    pub fn recorded_settings(&self, cluster: &ClusterId) -> RecordedSettings {
         self.cluster(cluster).map(|c| c.temporary.clone()).unwrap_or_default()
     }
 
     /// Returns the token of the open lock.
-    pub fn open_lock(&self) -> Option<Token> {
+    pub fn open_token(&self) -> Option<Token> {
         self.lock.as_ref().map(|lock| lock.token)
     }
 }
@@ -190,7 +190,7 @@ pub fn fold_from<'a>(
 ) -> Result<State, IllegalTransition> {
     for entry in entries {
         if let EntryBody::Sequence { event, .. } = &entry.body {
-            state.on_lock(|lock| lock.skip_unknown_steps(event));
+            state.update_lock(|lock| lock.skip_unknown_steps(event));
         }
         state.apply(entry)?;
     }
@@ -215,7 +215,7 @@ impl State {
                 self.ledger = Some(ledger.clone());
                 self.host = Some(host.clone());
             }
-            EntryBody::Raised { authority } => self.raise(authority)?,
+            EntryBody::Raised { authority } => self.raise_authority(authority)?,
             EntryBody::Welcomed { authority, membership } => {
                 // Log indexes compare only within one incarnation.
                 let known = self.authority.as_ref();
@@ -223,18 +223,20 @@ impl State {
                 if !check_rule("membership-not-older", anew || *membership >= self.membership) {
                     return Err("an older membership after a newer one".to_owned());
                 }
-                self.raise(authority)?;
+                self.raise_authority(authority)?;
                 self.membership = *membership;
             }
             EntryBody::Promised { token, authority, held, .. } => {
-                self.promised(*token, authority, held.as_ref())?;
+                self.apply_promised(*token, authority, held.as_ref())?;
             }
-            EntryBody::Readmitted { readmit, authority } => self.readmitted(readmit, authority)?,
+            EntryBody::Readmitted { readmit, authority } => {
+                self.apply_readmitted(readmit, authority)?
+            }
             EntryBody::Ordered { order, answer, boot_id } => {
-                self.ordered(order, answer, boot_id)?;
+                self.apply_ordered(order, answer, boot_id)?;
             }
             EntryBody::Staging { cluster, number, event } => {
-                self.staging(cluster, *number, event)?;
+                self.apply_staging(cluster, *number, event)?;
             }
             EntryBody::CanaryAnswered { cluster, number } => {
                 let owed = self.clusters.get_mut(cluster).map(|c| &mut c.canary_owed);
@@ -248,10 +250,10 @@ impl State {
             EntryBody::Effect { cluster, debt } => {
                 if !debt.pay {
                     let known = self.clusters.entry(cluster.clone()).or_default();
-                    temporary_settings::add(&mut known.temporary.changed, [debt.effect]);
+                    temporary_settings::merge_changes(&mut known.temporary.changed, [debt.effect]);
                 }
             }
-            EntryBody::Sequence { token, event } => self.sequence(*token, event)?,
+            EntryBody::Sequence { token, event } => self.apply_sequence(*token, event)?,
         }
         Ok(())
     }
@@ -262,7 +264,7 @@ impl State {
         asked: &TemporarySettings,
         changed: &[TemporarySetting],
     ) -> Result<(), String> {
-        let known = self.temporary(cluster).asked.version;
+        let known = self.recorded_settings(cluster).asked.version;
         if asked.version < known {
             return Err(format!("settings {} after {known}", asked.version));
         }
@@ -271,7 +273,7 @@ impl State {
         Ok(())
     }
 
-    fn raise(&mut self, to: &Authority) -> Result<(), String> {
+    fn raise_authority(&mut self, to: &Authority) -> Result<(), String> {
         let Some(now) = &self.authority else {
             self.authority = Some(to.clone());
             return Ok(());
@@ -289,13 +291,13 @@ impl State {
             self.membership = 0;
         }
         if to.term > now.term && mutant_active("newer-term-aborts-nothing") {
-            self.on_lock(HostLock::abort);
+            self.update_lock(HostLock::abort);
         }
         self.authority = Some(to.clone());
         Ok(())
     }
 
-    fn promised(
+    fn apply_promised(
         &mut self,
         token: Token,
         authority: &Authority,
@@ -306,7 +308,7 @@ impl State {
         {
             return Err(format!("a promise while lock {} is open", lock.token));
         }
-        self.raise(authority)?;
+        self.raise_authority(authority)?;
         if !mutant_active("promise-kept") {
             self.floor = self.floor.max(token);
         }
@@ -317,18 +319,18 @@ impl State {
         Ok(())
     }
 
-    fn readmitted(&mut self, readmit: &Readmit, authority: &Authority) -> Result<(), String> {
+    fn apply_readmitted(&mut self, readmit: &Readmit, authority: &Authority) -> Result<(), String> {
         if let Some(lock) = &self.lock
             && readmit.closes != Some(lock.token)
         {
             return Err(format!("a readmission that does not name lock {}", lock.token));
         }
-        self.raise(authority)?;
+        self.raise_authority(authority)?;
         if !mutant_active("readmitted-takes-floor") {
             self.floor = self.floor.max(readmit.floor).max(readmit.closes.unwrap_or_default());
         }
         // A floor adopted at enrolment proves nothing about the host.
-        if readmit.proven() {
+        if readmit.is_proven() {
             self.own = self.own.max(self.floor);
         }
         self.lock = None;
@@ -353,22 +355,22 @@ impl State {
         Ok(())
     }
 
-    fn ordered(
+    fn apply_ordered(
         &mut self,
         order: &Order,
         answer: &OrderResponse,
         boot_id: &str,
     ) -> Result<(), String> {
-        if !check_rule("each-order-once", order.number > self.last_order(&order.cluster)) {
+        if !check_rule("each-order-once", order.number > self.last_order_number(&order.cluster)) {
             return Err(format!("order {} after a later one", order.number));
         }
         if answer.accepted {
             // Checks first, so that an illegal entry changes nothing.
             self.check_accepted(order)?;
         }
-        self.raise(&order.authority)?;
+        self.raise_authority(&order.authority)?;
         if answer.accepted {
-            self.accepted(order, boot_id);
+            self.apply_accepted(order, boot_id);
         }
         let cluster = self.clusters.entry(order.cluster.clone()).or_default();
         cluster.last_order = Some(LastOrder {
@@ -404,7 +406,7 @@ impl State {
             Task::Close if self.lock.is_some() && own.is_none() && order.token > self.floor => {
                 Err("another lock is open".to_owned())
             }
-            Task::Close if own.is_some_and(|h| !h.may_close()) => {
+            Task::Close if own.is_some_and(|h| !h.can_close()) => {
                 Err("a close of a host that is not whole".to_owned())
             }
             Task::Run { .. }
@@ -421,7 +423,7 @@ impl State {
         }
     }
 
-    fn accepted(&mut self, order: &Order, boot_id: &str) {
+    fn apply_accepted(&mut self, order: &Order, boot_id: &str) {
         match &order.task {
             Task::Run { plan } => {
                 self.own = self.own.max(order.token);
@@ -450,35 +452,35 @@ impl State {
                 self.own = self.own.max(order.token);
                 self.lock.take_if(|lock| lock.token == order.token);
             }
-            Task::Retry => self.on_lock(HostLock::retry),
-            Task::Undo => self.on_lock(HostLock::undo),
+            Task::Retry => self.update_lock(HostLock::retry),
+            Task::Undo => self.update_lock(HostLock::undo),
             // Steps read it like any captured value, and it ends with the lock.
-            Task::Vouch { vouch } => self.on_lock(|lock| {
+            Task::Vouch { vouch } => self.update_lock(|lock| {
                 lock.captured.insert(vouch.fact.key(), vouch.by.clone().into());
             }),
-            Task::Abort => self.on_lock(HostLock::abort),
+            Task::Abort => self.update_lock(HostLock::abort),
             Task::Stage { .. }
             | Task::CanaryStart { .. }
             | Task::CanaryStop { .. }
             | Task::CanaryCheck { .. } => {
                 let cluster = self.clusters.entry(order.cluster.clone()).or_default();
-                cluster.take(order);
+                cluster.apply_order(order);
             }
             Task::Debt { debt } => {
                 if let Some(cluster) = self.clusters.get_mut(&order.cluster).filter(|_| debt.pay) {
-                    cluster.temporary.changed.retain(|effect| !effect.is_alike(debt.effect));
+                    cluster.temporary.changed.retain(|effect| !effect.is_same_setting(debt.effect));
                 }
             }
         }
     }
 
-    fn on_lock(&mut self, act: impl FnOnce(&mut HostLock)) {
+    fn update_lock(&mut self, act: impl FnOnce(&mut HostLock)) {
         if let Some(lock) = &mut self.lock {
             act(lock);
         }
     }
 
-    fn staging(
+    fn apply_staging(
         &mut self,
         cluster: &ClusterId,
         number: OrderNumber,
@@ -504,14 +506,14 @@ impl State {
         Ok(())
     }
 
-    fn sequence(&mut self, token: Token, event: &Event) -> Result<(), String> {
+    fn apply_sequence(&mut self, token: Token, event: &Event) -> Result<(), String> {
         let lock = self.lock.as_mut().filter(|lock| lock.token == token);
         lock.ok_or_else(|| format!("token {token} is not open"))?.apply(event)
     }
 }
 
 impl Cluster {
-    fn take(&mut self, order: &Order) {
+    fn apply_order(&mut self, order: &Order) {
         match &order.task {
             Task::Stage { plan } => {
                 self.staging = Some(Staging {

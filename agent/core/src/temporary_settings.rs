@@ -3,20 +3,20 @@
 use grayfin_types::{
     ClusterId,
     rule::{check_rule, mutant_active},
-    temporary_settings::{TemporarySetting, TemporarySettings, add},
+    temporary_settings::{TemporarySetting, TemporarySettings, merge_changes},
 };
 
 use crate::state::State;
 
 /// Returns the settings that are changed on the controller once `asked` is applied, with their original values. Record
 /// them first. `interval_s` is the controller's restart interval, if it reports one.
-pub fn changes(
+pub fn planned_changes(
     state: &State,
     cluster: &ClusterId,
     asked: &TemporarySettings,
     interval_s: Option<u64>,
 ) -> Vec<TemporarySetting> {
-    let known = state.temporary(cluster);
+    let known = state.recorded_settings(cluster);
     // A replacement ledger does not know what its predecessor changed. Nor does the ledger of an older host agent,
     // because any such agent could change every controller.
     let earlier = asked.version > 1 || state.readmitted.is_some();
@@ -40,7 +40,7 @@ pub fn changes(
                 *effect
             }
         };
-        add(&mut changes, asked.changes.iter().map(here));
+        merge_changes(&mut changes, asked.changes.iter().map(here));
     }
     changes
 }
@@ -51,8 +51,12 @@ pub fn changes(
 /// Only re-applying settings needs no wait. A restore does, even if an earlier process began the same one: a ledger
 /// without changes must also guarantee that no late call is in flight. The next lock relies on that, in whichever
 /// process it runs. A replacement ledger knows of no calls and cannot give the guarantee.
-pub fn calls_left(state: &State, cluster: &ClusterId, asked: &TemporarySettings) -> bool {
-    let known = state.temporary(cluster);
+pub fn may_have_pending_calls(
+    state: &State,
+    cluster: &ClusterId,
+    asked: &TemporarySettings,
+) -> bool {
+    let known = state.recorded_settings(cluster);
     let once_more = known.asked.lock.is_some() && asked.lock.is_some();
     let unknown = known.asked.version == 0 && asked.version > 1;
     !check_rule("earlier-calls-awaited", once_more || known.changed.is_empty() && !unknown)

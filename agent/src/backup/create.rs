@@ -18,9 +18,9 @@ use crate::{
     backup,
     files::{
         Attributes, Content, Copier, Disk, Error as FilesError, Error, FileKind, FileStamp,
-        IoControl, PathExt, Precopy, Tree, TreeEntry, WalkEntry, copy_early, create_dir_durably,
-        mirror, read_manifest, remove_tree, rename_durably, sync_rename, workers_while_down,
-        write_manifest,
+        IoControl, PathExt, Precopy, Tree, TreeEntry, WalkEntry, create_dir_durably,
+        downtime_workers, mirror, precopy_trees, read_manifest, remove_tree, rename_durably,
+        sync_rename, write_manifest,
     },
     host::state_folders::{BackupSource, Exclusions},
 };
@@ -114,12 +114,12 @@ pub struct CompletedBackup {
 
 impl std::fmt::Debug for BackupRequest<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Taking").field("header", &self.header).finish_non_exhaustive()
+        f.debug_struct("BackupRequest").field("header", &self.header).finish_non_exhaustive()
     }
 }
 
 impl BackupRequest<'_> {
-    fn source(&self, part: &BackupSource) -> PathBuf {
+    fn source_path(&self, part: &BackupSource) -> PathBuf {
         let moved = self.moved.iter().find(|(id, _)| *id == part.id);
         moved.map_or_else(|| part.path(), |(_, path)| path.clone())
     }
@@ -133,8 +133,8 @@ pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, back
     let partial = taking.backup_dir.join(partial_name(&header.host, &header.name));
     let path = taking.backup_dir.join(&header.name);
     let (owner, folders) = ((&header.host, &header.cluster), (taking.backup_dir, &*partial));
-    let copies = Copies::take_over(disk, folders, owner, header.token)?;
-    let done = fill(taking, &partial, &copies)
+    let copies = Copies::adopt(disk, folders, owner, header.token)?;
+    let done = write_backup(taking, &partial, &copies)
         .and_then(|taken| Ok(rename_durably(disk, &partial, &path).map(|()| taken)?));
     let digest = done.inspect_err(|_| {
         // Disk space may be the cause, and an unverified copy is useless.
@@ -143,7 +143,7 @@ pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, back
     Ok(CompletedBackup { path, ..digest })
 }
 
-fn fill(
+fn write_backup(
     taking: &BackupRequest<'_>,
     partial: &Path,
     copies: &Copies,
@@ -151,37 +151,38 @@ fn fill(
     let disk = taking.disk;
     let tree = partial.join(TREE);
     for folder in [partial, &tree] {
-        if !folder.is_folder() {
-            disk.create_dir(folder, 0o700).map_err(FilesError::at("create the folder", folder))?;
+        if !folder.is_directory() {
+            disk.create_dir(folder, 0o700)
+                .map_err(FilesError::with_context("create the folder", folder))?;
         }
     }
     let mut header = taking.header.clone();
     header.parts.clear();
     for part in taking.parts {
-        let source = taking.source(part);
-        let present = source.is_there();
+        let source = taking.source_path(part);
+        let present = source.entry_exists();
         if !present && part.required {
             let (what, owner) = (part.what.clone(), part.owner());
             return Err(backup::Error::SourceMissing { path: source, what, owner });
         }
         header.parts.push(PartCopied { part: part.clone(), present, bytes: 0 });
     }
-    clear_others(disk, &tree, &header)?;
+    remove_stale_parts(disk, &tree, &header)?;
     let present = || taking.parts.iter().zip(&header.parts).filter(|(_, copied)| copied.present);
-    let left_out: Vec<Exclusions> = present().map(|(part, _)| part.left_out()).collect();
+    let left_out: Vec<Exclusions> = present().map(|(part, _)| part.exclusions()).collect();
     let both = present().zip(&left_out);
     let trees: Vec<Tree<'_>> = both
         .map(|((part, _), skip)| Tree {
-            from: taking.source(part),
+            from: taking.source_path(part),
             to: tree.join(&part.id),
             skip: &**skip,
         })
         .collect();
     let ids: Vec<&str> = present().map(|(part, _)| part.id.as_str()).collect();
     let known = |number: usize, found: &WalkEntry, copy: &Metadata| {
-        copies.of(ids.get(number)?, found, copy)
+        copies.lookup(ids.get(number)?, found, copy)
     };
-    let copier = Copier { workers: workers_while_down(), ..Copier::new(disk, taking.control) };
+    let copier = Copier { workers: downtime_workers(), ..Copier::new(disk, taking.control) };
     let mut copied = mirror(&copier, &trees, &known, taking.expect)?.into_iter();
     let mut lines = Vec::new();
     for (number, part) in header.parts.iter_mut().enumerate().filter(|(_, part)| part.present) {
@@ -202,10 +203,14 @@ fn fill(
 }
 
 /// Durably removes the copies of parts that no longer exist.
-fn clear_others(disk: &dyn Disk, tree: &Path, header: &BackupHeader) -> Result<(), backup::Error> {
+fn remove_stale_parts(
+    disk: &dyn Disk,
+    tree: &Path,
+    header: &BackupHeader,
+) -> Result<(), backup::Error> {
     let mut removed = false;
-    for entry in tree.names().map_err(FilesError::at("list", tree))? {
-        let entry = entry.map_err(FilesError::at("list", tree))?;
+    for entry in tree.list_dir().map_err(FilesError::with_context("list", tree))? {
+        let entry = entry.map_err(FilesError::with_context("list", tree))?;
         let is_of = |it: &PartCopied| it.present && entry.file_name() == it.part.id.as_str();
         if !header.parts.iter().any(is_of) {
             remove_tree(disk, &entry.path())?;
@@ -213,12 +218,12 @@ fn clear_others(disk: &dyn Disk, tree: &Path, header: &BackupHeader) -> Result<(
         }
     }
     if removed {
-        disk.sync_dir(tree).map_err(FilesError::at("make durable", tree))?;
+        disk.sync_dir(tree).map_err(FilesError::with_context("make durable", tree))?;
     }
     Ok(())
 }
 
-pub(super) fn entries_of(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry> {
+pub(super) fn part_entries(lines: &[ManifestLine], part: usize) -> Vec<TreeEntry> {
     lines.iter().filter(|line| line.part == part).map(|line| line.entry.clone()).collect()
 }
 
@@ -290,7 +295,7 @@ pub struct PrecopyRequest<'a> {
 
 impl std::fmt::Debug for PrecopyRequest<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BeforeStop").field("token", &self.token).finish_non_exhaustive()
+        f.debug_struct("PrecopyRequest").field("token", &self.token).finish_non_exhaustive()
     }
 }
 
@@ -302,36 +307,37 @@ pub struct PrecopySummary {
     pub bytes: u64,
 }
 
-fn name(host: &HostId, cluster: &ClusterId, token: Token) -> String {
+fn precopy_name(host: &HostId, cluster: &ClusterId, token: Token) -> String {
     format!("{PREFIX}{host}@{cluster}-hold{token}")
 }
 
 /// Precopies as much as possible. Fails only if the precopy cannot be written, and then removes it.
-pub fn copy_before_stop(how: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error> {
-    remove_early(how.disk, how.backup_dir, (how.host, how.cluster), None)?;
-    let folder = how.backup_dir.join(name(how.host, how.cluster, how.token));
-    fill_early(how, &folder).inspect_err(|_| {
+pub fn run_precopy(how: &PrecopyRequest<'_>) -> Result<PrecopySummary, Error> {
+    remove_precopies(how.disk, how.backup_dir, (how.host, how.cluster), None)?;
+    let folder = how.backup_dir.join(precopy_name(how.host, how.cluster, how.token));
+    write_precopy(how, &folder).inspect_err(|_| {
         // Disk space may be the cause.
         drop(remove_tree(how.disk, &folder));
     })
 }
 
-fn fill_early(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary, Error> {
+fn write_precopy(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary, Error> {
     let disk = how.disk;
     let tree = folder.join(TREE);
     create_dir_durably(disk, folder, 0o700)?;
     create_dir_durably(disk, &tree, 0o700)?;
-    let left_out: Vec<Exclusions> = how.parts.iter().map(BackupSource::left_out).collect();
+    let left_out: Vec<Exclusions> = how.parts.iter().map(BackupSource::exclusions).collect();
     let both = how.parts.iter().zip(&left_out);
     let trees: Vec<Tree<'_>> = both
         .map(|(part, skip)| Tree { from: part.path(), to: tree.join(&part.id), skip: &**skip })
         .collect();
     let go_on = |bytes: u64| {
-        let space = disk.space(folder).map_err(Error::at("ask for the free room of", folder))?;
+        let space =
+            disk.space(folder).map_err(Error::with_context("ask for the free room of", folder))?;
         let has_room = space.free_bytes >= how.floor_bytes.saturating_add(bytes);
         Ok(has_room && Instant::now() < how.until)
     };
-    let copied = copy_early(&Copier::new(disk, how.control), &trees, how.expect, &go_on)?;
+    let copied = precopy_trees(&Copier::new(disk, how.control), &trees, how.expect, &go_on)?;
     let mut done = PrecopySummary::default();
     let mut lines = Vec::with_capacity(copied.len());
     for Precopy { tree, path, copy, content } in copied {
@@ -347,13 +353,13 @@ fn fill_early(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySummary,
 
 /// Removes the precopies of a host and cluster, except that of the lock `keep`. Other hosts' precopies are never
 /// touched: several hosts may share the directory.
-pub fn remove_early(
+pub fn remove_precopies(
     disk: &dyn Disk,
     backup_dir: &Path,
     (host, cluster): (&HostId, &ClusterId),
     keep: Option<Token>,
 ) -> Result<(), Error> {
-    let Ok(entries) = backup_dir.names() else { return Ok(()) };
+    let Ok(entries) = backup_dir.list_dir() else { return Ok(()) };
     let before = format!("{PREFIX}{host}@{cluster}-hold");
     // List first: removal takes a while, and the next lock may begin meanwhile.
     let entries: Vec<DirEntry> = entries.flatten().collect();
@@ -383,29 +389,30 @@ pub(super) struct Copies(HashMap<String, HashMap<String, PrecopiedFile>>);
 impl Copies {
     /// Adopts the lock's precopy, or what an interrupted backup left of it, as the new backup's directory. If there is
     /// neither, that directory does not exist afterwards.
-    fn take_over(
+    fn adopt(
         disk: &dyn Disk,
         (backup_dir, partial): (&Path, &Path),
         (host, cluster): (&HostId, &ClusterId),
         token: Token,
     ) -> Result<Self, Error> {
-        let early = backup_dir.join(name(host, cluster, token));
+        let early = backup_dir.join(precopy_name(host, cluster, token));
         for folder in [partial, early.as_path()] {
             match Self::read(disk, folder) {
                 // A crashed process's changes count only once they are durable: a file that it removed could reappear.
                 Ok(copies) if folder == partial => {
-                    disk.sync_volume(folder).map_err(Error::at("make durable", folder))?;
+                    disk.sync_volume(folder)
+                        .map_err(Error::with_context("make durable", folder))?;
                     return Ok(copies);
                 }
                 Ok(copies) => {
                     // Its list was written last.
-                    disk.sync_dir(folder).map_err(Error::at("make durable", folder))?;
-                    disk.rename(folder, partial).map_err(Error::at("rename", folder))?;
+                    disk.sync_dir(folder).map_err(Error::with_context("make durable", folder))?;
+                    disk.rename(folder, partial).map_err(Error::with_context("rename", folder))?;
                     return Ok(copies);
                 }
                 // Not a usable precopy. A missing directory is not worth logging.
                 Err(why) => {
-                    if folder.is_there() {
+                    if folder.entry_exists() {
                         tracing::info!(folder = %folder.display(), why, "copied anew");
                     }
                     remove_tree(disk, folder)?;
@@ -430,8 +437,8 @@ impl Copies {
     }
 
     /// Returns a copy's recorded content, unless it was modified since it was read back.
-    pub(super) fn of(&self, part: &str, found: &WalkEntry, copy: &Metadata) -> Option<Content> {
-        let file = self.0.get(part)?.get(&found.encoded())?;
-        (file.copy == FileStamp::of(copy)).then(|| file.content.clone())
+    pub(super) fn lookup(&self, part: &str, found: &WalkEntry, copy: &Metadata) -> Option<Content> {
+        let file = self.0.get(part)?.get(&found.encoded_path())?;
+        (file.copy == FileStamp::from_metadata(copy)).then(|| file.content.clone())
     }
 }

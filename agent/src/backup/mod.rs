@@ -25,21 +25,21 @@ use std::{
 use grayfin_proto::client;
 use grayfin_types::{ClusterId, Code, HostId, RolloutId, Token, rule::mutant_active};
 
-use self::create::{ManifestLine, TREE, entries_of};
+use self::create::{ManifestLine, TREE, part_entries};
 use crate::{
     files::{
         self, CompareOptions, ComparisonResult, Copier, Difference, Disk, Error as FilesError,
-        FileKind, IoControl, ManifestError, NewEntry, OwnerPolicy, PathExt, TreeEntry, below,
-        create_dirs_durably, decode_path, hash_file, read_manifest, remove_tree, rename_durably,
-        volumes::is_mounted,
+        FileKind, IoControl, ManifestError, NewEntry, OwnerPolicy, PathExt, TreeEntry,
+        create_dirs_durably, decode_path, hash_file, join_relative, read_manifest, remove_tree,
+        rename_durably, volumes::is_mount_point,
     },
     host::state_folders::BackupSource,
 };
 
 pub use create::{
     BackupHeader, BackupRequest, CompletedBackup, MANIFEST, PARTIAL_PREFIX, PartCopied,
-    PrecopyRequest, PrecopySummary, copy_before_stop, create_backup, partial_name, remove_early,
-    required_space,
+    PrecopyRequest, PrecopySummary, create_backup, partial_name, remove_precopies, required_space,
+    run_precopy,
 };
 pub use restore::RestoreWrites;
 
@@ -164,7 +164,7 @@ pub struct RestorePreconditions<'a> {
 
 impl RestorePreconditions<'_> {
     /// Returns the lock's token. Refused without an open lock, and while a process of the installation runs.
-    pub fn token(&self, name: &str) -> Result<Token, Error> {
+    pub fn check(&self, name: &str) -> Result<Token, Error> {
         let refused = |why: String| Error::Refused { name: name.to_owned(), why };
         let anywhere = mutant_active("restored-under-lock");
         let Some(token) = self.lock.or_else(|| anywhere.then_some(Token(0))) else {
@@ -190,7 +190,7 @@ pub struct RestoredCopy {
 }
 
 impl RestoredCopy {
-    fn of(part: &BackupSource, token: Token) -> Self {
+    fn for_part(part: &BackupSource, token: Token) -> Self {
         let path = part.path();
         let beside = |word: &str| {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -214,7 +214,7 @@ impl<'a> BackupStore<'a> {
     pub fn open(&self, name: &str) -> Result<Backup, Error> {
         let plain = !name.is_empty() && !name.contains('/') && !name.starts_with('.');
         let path = self.folder.join(name);
-        if !plain || !path.is_folder() {
+        if !plain || !path.is_directory() {
             return Err(Error::Missing { name: name.to_owned(), folder: self.folder.into() });
         }
         let manifest = path.join(MANIFEST);
@@ -251,9 +251,9 @@ impl<'a> BackupStore<'a> {
 
     /// Lists all backups, newest first; invalid ones come last.
     pub fn list(&self) -> Result<Vec<BackupListing>, Error> {
-        let at = |e| FilesError::at("list", self.folder)(e);
+        let at = |e| FilesError::with_context("list", self.folder)(e);
         let mut all = Vec::new();
-        let entries = match self.folder.names() {
+        let entries = match self.folder.list_dir() {
             Ok(entries) => entries,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(all),
             Err(e) => return Err(at(e).into()),
@@ -261,7 +261,7 @@ impl<'a> BackupStore<'a> {
         for entry in entries {
             let entry = entry.map_err(at)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if !entry.path().is_folder()
+            if !entry.path().is_directory()
                 || (name.starts_with('.') && !name.starts_with(PARTIAL_PREFIX))
             {
                 continue;
@@ -283,7 +283,7 @@ impl<'a> BackupStore<'a> {
     /// Hashes everything in a backup; the error names the first thing that is wrong.
     pub fn verify(&self, name: &str, control: &IoControl) -> Result<ComparisonResult, Error> {
         let backup = self.open(name)?;
-        let compared = self.differences(&backup, control)?;
+        let compared = self.compare_copies(&backup, control)?;
         match compared.differences.first() {
             None => Ok(compared),
             Some(first) => {
@@ -294,16 +294,20 @@ impl<'a> BackupStore<'a> {
         }
     }
 
-    fn differences(&self, backup: &Backup, control: &IoControl) -> Result<ComparisonResult, Error> {
+    fn compare_copies(
+        &self,
+        backup: &Backup,
+        control: &IoControl,
+    ) -> Result<ComparisonResult, Error> {
         let mut all = ComparisonResult::default();
-        for (number, copied) in backup.present() {
+        for (number, copied) in backup.present_parts() {
             let nothing = |_: &Path| false;
             let mut comparison = CompareOptions::new(self.disk, control);
             comparison.attributes = false;
             comparison.from_disk = true;
             comparison.extra = Some(&nothing);
-            let entries = entries_of(&backup.lines, number);
-            let compared = comparison.run(&backup.copy_of(copied), &entries)?;
+            let entries = part_entries(&backup.lines, number);
+            let compared = comparison.run(&backup.copy_path(copied), &entries)?;
             all.files += compared.files;
             all.bytes += compared.bytes;
             all.differences.extend(compared.differences);
@@ -320,12 +324,12 @@ impl<'a> BackupStore<'a> {
         control: &IoControl,
     ) -> Result<Vec<PathBuf>, Error> {
         let refused = |why: String| Error::Refused { name: backup.header.name.clone(), why };
-        if target.names().is_ok_and(|mut all| all.next().is_some()) {
+        if target.list_dir().is_ok_and(|mut all| all.next().is_some()) {
             return Err(refused(format!("`{}` is not empty", target.display())));
         }
         create_dirs_durably(self.disk, target, 0o755)?;
         let mut restored = Vec::new();
-        for (number, copied) in backup.chosen(parts)? {
+        for (number, copied) in backup.select_parts(parts)? {
             let place = target.join(&copied.part.id);
             self.write_part(backup, number, copied, &place, OwnerPolicy::WhereAllowed, control)?;
             restored.push(place);
@@ -333,19 +337,19 @@ impl<'a> BackupStore<'a> {
         Ok(restored)
     }
 
-    /// Restores parts next to their destinations, complete and durable; [`Self::swap`] then moves them into place. See
+    /// Restores parts next to their destinations, complete and durable; [`Self::swap_in`] then moves them into place. See
     /// [`CATCH_UP`].
-    pub fn restore_beside(
+    pub fn stage_restore(
         &self,
         backup: &Backup,
         parts: &[String],
         allowed: RestorePreconditions<'_>,
         control: &IoControl,
     ) -> Result<Vec<RestoredCopy>, Error> {
-        let token = allowed.token(&backup.header.name)?;
-        let chosen = backup.swappable(parts)?;
+        let token = allowed.check(&backup.header.name)?;
+        let chosen = backup.select_swappable(parts)?;
         let all: Vec<RestoredCopy> =
-            chosen.iter().map(|(_, copied)| RestoredCopy::of(&copied.part, token)).collect();
+            chosen.iter().map(|(_, copied)| RestoredCopy::for_part(&copied.part, token)).collect();
         let written: Result<(), Error> =
             all.iter().zip(chosen).try_for_each(|(one, (number, copied))| {
                 remove_tree(self.disk, &one.fresh)?;
@@ -359,10 +363,10 @@ impl<'a> BackupStore<'a> {
     }
 
     /// Renames restored parts into place. The current content is moved aside.
-    pub fn swap(&self, all: &[RestoredCopy]) -> Result<(), Error> {
+    pub fn swap_in(&self, all: &[RestoredCopy]) -> Result<(), Error> {
         for one in all {
-            if one.path.is_there() {
-                rename_durably(self.disk, &one.path, &free_name(&one.aside))?;
+            if one.path.entry_exists() {
+                rename_durably(self.disk, &one.path, &unused_path(&one.aside))?;
             }
             rename_durably(self.disk, &one.fresh, &one.path)?;
         }
@@ -379,12 +383,12 @@ impl<'a> BackupStore<'a> {
         owners: OwnerPolicy,
         control: &IoControl,
     ) -> Result<(), Error> {
-        let entries = entries_of(&backup.lines, number);
-        if let Some(stray) = outside_folders(&entries) {
+        let entries = part_entries(&backup.lines, number);
+        if let Some(stray) = find_stray_entry(&entries) {
             let why = format!("its manifest has `{stray}` in something that is no folder");
             return Err(Error::Bad { name: backup.header.name.clone(), why });
         }
-        write_entries(self.disk, &backup.copy_of(copied), &entries, target, owners, control)?;
+        write_entries(self.disk, &backup.copy_path(copied), &entries, target, owners, control)?;
         let mut comparison = CompareOptions::new(self.disk, control);
         comparison.attributes = owners == OwnerPolicy::Exact;
         let compared = comparison.run(target, &entries)?;
@@ -409,7 +413,7 @@ impl<'a> BackupStore<'a> {
         control: &IoControl,
     ) -> Result<Vec<String>, Error> {
         let (host, cluster) = owner;
-        remove_early(self.disk, self.folder, owner, None)?;
+        remove_precopies(self.disk, self.folder, owner, None)?;
         let all = self.list()?;
         let mut removed = Vec::new();
         for listed in all.iter().filter(|l| is_partial_of(&l.name, host, cluster)) {
@@ -446,7 +450,7 @@ impl<'a> BackupStore<'a> {
 }
 
 /// The name of a backup: `trade-20261122T184846Z-hold7`.
-pub fn name(cluster: &ClusterId, created_ms: u64, token: Token) -> String {
+pub fn backup_name(cluster: &ClusterId, created_ms: u64, token: Token) -> String {
     let millis = i64::try_from(created_ms).unwrap_or(0);
     let time = jiff::Timestamp::from_millisecond(millis).unwrap_or_default();
     format!("{cluster}-{}-hold{token}", time.strftime(TIME))
@@ -468,18 +472,18 @@ fn is_partial_of(name: &str, host: &HostId, cluster: &ClusterId) -> bool {
 
 impl Backup {
     /// The parts that existed at backup time, with their numbers.
-    pub fn present(&self) -> impl Iterator<Item = (usize, &PartCopied)> {
+    pub fn present_parts(&self) -> impl Iterator<Item = (usize, &PartCopied)> {
         self.header.parts.iter().enumerate().filter(|(_, part)| part.present)
     }
 
     /// The path of a part's copy inside the backup.
-    pub fn copy_of(&self, copied: &PartCopied) -> PathBuf {
+    pub fn copy_path(&self, copied: &PartCopied) -> PathBuf {
         self.path.join(TREE).join(&copied.part.id)
     }
 
     /// The entries of a part.
     pub fn entries(&self, number: usize) -> Vec<TreeEntry> {
-        entries_of(&self.lines, number)
+        part_entries(&self.lines, number)
     }
 
     /// Bytes of all files.
@@ -487,18 +491,21 @@ impl Backup {
         self.header.parts.iter().map(|part| part.bytes).sum()
     }
 
-    fn chosen(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
-        let known = |id: &String| self.present().any(|(_, p)| p.part.id == *id);
+    fn select_parts(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
+        let known = |id: &String| self.present_parts().any(|(_, p)| p.part.id == *id);
         if let Some(id) = ids.iter().find(|id| !known(id)) {
             let why = format!("it has no part `{id}`");
             return Err(Error::Bad { name: self.header.name.clone(), why });
         }
-        Ok(self.present().filter(|(_, p)| ids.is_empty() || ids.contains(&p.part.id)).collect())
+        Ok(self
+            .present_parts()
+            .filter(|(_, p)| ids.is_empty() || ids.contains(&p.part.id))
+            .collect())
     }
 
     /// Selects the parts that can be renamed into place. Fails if an explicitly named part cannot.
-    fn swappable(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
-        let mut all = self.chosen(ids)?;
+    fn select_swappable(&self, ids: &[String]) -> Result<Vec<(usize, &PartCopied)>, Error> {
+        let mut all = self.select_parts(ids)?;
         let refused = |why: String| Error::Refused { name: self.header.name.clone(), why };
         // Undoing an upgrade restores the software file by file; restoring one part alone would mix versions. And only
         // entire directories can be swapped.
@@ -512,7 +519,7 @@ impl Backup {
             return Err(refused(why));
         }
         all.retain(|(_, it)| is_apart(&it.part));
-        if let Some((_, mounted)) = all.iter().find(|(_, it)| is_mounted(&it.part.path())) {
+        if let Some((_, mounted)) = all.iter().find(|(_, it)| is_mount_point(&it.part.path())) {
             let (id, path) = (&mounted.part.id, mounted.part.path());
             return Err(refused(format!(
                 "`{id}` belongs at `{}`, where a volume is mounted, and nobody can rename that. Restore this part \
@@ -541,12 +548,12 @@ impl Backup {
             let elsewhere = moved.iter().find(|(id, _)| *id == part.id);
             let path = elsewhere.map_or_else(|| part.path(), |(_, path)| path.clone());
             if !copied.present {
-                if path.is_there() {
+                if path.entry_exists() {
                     all.push(Difference { path, what: "was not there before".to_owned() });
                 }
                 continue;
             }
-            let left_out = part.left_out();
+            let left_out = part.exclusions();
             let mut comparison = CompareOptions::new(disk, control);
             comparison.extra = Some(&*left_out);
             all.extend(comparison.run(&path, &self.entries(number))?.differences);
@@ -556,10 +563,10 @@ impl Backup {
 }
 
 /// Returns `path`, with a numeric suffix if it already exists.
-fn free_name(path: &Path) -> PathBuf {
+fn unused_path(path: &Path) -> PathBuf {
     let mut free = path.to_path_buf();
     let mut number = 2_u32;
-    while free.is_there() {
+    while free.entry_exists() {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         free = path.with_file_name(format!("{name}-{number}"));
         number = number.saturating_add(1);
@@ -568,16 +575,16 @@ fn free_name(path: &Path) -> PathBuf {
 }
 
 /// Durably creates the backup directory.
-pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
+pub fn create_backup_dir(disk: &dyn Disk, folder: &Path) -> Result<(), Error> {
     Ok(create_dirs_durably(disk, folder, 0o700)?)
 }
 
 /// Returns the first entry whose parent is not a directory of the same manifest. Through a symlink it could be written
 /// anywhere.
-fn outside_folders(entries: &[TreeEntry]) -> Option<&str> {
+fn find_stray_entry(entries: &[TreeEntry]) -> Option<&str> {
     let (mut folders, mut seen) = (BTreeSet::<PathBuf>::new(), BTreeSet::new());
     for entry in entries {
-        let Some(path) = entry.relative() else { return Some(&entry.path) };
+        let Some(path) = entry.relative_path() else { return Some(&entry.path) };
         let is_inside = path.parent().is_none_or(|parent| folders.contains(parent));
         if !is_inside || !seen.insert(path.clone()) {
             return Some(&entry.path);
@@ -599,22 +606,29 @@ fn write_entries(
     control: &IoControl,
 ) -> Result<(), FilesError> {
     let copier = Copier { owners, ..Copier::new(disk, control) };
-    let place =
-        |entry: &TreeEntry, root: &Path| entry.relative().map(|relative| below(root, &relative));
+    let place = |entry: &TreeEntry, root: &Path| {
+        entry.relative_path().map(|relative| join_relative(root, &relative))
+    };
     for entry in entries {
-        control.check()?;
+        control.check_cancelled()?;
         let (Some(source), Some(target)) = (place(entry, from), place(entry, to)) else { continue };
         match &entry.kind {
             FileKind::Folder => {
-                disk.create_dir(&target, 0o700).map_err(FilesError::at("create", &target))?;
+                disk.create_dir(&target, 0o700)
+                    .map_err(FilesError::with_context("create", &target))?;
             }
             FileKind::File { .. } => {
-                copier.copy_one(&source, &target, &entry.attributes)?;
+                copier.copy_file(&source, &target, &entry.attributes)?;
             }
             FileKind::Link { target: points_to } => {
                 let points_to = decode_path(points_to).unwrap_or_default();
-                disk.make(NewEntry::Link(&points_to), &target, &entry.attributes, owners)
-                    .map_err(FilesError::at("create", &target))?;
+                disk.create_with_attributes(
+                    NewEntry::Link(&points_to),
+                    &target,
+                    &entry.attributes,
+                    owners,
+                )
+                .map_err(FilesError::with_context("create", &target))?;
             }
             FileKind::Special => {}
         }
@@ -622,8 +636,8 @@ fn write_entries(
     for entry in entries.iter().rev().filter(|entry| entry.kind == FileKind::Folder) {
         if let Some(target) = place(entry, to) {
             disk.set_attributes(&target, &entry.attributes, owners)
-                .map_err(FilesError::at("set owner and mode of", &target))?;
-            disk.sync_dir(&target).map_err(FilesError::at("make durable", &target))?;
+                .map_err(FilesError::with_context("set owner and mode of", &target))?;
+            disk.sync_dir(&target).map_err(FilesError::with_context("make durable", &target))?;
         }
     }
     Ok(())

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     backup::{Backup, Error, MANIFEST},
-    files::{Attributes, FileKind, belongs_to, changeable},
+    files::{Attributes, FileKind, find_untrusted_component, is_dir_owned_by},
 };
 
 /// The setuid and setgid bits.
@@ -30,8 +30,8 @@ pub struct RestoreWrites {
 
 impl Backup {
     /// Explains why an account other than root may have written the manifest; `None` if none can have.
-    pub fn doubt(&self) -> Option<String> {
-        match changeable(&self.path.join(MANIFEST)) {
+    pub fn tamper_risk(&self) -> Option<String> {
+        match find_untrusted_component(&self.path.join(MANIFEST)) {
             Ok(None) => None,
             Ok(Some(part)) => {
                 Some(format!("accounts other than root can change {}", part.display()))
@@ -43,7 +43,7 @@ impl Backup {
     /// Strips the mode bits and extended attributes that grant privileges. Copies are compared with the manifest only
     /// after they are written, and no database state needs them.
     #[must_use]
-    pub fn disarmed(mut self) -> Self {
+    pub fn without_privileges(mut self) -> Self {
         for entry in self.lines.iter_mut().map(|line| &mut line.entry) {
             if entry.kind != FileKind::Folder {
                 entry.attributes.mode &= !PRIVILEGED;
@@ -56,8 +56,8 @@ impl Backup {
 
     /// Assigns every entry to one account, overriding the manifest.
     #[must_use]
-    pub fn owner_for(self, (uid, gid): (u32, u32)) -> Self {
-        let mut backup = self.disarmed();
+    pub fn with_owner(self, (uid, gid): (u32, u32)) -> Self {
+        let mut backup = self.without_privileges();
         for attributes in backup.lines.iter_mut().map(|line| &mut line.entry.attributes) {
             let mode = attributes.mode & !PRIVILEGED;
             *attributes = Attributes { mode, uid, gid, ..std::mem::take(attributes) };
@@ -66,8 +66,12 @@ impl Backup {
     }
 
     /// Lists what a restore of these parts would write, or of all.
-    pub fn would_write(&self, ids: &[String], in_place: bool) -> Result<Vec<RestoreWrites>, Error> {
-        let chosen = if in_place { self.swappable(ids)? } else { self.chosen(ids)? };
+    pub fn planned_writes(
+        &self,
+        ids: &[String],
+        in_place: bool,
+    ) -> Result<Vec<RestoreWrites>, Error> {
+        let chosen = if in_place { self.select_swappable(ids)? } else { self.select_parts(ids)? };
         let writes = |(number, copied): (usize, &crate::backup::PartCopied)| {
             let of_part = self.lines.iter().filter(|line| line.part == number);
             let sizes = of_part.filter_map(|line| match line.entry.kind {
@@ -83,14 +87,14 @@ impl Backup {
 
     /// Refuses destinations that do not belong to the nodes: those owned by another account or, if the nodes run as
     /// root, outside the installation.
-    pub fn stays_inside_target(
+    pub fn check_destinations(
         &self,
         writes: &[RestoreWrites],
         uid: u32,
         server_dir: &Path,
     ) -> Result<(), Error> {
         let inside = (uid == 0).then_some(server_dir);
-        let foreign = writes.iter().find(|one| !belongs_to(&one.place, uid, inside));
+        let foreign = writes.iter().find(|one| !is_dir_owned_by(&one.place, uid, inside));
         foreign.map_or(Ok(()), |one| {
             let why = format!(
                 "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it with `--to FOLDER`, \

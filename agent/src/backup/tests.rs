@@ -11,7 +11,7 @@ use grayfin_types::{
 use super::*;
 use crate::{
     files::{self, RealDisk, walk},
-    host::state_folders::{InstallationSource, NodeSource, Scope, measure_sizes, select},
+    host::state_folders::{InstallationSource, NodeSource, Scope, measure_sizes, select_parts},
     testing::{Fault, FaultyDisk},
 };
 
@@ -74,7 +74,7 @@ impl Host {
             data.join("<ALIAS>/storage").display(),
             self.path("server/vol1").display()
         );
-        select(
+        select_parts(
             &InstallationSource {
                 server_dir: self.path("server"),
                 executable: "node".into(),
@@ -214,7 +214,7 @@ fn folders_follow_each_nodes_own_configuration() {
         unit_files: vec!["/etc/u.service".into()],
     };
     let one = node("n1", NodeRole::DataNode, home, &config);
-    let parts = select(&installation, &[one]);
+    let parts = select_parts(&installation, &[one]);
     let paths: BTreeMap<String, String> =
         parts.iter().map(|p| (p.id.clone(), p.path().to_string_lossy().into_owned())).collect();
     for (id, path) in [
@@ -238,7 +238,7 @@ fn folders_follow_each_nodes_own_configuration() {
 
     // Without HA the metadata lie beside the homes of all nodes: only files are taken.
     let plain = node("ctl", NodeRole::Controller, "/d".into(), &[]);
-    let parts = select(&installation, &[plain]);
+    let parts = select_parts(&installation, &[plain]);
     let meta = parts.iter().find(|p| p.id == "ctl-dfsMeta").unwrap();
     assert_eq!((meta.path(), &meta.scope), (PathBuf::from("/d"), &Scope::FilesOnly));
     assert!(!parts.iter().any(|p| p.id == "ctl-raft" && p.required));
@@ -290,7 +290,7 @@ fn an_interrupted_backup_is_never_taken_for_whole() {
     let host = Host::new();
     let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
     host.take_with(&disk, &IoControl::default(), "one", 1).unwrap();
-    let count = disk.operations();
+    let count = disk.operation_count();
     fs::remove_dir_all(host.path("backups/one")).unwrap();
     store!(host, store, control);
     for at in 0..count {
@@ -321,7 +321,7 @@ fn a_full_disk_fails_cleanly_at_every_write() {
     let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
     host.take_with(&disk, &IoControl::default(), "one", 1).unwrap();
     fs::remove_dir_all(host.path("backups/one")).unwrap();
-    let last = disk.operations() - 1;
+    let last = disk.operation_count() - 1;
     for at in 0..last {
         let disk = FaultyDisk::new(&host.path("trash"), Fault::At(at, io::ErrorKind::StorageFull));
         let error = host.take_with(&disk, &IoControl::default(), "one", 1).unwrap_err();
@@ -393,14 +393,14 @@ fn in_place_only_under_a_lock_with_nothing_running() {
         RestorePreconditions { lock: None, running: &[] },
         RestorePreconditions { lock: Some(Token(7)), running: &running },
     ] {
-        let error = store.restore_beside(&one, &part, allowed, &control).unwrap_err();
+        let error = store.stage_restore(&one, &part, allowed, &control).unwrap_err();
         assert_eq!(error.code(), Code::RestoreRefused);
     }
     assert_eq!(fs::read(raft.join("raftWAL")).unwrap(), b"newer");
     let allowed = RestorePreconditions { lock: Some(Token(7)), running: &[] };
-    let restored = store.restore_beside(&one, &part, allowed, &control).unwrap();
+    let restored = store.stage_restore(&one, &part, allowed, &control).unwrap();
     assert_eq!(fs::read(raft.join("raftWAL")).unwrap(), b"newer", "beside it at first");
-    store.swap(&restored).unwrap();
+    store.swap_in(&restored).unwrap();
     assert_eq!(restored.first().map(|one| &one.path), Some(&raft));
     assert_eq!(fs::read(raft.join("raftWAL")).unwrap(), b"wal");
     let aside = raft.with_file_name("raft.grayfin-before-7");
@@ -408,7 +408,7 @@ fn in_place_only_under_a_lock_with_nothing_running() {
     assert!(CATCH_UP.contains("leader"));
     for software in ["software", "executable"] {
         let software = [software.to_owned()];
-        let error = store.restore_beside(&one, &software, allowed, &control).unwrap_err();
+        let error = store.stage_restore(&one, &software, allowed, &control).unwrap_err();
         assert_eq!(error.code(), Code::RestoreRefused);
     }
 }
@@ -422,14 +422,14 @@ fn a_restore_in_place_that_fails_gives_its_room_back() {
     let allowed = RestorePreconditions { lock: Some(Token(7)), running: &[] };
     let restore = |disk: &dyn Disk| {
         let store = BackupStore { disk, folder: &folder };
-        store.restore_beside(&store.open("one").unwrap(), &[], allowed, &control)
+        store.stage_restore(&store.open("one").unwrap(), &[], allowed, &control)
     };
     let counting = FaultyDisk::new(&host.path("trash"), Fault::None);
     let all = restore(&counting).unwrap();
     let discard = || all.iter().for_each(|one| one.discard(&RealDisk).unwrap());
     discard();
     let before = walk(&host.path("server"), &|_| false).unwrap().len();
-    for at in 0..counting.operations() {
+    for at in 0..counting.operation_count() {
         let disk = FaultyDisk::new(&host.path("trash"), Fault::At(at, io::ErrorKind::StorageFull));
         if restore(&disk).is_ok() {
             discard();

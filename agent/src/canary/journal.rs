@@ -137,24 +137,24 @@ impl Journal {
         file.set_len(0).map_err(Error::at("shorten", path))?;
         let (order, engine) = (order.clone(), engine.to_owned());
         let entry = JournalEntry::Begun { order: order.clone(), engine: engine.clone() };
-        file.write_all(&line(&entry)).map_err(Error::at("write", path))?;
+        file.write_all(&encode_line(&entry)).map_err(Error::at("write", path))?;
         file.sync_all().map_err(Error::at("sync", path))?;
         if let Some(folder) = path.parent().and_then(|folder| File::open(folder).ok()) {
             folder.sync_all().map_err(Error::at("sync the folder of", path))?;
         }
-        let told = JournalContents::of(order, engine);
+        let told = JournalContents::new(order, engine);
         Ok((Self { file, path: path.to_owned() }, told))
     }
 
     /// Writes an entry durably.
     pub fn append(&mut self, entry: &JournalEntry) -> Result<(), Error> {
-        self.file.write_all(&line(entry)).map_err(Error::at("write", &self.path))?;
+        self.file.write_all(&encode_line(entry)).map_err(Error::at("write", &self.path))?;
         self.file.sync_data().map_err(Error::at("sync", &self.path))
     }
 }
 
 impl JournalContents {
-    fn of(order: CanaryOrder, engine: String) -> Self {
+    fn new(order: CanaryOrder, engine: String) -> Self {
         Self {
             order,
             engine,
@@ -166,7 +166,7 @@ impl JournalContents {
         }
     }
 
-    fn take(&mut self, entry: JournalEntry) {
+    fn apply(&mut self, entry: JournalEntry) {
         match entry {
             JournalEntry::Begun { .. } => {}
             JournalEntry::Group { at_ms, planned, acked, figures, ended } => {
@@ -184,7 +184,7 @@ impl JournalContents {
     }
 
     /// Statistics are written less often than groups, so raise `sent` to at least the rows that the groups name.
-    fn settle(&mut self) {
+    fn reconcile_sent(&mut self) {
         let sent = if self.ended { self.tally.acked.count() } else { self.tally.planned };
         self.tally.figures.sent = self.tally.figures.sent.max(sent);
     }
@@ -193,53 +193,53 @@ impl JournalContents {
 /// Reads a journal; none if there is none, or if not even its first line was finished.
 pub fn read(path: &Path) -> Result<Option<JournalContents>, Error> {
     match std::fs::read(path) {
-        Ok(bytes) => understand(path, &bytes),
+        Ok(bytes) => replay(path, &bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::at("read", path)(error)),
     }
 }
 
 /// Replays a journal's bytes; `path` is for error messages.
-pub fn understand(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Error> {
+pub fn replay(path: &Path, bytes: &[u8]) -> Result<Option<JournalContents>, Error> {
     let mut told: Option<JournalContents> = None;
     let mut good_bytes = 0_u64;
     let mut lines = bytes.split_inclusive(|byte| *byte == b'\n').zip(1_u64..).peekable();
     while let Some((text, number)) = lines.next() {
-        match (&mut told, parse(text)) {
+        match (&mut told, decode_line(text)) {
             (None, Some(JournalEntry::Begun { order, engine })) => {
-                told = Some(JournalContents::of(order, engine));
+                told = Some(JournalContents::new(order, engine));
             }
-            (Some(told), Some(entry)) => told.take(entry),
-            (_, None) if lines.peek().is_none() && is_unfinished(text) => break,
+            (Some(told), Some(entry)) => told.apply(entry),
+            (_, None) if lines.peek().is_none() && is_torn(text) => break,
             // Without its order nobody knows which table the rows are in.
-            (None, _) => return Err(Error::Damaged(damaged(path, number))),
+            (None, _) => return Err(Error::Damaged(corruption_message(path, number))),
             (Some(told), None) => {
-                told.damage.get_or_insert_with(|| damaged(path, number));
+                told.damage.get_or_insert_with(|| corruption_message(path, number));
             }
         }
         good_bytes += text.len() as u64;
     }
     if let Some(told) = &mut told {
         told.good_bytes = good_bytes;
-        told.settle();
+        told.reconcile_sent();
     }
     Ok(told)
 }
 
 /// Whether a bad last line is a torn write, on which nothing depended yet: it has no newline, or has holes from a power
 /// loss.
-fn is_unfinished(text: &[u8]) -> bool {
+fn is_torn(text: &[u8]) -> bool {
     !text.ends_with(b"\n") || text.contains(&0)
 }
 
-fn damaged(path: &Path, number: u64) -> String {
+fn corruption_message(path: &Path, number: u64) -> String {
     let path = path.display();
     format!(
         "the canary's journal `{path}` is damaged at line {number}, so not every acknowledged row is known: put a good copy of it back; or, if there is none, give these rows up: `mv {path} {path}.damaged`"
     )
 }
 
-fn line(entry: &JournalEntry) -> Vec<u8> {
+fn encode_line(entry: &JournalEntry) -> Vec<u8> {
     // Plain data whose only map keys are numbers: serialization cannot fail.
     let json = serde_json::to_vec(entry).unwrap_or_default();
     let mut line = format!("{:08x} ", crc32fast::hash(&json)).into_bytes();
@@ -248,7 +248,7 @@ fn line(entry: &JournalEntry) -> Vec<u8> {
     line
 }
 
-fn parse(line: &[u8]) -> Option<JournalEntry> {
+fn decode_line(line: &[u8]) -> Option<JournalEntry> {
     let text = std::str::from_utf8(line.strip_suffix(b"\n")?).ok()?;
     let (crc, json) = text.split_once(' ')?;
     let crc = u32::from_str_radix(crc, 16).ok()?;
@@ -370,7 +370,7 @@ mod tests {
     fn a_journal_without_an_engine_is_of_the_table_that_there_always_was() {
         let json = r#"{"begun":{"order":{"rollout":"r1","epoch":1,"spec":{"kind":"new","rows_per_second":50}}}}"#;
         let text = format!("{:08x} {json}\n", crc32fast::hash(json.as_bytes()));
-        let told = understand(Path::new("j"), text.as_bytes()).unwrap().unwrap();
+        let told = replay(Path::new("j"), text.as_bytes()).unwrap().unwrap();
         assert_eq!((told.order, told.engine.as_str()), (order(1), ""));
     }
 

@@ -41,14 +41,14 @@ use tracing::{Instrument, Span};
 
 use self::{
     journal::{Journal, JournalContents},
-    table::{CanaryTable, column_epoch},
-    writer::{Writer, WriterCommand, Writers, name_of, pulse},
+    table::{CanaryTable, epoch_column_value},
+    writer::{Writer, WriterCommand, Writers, detect_stalls, engine_name},
 };
 use crate::{
     coordinator_client,
     files::{RealDisk, remove_tree},
     probe::{OLAP, Prober},
-    threads::may_block,
+    threads::run_blocking,
 };
 
 pub use self::range_set::RangeSet;
@@ -102,7 +102,7 @@ pub struct CanaryCluster {
 
 impl fmt::Debug for CanaryCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Site").field("prober", &self.prober).finish_non_exhaustive()
+        f.debug_struct("CanaryCluster").field("prober", &self.prober).finish_non_exhaustive()
     }
 }
 
@@ -118,7 +118,7 @@ impl CanaryCluster {
 
     /// The data nodes to write to and read from, without this host's while it is locked.
     async fn data_nodes(&self) -> Vec<NodeSpec> {
-        let own = if (self.held)() { self.prober.own_nodes().await } else { vec![] };
+        let own = if (self.held)() { self.prober.local_nodes().await } else { vec![] };
         let all = self.prober.nodes().await;
         let kept = |spec: &NodeSpec| {
             spec.role == NodeRole::DataNode && !own.iter().any(|node| node.alias == spec.alias)
@@ -176,7 +176,7 @@ impl Canaries {
 
 impl coordinator_client::Canary for Canaries {
     fn prune(&self, cluster: &ClusterId, keep: &RolloutId) {
-        may_block(|| {
+        run_blocking(|| {
             let rollouts = std::fs::read_dir(self.folder.join(cluster.as_str()));
             let all = rollouts.into_iter().flatten().flatten();
             for old in all.filter(|it| it.file_name() != keep.as_str()) {
@@ -193,13 +193,13 @@ impl coordinator_client::Canary for Canaries {
         let mut running = self.running.lock().await;
         if let Some(run) = running.get_mut(cluster).filter(|run| run.order.is_same_writer(order)) {
             run.order.idle = order.idle;
-            run.command.send_replace(WriterCommand::of(order));
+            run.command.send_replace(WriterCommand::for_order(order));
             return;
         }
         if let Some(other) = running.remove(cluster) {
-            self.end(cluster, other).await;
+            self.stop_writers(cluster, other).await;
         }
-        match self.begin(cluster, order).instrument(self.span(cluster, order)).await {
+        match self.spawn_writers(cluster, order).instrument(self.span(cluster, order)).await {
             Ok(Some(run)) => {
                 running.insert(cluster.clone(), run);
             }
@@ -213,7 +213,7 @@ impl coordinator_client::Canary for Canaries {
                     ..CanaryStatus::default()
                 };
                 // If this is lost, the coordinator notices that nothing is written.
-                drop(self.reports.try_send(report(cluster, order, &status)));
+                drop(self.reports.try_send(build_report(cluster, order, &status)));
             }
         }
     }
@@ -228,9 +228,9 @@ impl coordinator_client::Canary for Canaries {
             same.then(|| running.remove(cluster)).flatten()
         };
         if let Some(run) = run {
-            self.end(cluster, run).await;
+            self.stop_writers(cluster, run).await;
         }
-        may_block(|| self.kept(cluster, order))
+        run_blocking(|| self.persisted_status(cluster, order))
     }
 
     /// Reads back all rows of the rollout that this host's journals record as acknowledged, whether or not a writer
@@ -249,7 +249,7 @@ impl coordinator_client::Canary for Canaries {
         "ended".clone_into(&mut sum.state);
         let until = Instant::now() + site.limits.check;
         let journals =
-            may_block(|| self.journals(cluster, &order.rollout)).unwrap_or_else(|error| {
+            run_blocking(|| self.list_journals(cluster, &order.rollout)).unwrap_or_else(|error| {
                 sum.problem = Some(format!("the canary's journals cannot be listed: {error}"));
                 vec![]
             });
@@ -258,12 +258,12 @@ impl coordinator_client::Canary for Canaries {
             if live.as_ref().is_some_and(|(_, _, journals)| journals.contains(&path)) {
                 continue;
             }
-            match may_block(|| journal::read(&path)) {
+            match run_blocking(|| journal::read(&path)) {
                 Ok(Some(told)) => {
-                    let status = said(&told);
-                    let what = (&told.order, name_of(&told.order, &told.engine));
-                    let status = read_one(site, what, &told.tally, status, until).await;
-                    add(&mut sum, &status);
+                    let status = journal_status(&told);
+                    let what = (&told.order, engine_name(&told.order, &told.engine));
+                    let status = verify_epoch(site, what, &told.tally, status, until).await;
+                    merge_status(&mut sum, &status);
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -277,8 +277,8 @@ impl coordinator_client::Canary for Canaries {
                 // A writer that cannot write now has still written rows: they are read back.
                 let status = CanaryStatus { problem: None, ..shown.status() };
                 let tally = shown.tally();
-                let status = read_one(site, (&order, engine), &tally, status, until).await;
-                add(&mut sum, &status);
+                let status = verify_epoch(site, (&order, engine), &tally, status, until).await;
+                merge_status(&mut sum, &status);
             }
         }
         sum
@@ -302,16 +302,16 @@ impl Canaries {
         checked: &CanaryStatus,
     ) -> bool {
         let Some(site) = self.sites.get(cluster).filter(|_| checked.lost > 0) else { return false };
-        let journals = may_block(|| self.journals(cluster, rollout)).unwrap_or_default();
-        let read = |(_, path): (u64, PathBuf)| may_block(|| journal::read(&path)).ok().flatten();
+        let journals = run_blocking(|| self.list_journals(cluster, rollout)).unwrap_or_default();
+        let read = |(_, path): (u64, PathBuf)| run_blocking(|| journal::read(&path)).ok().flatten();
         let Some(last) = journals.into_iter().filter_map(read).max_by_key(|told| told.last_ms)
         else {
             return false;
         };
         let mut explained = 0;
         for rows in checked.engines.iter().filter(|rows| rows.lost > 0 && rows.verified == 0) {
-            if let Ok(Some(target)) = CanaryTable::of(&last.order.spec, &rows.engine)
-                && target.is_reused(site, column_epoch(rollout, 0), last.last_ms).await
+            if let Ok(Some(target)) = CanaryTable::from_spec(&last.order.spec, &rows.engine)
+                && target.is_reused(site, epoch_column_value(rollout, 0), last.last_ms).await
             {
                 explained += rows.lost;
             }
@@ -319,29 +319,30 @@ impl Canaries {
         explained == checked.lost
     }
 
-    async fn begin(
+    async fn spawn_writers(
         &self,
         cluster: &ClusterId,
         order: &CanaryOrder,
     ) -> Result<Option<ActiveWriters>, String> {
         // Reject invalid names before querying any node.
-        CanaryTable::of(&order.spec, "")?;
+        CanaryTable::from_spec(&order.spec, "")?;
         let site = self.sites.get(cluster);
         let site = site.ok_or_else(|| format!("this host has no installation of `{cluster}`"))?;
-        let mut wanted = writer::wanted(site, &order.spec).await;
+        let mut wanted = writer::target_engines(site, &order.spec).await;
         if matches!(order.spec, CanarySpec::New { .. }) {
             // After a restart, resume every engine that has a journal, even if no node can be queried now.
-            let begun = may_block(|| self.journals(cluster, &order.rollout)).unwrap_or_default();
+            let begun =
+                run_blocking(|| self.list_journals(cluster, &order.rollout)).unwrap_or_default();
             for (_, path) in begun.into_iter().filter(|(epoch, _)| *epoch == order.epoch) {
                 let told =
-                    may_block(|| journal::read(&path)).map_err(|error| error_chain(&error))?;
-                let engine = told.map(|told| name_of(order, &told.engine).to_owned());
+                    run_blocking(|| journal::read(&path)).map_err(|error| error_chain(&error))?;
+                let engine = told.map(|told| engine_name(order, &told.engine).to_owned());
                 wanted.extend(engine.filter(|engine| !wanted.contains(engine)));
             }
         }
         let (mut targets, mut others) = (Vec::new(), Vec::new());
         for engine in wanted {
-            match CanaryTable::of(&order.spec, &engine)? {
+            match CanaryTable::from_spec(&order.spec, &engine)? {
                 Some(target) => targets.push(target),
                 None => {
                     let why = format!(
@@ -357,12 +358,12 @@ impl Canaries {
         if targets.is_empty() {
             return Ok(None);
         }
-        let (command, commands) = watch::channel(WriterCommand::of(order));
+        let (command, commands) = watch::channel(WriterCommand::for_order(order));
         let news = Arc::new(Notify::new());
         let (mut all, mut journals, mut writers) = (Vec::new(), Vec::new(), Vec::new());
         let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
         for target in targets {
-            let path = self.journal(cluster, order, &target);
+            let path = self.journal_path(cluster, order, &target);
             journals.push(path.clone());
             let (wanted, engine) = (order.clone(), target.engine.clone());
             let opened =
@@ -375,16 +376,16 @@ impl Canaries {
                 Writer::new(site, target, count, from, Arc::clone(&news), commands.clone());
             // Rows that this writer may have sent before are evidence.
             writer.reset = order.reset && told.tally.planned == 0;
-            all.push((name_of(order, &engine).to_owned(), Arc::clone(&writer.shown)));
+            all.push((engine_name(order, &engine).to_owned(), Arc::clone(&writer.shown)));
             writers.push(writer);
         }
         let names: Vec<&str> = all.iter().map(|(engine, _)| engine.as_str()).collect();
         tracing::info!(%cluster, rollout = %order.rollout, epoch = order.epoch, engines = names.join(", "), "the canary's writer starts");
         let mut helpers: Vec<_> =
-            all.iter().map(|(_, shown)| tokio::spawn(pulse(Arc::clone(shown)))).collect();
+            all.iter().map(|(_, shown)| tokio::spawn(detect_stalls(Arc::clone(shown)))).collect();
         let shown = Arc::new(Writers { host: self.host.clone(), all, others, news });
         let reports =
-            report_all(cluster.clone(), order.clone(), Arc::clone(&shown), self.reports.clone());
+            report_loop(cluster.clone(), order.clone(), Arc::clone(&shown), self.reports.clone());
         helpers.push(tokio::spawn(reports));
         Ok(Some(ActiveWriters {
             order: order.clone(),
@@ -405,7 +406,7 @@ impl Canaries {
     }
 
     /// Stops the writers and waits until no rows are in flight.
-    async fn end(&self, cluster: &ClusterId, mut run: ActiveWriters) {
+    async fn stop_writers(&self, cluster: &ClusterId, mut run: ActiveWriters) {
         run.command.send_replace(WriterCommand::Stop);
         // No timeout here: an in-flight batch has its own deadline, like every other call of the writer.
         for task in &mut run.tasks {
@@ -417,11 +418,11 @@ impl Canaries {
     }
 
     /// Sums up the journals of an order.
-    fn kept(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
+    fn persisted_status(&self, cluster: &ClusterId, order: &CanaryOrder) -> CanaryStatus {
         let mut sum = CanaryStatus { host: Some(self.host.clone()), ..CanaryStatus::default() };
         "ended".clone_into(&mut sum.state);
         let journals = self
-            .journals(cluster, &order.rollout)
+            .list_journals(cluster, &order.rollout)
             .map_err(|error| format!("the canary's journals cannot be listed: {error}"));
         let of_order = |(epoch, _): &(u64, PathBuf)| *epoch == order.epoch;
         let read =
@@ -431,8 +432,9 @@ impl Canaries {
         match told {
             Ok(told) => {
                 for told in told.iter().flatten() {
-                    let status = of_engine(said(told), name_of(&told.order, &told.engine));
-                    add(&mut sum, &status);
+                    let status =
+                        with_engine(journal_status(told), engine_name(&told.order, &told.engine));
+                    merge_status(&mut sum, &status);
                 }
             }
             Err(why) => {
@@ -444,8 +446,13 @@ impl Canaries {
     }
 
     /// The journal file for one table's rows.
-    fn journal(&self, cluster: &ClusterId, order: &CanaryOrder, target: &CanaryTable) -> PathBuf {
-        let engine = match name_of(order, &target.engine) {
+    fn journal_path(
+        &self,
+        cluster: &ClusterId,
+        order: &CanaryOrder,
+        target: &CanaryTable,
+    ) -> PathBuf {
+        let engine = match engine_name(order, &target.engine) {
             engine if target.own && engine != OLAP => format!(".{}", engine.to_lowercase()),
             _ => String::new(),
         };
@@ -454,7 +461,7 @@ impl Canaries {
     }
 
     /// Every journal of a rollout, oldest epoch first.
-    fn journals(
+    fn list_journals(
         &self,
         cluster: &ClusterId,
         rollout: &RolloutId,
@@ -479,22 +486,22 @@ impl Canaries {
 }
 
 /// The status of a stopped writer, from its journal.
-fn said(told: &JournalContents) -> CanaryStatus {
+fn journal_status(told: &JournalContents) -> CanaryStatus {
     CanaryStatus { problem: told.damage.clone(), ..told.tally.status("ended") }
 }
 
 /// Reads back the rows that one epoch's tally records as acknowledged in one engine.
-async fn read_one(
+async fn verify_epoch(
     site: &CanaryCluster,
     (order, engine): (&CanaryOrder, &str),
     tally: &Tally,
     mut status: CanaryStatus,
     until: Instant,
 ) -> CanaryStatus {
-    if let Ok(Some(target)) = CanaryTable::of(&order.spec, engine) {
-        let column = column_epoch(&order.rollout, order.epoch);
+    if let Ok(Some(target)) = CanaryTable::from_spec(&order.spec, engine) {
+        let column = epoch_column_value(&order.rollout, order.epoch);
         let found = table::read_back(site, &target, order.epoch, column, tally, until).await;
-        found.into_status(&mut status);
+        found.apply_to(&mut status);
         // A live writer may have had more rows acknowledged since the tally was taken.
         status.acknowledged = tally.acked.count();
         if target.own && engine != OLAP {
@@ -504,11 +511,11 @@ async fn read_one(
                 .for_each(|rows| rows.push_str(&format!(" in {engine}")));
         }
     }
-    of_engine(status, engine)
+    with_engine(status, engine)
 }
 
 /// Periodically reports the writers' status.
-async fn report_all(
+async fn report_loop(
     cluster: ClusterId,
     order: CanaryOrder,
     writers: Arc<Writers>,
@@ -517,18 +524,22 @@ async fn report_all(
     loop {
         let status = writers.status();
         // If the channel is full, the next report covers this one.
-        drop(reports.try_send(report(&cluster, &order, &status)));
+        drop(reports.try_send(build_report(&cluster, &order, &status)));
         // The next host is locked only after a row was acknowledged, so report that immediately.
         drop(tokio::time::timeout(REPORT_EVERY, writers.news.notified()).await);
     }
 }
 
-fn report(cluster: &ClusterId, order: &CanaryOrder, status: &CanaryStatus) -> v1::CanaryReport {
+fn build_report(
+    cluster: &ClusterId,
+    order: &CanaryOrder,
+    status: &CanaryStatus,
+) -> v1::CanaryReport {
     v1::CanaryReport {
         cluster: cluster.to_string(),
         rollout: order.rollout.to_string(),
         epoch: order.epoch,
-        status: Some(documents::wrap(status)),
+        status: Some(documents::to_document(status)),
         order: 0,
     }
 }
@@ -568,7 +579,7 @@ pub struct Tally {
 impl Tally {
     /// Records that a batch is sent to a node, for the first time or again. `unknown` means that an earlier attempt may
     /// have been applied.
-    pub fn sending(&mut self, rows: u64, first: bool, unknown: bool) {
+    pub fn record_send(&mut self, rows: u64, first: bool, unknown: bool) {
         if first {
             self.figures.sent += rows;
         }
@@ -579,33 +590,34 @@ impl Tally {
 
     /// Records that a batch was acknowledged after `latency_ms`. `gap_ms` is the time since the previous
     /// acknowledgement, excluding the writer's own outages.
-    pub fn acknowledged(&mut self, from: u64, to: u64, latency_ms: u64, gap_ms: Option<u64>) {
+    pub fn record_ack(&mut self, from: u64, to: u64, latency_ms: u64, gap_ms: Option<u64>) {
         self.acked.add(from, to);
-        *self.figures.latency.entry(class_of(latency_ms)).or_default() += to.saturating_sub(from);
-        self.gap(gap_ms.unwrap_or(0));
+        *self.figures.latency.entry(latency_bucket(latency_ms)).or_default() +=
+            to.saturating_sub(from);
+        self.record_gap(gap_ms.unwrap_or(0));
     }
 
     /// Records a period without acknowledgements.
-    pub fn gap(&mut self, gap_ms: u64) {
+    pub fn record_gap(&mut self, gap_ms: u64) {
         let gap_ms = if mutant_active("gaps-counted") { 0 } else { gap_ms };
         self.figures.longest_gap_ms = self.figures.longest_gap_ms.max(gap_ms);
     }
 
     /// Records a period in which the writer itself did not run.
-    pub fn outage(&mut self, ms: u64) {
+    pub fn record_outage(&mut self, ms: u64) {
         let ms = if mutant_active("outages-counted") { 0 } else { ms };
         self.figures.writer_outage_ms = self.figures.writer_outage_ms.max(ms);
     }
 
     /// The latency quantile of the acknowledged rows, given in thousandths.
-    pub fn latency_ms(&self, per_mille: u64) -> u64 {
+    pub fn latency_quantile_ms(&self, per_mille: u64) -> u64 {
         let all = self.figures.latency.values().fold(0_u64, |all, rows| all.saturating_add(*rows));
         let wanted = (all.saturating_mul(per_mille)).div_ceil(1000).max(1);
         let mut seen = 0_u64;
         for (class, rows) in &self.figures.latency {
             seen = seen.saturating_add(*rows);
             if seen >= wanted {
-                return upper_ms(*class);
+                return bucket_upper_ms(*class);
             }
         }
         0
@@ -626,15 +638,15 @@ impl Tally {
             retries: self.figures.retries,
             longest_gap_ms: self.figures.longest_gap_ms,
             writer_outage_ms: self.figures.writer_outage_ms,
-            p50_ms: self.latency_ms(500),
-            p99_ms: self.latency_ms(990),
+            p50_ms: self.latency_quantile_ms(500),
+            p99_ms: self.latency_quantile_ms(990),
             ..CanaryStatus::default()
         }
     }
 }
 
 /// Attributes a writer's statistics to a storage engine. An empty name means unknown.
-pub fn of_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
+pub fn with_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
     if engine.is_empty() {
         return status;
     }
@@ -652,9 +664,9 @@ pub fn of_engine(mut status: CanaryStatus, engine: &str) -> CanaryStatus {
 }
 
 /// Adds one writer's statistics to the sum, in total and per storage engine.
-pub fn add(sum: &mut CanaryStatus, one: &CanaryStatus) {
+pub fn merge_status(sum: &mut CanaryStatus, one: &CanaryStatus) {
     for one in &one.engines {
-        let sum = EngineRows::of(&mut sum.engines, &one.engine);
+        let sum = EngineRows::get_or_insert(&mut sum.engines, &one.engine);
         sum.acknowledged += one.acknowledged;
         sum.verified += one.verified;
         sum.lost += one.lost;
@@ -681,7 +693,7 @@ pub fn add(sum: &mut CanaryStatus, one: &CanaryStatus) {
     }
 }
 
-fn class_of(ms: u64) -> u32 {
+fn latency_bucket(ms: u64) -> u32 {
     let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
     if ms < EXACT_MS {
         return u32::try_from(ms).unwrap_or(0);
@@ -692,7 +704,7 @@ fn class_of(ms: u64) -> u32 {
 }
 
 /// The largest latency in a bucket.
-fn upper_ms(class: u32) -> u64 {
+fn bucket_upper_ms(class: u32) -> u64 {
     let exact = u32::try_from(EXACT_MS).unwrap_or(u32::MAX);
     if class < exact {
         return u64::from(class);

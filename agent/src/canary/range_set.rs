@@ -43,7 +43,7 @@ impl RangeSet {
     }
 
     /// Returns the intersection with `from..to`.
-    pub fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
+    pub fn intersect(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> {
         let first = self.ranges.partition_point(move |(_, end)| *end <= from);
         let rest = self.ranges.get(first..).unwrap_or_default();
         rest.iter()

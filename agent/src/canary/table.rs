@@ -86,7 +86,7 @@ fn own_database(engine: &str) -> Option<String> {
 impl CanaryTable {
     /// Returns the table that `spec` selects in a storage engine; `None` if the canary is off or cannot write to the
     /// engine. Names from the site are validated, because they are interpolated into scripts.
-    pub(super) fn of(spec: &CanarySpec, engine: &str) -> Result<Option<Self>, String> {
+    pub(super) fn from_spec(spec: &CanarySpec, engine: &str) -> Result<Option<Self>, String> {
         match spec {
             CanarySpec::Off => Ok(None),
             CanarySpec::New { rows_per_second } => Ok(own_database(engine).map(|database| Self {
@@ -119,7 +119,7 @@ impl CanaryTable {
     }
 
     /// Creates the canary's own database and table if they are missing.
-    pub(super) async fn ensure(
+    pub(super) async fn ensure_exists(
         &self,
         lease: &mut PooledConnection<'_>,
         deadline: Duration,
@@ -127,9 +127,9 @@ impl CanaryTable {
         if !self.own {
             return Ok(());
         }
-        let call = CallOptions::plain(deadline);
+        let call = CallOptions::normal(deadline);
         let names = [Value::text(self.database.as_str()), Value::text(self.table.as_str())];
-        let there = lease.function(&EXISTS_TABLE, &names, &call).await;
+        let there = lease.call_function(&EXISTS_TABLE, &names, &call).await;
         match there.map(|value| value.boolean()) {
             Ok(Some(true)) => return Ok(()),
             Ok(Some(false)) => {}
@@ -139,14 +139,15 @@ impl CanaryTable {
             }
             Err(error) => return Err(CanaryTableError::Unknown(error_chain(&error))),
         }
-        let script = catalogue::make_canary_table(&self.database, &self.table, &self.engine, PARTS);
-        let made = lease.script(&script, &call).await;
+        let script =
+            catalogue::create_canary_table(&self.database, &self.table, &self.engine, PARTS);
+        let made = lease.run_script(&script, &call).await;
         let Err(error) = made else { return Ok(()) };
         // Another writer may have created it concurrently.
-        match lease.function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
+        match lease.call_function(&EXISTS_TABLE, &names, &call).await.map(|value| value.boolean()) {
             Ok(Some(true)) => Ok(()),
             Ok(Some(false)) if error.is_server() => {
-                Err(CanaryTableError::NotMade(self.not_made(&error)))
+                Err(CanaryTableError::NotMade(self.describe_create_error(&error)))
             }
             Ok(_) | Err(_) => Err(CanaryTableError::Unknown(format!(
                 "make the canary's table: {}",
@@ -169,7 +170,7 @@ impl CanaryTable {
         if !self.own {
             return Ok(());
         }
-        match self.drop_if_ours(lease, epoch, &CallOptions::plain(deadline)).await {
+        match self.drop_if_ours(lease, epoch, &CallOptions::normal(deadline)).await {
             Ok(()) => Ok(()),
             Err(error) if error.is_server() => {
                 tracing::warn!(
@@ -191,14 +192,14 @@ impl CanaryTable {
     ) -> Result<(), Error> {
         let (database, table) = (self.database.as_str(), self.table.as_str());
         let names = [Value::text(database), Value::text(table)];
-        if lease.function(&EXISTS_TABLE, &names, call).await?.boolean() != Some(true) {
+        if lease.call_function(&EXISTS_TABLE, &names, call).await?.boolean() != Some(true) {
             return Ok(());
         }
-        let sample = lease.script(&catalogue::sample_row(database, table), call).await?;
+        let sample = lease.run_script(&catalogue::sample_row(database, table), call).await?;
         let is_ours = |it: &Table| it.columns.iter().map(|(name, _)| name.as_str()).eq(COLUMNS);
         if sample.table().is_some_and(|it| it.rows > 0 && is_ours(it)) {
-            let script = catalogue::drop_canary_table(database, table, epochs_of_rollout(epoch));
-            lease.script(&script, call).await?;
+            let script = catalogue::drop_canary_table(database, table, rollout_epoch_range(epoch));
+            lease.run_script(&script, call).await?;
         }
         Ok(())
     }
@@ -206,9 +207,9 @@ impl CanaryTable {
     /// Whether another rollout wrote to the canary's own table after `after_ms`; false if no data node confirms it.
     pub(super) async fn is_reused(&self, site: &CanaryCluster, epoch: i64, after_ms: u64) -> bool {
         let query =
-            catalogue::newest_other_row(&self.database, &self.table, epochs_of_rollout(epoch));
+            catalogue::newest_other_row(&self.database, &self.table, rollout_epoch_range(epoch));
         for node in site.data_nodes().await.iter().filter(|_| self.own) {
-            let Ok(answer) = ask(site, node, &query).await else { continue };
+            let Ok(answer) = query_node(site, node, &query).await else { continue };
             let newest = answer.table().and_then(|it| it.column("newest")?.integer(0));
             return newest.and_then(|it| u64::try_from(it).ok()).is_some_and(|it| it > after_ms);
         }
@@ -216,10 +217,10 @@ impl CanaryTable {
     }
 
     /// Explains why the table could not be created, with a remedy.
-    fn not_made(&self, error: &Error) -> String {
+    fn describe_create_error(&self, error: &Error) -> String {
         let (database, table, engine) = (&self.database, &self.table, &self.engine);
         let engine = if engine.is_empty() { OLAP } else { engine };
-        let remedy = if error.is_missing_right() {
+        let remedy = if error.is_permission_denied() {
             "give the account `operate` the right DB_OWNER".to_owned()
         } else {
             format!(
@@ -233,12 +234,12 @@ impl CanaryTable {
     }
 
     /// The partial application that inserts rows into the table.
-    pub(super) fn insert(&self) -> PartialApplication {
+    pub(super) fn insert_function(&self) -> PartialApplication {
         catalogue::insert_into(&self.database, &self.table)
     }
 
     /// The query that counts the copies of each row of an epoch.
-    pub(super) fn count(&self, epoch: i64, from: u64, to: u64) -> Script {
+    pub(super) fn count_query(&self, epoch: i64, from: u64, to: u64) -> Script {
         catalogue::count_canary_rows(&self.database, &self.table, epoch, from, to)
     }
 }
@@ -257,7 +258,7 @@ impl Batch {
         self.to - self.from
     }
 
-    pub(super) fn table(&self, epoch: i64, sent_ms: u64) -> Table {
+    pub(super) fn to_table(&self, epoch: i64, sent_ms: u64) -> Table {
         let count = usize::try_from(self.rows()).unwrap_or(0);
         let seqs = (self.from..self.to).map(|seq| i64::try_from(seq).unwrap_or(i64::MAX)).collect();
         let small = |number: u32| vec![i32::try_from(number).unwrap_or(i32::MAX); count];
@@ -276,7 +277,7 @@ impl Batch {
 
 /// The value of the column `epoch`. It includes a hash of the rollout's id, because rows of different rollouts share a
 /// table.
-pub(super) fn column_epoch(rollout: &RolloutId, epoch: u64) -> i64 {
+pub(super) fn epoch_column_value(rollout: &RolloutId, epoch: u64) -> i64 {
     let mut hasher = Hasher::default();
     hasher.update(rollout.as_str().as_bytes());
     let digest = hasher.finish();
@@ -287,7 +288,7 @@ pub(super) fn column_epoch(rollout: &RolloutId, epoch: u64) -> i64 {
 }
 
 /// The first and last value of the column `epoch` that belong to the same rollout as `epoch`.
-const fn epochs_of_rollout(epoch: i64) -> (i64, i64) {
+const fn rollout_epoch_range(epoch: i64) -> (i64, i64) {
     (epoch & !0xffff, epoch | 0xffff)
 }
 
@@ -312,7 +313,7 @@ pub(super) struct ReadBackResult {
 
 impl ReadBackResult {
     /// Copies the result into `status`.
-    pub(super) fn into_status(self, status: &mut CanaryStatus) {
+    pub(super) fn apply_to(self, status: &mut CanaryStatus) {
         status.verified = self.verified;
         status.lost = self.lost;
         status.duplicates = self.duplicates;
@@ -339,9 +340,11 @@ pub(super) async fn read_back(
     let mut turn = 0;
     while from < end {
         let to = end.min(from.saturating_add(WINDOW));
-        if tally.acked.within(from, to).next().is_some() {
-            match counts(site, &target.count(column, from, to), &mut turn, until).await {
-                Ok(counts) => compare(&mut found, epoch, tally, from, to, &counts),
+        if tally.acked.intersect(from, to).next().is_some() {
+            match fetch_row_counts(site, &target.count_query(column, from, to), &mut turn, until)
+                .await
+            {
+                Ok(counts) => compare_window(&mut found, epoch, tally, from, to, &counts),
                 Err(why) => {
                     let unread = tally.acked.count() - found.verified - found.lost;
                     found.problem =
@@ -356,7 +359,7 @@ pub(super) async fn read_back(
 }
 
 /// Queries the data nodes in turn until one responds.
-async fn counts(
+async fn fetch_row_counts(
     site: &CanaryCluster,
     query: &Script,
     turn: &mut usize,
@@ -367,7 +370,10 @@ async fn counts(
         let nodes = site.data_nodes().await;
         let node = nodes.get(*turn % nodes.len().max(1));
         let why = match node {
-            Some(node) => match ask(site, node, query).await.and_then(|answer| rows(&answer)) {
+            Some(node) => match query_node(site, node, query)
+                .await
+                .and_then(|answer| parse_row_counts(&answer))
+            {
                 Ok(counts) => return Ok(counts),
                 Err(why) => format!("`{}`: {why}", node.alias),
             },
@@ -384,16 +390,20 @@ async fn counts(
     }
 }
 
-async fn ask(site: &CanaryCluster, node: &NodeSpec, query: &Script) -> Result<Value, String> {
+async fn query_node(
+    site: &CanaryCluster,
+    node: &NodeSpec,
+    query: &Script,
+) -> Result<Value, String> {
     let pool = site.prober.pool();
-    let lease = pool.take(node, Account::Operate, site.limits.connect).await;
+    let lease = pool.checkout(node, Account::Operate, site.limits.connect).await;
     let mut lease = lease.map_err(|error| error.describe())?;
-    let call = CallOptions::plain(site.limits.read);
-    lease.script(query, &call).await.map_err(|error| error_chain(&error))
+    let call = CallOptions::normal(site.limits.read);
+    lease.run_script(query, &call).await.map_err(|error| error_chain(&error))
 }
 
 /// Parses the number of copies of each row.
-fn rows(answer: &Value) -> Result<HashMap<u64, u64>, String> {
+fn parse_row_counts(answer: &Value) -> Result<HashMap<u64, u64>, String> {
     let table = answer.table().ok_or("it answered no table")?;
     let number = |name: &str, at: usize| {
         let value = table.column(name).and_then(|column| column.integer(at));
@@ -404,7 +414,7 @@ fn rows(answer: &Value) -> Result<HashMap<u64, u64>, String> {
     (0..table.rows).map(|at| Ok((number("seq", at)?, number("n", at)?))).collect()
 }
 
-fn compare(
+fn compare_window(
     found: &mut ReadBackResult,
     epoch: u64,
     tally: &Tally,
@@ -416,7 +426,7 @@ fn compare(
         found.duplicates += counts.values().map(|count| count.saturating_sub(1)).sum::<u64>();
     }
     let mut missing: Option<(u64, u64)> = None;
-    for seq in tally.acked.within(from, to).flat_map(|(from, to)| from..to) {
+    for seq in tally.acked.intersect(from, to).flat_map(|(from, to)| from..to) {
         let there = counts.get(&seq).is_some_and(|count| *count > 0);
         if check_rule("missing-row-is-lost", there) {
             found.verified += 1;
@@ -426,18 +436,18 @@ fn compare(
         match &mut missing {
             Some((_, end)) if *end == seq => *end = seq + 1,
             Some(range) => {
-                example(&mut found.examples, epoch, *range);
+                push_example(&mut found.examples, epoch, *range);
                 *range = (seq, seq + 1);
             }
             None => missing = Some((seq, seq + 1)),
         }
     }
     if let Some(range) = missing {
-        example(&mut found.examples, epoch, range);
+        push_example(&mut found.examples, epoch, range);
     }
 }
 
-fn example(examples: &mut Vec<String>, epoch: u64, (from, to): (u64, u64)) {
+fn push_example(examples: &mut Vec<String>, epoch: u64, (from, to): (u64, u64)) {
     if examples.len() < EXAMPLES_MAX {
         examples.push(match to - from {
             1 => format!("epoch {epoch} row {from}"),
@@ -457,7 +467,7 @@ mod tests {
             table: table.to_owned(),
             rows_per_second: 5,
         };
-        assert!(CanaryTable::of(&spec("dfs://a/b-c.d", "rows_1"), "").unwrap().is_some());
+        assert!(CanaryTable::from_spec(&spec("dfs://a/b-c.d", "rows_1"), "").unwrap().is_some());
         for (database, table) in [
             ("dfs://a\"); x(", "t"),
             ("dfs://a", "t`"),
@@ -465,15 +475,19 @@ mod tests {
             ("dfs://a", ""),
             ("dfs://", "t"),
         ] {
-            assert!(CanaryTable::of(&spec(database, table), "").is_err(), "{database} {table}");
+            assert!(
+                CanaryTable::from_spec(&spec(database, table), "").is_err(),
+                "{database} {table}"
+            );
         }
-        assert_eq!(CanaryTable::of(&CanarySpec::Off, ""), Ok(None));
+        assert_eq!(CanaryTable::from_spec(&CanarySpec::Off, ""), Ok(None));
     }
 
     #[test]
     fn each_engine_has_a_database_of_its_own() {
         let spec = CanarySpec::New { rows_per_second: 5 };
-        let of = |engine| CanaryTable::of(&spec, engine).unwrap().map(|target| target.database);
+        let of =
+            |engine| CanaryTable::from_spec(&spec, engine).unwrap().map(|target| target.database);
         for old in ["", "OLAP"] {
             assert_eq!(of(old).as_deref(), Some("dfs://grayfin_canary"));
         }
@@ -485,15 +499,15 @@ mod tests {
     #[test]
     fn epochs_of_rollouts_never_meet() {
         let id = |text: &str| RolloutId::new(text).unwrap();
-        let one = column_epoch(&id("r1"), 1);
+        let one = epoch_column_value(&id("r1"), 1);
         assert!(one > 0);
-        assert_eq!(one + 1, column_epoch(&id("r1"), 2));
-        assert_ne!(one >> 16, column_epoch(&id("r2"), 1) >> 16);
+        assert_eq!(one + 1, epoch_column_value(&id("r1"), 2));
+        assert_ne!(one >> 16, epoch_column_value(&id("r2"), 1) >> 16);
     }
 
     #[test]
     fn a_batch_is_a_table_of_its_rows() {
-        let table = Batch { from: 5, to: 8, part: 2, attempt: 1 }.table(9, 1000);
+        let table = Batch { from: 5, to: 8, part: 2, attempt: 1 }.to_table(9, 1000);
         assert_eq!(table.rows, 3);
         assert_eq!(table.column("seq").unwrap().integer(2), Some(7));
         assert!(table.columns.iter().all(|(_, column)| column.len() == 3));
@@ -511,7 +525,7 @@ mod tests {
         counts.insert(5, 3);
         counts.insert(20, 2);
         let mut found = ReadBackResult::default();
-        compare(&mut found, 2, &tally, 0, 30, &counts);
+        compare_window(&mut found, 2, &tally, 0, 30, &counts);
         assert_eq!((found.verified, found.lost, found.duplicates), (16, 4, 3));
         assert_eq!(found.examples, ["epoch 2 row 3", "epoch 2 rows 7 to 9"]);
     }

@@ -57,9 +57,9 @@ impl Bench {
         for alias in ["n1", "n2"] {
             nodes.push(FakeNode::start(alias, NodeRole::DataNode, &store).await);
         }
-        nodes.iter().for_each(|node| node.answer_as("A site", true));
+        nodes.iter().for_each(|node| node.set_identity("A site", true));
         let controller = FakeNode::start("c1", NodeRole::Controller, &store).await;
-        controller.answer_as("A site", true);
+        controller.set_identity("A site", true);
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("server/clusterDemo/config");
         std::fs::create_dir_all(&config).unwrap();
@@ -330,7 +330,7 @@ async fn a_check_that_cannot_read_says_so() {
     bench.acked(10).await;
     bench.canaries.stop(&cluster(), &order(1)).await;
     for node in &bench.nodes {
-        node.act("loadTable", FakeBehaviour::Error("<DataNodeNotAvail>gone".to_owned()));
+        node.set_behaviour("loadTable", FakeBehaviour::Error("<DataNodeNotAvail>gone".to_owned()));
     }
     let checked = bench.canaries.check(&cluster(), &order(1)).await;
     assert_eq!((checked.verified, checked.lost), (0, 0));
@@ -348,8 +348,8 @@ async fn the_rows_of_a_day_are_read_back_with_few_questions() {
     let mut tally = Tally { planned: day, ..Tally::default() };
     (0..day).step_by(10_000).for_each(|row| tally.acked.add(row, row + 1));
     let (site, target) =
-        (&bench.canaries.sites[&cluster()], CanaryTable::of(&order(1).spec, "OLAP"));
-    let asked = || bench.nodes.iter().map(|node| node.count("loadTable")).sum::<usize>();
+        (&bench.canaries.sites[&cluster()], CanaryTable::from_spec(&order(1).spec, "OLAP"));
+    let asked = || bench.nodes.iter().map(|node| node.call_count("loadTable")).sum::<usize>();
     let before = asked();
     let until = Instant::now() + Duration::from_secs(60);
     let found = table::read_back(site, &target.unwrap().unwrap(), 1, 1, &tally, until).await;
@@ -367,8 +367,8 @@ async fn a_damaged_journal_is_told_by_every_check_until_it_is_put_aside() {
         bench.acked(15).await;
     }
     let second = bench.canaries.stop(&cluster(), &order(2)).await;
-    let target = CanaryTable::of(&order(1).spec, "OLAP").unwrap().unwrap();
-    let path = bench.canaries.journal(&cluster(), &order(1), &target);
+    let target = CanaryTable::from_spec(&order(1).spec, "OLAP").unwrap().unwrap();
+    let path = bench.canaries.journal_path(&cluster(), &order(1), &target);
     let whole = std::fs::read(&path).unwrap();
     let lines = whole.iter().filter(|byte| **byte == b'\n').count();
     for line in [1, lines / 2] {
@@ -491,7 +491,7 @@ async fn an_engine_that_fails_later_is_a_problem() {
 #[test]
 fn classes_of_latency_are_never_off_by_more_than_an_eighth() {
     for ms in (0..5000).chain([60_000, 123_456, 3_600_000]) {
-        let upper = upper_ms(class_of(ms));
+        let upper = bucket_upper_ms(latency_bucket(ms));
         assert!(upper >= ms && upper - ms <= ms / 8, "{ms} {upper}");
     }
 }
@@ -500,20 +500,20 @@ fn classes_of_latency_are_never_off_by_more_than_an_eighth() {
 fn figures_become_a_status() {
     let mut tally = Tally { planned: 200, ..Tally::default() };
     for batch in 0..100 {
-        tally.sending(1, true, false);
+        tally.record_send(1, true, false);
         let latency = if batch == 98 { 500 } else { 3 };
         if batch != 99 {
-            tally.acknowledged(batch, batch + 1, latency, Some(20));
+            tally.record_ack(batch, batch + 1, latency, Some(20));
         }
     }
-    tally.sending(1, false, true);
-    tally.outage(700);
+    tally.record_send(1, false, true);
+    tally.record_outage(700);
     let status = tally.status("writing");
     assert_eq!((status.sent, status.acknowledged, status.unknown), (100, 99, 1));
     assert_eq!((status.retries, status.longest_gap_ms, status.writer_outage_ms), (1, 20, 700));
     assert_eq!(status.p50_ms, 3);
     assert!(status.p99_ms >= 500 && status.p99_ms < 570, "{status:?}");
-    assert_eq!(Tally::default().latency_ms(990), 0);
+    assert_eq!(Tally::default().latency_quantile_ms(990), 0);
 }
 
 #[test]
@@ -539,7 +539,7 @@ fn it_is_the_set_that_it_should_be() {
         let apart = ranges.ranges.windows(2).all(|pair| pair[0].1 < pair[1].0);
         assert!(apart, "{ranges:?}");
         let (from, to) = (next(40), next(70));
-        let part: Vec<u64> = ranges.within(from, to).flat_map(|(a, b)| a..b).collect();
+        let part: Vec<u64> = ranges.intersect(from, to).flat_map(|(a, b)| a..b).collect();
         let expected: Vec<u64> = set.iter().copied().filter(|n| *n >= from && *n < to).collect();
         assert_eq!(part, expected);
     }

@@ -24,11 +24,12 @@ use tokio::sync::{Notify, watch};
 
 use crate::{
     canary::{
-        CanaryCluster, Tally, add,
+        CanaryCluster, Tally,
         journal::{Journal, JournalContents, JournalEntry},
-        of_engine,
+        merge_status,
         scheduler::{PartitionPicker, RowScheduler},
-        table::{Batch, CanaryTable, CanaryTableError, column_epoch},
+        table::{Batch, CanaryTable, CanaryTableError, epoch_column_value},
+        with_engine,
     },
     ddb::{CallOptions, Error, RedirectTag, Value, catalogue::Account, pool::PooledConnection},
     probe::OLAP,
@@ -66,7 +67,7 @@ pub(super) enum WriterCommand {
 }
 
 impl WriterCommand {
-    pub(super) const fn of(order: &CanaryOrder) -> Self {
+    pub(super) const fn for_order(order: &CanaryOrder) -> Self {
         if order.idle { Self::Idle } else { Self::Write }
     }
 }
@@ -108,7 +109,7 @@ impl SharedWriterState {
         let mut tally = told.tally.clone();
         if told.last_ms > 0 && !told.ended {
             // The writer's process died. Nothing was written between its last journal entry and now.
-            tally.outage(wall_ms().saturating_sub(told.last_ms));
+            tally.record_outage(wall_ms().saturating_sub(told.last_ms));
         }
         let resumed = tally.acked.count() > 0;
         let last_ack = resumed.then(|| (Instant::now(), 0));
@@ -142,7 +143,7 @@ impl SharedWriterState {
         let state = self.state();
         let mut tally = state.tally.clone();
         let gap = self.gap_ms(&state);
-        tally.gap(gap.unwrap_or(0));
+        tally.record_gap(gap.unwrap_or(0));
         let quiet = state.last_ack.map_or(state.started, |(at, _)| at).elapsed();
         let word = if state.broken || quiet > FAILED_AFTER && !state.resting {
             "failed"
@@ -164,15 +165,15 @@ impl SharedWriterState {
     }
 
     /// Whether the table is missing and cannot be created.
-    fn is_without_table(&self) -> bool {
+    fn is_table_missing(&self) -> bool {
         self.state().without_table
     }
 
-    fn problem(&self, why: String) {
+    fn set_problem(&self, why: String) {
         self.state().problem = Some(why);
     }
 
-    fn table(&self, why: Option<String>) {
+    fn set_table_error(&self, why: Option<String>) {
         let mut state = self.state();
         state.without_table = why.is_some();
         if let Some(why) = why {
@@ -184,7 +185,7 @@ impl SharedWriterState {
     }
 
     /// Marks the writer as permanently failed.
-    fn broken(&self, why: String) {
+    fn mark_broken(&self, why: String) {
         tracing::error!(reason = %why, "the canary's writer cannot go on");
         let mut state = self.state();
         state.broken = true;
@@ -200,11 +201,11 @@ impl SharedWriterState {
         state.last_ack = state.last_ack.map(|_| (now, stalled));
     }
 
-    fn acknowledged(&self, batch: &Batch, took: Duration, idle: bool) {
+    fn record_ack(&self, batch: &Batch, took: Duration, idle: bool) {
         let stalled = self.stalled_ms.load(Ordering::Relaxed);
         let mut state = self.state();
         let gap = self.gap_ms(&state);
-        state.tally.acknowledged(batch.from, batch.to, millis(took), gap);
+        state.tally.record_ack(batch.from, batch.to, millis(took), gap);
         if state.last_ack.is_none() || state.problem.is_some() || state.idle != idle {
             self.news.notify_one();
         }
@@ -216,14 +217,14 @@ impl SharedWriterState {
 }
 
 /// Detects stalls of this process: stopped, starved, or its machine suspended.
-pub(super) async fn pulse(shown: Arc<SharedWriterState>) {
+pub(super) async fn detect_stalls(shown: Arc<SharedWriterState>) {
     loop {
         let began = Instant::now();
         tokio::time::sleep(PULSE).await;
         let late = began.elapsed().saturating_sub(PULSE);
         if late > LATE {
             shown.stalled_ms.fetch_add(millis(late), Ordering::Relaxed);
-            shown.state().tally.outage(millis(late));
+            shown.state().tally.record_outage(millis(late));
         }
     }
 }
@@ -275,7 +276,7 @@ impl Writer {
         news: Arc<Notify>,
         command: watch::Receiver<WriterCommand>,
     ) -> Self {
-        let epoch = column_epoch(&told.order.rollout, told.order.epoch);
+        let epoch = epoch_column_value(&told.order.rollout, told.order.epoch);
         let planned = told.tally.planned;
         Self {
             parts: PartitionPicker::new(8, target.own),
@@ -307,7 +308,7 @@ impl Writer {
         // Nodes that timed out recently. The others are tried first.
         let mut slow: BTreeMap<NodeAlias, Instant> = BTreeMap::new();
         let mut listed: Option<(Instant, Vec<NodeSpec>)> = None;
-        while !self.stopped() {
+        while !self.is_stopped() {
             let nodes = match &listed {
                 Some((at, nodes)) if at.elapsed() < LIST_AGE_MAX => nodes.clone(),
                 Some(_) | None => {
@@ -317,15 +318,15 @@ impl Writer {
                 }
             };
             if nodes.is_empty() {
-                self.shown.problem("no data node is known to write to".to_owned());
-                self.pause(PAUSE).await;
+                self.shown.set_problem("no data node is known to write to".to_owned());
+                self.backoff(PAUSE).await;
                 continue;
             }
             let data = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
             // Four partitions per node: with two replicas each, a node without any chunk is one in
             // a million for three nodes.
-            self.parts.spread(data.saturating_mul(4).clamp(8, 200));
-            self.rest = self.pace.rest(self.site.limits.idle, nodes.len());
+            self.parts.set_base(data.saturating_mul(4).clamp(8, 200));
+            self.rest = self.pace.idle_interval(self.site.limits.idle, nodes.len());
             slow.retain(|_, since| since.elapsed() < SLOW_FOR);
             let in_turn = nodes.iter().cycle().skip(turn % nodes.len()).take(nodes.len());
             let quick = in_turn.clone().find(|node| !slow.contains_key(&node.alias));
@@ -334,15 +335,15 @@ impl Writer {
             match self.write_to(node).await {
                 Disconnect::Stopped => break,
                 Disconnect::Journal(why) => {
-                    self.shown.broken(why);
+                    self.shown.mark_broken(why);
                     return;
                 }
                 Disconnect::Table(why) => {
-                    self.shown.table(Some(format!("`{}`: {why}", node.alias)));
-                    self.pause(TABLE_PAUSE).await;
+                    self.shown.set_table_error(Some(format!("`{}`: {why}", node.alias)));
+                    self.backoff(TABLE_PAUSE).await;
                 }
                 Disconnect::Node(why) => {
-                    self.shown.problem(format!("`{}`: {why}", node.alias));
+                    self.shown.set_problem(format!("`{}`: {why}", node.alias));
                     turn = nodes.iter().position(|n| n.alias == node.alias).map_or(0, |at| at + 1);
                     failures += 1;
                     if self.shown.tally().acked.count() > before {
@@ -352,34 +353,35 @@ impl Writer {
                     }
                     if failures >= nodes.len() {
                         failures = 0;
-                        self.pause(PAUSE).await;
+                        self.backoff(PAUSE).await;
                         // Each attempt may have left a copy of the row.
                         if std::mem::take(&mut self.unsure) {
-                            self.wait_while_idle(self.pace.rest(self.site.limits.idle, 1)).await;
+                            self.wait_while_idle(self.pace.idle_interval(self.site.limits.idle, 1))
+                                .await;
                         }
                     }
                 }
             }
         }
-        self.settle();
-        if let Err(why) = self.group(true).await {
-            self.shown.broken(why);
+        self.finalize_stats();
+        if let Err(why) = self.commit_group(true).await {
+            self.shown.mark_broken(why);
         }
     }
 
     /// Accounts for what was pending at the stop: the time since the last acknowledgement, and rows that were
     /// definitely not applied.
-    fn settle(&mut self) {
+    fn finalize_stats(&mut self) {
         let mut state = self.shown.state();
         let gap = self.shown.gap_ms(&state);
-        state.tally.gap(gap.unwrap_or(0));
+        state.tally.record_gap(gap.unwrap_or(0));
         state.in_flight = 0;
         if let Some((batch, false)) = self.pending.take() {
             state.tally.figures.refused += batch.rows();
         }
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         *self.command.borrow() == WriterCommand::Stop
     }
 
@@ -398,40 +400,40 @@ impl Writer {
     /// Waits until the next rows are due.
     async fn wait_for_next(&mut self) -> Result<(), String> {
         if !self.is_idle() {
-            tokio::time::sleep_until(self.pace.next().into()).await;
+            tokio::time::sleep_until(self.pace.next_due().into()).await;
         }
         if !self.is_idle() || !std::mem::take(&mut self.rest_due) {
             return Ok(());
         }
         // A crash during the idle wait must not turn the last rows into rows of unknown outcome.
         self.planned = self.planned.max(self.next_seq + 1);
-        self.group(false).await?;
+        self.commit_group(false).await?;
         {
             let mut state = self.shown.state();
             (state.resting, state.idle) = (true, true);
         }
         self.wait_while_idle(self.rest).await;
         self.shown.wake();
-        self.pace.restart();
+        self.pace.reset();
         Ok(())
     }
 
     /// Removes the rows of earlier rollouts, if that is still to be done.
     async fn reset_table(&mut self, lease: &mut PooledConnection<'_>) -> Result<(), String> {
-        if !self.reset || self.stopped() {
+        if !self.reset || self.is_stopped() {
             return Ok(());
         }
         // A large table takes a while, and that is no failure.
         self.shown.state().resting = true;
         let outcome = self.target.reset(lease, self.epoch, self.site.limits.reset).await;
         self.shown.wake();
-        self.pace.restart();
+        self.pace.reset();
         self.reset = outcome.is_err();
         outcome
     }
 
     /// Sleeps for `limit`, or until the writer is stopped.
-    async fn pause(&mut self, limit: Duration) {
+    async fn backoff(&mut self, limit: Duration) {
         // The sender lives as long as the writer's owner; without it the writer stops as well.
         drop(
             tokio::time::timeout(limit, self.command.wait_for(|it| *it == WriterCommand::Stop))
@@ -450,8 +452,8 @@ impl Writer {
         if let Err(why) = self.reset_table(&mut lease).await {
             return Disconnect::Node(why);
         }
-        match self.target.ensure(&mut lease, site.limits.insert).await {
-            Ok(()) => self.shown.table(None),
+        match self.target.ensure_exists(&mut lease, site.limits.insert).await {
+            Ok(()) => self.shown.set_table_error(None),
             Err(CanaryTableError::NotMade(why)) => return Disconnect::Table(why),
             Err(CanaryTableError::Unknown(why)) => return Disconnect::Node(why),
         }
@@ -462,7 +464,7 @@ impl Writer {
             {
                 return Disconnect::Journal(why);
             }
-            if self.stopped() {
+            if self.is_stopped() {
                 return Disconnect::Stopped;
             }
             let (batch, unknown) = match self.pending.take() {
@@ -475,19 +477,19 @@ impl Writer {
             match self.insert(&mut lease, &batch, unknown).await {
                 Ok(()) => refusals = 0,
                 Err(error) if error.is_server() => {
-                    let part = self.parts.instead_of(batch.part);
+                    let part = self.parts.pick_fallback(batch.part);
                     self.pending =
                         Some((Batch { part, attempt: batch.attempt + 1, ..batch }, unknown));
                     refusals += 1;
-                    if refusals >= REFUSALS_MAX || turns_away(&error) {
+                    if refusals >= REFUSALS_MAX || is_node_unavailable(&error) {
                         return Disconnect::Node(error_chain(&error));
                     }
-                    self.shown.problem(error_chain(&error));
-                    self.pause(PAUSE).await;
+                    self.shown.set_problem(error_chain(&error));
+                    self.backoff(PAUSE).await;
                 }
                 Err(error) => {
-                    self.unsure |= error.outcome_unknown();
-                    let maybe = unknown || error.outcome_unknown();
+                    self.unsure |= error.is_outcome_unknown();
+                    let maybe = unknown || error.is_outcome_unknown();
                     if maybe {
                         self.shown.state().in_flight = 0;
                     }
@@ -501,17 +503,17 @@ impl Writer {
     /// Takes the next rows: as many as the rate limiter allows since the last batch.
     async fn next_batch(&mut self) -> Result<Batch, String> {
         let idle = self.is_idle();
-        let rows = if idle { 1 } else { self.pace.take() };
+        let rows = if idle { 1 } else { self.pace.take_due() };
         if self.next_seq + rows > self.planned || !idle && self.last_group.elapsed() >= GROUP {
             // Half a second ahead: a group is due twice in that time.
             let ahead = u64::from(self.target.rows_per_second) / 2;
             self.planned = self.planned.max(self.next_seq + rows + ahead);
-            self.group(false).await?;
+            self.commit_group(false).await?;
         }
         let from = self.next_seq;
         self.next_seq += rows;
         // New partitions are as frequent as idle rows, so each idle row would create one.
-        let part = if idle { self.parts.next_known() } else { self.parts.next() };
+        let part = if idle { self.parts.pick_existing() } else { self.parts.pick() };
         Ok(Batch { from, to: from + rows, part, attempt: 1 })
     }
 
@@ -524,13 +526,13 @@ impl Writer {
     ) -> Result<(), Error> {
         {
             let mut state = self.shown.state();
-            state.tally.sending(batch.rows(), batch.attempt == 1, unknown);
+            state.tally.record_send(batch.rows(), batch.attempt == 1, unknown);
             state.in_flight = if unknown { 0 } else { batch.rows() };
         }
-        let call = CallOptions::plain(self.site.limits.insert);
-        let rows = Value::Table(batch.table(self.epoch, wall_ms()));
+        let call = CallOptions::normal(self.site.limits.insert);
+        let rows = Value::Table(batch.to_table(self.epoch, wall_ms()));
         let began = Instant::now();
-        let answer = lease.partial(&self.target.insert(), &[rows], &call).await?;
+        let answer = lease.call_partial(&self.target.insert_function(), &[rows], &call).await?;
         let taken = answer.integer().and_then(|count| u64::try_from(count).ok());
         if taken.is_some_and(|count| count < batch.rows()) {
             // Rows outside the declared partitions are dropped by default.
@@ -545,14 +547,14 @@ impl Writer {
                 tag: None,
             });
         }
-        self.shown.acknowledged(batch, began.elapsed(), self.is_idle());
+        self.shown.record_ack(batch, began.elapsed(), self.is_idle());
         (self.rest_due, self.unsure) = (true, false);
         self.acked.add(batch.from, batch.to);
         Ok(())
     }
 
     /// Durably journals the planned row numbers and the acknowledged rows.
-    async fn group(&mut self, ended: bool) -> Result<(), String> {
+    async fn commit_group(&mut self, ended: bool) -> Result<(), String> {
         self.groups = self.groups.wrapping_add(1);
         let full = ended || self.groups.is_multiple_of(FIGURES_EVERY);
         let figures = full.then(|| self.shown.tally().figures);
@@ -574,22 +576,22 @@ impl Writer {
 }
 
 /// Whether this node cannot accept rows right now, while another may.
-fn turns_away(error: &Error) -> bool {
+fn is_node_unavailable(error: &Error) -> bool {
     error.is_shutting_down()
         || matches!(error.tag(), Some(RedirectTag::NotLeader | RedirectTag::NotReady))
 }
 
 /// Returns `engine`, or the order's default if it is empty: OLAP, or empty for a table of the site.
-pub(super) fn name_of<'a>(order: &CanaryOrder, engine: &'a str) -> &'a str {
+pub(super) fn engine_name<'a>(order: &CanaryOrder, engine: &'a str) -> &'a str {
     if engine.is_empty() && matches!(order.spec, CanarySpec::New { .. }) { OLAP } else { engine }
 }
 
 /// The engines that an order writes to. A table of the site has one, which is empty if unknown.
-pub(super) async fn wanted(site: &CanaryCluster, spec: &CanarySpec) -> Vec<String> {
+pub(super) async fn target_engines(site: &CanaryCluster, spec: &CanarySpec) -> Vec<String> {
     if *spec == CanarySpec::Off {
         return Vec::new();
     }
-    let engines = site.prober.engines_now().await;
+    let engines = site.prober.current_engines().await;
     if let CanarySpec::Table { database, .. } = spec {
         return vec![site.prober.engine_of(database).unwrap_or_default()];
     }
@@ -620,9 +622,9 @@ impl Writers {
     /// Their combined status.
     pub(super) fn status(&self) -> CanaryStatus {
         let one = |(engine, shown): &(String, Arc<SharedWriterState>)| {
-            (of_engine(shown.status(), engine), shown.is_without_table())
+            (with_engine(shown.status(), engine), shown.is_table_missing())
         };
-        let mut sum = together(self.all.iter().map(one).collect());
+        let mut sum = combine_statuses(self.all.iter().map(one).collect());
         sum.engines.extend(self.others.iter().cloned());
         sum.host = Some(self.host.clone());
         sum
@@ -631,7 +633,7 @@ impl Writers {
 
 /// Merges the writers' statuses. An engine whose table cannot be created is listed, but blocks nothing as long as
 /// another engine accepts rows.
-fn together(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
+fn combine_statuses(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
     let some_write = writers.iter().any(|(_, without_table)| !without_table);
     let several = writers.len() > 1;
     let mut sum = CanaryStatus::default();
@@ -647,7 +649,7 @@ fn together(writers: Vec<(CanaryStatus, bool)>) -> CanaryStatus {
         {
             *problem = format!("{}: {problem}", rows.engine);
         }
-        add(&mut sum, &status);
+        merge_status(&mut sum, &status);
     }
     let word =
         ["failed", "starting", "idle"].into_iter().find(|word| words.iter().any(|it| it == word));
@@ -668,14 +670,14 @@ mod tests {
         let shown = SharedWriterState::new(&told, Arc::default());
         let news = async || tokio::time::timeout(Duration::ZERO, shown.news.notified()).await;
         let row = |from| {
-            shown.acknowledged(&Batch { from, to: from + 1, part: 0, attempt: 1 }, PULSE, false);
+            shown.record_ack(&Batch { from, to: from + 1, part: 0, attempt: 1 }, PULSE, false);
         };
         assert!(news().await.is_err());
         row(0);
         assert!(news().await.is_ok());
         row(1);
         assert!(news().await.is_err());
-        shown.problem("for a moment".to_owned());
+        shown.set_problem("for a moment".to_owned());
         row(2);
         assert!(news().await.is_ok());
     }
@@ -692,18 +694,18 @@ mod tests {
             problem,
             ..CanaryStatus::default()
         };
-        of_engine(status, engine)
+        with_engine(status, engine)
     }
 
     #[test]
     fn an_engine_without_a_table_is_named_and_stops_nobody() {
         let olap = writer("OLAP", "writing", 9, None);
         let tsdb = writer("TSDB", "failed", 0, Some("no table"));
-        let sum = together(vec![(olap, false), (tsdb.clone(), true)]);
+        let sum = combine_statuses(vec![(olap, false), (tsdb.clone(), true)]);
         assert_eq!((sum.state.as_str(), &sum.problem, sum.acknowledged), ("writing", &None, 9));
         assert_eq!(sum.engines[1].problem.as_deref(), Some("no table"));
         // It is the only one that there is.
-        let sum = together(vec![(tsdb, true)]);
+        let sum = combine_statuses(vec![(tsdb, true)]);
         assert_eq!((sum.state.as_str(), sum.problem.as_deref()), ("failed", Some("no table")));
     }
 
@@ -711,7 +713,7 @@ mod tests {
     fn an_engine_that_takes_no_rows_any_more_is_a_problem_of_the_canary() {
         let olap = writer("OLAP", "writing", 9, None);
         let tsdb = writer("TSDB", "failed", 4, Some("gone"));
-        let sum = together(vec![(olap, false), (tsdb, false)]);
+        let sum = combine_statuses(vec![(olap, false), (tsdb, false)]);
         assert_eq!((sum.state.as_str(), sum.problem.as_deref()), ("failed", Some("TSDB: gone")));
         assert_eq!((sum.acknowledged, sum.longest_gap_ms), (13, 9));
         let rows: Vec<_> =

@@ -8,7 +8,7 @@ use grayfin_types::{Code, host::Problem, ids::NodeRole, plan::UpgradeMode};
 use crate::{
     checks::StartChecks,
     config::{Installation, StopMethod},
-    files::{self, Error as FilesError, PathExt, changeable, display_path},
+    files::{self, Error as FilesError, PathExt, display_path, find_untrusted_component},
     host::RunningNode,
     process::{self, Owner, launch_spec::user_name},
     shell::{self, ShellCommand, Word, WordPart},
@@ -19,7 +19,7 @@ use crate::{
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 /// Refuses a command that would run as root while other accounts can modify its files.
-pub(crate) fn only_root_writes(
+pub(crate) fn check_root_command(
     owner: &Owner,
     installation: &Installation,
     command: &[String],
@@ -28,10 +28,10 @@ pub(crate) fn only_root_writes(
         return Ok(());
     }
     let folder = &installation.work_dir;
-    let files = command.iter().map(|word| folder.join(word)).filter(|path| path.is_plain_file());
+    let files = command.iter().map(|word| folder.join(word)).filter(|path| path.is_regular_file());
     for path in files.chain([folder.clone()]) {
-        let found = changeable(&path).map_err(|e| {
-            let error = FilesError::at("look at", &path)(e);
+        let found = find_untrusted_component(&path).map_err(|e| {
+            let error = FilesError::with_context("look at", &path)(e);
             StepError::new(Code::RootScript, error_chain(&error))
         })?;
         if let Some(part) = found {
@@ -49,13 +49,13 @@ pub(crate) fn only_root_writes(
 
 /// Refuses a start script that switches to the node's account with `su`: only root may, and the script already runs as
 /// that account.
-pub(crate) fn changes_no_account(
+pub(crate) fn check_no_su(
     owner: &Owner,
     installation: &Installation,
     command: &[String],
 ) -> Result<(), StepError> {
     let files = command.iter().map(|word| installation.work_dir.join(word));
-    for file in files.filter(|file| owner.uid != 0 && file.is_plain_file()) {
+    for file in files.filter(|file| owner.uid != 0 && file.is_regular_file()) {
         let script = files::read_text(&file, SCRIPT_BYTES_MAX).ok().flatten();
         if script.is_some_and(|script| needs_root(&script.text)) {
             let text = format!(
@@ -76,7 +76,7 @@ fn needs_root(script: &str) -> bool {
     if script.starts_with("\u{7f}ELF") {
         return false;
     }
-    let commands = shell::read(script).commands;
+    let commands = shell::parse_script(script).commands;
     let name_is = |command: &ShellCommand, names: &[&str]| {
         command.name().is_some_and(|name| names.contains(&&*name))
     };
@@ -110,9 +110,9 @@ pub(crate) struct StartMethod<'a> {
 
 impl<'a> StartMethod<'a> {
     /// None for nodes that their DolphinDB agent starts.
-    pub(crate) fn of(installation: &'a Installation, node: &'a RunningNode) -> Option<Self> {
+    pub(crate) fn for_node(installation: &'a Installation, node: &'a RunningNode) -> Option<Self> {
         let (folder, work_dir) = (&*installation.work_dir, &*installation.work_dir);
-        let as_root = process::uid_of(node.process.pid) == Some(0);
+        let as_root = process::real_uid(node.process.pid) == Some(0);
         match (&node.unit, node.source.spec.role) {
             (Some(unit), _) => Some(Self {
                 command: &unit.command,
@@ -153,8 +153,11 @@ impl<'a> StartMethod<'a> {
 /// The key of the script that replaces the software, which only some rollouts run.
 pub(super) const UPGRADE_SCRIPT: &str = "upgrade_script";
 
-pub(super) fn as_root(installation: &Installation, nodes: &[RunningNode]) -> Vec<Problem> {
-    let named = match installation.user.as_deref().map(Owner::named).transpose() {
+pub(super) fn check_root_scripts(
+    installation: &Installation,
+    nodes: &[RunningNode],
+) -> Vec<Problem> {
+    let named = match installation.user.as_deref().map(Owner::from_name).transpose() {
         Ok(owner) => owner.map(|owner| owner.uid == 0),
         Err(unknown) => {
             let detail = format!(
@@ -166,24 +169,24 @@ pub(super) fn as_root(installation: &Installation, nodes: &[RunningNode]) -> Vec
     };
     let as_root = nodes.iter().filter(|node| runs_as_root(node));
     let starts = as_root.filter_map(|node| {
-        let command = start_of(installation, node)?;
+        let command = start_script(installation, node)?;
         Some((node.alias().to_owned(), command.clone()))
     });
     let all_as_root = !nodes.is_empty() && nodes.iter().all(runs_as_root);
-    let others = scripts(installation).into_iter().filter(|_| named.unwrap_or(all_as_root));
+    let others = site_scripts(installation).into_iter().filter(|_| named.unwrap_or(all_as_root));
     let found = starts.chain(others).filter_map(|(subject, command)| {
-        let (code, detail) = against(installation, named == Some(true), &command)?;
+        let (code, detail) = root_objection(installation, named == Some(true), &command)?;
         Some(Problem { code, subject, detail })
     });
     found.collect()
 }
 
 fn runs_as_root(node: &RunningNode) -> bool {
-    process::uid_of(node.process.pid) == Some(0)
+    process::real_uid(node.process.pid) == Some(0)
 }
 
 /// Returns the script that restarts a node; `None` if systemd or its DolphinDB agent does.
-fn start_of<'a>(installation: &'a Installation, node: &RunningNode) -> Option<&'a Vec<String>> {
+fn start_script<'a>(installation: &'a Installation, node: &RunningNode) -> Option<&'a Vec<String>> {
     if node.unit.is_some() {
         return None;
     }
@@ -195,7 +198,7 @@ fn start_of<'a>(installation: &'a Installation, node: &RunningNode) -> Option<&'
 }
 
 /// Returns the site's other scripts that an upgrade runs, with their keys in `agent.toml`.
-fn scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
+fn site_scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
     let hooks = &installation.hooks;
     let mut all = vec![
         ("before_stop".to_owned(), hooks.before_stop.clone()),
@@ -213,13 +216,13 @@ fn scripts(installation: &Installation) -> Vec<(String, Vec<String>)> {
 }
 
 /// Returns the reason not to run a command as root, if there is one.
-fn against(
+fn root_objection(
     installation: &Installation,
     is_meant: bool,
     command: &[String],
 ) -> Option<(Code, String)> {
     let root = Owner { uid: 0, gid: 0, groups: vec![0] };
-    if let Err(refused) = only_root_writes(&root, installation, command) {
+    if let Err(refused) = check_root_command(&root, installation, command) {
         return Some((refused.code, refused.message));
     }
     if is_meant {
@@ -266,7 +269,7 @@ pub struct LoginSwitch {
 
 impl LoginSwitch {
     /// The command that tests the switch. It runs only a shell that exits, without a terminal or input.
-    pub fn trial(&self) -> Vec<String> {
+    pub fn test_command(&self) -> Vec<String> {
         let trial =
             format!("exec {} -s /bin/sh {} -c true < /dev/null", self.program, self.account);
         ["/bin/sh", "-c", &trial].map(str::to_owned).to_vec()
@@ -274,22 +277,23 @@ impl LoginSwitch {
 }
 
 /// The accounts that root switches to when this node is started.
-pub(super) fn by_root(installation: &Installation, node: &RunningNode) -> Vec<LoginSwitch> {
-    let Some(start) = StartMethod::of(installation, node).filter(|start| start.as_root) else {
+pub(super) fn root_switches(installation: &Installation, node: &RunningNode) -> Vec<LoginSwitch> {
+    let Some(start) = StartMethod::for_node(installation, node).filter(|start| start.as_root)
+    else {
         return Vec::new();
     };
-    let of_command = in_words(start.command.iter().map(String::as_str));
-    let of_scripts = start.scripts().flat_map(|(_, text)| in_script(&text));
+    let of_command = switches_in_command(start.command.iter().map(String::as_str));
+    let of_scripts = start.scripts().flat_map(|(_, text)| switches_in_script(&text));
     of_command.into_iter().chain(of_scripts.collect::<Vec<_>>()).collect()
 }
 
-pub(super) fn login(
+pub(super) fn check_login(
     installation: &Installation,
     node: &RunningNode,
     asked: &StartChecks,
 ) -> Vec<Problem> {
     let alias = node.alias();
-    let Some(start) = StartMethod::of(installation, node) else { return Vec::new() };
+    let Some(start) = StartMethod::for_node(installation, node) else { return Vec::new() };
     let mut words = start.command.iter().map(|word| file_name(word));
     let program = words.find(|word| !RUNNERS.contains(word)).unwrap_or_default();
     if !start.as_root && PROGRAMS.contains(&program) {
@@ -301,7 +305,7 @@ pub(super) fn login(
         );
         return vec![Problem { code: Code::MayNotRestart, subject: alias.to_owned(), detail }];
     }
-    let refused = by_root(installation, node).into_iter().filter_map(|login| {
+    let refused = root_switches(installation, node).into_iter().filter_map(|login| {
         let why = asked.logins.get(&login)?.as_ref().err()?;
         let LoginSwitch { program, account } = &login;
         let detail = format!(
@@ -318,18 +322,18 @@ fn file_name(path: &str) -> &str {
 }
 
 /// Finds the account switches in a script's commands.
-fn in_script(script: &str) -> Vec<LoginSwitch> {
+fn switches_in_script(script: &str) -> Vec<LoginSwitch> {
     let of_command = |command: &ShellCommand| {
-        let words = command.program().iter().map(Word::shown).skip_while(|word| word == "sudo");
+        let words = command.program().iter().map(Word::render).skip_while(|word| word == "sudo");
         let words: Vec<String> = words.collect();
         let changes = words.first().is_some_and(|first| PROGRAMS.contains(&file_name(first)));
-        if changes { in_words(words.iter().map(String::as_str)) } else { Vec::new() }
+        if changes { switches_in_command(words.iter().map(String::as_str)) } else { Vec::new() }
     };
-    shell::read(script).commands.iter().flat_map(of_command).collect()
+    shell::parse_script(script).commands.iter().flat_map(of_command).collect()
 }
 
 /// Finds an account switch in a command's words. Account names that need shell expansion are ignored.
-fn in_words<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwitch> {
+fn switches_in_command<'a>(words: impl Iterator<Item = &'a str>) -> Vec<LoginSwitch> {
     let mut words = words.map(|word| word.trim_matches(['"', '\'']));
     let Some(program) = words.by_ref().map(file_name).find(|word| PROGRAMS.contains(word)) else {
         return Vec::new();
@@ -366,7 +370,7 @@ mod tests {
     fn an_account_that_nobody_knows_is_found_before_its_host_goes_down() {
         let mut site = installation(Path::new("/s"));
         site.user = Some("nobody-has-this-name".to_owned());
-        let found = as_root(&site, &[]);
+        let found = check_root_scripts(&site, &[]);
         assert!(found[0].detail.contains("nobody-has-this-name"), "{found:?}");
     }
 
@@ -376,9 +380,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();
-        let mut nodes = [RunningNode::of_test(&site)];
+        let mut nodes = [RunningNode::for_test(&site)];
         let found = |site: &Installation, nodes: &[RunningNode]| -> Vec<(Code, String)> {
-            as_root(site, nodes).into_iter().map(|it| (it.code, it.subject)).collect()
+            check_root_scripts(site, nodes).into_iter().map(|it| (it.code, it.subject)).collect()
         };
         let of = |code, subject: &str| vec![(code, subject.to_owned())];
         assert_eq!(found(&site, &nodes), of(Code::MayNotRestart, "c1"));
@@ -402,7 +406,7 @@ mod tests {
 
     #[test]
     fn as_whom_a_command_starts_a_node_is_read() {
-        let of = |command: &str| in_words(command.split_ascii_whitespace());
+        let of = |command: &str| switches_in_command(command.split_ascii_whitespace());
         for (command, account) in [
             ("/usr/bin/setsid su ddb -s /bin/sh -c cd /opt/ddb && sh startController.sh", "ddb"),
             ("/bin/su - ddb -c 'sh start.sh'", "ddb"),
@@ -423,12 +427,12 @@ mod tests {
     fn a_script_is_read_command_by_command() {
         let script =
             "#!/bin/sh\n# su nobody -c x\necho su other\ncd /opt && exec su - ddb -c 'sh x.sh'\n";
-        assert_eq!(found(&in_script(script)), [("su", "ddb")]);
+        assert_eq!(found(&switches_in_script(script)), [("su", "ddb")]);
     }
 
     #[test]
     fn the_trial_runs_nothing_of_the_site() {
         let login = LoginSwitch { program: "su".to_owned(), account: "ddb".to_owned() };
-        assert_eq!(login.trial()[2], "exec su -s /bin/sh ddb -c true < /dev/null");
+        assert_eq!(login.test_command()[2], "exec su -s /bin/sh ddb -c true < /dev/null");
     }
 }

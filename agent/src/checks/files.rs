@@ -18,13 +18,18 @@ use rustix::{fs::Access, io::Errno};
 use walkdir::WalkDir;
 
 use crate::{
-    checks::{START_KNOWN_MS, StartFindings, account::StartMethod, problem, start_command::log_of},
+    checks::{
+        START_KNOWN_MS, StartFindings, account::StartMethod, restart_problem,
+        start_command::log_path,
+    },
     config::Installation,
-    files::volumes::{Mount, OWN_WAYS, above, mounted, mounted_at_boot},
+    files::volumes::{Mount, OWN_WAYS, containing_mounts, parse_fstab, parse_mountinfo},
     host::{RunningNode, started_ms, state_folders::BackupSource},
     process::{
         self,
-        permissions::{ALL, ENTER, READ, READ_ENTER, READ_WRITE, User, WRITE, barrier, name_of},
+        permissions::{
+            ALL, ENTER, READ, READ_ENTER, READ_WRITE, User, WRITE, blocking_path, user_label,
+        },
     },
 };
 
@@ -32,7 +37,7 @@ impl User {
     /// The permissions that the user needs on a file or directory in a backup part. It must be able to write to
     /// essential parts; the rest may belong to the site, such as a start script owned by root. Files that it made
     /// read-only itself may stay so.
-    fn needs(&self, part: &BackupSource, file: &Metadata) -> u32 {
+    fn required_access(&self, part: &BackupSource, file: &Metadata) -> u32 {
         let writes = part.class == BackupClass::Must;
         match file {
             file if file.is_dir() => {
@@ -55,39 +60,40 @@ impl User {
 /// The maximum directory entries read per part. The metadata of ten million chunks has fewer.
 const NAMES_MAX: usize = 200_000;
 
-pub(super) fn rights(
+pub(super) fn check_permissions(
     installation: &Installation,
     node: &RunningNode,
     parts: &[BackupSource],
 ) -> Vec<Problem> {
     // The process has exited meanwhile; other checks report that.
-    let Some(user) = User::of(node.process.pid).filter(|user| user.uid != 0) else {
+    let Some(user) = User::from_pid(node.process.pid).filter(|user| user.uid != 0) else {
         return Vec::new();
     };
     // The node may never have used an unrecognized part.
-    let own = node.parts(parts).filter(|part| !part.is_stray());
+    let own = node.backup_parts(parts).filter(|part| !part.is_stray());
     let started_ms = started_ms(&node.process);
     let shut = own.filter_map(|part| {
-        first_closed(&user, part, started_ms).or_else(|| barrier(&user, &part.path(), READ))
+        first_inaccessible(&user, part, started_ms)
+            .or_else(|| blocking_path(&user, &part.path(), READ))
     });
     let mut found: Vec<PathBuf> = shut.collect();
     let config = installation.work_dir.join("config");
     for file in ["controller.cfg", "agent.cfg", "cluster.cfg", "cluster.nodes"] {
-        found.extend(barrier(&user, &config.join(file), READ));
+        found.extend(blocking_path(&user, &config.join(file), READ));
     }
-    found.extend(barrier(&user, &node.source.home, ALL));
-    found.extend(barrier(&user, &installation.executable_path(), ENTER));
-    found.iter().map(|file| closed(node, &user, file)).collect()
+    found.extend(blocking_path(&user, &node.source.home, ALL));
+    found.extend(blocking_path(&user, &installation.executable_path(), ENTER));
+    found.iter().map(|file| permission_problem(node, &user, file)).collect()
 }
 
 /// Finds a file or directory in a part that this user cannot access. Entries unchanged since before the node started,
 /// such as a copy made by root, are skipped: they did not keep it from starting.
-pub(super) fn first_closed(
+pub(super) fn first_inaccessible(
     user: &User,
     part: &BackupSource,
     started_ms: Option<i64>,
 ) -> Option<PathBuf> {
-    let (root, left_out) = (part.path(), part.left_out());
+    let (root, left_out) = (part.path(), part.exclusions());
     let kept = |path: &Path| {
         let relative = path.strip_prefix(&root).unwrap_or(path);
         relative.as_os_str().is_empty() || !left_out(relative)
@@ -101,23 +107,24 @@ pub(super) fn first_closed(
     let names = WalkDir::new(&root).into_iter().filter_entry(|entry| kept(entry.path()));
     names.flatten().take(NAMES_MAX).find_map(|entry| {
         let metadata = entry.metadata().ok().filter(|it| it.is_dir() || it.is_file())?;
-        let needs = user.needs(part, &metadata);
-        let shut = !user.may(&metadata, needs) && !user.may_use(entry.path(), &metadata, needs);
+        let needs = user.required_access(part, &metadata);
+        let shut = !user.can_access_by_mode(&metadata, needs)
+            && !user.can_access(entry.path(), &metadata, needs);
         (shut && !is_older(&metadata)).then(|| entry.into_path())
     })
 }
 
-fn closed(node: &RunningNode, user: &User, file: &Path) -> Problem {
+fn permission_problem(node: &RunningNode, user: &User, file: &Path) -> Problem {
     let (owner, mode) =
         fs::symlink_metadata(file).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
-    problem(
+    restart_problem(
         file,
         format!(
             "`{}` runs as {} and could not use it after a restart: it belongs to {}, mode {mode:04o}. \
              Give it back with chown or chmod",
             node.alias(),
             user.name(),
-            name_of(owner),
+            user_label(owner),
         ),
     )
 }
@@ -127,12 +134,12 @@ fn closed(node: &RunningNode, user: &User, file: &Path) -> Problem {
 // Renaming a directory and putting another in its place does not disturb a process that has its files open. The next
 // process finds the other directory.
 
-pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
+pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let must: Vec<&BackupSource> =
-        node.parts(parts).filter(|part| part.class == BackupClass::Must).collect();
+        node.backup_parts(parts).filter(|part| part.class == BackupClass::Must).collect();
     let mut found: Vec<Problem> = must
         .iter()
-        .filter(|part| part.required && is_wrongly_empty(node, &part.path()))
+        .filter(|part| part.required && is_unexpectedly_empty(node, &part.path()))
         .map(|part| {
             let detail = format!(
                 "it is empty although `{}` runs ({}): somebody replaced it. Put the old folder back; \
@@ -140,18 +147,18 @@ pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem>
                 node.alias(),
                 part.what,
             );
-            problem(&part.path(), detail)
+            restart_problem(&part.path(), detail)
         })
         .collect();
     // Thousands of open files may share a few directories, and only the directories matter.
-    let open = open_folders(node.process.pid);
+    let open = sample_open_files(node.process.pid);
     // An unrecognized directory may be the moved one.
     let known: Vec<PathBuf> =
-        node.parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
+        node.backup_parts(parts).filter(|part| !part.is_stray()).map(BackupSource::path).collect();
     let is_another = |place: &PathBuf| known.iter().any(|path| path.starts_with(place));
     for part in must {
         let folder = part.path();
-        let mut moved = open.iter().filter_map(|file| moved_to(&folder, file));
+        let mut moved = open.iter().filter_map(|file| renamed_dir(&folder, file));
         let Some(moved) = moved.find(|place| !is_another(place)) else { continue };
         let detail = format!(
             "`{}` still works in `{}`, which this folder has replaced ({}): after a restart it would \
@@ -160,13 +167,13 @@ pub(super) fn places(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem>
             moved.display(),
             part.what,
         );
-        found.push(problem(&folder, detail));
+        found.push(restart_problem(&folder, detail));
     }
     found
 }
 
 /// Finds required backup parts that are missing. With the nodes stopped, it would be too late to report them.
-pub(super) fn missing(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
+pub(super) fn check_required_parts(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
     let is_gone = |path: &Path| {
         path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
     };
@@ -177,13 +184,13 @@ pub(super) fn missing(parts: &[BackupSource]) -> impl Iterator<Item = Problem> {
             part.owner(),
             part.what,
         );
-        problem(&part.path(), detail)
+        restart_problem(&part.path(), detail)
     })
 }
 
 /// Whether a directory is empty although the running node must have written to it. A data node without chunks has no
 /// chunk metadata.
-fn is_wrongly_empty(node: &RunningNode, folder: &Path) -> bool {
+fn is_unexpectedly_empty(node: &RunningNode, folder: &Path) -> bool {
     let is_empty = |folder: &Path| fs::read_dir(folder).is_ok_and(|mut all| all.next().is_none());
     let has_chunks = || folder.parent().is_some_and(|volume| has_entries(&volume.join("CHUNKS")));
     is_empty(folder) && (node.source.spec.role == NodeRole::Controller || has_chunks())
@@ -194,8 +201,8 @@ fn has_entries(folder: &Path) -> bool {
 }
 
 /// One open file, by its current path, for each directory in which a process has files open.
-fn open_folders(pid: u32) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return Vec::new() };
+fn sample_open_files(pid: u32) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(process::proc_path(pid, "fd")) else { return Vec::new() };
     let links = entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
     let mut by_folder = BTreeMap::new();
     for file in links.filter(|target| target.as_os_str().as_encoded_bytes().starts_with(b"/")) {
@@ -207,7 +214,7 @@ fn open_folders(pid: u32) -> Vec<PathBuf> {
 
 /// Returns the directory that contains `file` if it is a sibling of `folder` with a longer name: `raft.moved` for
 /// `raft`.
-pub(super) fn moved_to(folder: &Path, file: &Path) -> Option<PathBuf> {
+pub(super) fn renamed_dir(folder: &Path, file: &Path) -> Option<PathBuf> {
     let (beside, name) = (folder.parent()?, folder.file_name()?.to_str()?);
     let first = file.strip_prefix(beside).ok()?.components().next()?.as_os_str().to_str()?;
     let place = beside.join(first);
@@ -228,19 +235,20 @@ const UNITS: [&str; 4] = [
     "/lib/systemd/system",
 ];
 
-pub(super) fn mount_notes(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
+pub(super) fn check_mounts(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
-    let table = mounted_at_boot(&read(Path::new("/etc/fstab")));
+    let table = parse_fstab(&read(Path::new("/etc/fstab")));
     // Without any entry somebody else mounts everything, as in a container.
     if table.is_empty() {
         return vec![];
     }
-    let mounts = mounted(&read(&process::path_of(node.process.pid, "mountinfo")));
-    let places = written_places(node, parts);
+    let mounts = parse_mountinfo(&read(&process::proc_path(node.process.pid, "mountinfo")));
+    let places = write_paths(node, parts);
     let mut found: Vec<&Mount> =
-        places.iter().filter_map(|it| forgotten(it, &mounts, &table)).collect();
-    found
-        .retain(|mount| !UNITS.iter().any(|it| Path::new(it).join(unit_of(&mount.place)).exists()));
+        places.iter().filter_map(|it| transient_mount(it, &mounts, &table)).collect();
+    found.retain(|mount| {
+        !UNITS.iter().any(|it| Path::new(it).join(mount_unit_name(&mount.place)).exists())
+    });
     found.sort_by(|a, b| a.place.cmp(&b.place));
     found.dedup();
     found
@@ -257,12 +265,12 @@ pub(super) fn mount_notes(node: &RunningNode, parts: &[BackupSource]) -> Vec<Pro
 }
 
 /// Returns the mount that contains `place`, if nothing would mount it after a reboot.
-pub(super) fn forgotten<'a>(
+pub(super) fn transient_mount<'a>(
     place: &Path,
     mounts: &'a [Mount],
     table: &[PathBuf],
 ) -> Option<&'a Mount> {
-    let here = above(place, mounts);
+    let here = containing_mounts(place, mounts);
     // The last mount is on top.
     let mount = here.last().filter(|it| it.place != Path::new("/"))?;
     let own_way = here.iter().any(|it| OWN_WAYS.contains(&it.kind.as_str()));
@@ -270,7 +278,7 @@ pub(super) fn forgotten<'a>(
 }
 
 /// The name of the systemd mount unit for a path: `/data/db-1` is `data-db\x2d1.mount`.
-pub(super) fn unit_of(place: &Path) -> String {
+pub(super) fn mount_unit_name(place: &Path) -> String {
     let mut name = String::new();
     for byte in place.to_string_lossy().trim_matches('/').bytes() {
         match byte {
@@ -289,8 +297,8 @@ const FILES_MIN: u64 = 1_000;
 const BYTES_MIN: u64 = 64 << 20;
 
 /// The paths that a node writes to.
-fn written_places(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
-    let mut places: Vec<PathBuf> = node.parts(parts).map(BackupSource::path).collect();
+fn write_paths(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
+    let mut places: Vec<PathBuf> = node.backup_parts(parts).map(BackupSource::path).collect();
     places.push(node.source.home.clone());
     let volumes = node.source.config.get("volumes").map(String::as_str).unwrap_or_default();
     let volumes = volumes.replace("<ALIAS>", node.alias());
@@ -299,17 +307,17 @@ fn written_places(node: &RunningNode, parts: &[BackupSource]) -> Vec<PathBuf> {
     places
 }
 
-pub(super) fn room(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
+pub(super) fn check_disk_space(node: &RunningNode, parts: &[BackupSource]) -> Vec<Problem> {
     let mut by_device: BTreeMap<u64, PathBuf> = BTreeMap::new();
-    for place in written_places(node, parts) {
+    for place in write_paths(node, parts) {
         if let Ok(found) = fs::metadata(&place) {
             by_device.entry(found.dev()).or_insert(place);
         }
     }
-    by_device.into_values().filter_map(|place| short(node, place)).collect()
+    by_device.into_values().filter_map(|place| space_problem(node, place)).collect()
 }
 
-fn short(node: &RunningNode, place: PathBuf) -> Option<Problem> {
+fn space_problem(node: &RunningNode, place: PathBuf) -> Option<Problem> {
     let all = rustix::fs::statvfs(&place).ok()?;
     // File systems that allocate inodes dynamically report none.
     let files = (all.f_files > 0 && all.f_favail < FILES_MIN)
@@ -319,7 +327,7 @@ fn short(node: &RunningNode, place: PathBuf) -> Option<Problem> {
     let bytes = (bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", bytes >> 20));
     let why = files.or(bytes)?;
     let detail = format!("{why}: `{}` could not start again. Make room", node.alias());
-    Some(problem(&place, detail))
+    Some(restart_problem(&place, detail))
 }
 
 // Checks that a node could reopen the files that it has open for writing, or recreate removed ones: its log, its output
@@ -352,11 +360,11 @@ pub(super) fn inspect_open_files(
     let mut found = StartFindings::default();
     let pid = node.process.pid;
     // The process has exited meanwhile; other checks report that.
-    let Some(user) = User::of(pid) else { return found };
-    let log = real(&log_of(installation, node));
-    let own = LazyCell::new(|| own_places(installation, node, parts));
+    let Some(user) = User::from_pid(pid) else { return found };
+    let log = canonical_path(&log_path(installation, node));
+    let own = LazyCell::new(|| node_dirs(installation, node, parts));
     let witness = MountNamespaceView {
-        root: process::path_of(pid, "root"),
+        root: process::proc_path(pid, "root"),
         user,
         folders: RefCell::default(),
     };
@@ -367,9 +375,9 @@ pub(super) fn inspect_open_files(
     }
     for (file, open) in files {
         let is_needed = open.is_output || file == log;
-        let Some(fault) = witness.fault(&file, &open, is_needed) else { continue };
+        let Some(fault) = witness.check_reopen(&file, &open, is_needed) else { continue };
         let is_sure = if open.is_output {
-            let Some(opener) = opener(installation, node, &file) else { continue };
+            let Some(opener) = output_opener(installation, node, &file) else { continue };
             opener == Opener::Node
         } else {
             own.iter().any(|place| file.starts_with(place))
@@ -377,7 +385,7 @@ pub(super) fn inspect_open_files(
         let (is_sure, alias) = (is_sure && fault.is_sure, node.alias());
         let would = if is_sure { "could" } else { "might" };
         let detail = format!("`{alias}` {would} not start again: {}", fault.why);
-        let problem = problem(&fault.place, detail);
+        let problem = restart_problem(&fault.place, detail);
         if is_sure {
             found.sure.push(problem);
         } else {
@@ -388,19 +396,19 @@ pub(super) fn inspect_open_files(
 }
 
 /// The directories of a node's own files. Files open elsewhere may only be inherited from its parent.
-fn own_places(
+fn node_dirs(
     installation: &Installation,
     node: &RunningNode,
     parts: &[BackupSource],
 ) -> Vec<PathBuf> {
-    let mut places = written_places(node, parts);
+    let mut places = write_paths(node, parts);
     places.push(installation.work_dir.clone());
-    places.extend(log_of(installation, node).parent().map(Path::to_path_buf));
+    places.extend(log_path(installation, node).parent().map(Path::to_path_buf));
     places.iter().filter_map(|place| place.canonicalize().ok()).collect()
 }
 
 /// Canonicalizes the path of a file that may no longer exist.
-fn real(file: &Path) -> PathBuf {
+fn canonical_path(file: &Path) -> PathBuf {
     let in_folder = || Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?));
     file.canonicalize().ok().or_else(in_folder).unwrap_or_else(|| file.to_path_buf())
 }
@@ -415,18 +423,18 @@ enum Opener {
 }
 
 /// `None` if no start script names this file: then systemd opens it as root, or somebody's shell did.
-fn opener(installation: &Installation, node: &RunningNode, file: &Path) -> Option<Opener> {
-    let start = StartMethod::of(installation, node)?;
+fn output_opener(installation: &Installation, node: &RunningNode, file: &Path) -> Option<Opener> {
+    let start = StartMethod::for_node(installation, node)?;
     let name = file.file_name()?.to_str()?;
     let is_named = start.scripts().any(|(_, text)| text.contains(name));
-    let by_node = process::uid_of(node.process.pid) == Some(0) || !start.as_root;
+    let by_node = process::real_uid(node.process.pid) == Some(0) || !start.as_root;
     is_named.then_some(if by_node { Opener::Node } else { Opener::Unclear })
 }
 
 /// Lists the regular files that a process has open for writing.
 fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
     let mut found: BTreeMap<PathBuf, OpenFile> = BTreeMap::new();
-    let Ok(entries) = fs::read_dir(process::path_of(pid, "fd")) else { return found };
+    let Ok(entries) = fs::read_dir(process::proc_path(pid, "fd")) else { return found };
     for entry in entries.flatten() {
         let number = entry.file_name();
         let Some(number) = number.to_str().and_then(|name| name.parse::<u32>().ok()) else {
@@ -438,7 +446,7 @@ fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
         if !file.is_absolute() || NO_FILES.iter().any(is_other) {
             continue;
         }
-        let Some(wanted) = written(pid, number) else { continue };
+        let Some(wanted) = fd_write_mode(pid, number) else { continue };
         if !fs::metadata(entry.path()).is_ok_and(|it| it.is_file()) {
             continue;
         }
@@ -453,8 +461,8 @@ fn open_files(pid: u32) -> BTreeMap<PathBuf, OpenFile> {
 }
 
 /// The access mode of a file descriptor; `None` if it is read-only.
-fn written(pid: u32, number: u32) -> Option<u32> {
-    let text = fs::read_to_string(process::path_of(pid, &format!("fdinfo/{number}"))).ok()?;
+fn fd_write_mode(pid: u32, number: u32) -> Option<u32> {
+    let text = fs::read_to_string(process::proc_path(pid, &format!("fdinfo/{number}"))).ok()?;
     let flags = text.lines().find_map(|line| line.strip_prefix("flags:"))?;
     match u32::from_str_radix(flags.trim(), 8).ok()? & 0o3 {
         0 => None,
@@ -481,85 +489,89 @@ struct MountNamespaceView {
 
 impl MountNamespaceView {
     /// The path through which the file is seen as the node sees it.
-    fn seen(&self, path: &Path) -> PathBuf {
+    fn resolve(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
     /// Checks whether the node could reopen `file`. `is_needed` files are opened at each start; others the node may
     /// have created and removed itself.
-    fn fault(&self, file: &Path, open: &OpenFile, is_needed: bool) -> Option<ReopenError> {
-        let there = match fs::symlink_metadata(self.seen(file)) {
+    fn check_reopen(&self, file: &Path, open: &OpenFile, is_needed: bool) -> Option<ReopenError> {
+        let there = match fs::symlink_metadata(self.resolve(file)) {
             Ok(there) => there,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                return self.cannot_make(file, is_needed);
+                return self.check_recreate(file, is_needed);
             }
             // If even root cannot stat it, its owner cannot be checked.
             Err(_) => return None,
         };
         if there.is_dir() {
             let why = "a folder lies there now, where it writes a file: move the folder away";
-            return Some(fault(file, why.to_owned(), is_needed));
+            return Some(reopen_error(file, why.to_owned(), is_needed));
         }
-        let there = fs::metadata(self.seen(file)).ok().filter(Metadata::is_file)?;
-        if let Some(folder) = self.closed_way(file) {
-            return Some(self.not_allowed(&folder, "enter", true));
+        let there = fs::metadata(self.resolve(file)).ok().filter(Metadata::is_file)?;
+        if let Some(folder) = self.blocked_ancestor(file) {
+            return Some(self.permission_error(&folder, "enter", true));
         }
         // A file that the node made read-only itself may stay so.
         let made_so = there.uid() == self.user.uid && !is_needed;
-        if !made_so && !self.user.may_use(&self.seen(file), &there, open.wanted) {
-            return Some(self.not_allowed(file, "write", true));
+        if !made_so && !self.user.can_access(&self.resolve(file), &there, open.wanted) {
+            return Some(self.permission_error(file, "write", true));
         }
-        if self.is_guarded(file, &there) {
+        if self.is_protected_regular(file, &there) {
             let why = format!(
                 "it belongs to {}, and in a folder with the sticky bit nobody else may open it to write: `chown` \
                  it to {}",
-                name_of(there.uid()),
+                user_label(there.uid()),
                 self.user.name()
             );
-            return Some(fault(file, why, true));
+            return Some(reopen_error(file, why, true));
         }
-        if let Some(why) = self.shut_for_all(file) {
-            return Some(fault(file, why, true));
+        if let Some(why) = self.read_only_reason(file) {
+            return Some(reopen_error(file, why, true));
         }
         let folder = file.parent().filter(|_| is_needed && !open.is_output)?;
-        let place = self.seen(folder);
+        let place = self.resolve(folder);
         let there = fs::metadata(&place).ok()?;
-        let is_shut = !self.user.may_use(&place, &there, WRITE | ENTER);
-        is_shut.then(|| self.not_allowed(folder, "begin a new log in", false))
+        let is_shut = !self.user.can_access(&place, &there, WRITE | ENTER);
+        is_shut.then(|| self.permission_error(folder, "begin a new log in", false))
     }
 
     /// Checks whether a removed file could be recreated.
-    fn cannot_make(&self, file: &Path, is_needed: bool) -> Option<ReopenError> {
+    fn check_recreate(&self, file: &Path, is_needed: bool) -> Option<ReopenError> {
         let folder = file.parent()?;
-        let Ok(there) = fs::metadata(self.seen(folder)) else {
+        let Ok(there) = fs::metadata(self.resolve(folder)) else {
             // Nodes remove data directories that still have open files.
             let why = format!(
                 "the folder was removed while it writes `{}` there: make it again, and give it to {}",
                 file.file_name().unwrap_or_default().to_string_lossy(),
                 self.user.name()
             );
-            return is_needed.then(|| fault(folder, why, true));
+            return is_needed.then(|| reopen_error(folder, why, true));
         };
-        if let Some(folder) = self.closed_way(file) {
-            return Some(self.not_allowed(&folder, "enter", is_needed));
+        if let Some(folder) = self.blocked_ancestor(file) {
+            return Some(self.permission_error(&folder, "enter", is_needed));
         }
-        if !self.user.may_use(&self.seen(folder), &there, WRITE | ENTER) {
+        if !self.user.can_access(&self.resolve(folder), &there, WRITE | ENTER) {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            return Some(self.not_allowed(folder, &format!("make `{name}` anew in"), is_needed));
+            return Some(self.permission_error(
+                folder,
+                &format!("make `{name}` anew in"),
+                is_needed,
+            ));
         }
-        self.shut_for_all(folder).map(|why| fault(folder, why, is_needed))
+        self.read_only_reason(folder).map(|why| reopen_error(folder, why, is_needed))
     }
 
     /// An ancestor directory of `file` that the user may not enter.
-    fn closed_way(&self, file: &Path) -> Option<PathBuf> {
+    fn blocked_ancestor(&self, file: &Path) -> Option<PathBuf> {
         let mut known = self.folders.borrow_mut();
         let mut is_closed = |folder: &&Path| {
             if let Some(closed) = known.get(*folder) {
                 return *closed;
             }
-            let place = self.seen(folder);
+            let place = self.resolve(folder);
             let closed =
-                fs::metadata(&place).is_ok_and(|it| !self.user.may_use(&place, &it, ENTER));
+                fs::metadata(&place).is_ok_and(|it| !self.user.can_access(&place, &it, ENTER));
             known.insert(folder.to_path_buf(), closed);
             closed
         };
@@ -568,11 +580,11 @@ impl MountNamespaceView {
 
     /// Whether the kernel refuses to open another user's file in a sticky, world-writable directory, as a script's `>`
     /// does.
-    fn is_guarded(&self, file: &Path, there: &Metadata) -> bool {
+    fn is_protected_regular(&self, file: &Path, there: &Metadata) -> bool {
         if there.uid() == self.user.uid {
             return false;
         }
-        let folder = file.parent().and_then(|folder| fs::metadata(self.seen(folder)).ok());
+        let folder = file.parent().and_then(|folder| fs::metadata(self.resolve(folder)).ok());
         let is_shared = |it: &Metadata| it.mode() & 0o1002 == 0o1002 && it.uid() != there.uid();
         let is_on = || {
             let setting = fs::read_to_string("/proc/sys/fs/protected_regular").unwrap_or_default();
@@ -582,8 +594,8 @@ impl MountNamespaceView {
     }
 
     /// Why nobody can write to `path`, not even root.
-    fn shut_for_all(&self, path: &Path) -> Option<String> {
-        match rustix::fs::access(self.seen(path), Access::WRITE_OK) {
+    fn read_only_reason(&self, path: &Path) -> Option<String> {
+        match rustix::fs::access(self.resolve(path), Access::WRITE_OK) {
             Err(Errno::ROFS) => Some(
                 "its volume can only be read now. `dmesg` says why; then `mount -o remount,rw` opens it again"
                     .to_owned(),
@@ -595,21 +607,21 @@ impl MountNamespaceView {
         }
     }
 
-    fn not_allowed(&self, path: &Path, what: &str, is_sure: bool) -> ReopenError {
+    fn permission_error(&self, path: &Path, what: &str, is_sure: bool) -> ReopenError {
         let owner =
-            fs::metadata(self.seen(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
+            fs::metadata(self.resolve(path)).map_or((0, 0), |it| (it.uid(), it.mode() & 0o7777));
         let why = format!(
             "{} may not {what} {}: it belongs to {}, mode {:04o}. Give it back with chown or chmod",
             self.user.name(),
             if what.ends_with("in") { "this folder" } else { "it" },
-            name_of(owner.0),
+            user_label(owner.0),
             owner.1,
         );
-        fault(path, why, is_sure)
+        reopen_error(path, why, is_sure)
     }
 }
 
-fn fault(place: &Path, why: String, is_sure: bool) -> ReopenError {
+fn reopen_error(place: &Path, why: String, is_sure: bool) -> ReopenError {
     ReopenError { place: place.to_path_buf(), why, is_sure }
 }
 

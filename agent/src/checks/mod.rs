@@ -44,16 +44,16 @@ const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
 
 /// Explains why a command cannot run, judging by its files: the executable, and the script passed to a shell. `path` is
 /// its `PATH`.
-pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Option<String> {
+pub(crate) fn why_not_runnable(command: &[String], folder: &Path, path: &str) -> Option<String> {
     let (program, arguments) = command.split_first()?;
     let in_path =
-        |name: &str| path.split(':').any(|place| folder.join(place).join(name).is_plain_file());
+        |name: &str| path.split(':').any(|place| folder.join(place).join(name).is_regular_file());
     if !program.contains('/') && !in_path(program) {
         return Some(format!("is not there: `{program}` is in no folder of {path}"));
     }
     if program.contains('/') {
         let path = folder.join(program);
-        match path.look_behind() {
+        match path.stat() {
             Ok(found) if found.is_file() && found.mode() & 0o111 != 0 => {}
             Ok(found) if found.is_file() => {
                 return Some(format!("may not be run: `chmod +x {}`", path.display()));
@@ -65,7 +65,7 @@ pub(crate) fn cannot_run(command: &[String], folder: &Path, path: &str) -> Optio
     let script = arguments.first().filter(|it| is_shell && !it.starts_with('-'))?;
     let file = folder.join(script);
     // A shell searches for a bare name in its working directory first, and then in `PATH`.
-    let is_there = file.look_behind().is_ok() || (!script.contains('/') && in_path(script));
+    let is_there = file.stat().is_ok() || (!script.contains('/') && in_path(script));
     (!is_there).then(|| format!("is not there: {}", display_path(&file)))
 }
 
@@ -80,7 +80,7 @@ pub struct StartFindings {
 
 /// Finds what would keep running nodes from restarting, or from being the same nodes afterwards. `asked` has the
 /// results of the name lookups and login checks. Blocks while it walks the nodes' state directories.
-pub fn blockers(
+pub fn find_blockers(
     installation: &Installation,
     parts: &[BackupSource],
     nodes: &[RunningNode],
@@ -88,35 +88,35 @@ pub fn blockers(
 ) -> StartFindings {
     let (mut found, mut perhaps) = (Vec::new(), Vec::new());
     if !nodes.is_empty() {
-        found.extend(files::missing(parts));
+        found.extend(files::check_required_parts(parts));
     }
-    found.extend(account::as_root(installation, nodes));
-    found.extend(stop_script::problem(installation, nodes));
-    found.extend(hooks(installation));
+    found.extend(account::check_root_scripts(installation, nodes));
+    found.extend(stop_script::check_stop_script(installation, nodes));
+    found.extend(check_hooks(installation));
     let listeners = network::all_listeners(nodes);
-    found.extend(network::of_others(asked));
+    found.extend(network::check_peer_names(asked));
     for node in nodes {
-        found.extend(files::places(node, parts));
-        found.extend(files::rights(installation, node, parts));
-        found.extend(files::room(node, parts));
-        found.extend(start_command::start_command(installation, node));
-        found.extend(start_command::private_loader(node));
-        found.extend(start_command::lost_libraries(node));
-        found.extend(network::ports(node, &listeners));
-        found.extend(start_command::limits(node, nodes));
-        found.extend(network::address(node, &listeners, asked));
-        found.extend(account::login(installation, node, asked));
+        found.extend(files::check_replaced_dirs(node, parts));
+        found.extend(files::check_permissions(installation, node, parts));
+        found.extend(files::check_disk_space(node, parts));
+        found.extend(start_command::check_start_command(installation, node));
+        found.extend(start_command::check_loader(node));
+        found.extend(start_command::check_libraries(node));
+        found.extend(network::check_port(node, &listeners));
+        found.extend(start_command::check_file_limit(node, nodes));
+        found.extend(network::check_address(node, &listeners, asked));
+        found.extend(account::check_login(installation, node, asked));
         let open = files::inspect_open_files(installation, node, parts);
         let is_said = |one: &Problem| found.iter().any(|other| other.subject == one.subject);
         found.extend(open.sure.into_iter().filter(|one| !is_said(one)).collect::<Vec<_>>());
         perhaps.extend(open.perhaps);
     }
-    StartFindings { sure: each_once(found), perhaps: each_once(perhaps) }
+    StartFindings { sure: sort_and_dedup(found), perhaps: sort_and_dedup(perhaps) }
 }
 
 /// Whether a later step would refuse for the same reason, with nodes down by then. An operator cannot override such a
 /// problem.
-pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
+pub(crate) fn is_hard_blocker(problem: &Problem, mode: UpgradeMode) -> bool {
     let by_other_rollouts =
         mode != UpgradeMode::Script && problem.subject == account::UPGRADE_SCRIPT;
     problem.code == Code::StopScriptTooWide
@@ -124,40 +124,40 @@ pub(crate) fn comes_again(problem: &Problem, mode: UpgradeMode) -> bool {
 }
 
 /// Returns non-blocking findings about restarting the running nodes.
-pub fn notes(
+pub fn find_warnings(
     installation: &Installation,
     parts: &[BackupSource],
     nodes: &[RunningNode],
 ) -> Vec<Problem> {
-    let mut found = other_homes(nodes);
+    let mut found = check_homes(nodes);
     for node in nodes {
-        found.extend(files::mount_notes(node, parts));
-        found.extend(start_command::changed_settings(installation, node));
-        found.extend(start_command::log_line(installation, node));
+        found.extend(files::check_mounts(node, parts));
+        found.extend(start_command::check_settings(installation, node));
+        found.extend(start_command::check_startup_log(installation, node));
     }
-    found.extend(network::outgoing_ports(nodes));
-    each_once(found)
+    found.extend(network::check_ephemeral_ports(nodes));
+    sort_and_dedup(found)
 }
 
 /// Finds site hooks that cannot run. Nothing is stopped without `before_stop`, and no other host follows without
 /// `after_join`.
-fn hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
+fn check_hooks(installation: &Installation) -> impl Iterator<Item = Problem> {
     let hooks = &installation.hooks;
     let both = [("before_stop", &hooks.before_stop), ("after_join", &hooks.after_join)];
     both.into_iter().filter_map(|(name, command)| {
-        let why = cannot_run(command, &installation.work_dir, &installation.path)?;
+        let why = why_not_runnable(command, &installation.work_dir, &installation.path)?;
         let detail = format!("the hook `{name}` {why}");
         Some(Problem { code: Code::HookFailed, subject: name.to_owned(), detail })
     })
 }
 
-fn each_once(mut found: Vec<Problem>) -> Vec<Problem> {
+fn sort_and_dedup(mut found: Vec<Problem>) -> Vec<Problem> {
     found.sort_by(|a, b| (&a.subject, &a.detail).cmp(&(&b.subject, &b.detail)));
     found.dedup();
     found
 }
 
-fn problem(subject: &Path, detail: String) -> Problem {
+fn restart_problem(subject: &Path, detail: String) -> Problem {
     Problem { code: Code::MayNotRestart, subject: subject.display().to_string(), detail }
 }
 
@@ -175,22 +175,22 @@ fn changed_since(file: &Path, process: &ProcessIdentity) -> Option<bool> {
 
 /// Finds running nodes that nothing could restart, because this host has no DolphinDB agent. `own` are all nodes of
 /// this host.
-pub fn by_hand(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
+pub fn check_agent_present(own: &[NodeSpec], nodes: &[RunningNode]) -> Vec<Problem> {
     if own.iter().any(|spec| spec.role == NodeRole::DdbAgent) {
         return Vec::new();
     }
-    started_by_agent(nodes).map(nobody).collect()
+    agent_managed_nodes(nodes).map(no_agent_problem).collect()
 }
 
 /// Finds running nodes that their DolphinDB agent may start with another home. By the manual, a node's home is
 /// `<home of the agent>/<alias>` by default. That leaves open what else a site can configure, so this blocks nothing.
-fn other_homes(nodes: &[RunningNode]) -> Vec<Problem> {
+fn check_homes(nodes: &[RunningNode]) -> Vec<Problem> {
     let is_agent = |node: &&RunningNode| node.source.spec.role == NodeRole::DdbAgent;
-    let Some(agent) = nodes.iter().find(is_agent).filter(|agent| says_its_home(agent)) else {
+    let Some(agent) = nodes.iter().find(is_agent).filter(|agent| has_home_option(agent)) else {
         return Vec::new();
     };
-    let judged = started_by_agent(nodes).filter_map(|node| {
-        let other = other_home(&node.source, &agent.source.home)?;
+    let judged = agent_managed_nodes(nodes).filter_map(|node| {
+        let other = differing_home(&node.source, &agent.source.home)?;
         let detail = format!(
             "`{}` has its home here, and its DolphinDB agent may start it in `{}`, with other data or none. If \
              somebody started it by hand, make that a link to this folder, or name the node's systemd unit under \
@@ -204,27 +204,27 @@ fn other_homes(nodes: &[RunningNode]) -> Vec<Problem> {
     judged.collect()
 }
 
-fn started_by_agent(nodes: &[RunningNode]) -> impl Iterator<Item = &RunningNode> {
+fn agent_managed_nodes(nodes: &[RunningNode]) -> impl Iterator<Item = &RunningNode> {
     nodes.iter().filter(|node| match node.source.spec.role {
         NodeRole::DataNode | NodeRole::ComputeNode => node.unit.is_none(),
         NodeRole::Controller | NodeRole::DdbAgent => false,
     })
 }
 
-fn nobody(node: &RunningNode) -> Problem {
+fn no_agent_problem(node: &RunningNode) -> Problem {
     let detail = "it runs, and this host has no DolphinDB agent that could start it again: configure one, or name \
                   the node's systemd unit under `[installation.units]` in agent.toml";
-    problem(Path::new(node.alias()), detail.to_owned())
+    restart_problem(Path::new(node.alias()), detail.to_owned())
 }
 
 /// Without `-home`, the agent's home is only assumed.
-fn says_its_home(agent: &RunningNode) -> bool {
+fn has_home_option(agent: &RunningNode) -> bool {
     process::arguments(agent.process.pid).is_ok_and(|all| all.iter().any(|word| word == "-home"))
 }
 
 /// Returns the home directory that a node would get instead of its own; `None` if it is the same or cannot be
 /// determined.
-fn other_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
+fn differing_home(node: &NodeSource, agent_home: &Path) -> Option<PathBuf> {
     let given = agent_home.join(node.spec.alias.as_str());
     let own = fs::metadata(&node.home).ok()?;
     let is_other = match fs::metadata(&given) {
@@ -260,7 +260,7 @@ pub struct StartChecks {
 }
 
 /// Returns the host names to resolve for these nodes, and the controllers on other hosts that are configured by name.
-pub fn names(all: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeSpec>) {
+pub fn names_to_resolve(all: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeSpec>) {
     let is_name = |spec: &&NodeSpec| spec.address.parse::<IpAddr>().is_err();
     let is_here = |spec: &NodeSpec| nodes.iter().any(|node| node.source.spec.alias == spec.alias);
     let others = all.iter().filter(is_name);
@@ -274,9 +274,9 @@ pub fn names(all: &[NodeSpec], nodes: &[RunningNode]) -> (Vec<String>, Vec<NodeS
 }
 
 /// Returns the accounts that nodes are started as by root's `su`.
-pub fn logins(installation: &Installation, nodes: &[RunningNode]) -> Vec<LoginSwitch> {
+pub fn login_switches(installation: &Installation, nodes: &[RunningNode]) -> Vec<LoginSwitch> {
     let mut all: Vec<LoginSwitch> =
-        nodes.iter().flat_map(|node| account::by_root(installation, node)).collect();
+        nodes.iter().flat_map(|node| account::root_switches(installation, node)).collect();
     all.sort();
     all.dedup();
     all

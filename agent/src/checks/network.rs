@@ -14,7 +14,7 @@ use grayfin_types::{
 };
 use procfs_core::net::{TcpNetEntry, TcpState};
 
-pub(crate) use crate::host::ports::sockets_of;
+pub(crate) use crate::host::ports::socket_inodes;
 use crate::{
     checks::{ResolvedName, StartChecks},
     host::{RunningNode, ports::tcp_sockets},
@@ -42,27 +42,27 @@ pub(super) struct Listener {
 pub(super) fn all_listeners(nodes: &[RunningNode]) -> Vec<Listener> {
     let Some(first) = nodes.first() else { return Vec::new() };
     let read = |name: &str| {
-        let file = File::open(process::path_of(first.process.pid, name)).ok()?;
-        Some(listeners(BufReader::with_capacity(LINE_BYTES, file)))
+        let file = File::open(process::proc_path(first.process.pid, name)).ok()?;
+        Some(parse_listeners(BufReader::with_capacity(LINE_BYTES, file)))
     };
     // Skip an empty IPv6 table: the kernel would scan all of it for a first entry.
-    let counts = fs::read_to_string(process::path_of(first.process.pid, "net/sockstat6"));
+    let counts = fs::read_to_string(process::proc_path(first.process.pid, "net/sockstat6"));
     let has_none = counts.is_ok_and(|counts| counts.lines().any(|line| line == "TCP6: inuse 0"));
     let tables = ["net/tcp"].into_iter().chain((!has_none).then_some("net/tcp6"));
     tables.filter_map(read).flatten().collect()
 }
 
-pub(super) fn ports(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
+pub(super) fn check_port(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
     let (pid, spec) = (node.process.pid, &node.source.spec);
     let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
     // If the node's sockets cannot be read, the listener may well be the node.
-    let own = if on_port.is_empty() { Vec::new() } else { sockets_of(pid)? };
+    let own = if on_port.is_empty() { Vec::new() } else { socket_inodes(pid)? };
     if on_port.iter().any(|it| own.contains(&it.inode)) {
         return None;
     }
-    let other = on_port.into_iter().find(|it| is_in_the_way(it, spec))?;
+    let other = on_port.into_iter().find(|it| is_conflicting(it, spec))?;
     let mut whose = process::pids().unwrap_or_default().into_iter();
-    let has_it = |pid: &u32| sockets_of(*pid).is_some_and(|all| all.contains(&other.inode));
+    let has_it = |pid: &u32| socket_inodes(*pid).is_some_and(|all| all.contains(&other.inode));
     let whose = whose.find(has_it).map_or_else(|| "another program".to_owned(), describe);
     let detail = format!(
         "{whose} listens there, and `{}`, whose port it is, could not start again: end it, or give it another \
@@ -74,14 +74,14 @@ pub(super) fn ports(node: &RunningNode, all: &[Listener]) -> Option<Problem> {
 }
 
 /// Whether `other` would keep the node from binding. A host may have several addresses.
-pub(super) fn is_in_the_way(other: &Listener, spec: &NodeSpec) -> bool {
+pub(super) fn is_conflicting(other: &Listener, spec: &NodeSpec) -> bool {
     other.address.is_unspecified()
         || spec.address.parse::<IpAddr>().is_ok_and(|own| own == other.address)
 }
 
 /// Reads the listening sockets of `/proc/net/tcp` or `tcp6`. They come first: a busy server has a hundred thousand
 /// connections after them, and the kernel generates each line on read.
-pub(super) fn listeners(table: impl BufRead) -> Vec<Listener> {
+pub(super) fn parse_listeners(table: impl BufRead) -> Vec<Listener> {
     // Before Linux 4.4, half-open connections are listed among the listeners.
     let sockets = tcp_sockets(table).filter(|it| it.state != TcpState::SynRecv);
     let listener = |it: TcpNetEntry| Listener {
@@ -101,23 +101,23 @@ const RESERVED: &str = "/proc/sys/net/ipv4/ip_local_reserved_ports";
 /// The file that persists the setting across reboots.
 const FILE: &str = "/etc/sysctl.d/90-reserved-ports.conf";
 
-pub(super) fn outgoing_ports(nodes: &[RunningNode]) -> Option<Problem> {
+pub(super) fn check_ephemeral_ports(nodes: &[RunningNode]) -> Option<Problem> {
     let read = |file: &str| fs::read_to_string(file).ok();
     let ports = nodes.iter().map(|node| node.source.spec.port).collect();
-    exposed(ports, &read(RANGE)?, read(RESERVED)?.trim())
+    unreserved_ports_problem(ports, &read(RANGE)?, read(RESERVED)?.trim())
 }
 
-fn exposed(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> {
+fn unreserved_ports_problem(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> {
     let mut ends = range.split_ascii_whitespace().flat_map(str::parse::<u16>);
     let given = ends.next()?..=ends.next()?;
-    let kept = ranges(reserved);
+    let kept = parse_port_ranges(reserved);
     ports.retain(|port| given.contains(port) && !kept.iter().any(|range| range.contains(port)));
     ports.sort_unstable();
     ports.dedup();
     if ports.is_empty() {
         return None;
     }
-    let own = written(&ports);
+    let own = format_port_ranges(&ports);
     // The setting replaces what was there.
     let all = [reserved, &own].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>();
     let detail = format!(
@@ -130,7 +130,7 @@ fn exposed(mut ports: Vec<u16>, range: &str, reserved: &str) -> Option<Problem> 
 }
 
 /// Parses `8920-8922,9000`.
-fn ranges(text: &str) -> Vec<RangeInclusive<u16>> {
+fn parse_port_ranges(text: &str) -> Vec<RangeInclusive<u16>> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         Some(first.trim().parse().ok()?..=last.trim().parse().ok()?)
@@ -139,7 +139,7 @@ fn ranges(text: &str) -> Vec<RangeInclusive<u16>> {
 }
 
 /// Formats sorted ports as `8920-8922,9000`.
-fn written(ports: &[u16]) -> String {
+fn format_port_ranges(ports: &[u16]) -> String {
     let runs = ports.chunk_by(|one, next| one.checked_add(1) == Some(*next));
     let run = |run: &[u16]| match run {
         [first, .., last] => format!("{first}-{last}"),
@@ -154,14 +154,18 @@ fn written(ports: &[u16]) -> String {
 // A process keeps listening on the address that its name resolved to at startup, and old connections stay open: neither
 // shows that `/etc/hosts` has changed since.
 
-pub(super) fn address(node: &RunningNode, all: &[Listener], asked: &StartChecks) -> Vec<Problem> {
+pub(super) fn check_address(
+    node: &RunningNode,
+    all: &[Listener],
+    asked: &StartChecks,
+) -> Vec<Problem> {
     let spec = &node.source.spec;
     let on_port: Vec<&Listener> = all.iter().filter(|it| it.port == spec.port).collect();
-    let own = if on_port.is_empty() { None } else { sockets_of(node.process.pid) };
+    let own = if on_port.is_empty() { None } else { socket_inodes(node.process.pid) };
     let own = own.unwrap_or_default();
     let own = on_port.into_iter().filter(|it| own.contains(&it.inode)).map(|it| it.address);
     let own: BTreeSet<IpAddr> = own.collect();
-    let lost = own.iter().filter(|address| is_lost(**address)).map(|address| {
+    let lost = own.iter().filter(|address| is_address_gone(**address)).map(|address| {
         let detail = format!(
             "`{}` listens there, and this machine does not have the address any more: the node could not start \
              again. Give it back to the network card (`ip address`), or correct the node's address",
@@ -169,22 +173,27 @@ pub(super) fn address(node: &RunningNode, all: &[Listener], asked: &StartChecks)
         );
         Problem { code: Code::MayNotRestart, subject: address.to_string(), detail }
     });
-    let moved = asked.names.get(&spec.address).and_then(|place| moved(node, place, &own));
+    let moved =
+        asked.names.get(&spec.address).and_then(|place| check_resolution(node, place, &own));
     lost.chain(moved).collect()
 }
 
 /// Checks that the node's name still resolves to an address that it listens on.
-fn moved(node: &RunningNode, place: &ResolvedName, own: &BTreeSet<IpAddr>) -> Option<Problem> {
+fn check_resolution(
+    node: &RunningNode,
+    place: &ResolvedName,
+    own: &BTreeSet<IpAddr>,
+) -> Option<Problem> {
     let (name, alias) = (&node.source.spec.address, node.alias());
     let found = match place {
         ResolvedName::Here(found) => found,
         ResolvedName::Nowhere(why) => {
-            return Some(problem(
+            return Some(resolution_problem(
                 name,
                 format!("`{alias}` has this name, which leads nowhere now: {why}"),
             ));
         }
-        ResolvedName::Unknown => return Some(unknown(name)),
+        ResolvedName::Unknown => return Some(lookup_timeout_problem(name)),
     };
     // A wildcard listener is reachable on whichever address the name resolves to.
     let stays = own.is_empty()
@@ -192,53 +201,53 @@ fn moved(node: &RunningNode, place: &ResolvedName, own: &BTreeSet<IpAddr>) -> Op
     (!stays).then(|| {
         let detail = format!(
             "it is {} now, and `{alias}` listens on {}: after a restart the others would not find it",
-            listed(found),
-            listed(own)
+            format_addresses(found),
+            format_addresses(own)
         );
-        problem(name, detail)
+        resolution_problem(name, detail)
     })
 }
 
 /// Checks the names of other hosts' controllers, which a node resolves at startup.
-pub(super) fn of_others(asked: &StartChecks) -> Vec<Problem> {
+pub(super) fn check_peer_names(asked: &StartChecks) -> Vec<Problem> {
     let found = asked.others.iter().filter_map(|spec| {
         let (name, alias) = (&spec.address, &spec.alias);
         let why = match asked.names.get(name)? {
             ResolvedName::Here(found) if found.iter().all(IpAddr::is_loopback) => {
-                format!("it is {} now, this machine itself", listed(found))
+                format!("it is {} now, this machine itself", format_addresses(found))
             }
             ResolvedName::Here(_) => return None,
             ResolvedName::Nowhere(why) => format!("it leads nowhere now: {why}"),
-            ResolvedName::Unknown => return Some(unknown(name)),
+            ResolvedName::Unknown => return Some(lookup_timeout_problem(name)),
         };
         let detail = format!(
             "{why}. The nodes of this host would not find `{alias}`, on another host, after a restart"
         );
-        Some(problem(name, detail))
+        Some(resolution_problem(name, detail))
     });
     found.collect()
 }
 
-fn problem(name: &str, why: String) -> Problem {
+fn resolution_problem(name: &str, why: String) -> Problem {
     let detail = format!(
         "{why}. Correct `/etc/hosts` or the DNS server: `getent ahosts {name}` shows what it means"
     );
     Problem { code: Code::MayNotRestart, subject: name.to_owned(), detail }
 }
 
-fn unknown(name: &str) -> Problem {
+fn lookup_timeout_problem(name: &str) -> Problem {
     let detail = "nobody said in time what this name means: see whether the DNS servers in \
                   /etc/resolv.conf answer";
     Problem { code: Code::FactUnknown, subject: name.to_owned(), detail: detail.to_owned() }
 }
 
-fn listed<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> String {
+fn format_addresses<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> String {
     let all: BTreeSet<String> = addresses.into_iter().map(ToString::to_string).collect();
     all.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 /// Whether the address can no longer be bound. Tests with an ephemeral port, which is released immediately.
-fn is_lost(address: IpAddr) -> bool {
+fn is_address_gone(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
@@ -254,22 +263,22 @@ mod tests {
     #[test]
     fn ports_that_the_kernel_may_give_away_are_named_with_the_setting_to_type() {
         let usual = "32768\t60999\n";
-        assert_eq!(exposed(vec![8920, 8921], usual, ""), None);
+        assert_eq!(unreserved_ports_problem(vec![8920, 8921], usual, ""), None);
         let wide = "1024 65535";
-        let found = exposed(vec![8922, 8920, 8921, 8930], wide, "").unwrap();
+        let found = unreserved_ports_problem(vec![8922, 8920, 8921, 8930], wide, "").unwrap();
         assert_eq!(found.subject, "port 8920-8922,8930");
         assert!(found.detail.contains("ip_local_reserved_ports=8920-8922,8930 >"), "{found:?}");
-        let found = exposed(vec![8920, 8921], wide, "8000,8900-8920").unwrap();
+        let found = unreserved_ports_problem(vec![8920, 8921], wide, "8000,8900-8920").unwrap();
         assert_eq!(found.subject, "port 8921");
         assert!(found.detail.contains("reserved_ports=8000,8900-8920,8921 >"), "{found:?}");
-        assert_eq!(exposed(vec![8920, 8921], wide, "8900-8999"), None);
-        assert_eq!(exposed(vec![8920], "", ""), None, "nothing is known");
+        assert_eq!(unreserved_ports_problem(vec![8920, 8921], wide, "8900-8999"), None);
+        assert_eq!(unreserved_ports_problem(vec![8920], "", ""), None, "nothing is known");
     }
 
     /// A node with this name, "run" by this very process.
     fn node(name: &str, port: u16) -> RunningNode {
         let spec =
-            NodeAddress::parse(&format!("{name}:{port}:c1")).unwrap().spec(NodeRole::Controller);
+            NodeAddress::parse(&format!("{name}:{port}:c1")).unwrap().to_spec(NodeRole::Controller);
         let source = NodeSource { spec, home: PathBuf::from("/"), config: BTreeMap::new() };
         let process = process::identify(std::process::id()).unwrap().unwrap();
         RunningNode { source, process, unit: None }
@@ -289,7 +298,7 @@ mod tests {
         let node = node("db1", listener.local_addr().unwrap().port());
         let all = all_listeners(std::slice::from_ref(&node));
         let found = |place: ResolvedName| -> Vec<(Code, String)> {
-            let found = address(&node, &all, &asked("db1", place));
+            let found = check_address(&node, &all, &asked("db1", place));
             found.into_iter().map(|it| (it.code, it.detail)).collect()
         };
         assert_eq!(found(here("127.0.0.1")), []);
@@ -308,15 +317,15 @@ mod tests {
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let node = node("db1", listener.local_addr().unwrap().port());
         let all = all_listeners(std::slice::from_ref(&node));
-        assert_eq!(address(&node, &all, &asked("db1", here("127.0.1.1"))), []);
+        assert_eq!(check_address(&node, &all, &asked("db1", here("127.0.1.1"))), []);
     }
 
     #[test]
     fn a_controller_elsewhere_has_to_be_found_by_its_name() {
-        let other = NodeAddress::parse("db2:1:c2").unwrap().spec(NodeRole::Controller);
+        let other = NodeAddress::parse("db2:1:c2").unwrap().to_spec(NodeRole::Controller);
         let found = |place: ResolvedName| {
             let asked = StartChecks { others: vec![other.clone()], ..asked("db2", place) };
-            of_others(&asked).into_iter().map(|it| it.detail).collect::<String>()
+            check_peer_names(&asked).into_iter().map(|it| it.detail).collect::<String>()
         };
         assert_eq!(found(here("10.0.0.2")), "");
         assert!(found(here("127.0.1.1")).contains("this machine itself"));
@@ -325,8 +334,8 @@ mod tests {
 
     #[test]
     fn an_address_that_the_machine_has_lost_is_found() {
-        assert!(!is_lost("127.0.0.1".parse().unwrap()));
+        assert!(!is_address_gone("127.0.0.1".parse().unwrap()));
         // For documentation alone: no machine has it.
-        assert!(is_lost("192.0.2.1".parse().unwrap()));
+        assert!(is_address_gone("192.0.2.1".parse().unwrap()));
     }
 }

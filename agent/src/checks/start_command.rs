@@ -9,7 +9,7 @@ use std::{
 use grayfin_types::{Code, host::Problem, ids::NodeRole};
 
 use crate::{
-    checks::{account::changes_no_account, cannot_run, changed_since, problem},
+    checks::{account::check_no_su, changed_since, restart_problem, why_not_runnable},
     config::Installation,
     files,
     host::{
@@ -17,8 +17,8 @@ use crate::{
         config_files::{FILE_MAX, Properties, is_secret},
     },
     process::{
-        self, Owner, installation::behind, launch::loader_of, launch_spec::open_files,
-        units::UnitDefinition,
+        self, Owner, installation::option_value, launch::read_interpreter,
+        launch_spec::open_files_limit, units::UnitDefinition,
     },
     shell::{self, ShellCommand, Word, WordPart},
 };
@@ -47,7 +47,7 @@ pub(super) struct ProcessSnapshot {
 }
 
 impl ProcessSnapshot {
-    fn of(pid: u32) -> Option<Self> {
+    fn from_pid(pid: u32) -> Option<Self> {
         let mut arguments = process::arguments(pid).ok()?.into_iter();
         let program = file_name(&arguments.next()?).to_owned();
         let environment = process::environment(pid).ok()?;
@@ -55,21 +55,21 @@ impl ProcessSnapshot {
             program,
             arguments: arguments.collect(),
             environment,
-            open_files: open_files(pid)?.0,
+            open_files: open_files_limit(pid)?.0,
         })
     }
 
     /// Whether the variable is unset or does not contain `value` as a `:`-separated part. Start scripts add their own
     /// directories to a search path.
-    fn lacks(&self, name: &str, value: &str) -> bool {
+    fn lacks_variable(&self, name: &str, value: &str) -> bool {
         let value = format!(":{value}:");
         let is_same = |has: &str| format!(":{has}:").contains(&value);
         !self.environment.iter().any(|(own, has)| own == name && is_same(has))
     }
 }
 
-pub(super) fn start_command(installation: &Installation, node: &RunningNode) -> Vec<Problem> {
-    let Some(runs_with) = ProcessSnapshot::of(node.process.pid) else { return Vec::new() };
+pub(super) fn check_start_command(installation: &Installation, node: &RunningNode) -> Vec<Problem> {
+    let Some(runs_with) = ProcessSnapshot::from_pid(node.process.pid) else { return Vec::new() };
     let root = Path::new("/");
     let (command, folder) = match (&node.unit, node.source.spec.role) {
         (Some(unit), _) => (&unit.command, unit.folder.as_deref().unwrap_or(root)),
@@ -78,26 +78,29 @@ pub(super) fn start_command(installation: &Installation, node: &RunningNode) -> 
         // Its DolphinDB agent starts it, from the controllers' configuration.
         (None, NodeRole::DataNode | NodeRole::ComputeNode) => return Vec::new(),
     };
-    if let Some(found) = no_way(installation, node, command, folder) {
+    if let Some(found) = check_runnable(installation, node, command, folder) {
         return vec![found];
     }
     // A command that names the executable is no script.
-    if node.unit.is_none() && starts_itself(command, folder, &node.process.executable) {
+    if node.unit.is_none() && is_node_executable(command, folder, &node.process.executable) {
         let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
-        let key = key_of(node.source.spec.role);
-        let other = other_arguments(&arguments, &runs_with.arguments).map(|why| {
+        let key = start_command_key(node.source.spec.role);
+        let other = argument_mismatch(&arguments, &runs_with.arguments).map(|why| {
             format!("`{key}` in agent.toml, which starts it, {why}: correct it, and restart the host agent")
         });
         let other = other.or_else(|| {
             let works_in = Path::new(&node.process.working_directory);
-            Some(format!("it {}", elsewhere(&command.join(" "), folder, works_in)?))
+            Some(format!("it {}", work_dir_mismatch(&command.join(" "), folder, works_in)?))
         });
-        return other.map(|why| problem(Path::new(node.alias()), why)).into_iter().collect();
+        return other
+            .map(|why| restart_problem(Path::new(node.alias()), why))
+            .into_iter()
+            .collect();
     }
     let mut found = Vec::new();
-    if let (None, Some(uid)) = (&node.unit, process::uid_of(node.process.pid)) {
+    if let (None, Some(uid)) = (&node.unit, process::real_uid(node.process.pid)) {
         let owner = Owner { uid, gid: uid, groups: Vec::new() };
-        let refused = changes_no_account(&owner, installation, command).err();
+        let refused = check_no_su(&owner, installation, command).err();
         found.extend(refused.map(|why| Problem {
             code: why.code,
             subject: node.alias().to_owned(),
@@ -105,24 +108,24 @@ pub(super) fn start_command(installation: &Installation, node: &RunningNode) -> 
         }));
     }
     let unit = node.unit.as_ref();
-    found.extend(unit.and_then(|unit| changed_unit(node, unit, &runs_with)));
+    found.extend(unit.and_then(|unit| check_unit(node, unit, &runs_with)));
     let works_in = Path::new(&node.process.working_directory);
     for script in command.iter().map(|word| folder.join(word)) {
         let Some(text) = read_script(&script) else { continue };
         let is_new = changed_since(&script, &node.process) == Some(true);
-        let new = is_new.then(|| difference(&text, &runs_with)).flatten();
-        let old = elsewhere(&text, folder, works_in).or_else(|| {
-            let other = other_home(&text, folder, &runs_with.arguments, works_in);
+        let new = is_new.then(|| script_mismatch(&text, &runs_with)).flatten();
+        let old = work_dir_mismatch(&text, folder, works_in).or_else(|| {
+            let other = home_mismatch(&text, folder, &runs_with.arguments, works_in);
             other.filter(|_| new.is_none())
         });
-        found.extend(old.map(|why| problem(&script, format!("`{}` {why}", node.alias()))));
-        found.extend(new.map(|why| changed(node, &script, &why)));
+        found.extend(old.map(|why| restart_problem(&script, format!("`{}` {why}", node.alias()))));
+        found.extend(new.map(|why| modified_problem(node, &script, &why)));
     }
     found
 }
 
 /// The key in `agent.toml` of a node's start command.
-fn key_of(role: NodeRole) -> &'static str {
+fn start_command_key(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Controller => "start_controller",
         NodeRole::DdbAgent | NodeRole::DataNode | NodeRole::ComputeNode => "start_ddb_agent",
@@ -130,34 +133,34 @@ fn key_of(role: NodeRole) -> &'static str {
 }
 
 /// Whether a command is the node's executable itself.
-fn starts_itself(command: &[String], folder: &Path, executable: &str) -> bool {
+fn is_node_executable(command: &[String], folder: &Path, executable: &str) -> bool {
     let real = |path: &Path| path.canonicalize().ok();
     let program = command.first().and_then(|program| real(&folder.join(program)));
     program.is_some() && program == real(Path::new(executable))
 }
 
 /// Reports a start command that cannot run. A node started by hand may never have had a script.
-fn no_way(
+fn check_runnable(
     installation: &Installation,
     node: &RunningNode,
     command: &[String],
     folder: &Path,
 ) -> Option<Problem> {
-    if node.unit.is_some() && command.iter().any(|word| is_worked_out(word)) {
+    if node.unit.is_some() && command.iter().any(|word| needs_expansion(word)) {
         return None;
     }
     let path = if node.unit.is_some() { UNIT_PATH } else { &installation.path };
-    let why = cannot_run(command, folder, path)?;
+    let why = why_not_runnable(command, folder, path)?;
     let command = command.join(" ");
     if let Some(unit) = &node.unit {
         let detail = format!("`{command}`, which starts `{}`, {why}", node.alias());
-        return Some(problem(Path::new(&unit.name), detail));
+        return Some(restart_problem(Path::new(&unit.name), detail));
     }
-    let key = key_of(node.source.spec.role);
+    let key = start_command_key(node.source.spec.role);
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let executable = Path::new(&node.process.executable);
     // The command's relative paths resolve against the node's working directory.
-    let typed = typed_command(&arguments, executable, folder)
+    let typed = reconstruct_command(&arguments, executable, folder)
         .filter(|_| folder.canonicalize().is_ok_and(|it| it == *node.process.working_directory))
         .map(|typed| toml::Value::from(typed).to_string());
     let remedy = typed.map_or_else(
@@ -168,16 +171,16 @@ fn no_way(
         "nothing could start it again: `{command}` {why}. In agent.toml, below `[[installation]]`, {remedy}. Then \
          restart the host agent"
     );
-    Some(problem(Path::new(node.alias()), detail))
+    Some(restart_problem(Path::new(node.alias()), detail))
 }
 
-fn changed(node: &RunningNode, what: &Path, why: &str) -> Problem {
+fn modified_problem(node: &RunningNode, what: &Path, why: &str) -> Problem {
     let detail = format!(
         "it was changed after `{}` started, and {why}: the node could come up in another way. Undo the change, or \
          restart the node with it first",
         node.alias(),
     );
-    problem(what, detail)
+    restart_problem(what, detail)
 }
 
 /// Reads a script; `None` if it is a binary or missing.
@@ -187,17 +190,17 @@ fn read_script(script: &Path) -> Option<String> {
 }
 
 /// The words of each command in a script. Words that need shell expansion contain a `$`.
-fn commands(script: &str) -> Vec<Vec<String>> {
-    let words = |command: &ShellCommand| command.words.iter().map(Word::shown).collect();
-    shell::read(script).commands.iter().map(words).collect()
+fn command_words(script: &str) -> Vec<Vec<String>> {
+    let words = |command: &ShellCommand| command.words.iter().map(Word::render).collect();
+    shell::parse_script(script).commands.iter().map(words).collect()
 }
 
 /// Compares the directory that a script would run in with its node's working directory. Relative paths in the command
 /// and configuration resolve against it. A script that changes directory itself will do so again.
-pub(super) fn elsewhere(script: &str, folder: &Path, works_in: &Path) -> Option<String> {
-    let starts = commands(script).iter().any(|words| behind(words, "-mode").is_some());
+pub(super) fn work_dir_mismatch(script: &str, folder: &Path, works_in: &Path) -> Option<String> {
+    let starts = command_words(script).iter().any(|words| option_value(words, "-mode").is_some());
     let real = |path: &Path| path.canonicalize().ok();
-    if !starts || moves(script) || real(folder)? == real(works_in)? {
+    if !starts || changes_directory(script) || real(folder)? == real(works_in)? {
         return None;
     }
     Some(format!(
@@ -209,8 +212,8 @@ pub(super) fn elsewhere(script: &str, folder: &Path, works_in: &Path) -> Option<
 }
 
 /// Whether a script changes directory, or may do so in a part that cannot be parsed.
-fn moves(script: &str) -> bool {
-    let read = shell::read(script);
+fn changes_directory(script: &str) -> bool {
+    let read = shell::parse_script(script);
     // A `cd` inside a command substitution does not affect the script.
     let parts = read.commands.iter().flat_map(|command| &command.words).flat_map(|word| &word.0);
     let inner: BTreeSet<usize> = parts
@@ -227,25 +230,27 @@ fn moves(script: &str) -> bool {
 
 /// Compares the home directory that a script passes to a node with the node's actual one. They can differ without any
 /// change since its start, if somebody started it another way. Values that need shell expansion are ignored.
-pub(super) fn other_home(
+pub(super) fn home_mismatch(
     script: &str,
     folder: &Path,
     runs_with: &[String],
     works_in: &Path,
 ) -> Option<String> {
-    let mode = behind(runs_with, "-mode")?;
-    let home = works_in.join(behind(runs_with, "-home")?).canonicalize().ok()?;
+    let mode = option_value(runs_with, "-mode")?;
+    let home = works_in.join(option_value(runs_with, "-home")?).canonicalize().ok()?;
     let mut other = None;
-    for words in commands(script).iter().filter(|words| behind(words, "-mode") == Some(mode)) {
-        let given =
-            behind(words, "-home").filter(|it| !is_worked_out(it) && !it.starts_with('~'))?;
+    for words in
+        command_words(script).iter().filter(|words| option_value(words, "-mode") == Some(mode))
+    {
+        let given = option_value(words, "-home")
+            .filter(|it| !needs_expansion(it) && !it.starts_with('~'))?;
         let given = folder.join(given);
         if given.canonicalize().is_ok_and(|given| given == home) {
             return None;
         }
         other = Some(given);
     }
-    let other = other.filter(|_| !moves(script))?;
+    let other = other.filter(|_| !changes_directory(script))?;
     Some(format!(
         "has its home in `{}`, and this script would start it in `{}`, with other data or none: correct its \
          `-home`, or name the script that starts the node in agent.toml or the unit",
@@ -255,7 +260,7 @@ pub(super) fn other_home(
 }
 
 /// Compares the process with its systemd unit, if that changed since the node started.
-fn changed_unit(
+fn check_unit(
     node: &RunningNode,
     unit: &UnitDefinition,
     runs_with: &ProcessSnapshot,
@@ -267,28 +272,30 @@ fn changed_unit(
              `systemctl daemon-reload`",
             node.alias()
         );
-        return Some(problem(name, detail));
+        return Some(restart_problem(name, detail));
     }
     if !unit.files.iter().any(|file| changed_since(file, &node.process) == Some(true)) {
         return None;
     }
-    let uid = process::uid_of(node.process.pid);
-    let why = other_unit(unit, runs_with, &node.process.executable).or_else(|| {
+    let uid = process::real_uid(node.process.pid);
+    let why = unit_mismatch(unit, runs_with, &node.process.executable).or_else(|| {
         let user = unit.user.as_deref()?;
-        let same = Owner::named(user).is_ok_and(|owner| Some(owner.uid) == uid);
+        let same = Owner::from_name(user).is_ok_and(|owner| Some(owner.uid) == uid);
         (!same).then(|| format!("has `User={user}`, which is not whom it runs as"))
     })?;
-    Some(changed(node, name, &why))
+    Some(modified_problem(node, name, &why))
 }
 
 /// Describes how a unit's command and variables differ from those of a process.
-pub(super) fn other_unit(
+pub(super) fn unit_mismatch(
     unit: &UnitDefinition,
     runs_with: &ProcessSnapshot,
     executable: &str,
 ) -> Option<String> {
-    let variables = unit.variables();
-    if let Some((name, _)) = variables.iter().find(|(name, value)| runs_with.lacks(name, value)) {
+    let variables = unit.effective_environment();
+    if let Some((name, _)) =
+        variables.iter().find(|(name, value)| runs_with.lacks_variable(name, value))
+    {
         return Some(format!("now gives `{name}` another value"));
     }
     // Otherwise it runs a script.
@@ -296,13 +303,14 @@ pub(super) fn other_unit(
     let same = |path: &str| Path::new(path).canonicalize().ok();
     let starts_it = same(program)? == same(executable)?;
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    starts_it.then(|| other_arguments(&arguments, &runs_with.arguments)).flatten()
+    starts_it.then(|| argument_mismatch(&arguments, &runs_with.arguments)).flatten()
 }
 
 /// Describes how a script's start command differs from what a process was started with.
-pub(super) fn difference(script: &str, runs_with: &ProcessSnapshot) -> Option<String> {
-    let commands = commands(script);
-    let Some(words) = commands.iter().rev().find(|words| behind(words, "-mode").is_some()) else {
+pub(super) fn script_mismatch(script: &str, runs_with: &ProcessSnapshot) -> Option<String> {
+    let commands = command_words(script);
+    let Some(words) = commands.iter().rev().find(|words| option_value(words, "-mode").is_some())
+    else {
         return Some("it starts no node in a way that can be read".to_owned());
     };
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -314,11 +322,11 @@ pub(super) fn difference(script: &str, runs_with: &ProcessSnapshot) -> Option<St
     let program = words.windows(2).position(is_program).unwrap_or_default();
     let words = words.into_iter().skip(program);
     let words: Vec<&str> = words.skip_while(|word| !word.starts_with('-')).collect();
-    if words.iter().any(|word| is_worked_out(word)) {
+    if words.iter().any(|word| needs_expansion(word)) {
         return Some("its command depends on variables".to_owned());
     }
-    let other = other_arguments(&words, &runs_with.arguments);
-    other.or_else(|| commands.iter().find_map(|words| other_surroundings(words, runs_with)))
+    let other = argument_mismatch(&words, &runs_with.arguments);
+    other.or_else(|| commands.iter().find_map(|words| environment_mismatch(words, runs_with)))
 }
 
 fn file_name(path: &str) -> &str {
@@ -326,11 +334,11 @@ fn file_name(path: &str) -> &str {
 }
 
 /// Whether a word's value depends on shell expansion or quoting.
-fn is_worked_out(word: &str) -> bool {
+fn needs_expansion(word: &str) -> bool {
     word.contains(['$', '`', '"', '\''])
 }
 
-fn other_arguments(words: &[&str], runs_with: &[String]) -> Option<String> {
+fn argument_mismatch(words: &[&str], runs_with: &[String]) -> Option<String> {
     let missing = |here: &[&str], there: &[&str]| -> Vec<String> {
         here.iter().filter(|word| !there.contains(word)).map(|word| (*word).to_owned()).collect()
     };
@@ -345,12 +353,13 @@ fn other_arguments(words: &[&str], runs_with: &[String]) -> Option<String> {
 
 /// Describes how a script's `export` or `ulimit` differs from the process. Whatever the script does not set, a start
 /// passes on unchanged.
-fn other_surroundings(words: &[String], runs_with: &ProcessSnapshot) -> Option<String> {
-    let mut words = words.iter().map(String::as_str).filter(|word| !is_worked_out(word));
+fn environment_mismatch(words: &[String], runs_with: &ProcessSnapshot) -> Option<String> {
+    let mut words = words.iter().map(String::as_str).filter(|word| !needs_expansion(word));
     match words.next()? {
         "export" => {
             let mut variables = words.filter_map(|word| word.split_once('='));
-            let (name, _) = variables.find(|(name, value)| runs_with.lacks(name, value))?;
+            let (name, _) =
+                variables.find(|(name, value)| runs_with.lacks_variable(name, value))?;
             Some(format!("now gives `{name}` another value"))
         }
         "ulimit" => {
@@ -365,7 +374,7 @@ fn other_surroundings(words: &[String], runs_with: &ProcessSnapshot) -> Option<S
 
 /// Builds a start command from a node's arguments, to be run in its working directory `work_dir`. `None` if an argument
 /// may be a secret: the command is stored and displayed.
-pub(crate) fn typed_command(
+pub(crate) fn reconstruct_command(
     arguments: &[String],
     executable: &Path,
     work_dir: &Path,
@@ -390,14 +399,14 @@ pub(crate) fn typed_command(
 // nodes inherit the limits of the DolphinDB agent that starts them, and an agent that was started by hand later may
 // have lower ones.
 
-pub(super) fn limits(node: &RunningNode, all: &[RunningNode]) -> Option<Problem> {
-    let (own, _) = open_files(node.process.pid)?;
+pub(super) fn check_file_limit(node: &RunningNode, all: &[RunningNode]) -> Option<Problem> {
+    let (own, _) = open_files_limit(node.process.pid)?;
     let tell = |detail: String| {
         let subject = node.alias().to_owned();
         Some(Problem { code: Code::MayNotRestart, subject, detail })
     };
     let by_unit = node.unit.as_ref().and_then(|unit| unit.open_files);
-    if let Some(why) = smaller(own, by_unit) {
+    if let Some(why) = limit_shortfall(own, by_unit) {
         return tell(format!(
             "its systemd unit would let it open {why} files: raise `LimitNOFILE` there and reload systemd"
         ));
@@ -405,9 +414,9 @@ pub(super) fn limits(node: &RunningNode, all: &[RunningNode]) -> Option<Problem>
     let by_agent = matches!(node.source.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
     let agent = all.iter().find(|it| it.source.spec.role == NodeRole::DdbAgent);
     let agent = agent.filter(|_| by_agent && node.unit.is_none())?;
-    let (_, most) = open_files(agent.process.pid)?;
+    let (_, most) = open_files_limit(agent.process.pid)?;
     let (agent, pid) = (agent.alias(), agent.process.pid);
-    let why = smaller(own, most)?;
+    let why = limit_shortfall(own, most)?;
     tell(format!(
         "when `{agent}` starts it again it may open {why} files, for that is the limit of process {pid}: raise \
          it with `prlimit --pid {pid} --nofile=…`, and where `{agent}` is started from"
@@ -416,7 +425,7 @@ pub(super) fn limits(node: &RunningNode, all: &[RunningNode]) -> Option<Problem>
 
 /// Describes how the limit that a process could get falls short of the one that it has. `None` as an argument means
 /// unlimited.
-pub(super) fn smaller(has: Option<u64>, could_get: Option<u64>) -> Option<String> {
+pub(super) fn limit_shortfall(has: Option<u64>, could_get: Option<u64>) -> Option<String> {
     let most = could_get?;
     match has {
         Some(has) if has <= most => None,
@@ -430,13 +439,13 @@ const LOADERS: [&str; 4] = ["/lib/", "/lib64/", "/usr/lib/", "/usr/lib64/"];
 
 /// On old systems some sites patch the executable to use their own, newer C library. A package's executable lacks that
 /// patch.
-pub(super) fn private_loader(node: &RunningNode) -> Option<Problem> {
-    let mut file = File::open(process::path_of(node.process.pid, "exe")).ok()?;
-    lost_loader(node, &loader_of(&mut file)?)
+pub(super) fn check_loader(node: &RunningNode) -> Option<Problem> {
+    let mut file = File::open(process::proc_path(node.process.pid, "exe")).ok()?;
+    loader_problem(node, &read_interpreter(&mut file)?)
 }
 
 /// Reports a non-system loader, which a package's executable would not use.
-pub(super) fn lost_loader(node: &RunningNode, loader: &str) -> Option<Problem> {
+pub(super) fn loader_problem(node: &RunningNode, loader: &str) -> Option<Problem> {
     if LOADERS.iter().any(|folder| loader.starts_with(folder)) {
         return None;
     }
@@ -446,7 +455,7 @@ pub(super) fn lost_loader(node: &RunningNode, loader: &str) -> Option<Problem> {
          with `--override host-checks=REASON`",
         node.alias(),
     );
-    Some(problem(Path::new(&node.process.executable), detail))
+    Some(restart_problem(Path::new(&node.process.executable), detail))
 }
 
 /// Temporary locations: some processes unpack a library there, load it and remove it, or load it from memory.
@@ -454,21 +463,21 @@ const PASSING: [&str; 4] = ["/tmp/", "/var/tmp/", "/dev/shm/", "/memfd:"];
 
 /// Finds libraries and plugins that a node still has mapped but that can no longer be loaded. System libraries are
 /// routinely replaced by newer ones under other names.
-pub(super) fn lost_libraries(node: &RunningNode) -> Vec<Problem> {
-    let maps = fs::read_to_string(process::path_of(node.process.pid, "maps")).unwrap_or_default();
-    let lost = gone_libraries(&maps).into_iter().filter(|file| !has_successor(file));
+pub(super) fn check_libraries(node: &RunningNode) -> Vec<Problem> {
+    let maps = fs::read_to_string(process::proc_path(node.process.pid, "maps")).unwrap_or_default();
+    let lost = deleted_libraries(&maps).into_iter().filter(|file| !has_replacement(file));
     lost.map(|file| {
         let detail = format!(
             "`{}` has loaded it, and it is not there any more: the next start would miss it. Put it back",
             node.alias()
         );
-        problem(&file, detail)
+        restart_problem(&file, detail)
     })
     .collect()
 }
 
 /// Parses the deleted libraries outside the system directories from `/proc/PID/maps`.
-pub(super) fn gone_libraries(maps: &str) -> BTreeSet<PathBuf> {
+pub(super) fn deleted_libraries(maps: &str) -> BTreeSet<PathBuf> {
     let names =
         maps.lines().filter_map(|line| line.split_once('/')?.1.strip_suffix(process::DELETED));
     names
@@ -480,7 +489,7 @@ pub(super) fn gone_libraries(maps: &str) -> BTreeSet<PathBuf> {
 }
 
 /// Whether the library, or another version of it, exists in its directory.
-pub(super) fn has_successor(file: &Path) -> bool {
+pub(super) fn has_replacement(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let name = name.split_once(".so").map_or(&*name, |(name, _)| name);
     let beside = file.parent().and_then(|folder| fs::read_dir(folder).ok());
@@ -497,14 +506,14 @@ pub(super) fn has_successor(file: &Path) -> bool {
 const KEYS_MAX: usize = 5;
 
 /// The configuration file of a controller or DolphinDB agent. Other nodes get their settings from the controllers.
-pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<PathBuf> {
+pub fn config_file(installation: &Installation, role: NodeRole, pid: u32) -> Option<PathBuf> {
     let name = match role {
         NodeRole::Controller => "controller.cfg",
         NodeRole::DdbAgent => "agent.cfg",
         NodeRole::DataNode | NodeRole::ComputeNode => return None,
     };
     let arguments = process::arguments(pid).unwrap_or_default();
-    let named = behind(&arguments, "-config");
+    let named = option_value(&arguments, "-config");
     let folder = process::read_link(pid, "cwd").map(|(folder, _)| folder);
     let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
     let default = || installation.work_dir.join("config").join(name);
@@ -514,11 +523,11 @@ pub fn file_of(installation: &Installation, role: NodeRole, pid: u32) -> Option<
 /// Reads a file's settings; `None` if it cannot be read, which other checks report.
 pub fn read_settings(file: &Path) -> Option<Vec<(String, String)>> {
     let text = files::read_text(file, FILE_MAX).ok()??;
-    Some(Properties::read("", &text).0.pairs())
+    Some(Properties::parse_lenient("", &text).0.pairs())
 }
 
-pub(super) fn changed_settings(installation: &Installation, node: &RunningNode) -> Option<Problem> {
-    let file = file_of(installation, node.source.spec.role, node.process.pid)?;
+pub(super) fn check_settings(installation: &Installation, node: &RunningNode) -> Option<Problem> {
+    let file = config_file(installation, node.source.spec.role, node.process.pid)?;
     if !changed_since(&file, &node.process)? {
         return None;
     }
@@ -529,9 +538,9 @@ pub(super) fn changed_settings(installation: &Installation, node: &RunningNode) 
     let saved = read_settings(&file)?;
     let differ = saved
         .iter()
-        .filter(|(key, value)| runs_with(key).is_none_or(|running| !same_value(running, value)));
+        .filter(|(key, value)| runs_with(key).is_none_or(|running| !is_same_value(running, value)));
     // Values may be secrets.
-    let keys = shown(differ.map(|(key, _)| key.as_str()))?;
+    let keys = format_keys(differ.map(|(key, _)| key.as_str()))?;
     Some(Problem {
         code: Code::SettingsSaved,
         subject: file.display().to_string(),
@@ -543,7 +552,7 @@ pub(super) fn changed_settings(installation: &Installation, node: &RunningNode) 
 }
 
 /// Formats keys for a message; `None` if there are none.
-pub fn shown<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
+pub fn format_keys<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut keys: Vec<String> = keys.map(|key| format!("`{key}`")).collect();
     keys.sort();
     keys.dedup();
@@ -554,7 +563,7 @@ pub fn shown<'a>(keys: impl Iterator<Item = &'a str>) -> Option<String> {
 }
 
 /// Compares normalized values: a running node reports some in another form than they were written in.
-pub(super) fn same_value(one: &str, other: &str) -> bool {
+pub(super) fn is_same_value(one: &str, other: &str) -> bool {
     let plain = |text: &str| {
         let text = text.trim().to_ascii_lowercase();
         match text.as_str() {
@@ -570,14 +579,14 @@ pub(super) fn same_value(one: &str, other: &str) -> bool {
 const QUIET: [&str; 2] = ["WARNING", "ERROR"];
 
 /// A node's log file: from its command line, or the default of the vendor's scripts.
-pub(super) fn log_of(installation: &Installation, node: &RunningNode) -> PathBuf {
+pub(super) fn log_path(installation: &Installation, node: &RunningNode) -> PathBuf {
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let name = match node.source.spec.role {
         NodeRole::Controller => "controller",
         NodeRole::DdbAgent => "agent",
         NodeRole::DataNode | NodeRole::ComputeNode => node.alias(),
     };
-    let given = behind(&arguments, "-logFile").map(PathBuf::from);
+    let given = option_value(&arguments, "-logFile").map(PathBuf::from);
     let folder = process::read_link(node.process.pid, "cwd").map(|(folder, _)| folder);
     let folder = folder.unwrap_or_else(|_| installation.work_dir.clone());
     folder.join(given.unwrap_or_else(|| format!("log/{name}.log").into()))
@@ -585,15 +594,18 @@ pub(super) fn log_of(installation: &Installation, node: &RunningNode) -> PathBuf
 
 /// Checks that the controller's startup line can be read from its log. Only a warning: its responses also show that it
 /// has started.
-pub(super) fn log_line(installation: &Installation, node: &RunningNode) -> Option<Problem> {
+pub(super) fn check_startup_log(
+    installation: &Installation,
+    node: &RunningNode,
+) -> Option<Problem> {
     if node.source.spec.role != NodeRole::Controller {
         return None;
     }
-    let log = log_of(installation, node);
+    let log = log_path(installation, node);
     let arguments = process::arguments(node.process.pid).unwrap_or_default();
     let setting = |name: &str| {
         let found = node.source.config.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        let typed = behind(&arguments, &format!("-{name}"));
+        let typed = option_value(&arguments, &format!("-{name}"));
         typed.or_else(|| found.map(|(_, value)| value.as_str())).unwrap_or_default().trim()
     };
     let level = setting("logLevel");
@@ -635,11 +647,11 @@ mod tests {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let (server, executable) = (Path::new("/opt/ddb"), Path::new("/opt/ddb/node"));
         let typed = words("node -console 0 -mode agent -config config/agent.cfg");
-        let command = |folder| typed_command(&typed, executable, folder).unwrap().join(" ");
+        let command = |folder| reconstruct_command(&typed, executable, folder).unwrap().join(" ");
         assert_eq!(command(server), "./node -console 0 -mode agent -config config/agent.cfg");
         assert!(command(Path::new("/home/ops")).starts_with("/opt/ddb/node -console 0 "));
         for secret in ["node -mode agent -tlsPassword x", "node -mode agent -pwd x"] {
-            assert_eq!(typed_command(&words(secret), executable, server), None, "{secret}");
+            assert_eq!(reconstruct_command(&words(secret), executable, server), None, "{secret}");
         }
     }
 }

@@ -14,24 +14,27 @@ use crate::{
     config::{Installation, StopMethod},
     files::{self, PathExt},
     host::RunningNode,
-    process::{self, Owner, installation::with_terminals, launch_spec::user_name},
+    process::{self, Owner, installation::all_processes, launch_spec::user_name},
     shell::{self, SUM, Script, ShellCommand, Word, WordPart},
     step_context::{StepError, process_error},
 };
 
-pub(super) fn problem(installation: &Installation, nodes: &[RunningNode]) -> Option<Problem> {
+pub(super) fn check_stop_script(
+    installation: &Installation,
+    nodes: &[RunningNode],
+) -> Option<Problem> {
     let StopMethod::Script(script) = &installation.stop else { return None };
     let uid = match &installation.user {
-        Some(name) => Owner::named(name).ok()?.uid,
+        Some(name) => Owner::from_name(name).ok()?.uid,
         // The account that the script will run as: a node's, preferably not root.
         None => {
-            let uids = nodes.iter().filter_map(|node| process::uid_of(node.process.pid));
+            let uids = nodes.iter().filter_map(|node| process::real_uid(node.process.pid));
             uids.min_by_key(|uid| *uid == 0)?
         }
     };
     let controllers = nodes.iter().filter(|node| node.source.spec.role == NodeRole::Controller);
     let controllers: Vec<u32> = controllers.map(|node| node.process.pid).collect();
-    let refused = ends_only_ours(installation, script, uid, &controllers).err()?;
+    let refused = check_scope(installation, script, uid, &controllers).err()?;
     Some(Problem { code: refused.code, subject: "stop_script".to_owned(), detail: refused.message })
 }
 
@@ -57,19 +60,19 @@ struct MatchedProcess {
 
 /// Refuses a stop script unless it would kill these controllers, and nothing outside the installation. The site's other
 /// nodes have exited before it runs, and the vendor has a script for controllers alone.
-pub(crate) fn ends_only_ours(
+pub(crate) fn check_scope(
     installation: &Installation,
     script: &[String],
     uid: u32,
     controllers: &[u32],
 ) -> Result<(), StepError> {
     let matched = matched_by_script(script, &installation.work_dir, uid)?;
-    let ours = with_terminals(&installation.server_dir, &installation.executable)
+    let ours = all_processes(&installation.server_dir, &installation.executable)
         .map_err(|e| process_error(&e, "look for processes of the installation"))?;
     let ours: Vec<u32> = ours.iter().map(|member| member.identity.pid).collect();
-    let why = if let Some(other) = outside(&matched, &ours) {
+    let why = if let Some(other) = first_foreign(&matched, &ours) {
         format!("would also end {other}, which is not of this installation")
-    } else if let Some(pid) = missed(&matched, controllers) {
+    } else if let Some(pid) = first_unmatched(&matched, controllers) {
         format!(
             "would not end process {pid}, a controller of this installation, so what it ends is unclear"
         )
@@ -96,16 +99,16 @@ fn matched_by_script(
     let file = script
         .iter()
         .map(|word| work_dir.join(word))
-        .find(|path| path.is_plain_file() && path.extension().is_some_and(|e| e == "sh"))
+        .find(|path| path.is_regular_file() && path.extension().is_some_and(|e| e == "sh"))
         .ok_or_else(|| refused("its file was not found"))?;
     let text = files::read_text(&file, SCRIPT_BYTES_MAX).map_err(|e| refused(&e.to_string()))?;
     let text = text.ok_or_else(|| refused("its file has gone"))?;
     // The value of `USER` in the script's environment.
     let user = user_name(uid).unwrap_or_else(|| uid.to_string());
-    let choices = chosen(&shell::read(&text.text), &user).map_err(|unclear| {
+    let choices = kill_patterns(&shell::parse_script(&text.text), &user).map_err(|unclear| {
         refused(&format!("line {} of {} has {}", unclear.line, file.display(), unclear.what))
     })?;
-    let lines = lines().map_err(|e| refused(&e.to_string()))?;
+    let lines = ps_lines().map_err(|e| refused(&e.to_string()))?;
     let is_chosen = |matched: &MatchedProcess| {
         let by = |patterns: &Vec<Pattern>| patterns.iter().all(|it| it.matches(&matched.line));
         choices.iter().any(by)
@@ -114,7 +117,7 @@ fn matched_by_script(
 }
 
 /// Describes the first match outside the installation, without its arguments, which may hold passwords.
-fn outside(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
+fn first_foreign(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
     let spared = |pid| check_rule("stop-script-spares-others", ours.contains(pid));
     matched.iter().find(|one| !spared(&one.pid)).map(|one| {
         let program = one.line.split_ascii_whitespace().nth(3).unwrap_or("?");
@@ -124,17 +127,17 @@ fn outside(matched: &[MatchedProcess], ours: &[u32]) -> Option<String> {
 
 /// The first process that should be killed but is not matched. Either the script does nothing, or the analysis
 /// misunderstood it.
-fn missed(matched: &[MatchedProcess], meant: &[u32]) -> Option<u32> {
+fn first_unmatched(matched: &[MatchedProcess], meant: &[u32]) -> Option<u32> {
     meant.iter().copied().find(|pid| matched.iter().all(|one| one.pid != *pid))
 }
 
 /// Every process except pid 1, as `ps` shows it.
-fn lines() -> std::io::Result<Vec<MatchedProcess>> {
+fn ps_lines() -> std::io::Result<Vec<MatchedProcess>> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for entry in fs::read_dir("/proc")?.flatten() {
         let name = entry.file_name();
         let Some(pid) = name.to_str().and_then(|n| n.parse::<u32>().ok()) else { continue };
-        let Some(line) = line_of(&entry.path(), &mut names) else { continue };
+        let Some(line) = ps_line(&entry.path(), &mut names) else { continue };
         if pid != 1 {
             all.push(MatchedProcess { pid, line });
         }
@@ -144,7 +147,7 @@ fn lines() -> std::io::Result<Vec<MatchedProcess>> {
 
 /// Approximates a process's line in `ps -ef`: user, pid, parent, arguments. User names are cached, because a directory
 /// service may be slow.
-fn line_of(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
+fn ps_line(folder: &Path, names: &mut BTreeMap<u32, String>) -> Option<String> {
     let arguments = fs::read(folder.join("cmdline")).ok()?;
     if arguments.is_empty() {
         return None;
@@ -189,7 +192,7 @@ struct UnanalyzableAction {
 
 /// Returns the patterns of each pipeline whose processes a script kills. A process must match all patterns of a
 /// pipeline.
-fn chosen(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, UnanalyzableAction> {
+fn kill_patterns(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, UnanalyzableAction> {
     if let Some(unclear) = script.unclear {
         return Err(UnanalyzableAction { line: unclear.line, what: unclear.what.to_owned() });
     }
@@ -197,7 +200,7 @@ fn chosen(script: &Script, user: &str) -> Result<Vec<Vec<Pattern>>, Unanalyzable
     // Quoted commands are skipped: a command that would run them is itself refused.
     for command in script.commands.iter().filter(|command| !command.is_quoted) {
         let at = |what| UnanalyzableAction { line: command.line, what };
-        choice.take(command).map_err(at)?;
+        choice.visit(command).map_err(at)?;
     }
     if choice.ended.is_empty() {
         let what = "nothing that ends processes found by `ps` and `grep`".to_owned();
@@ -218,22 +221,23 @@ struct ProcessSelection<'a> {
 }
 
 impl ProcessSelection<'_> {
-    fn take(&mut self, command: &ShellCommand) -> Result<(), String> {
-        self.variables(command);
+    fn visit(&mut self, command: &ShellCommand) -> Result<(), String> {
+        self.track_variables(command);
         let program = command.program();
-        let Some(first) = program.first().filter(|first| !first.beginning().starts_with(SUM))
+        let Some(first) = program.first().filter(|first| !first.literal_prefix().starts_with(SUM))
         else {
             return Ok(());
         };
-        let program = if first.is("sudo") { program.get(1..).unwrap_or_default() } else { program };
-        let name = name_of(program).ok_or("a program whose name only a shell knows")?;
+        let program =
+            if first.is_literal("sudo") { program.get(1..).unwrap_or_default() } else { program };
+        let name = command_name(program).ok_or("a program whose name only a shell knows")?;
         let arguments = program.get(1..).unwrap_or_default();
         match name.as_str() {
-            "kill" => self.kill(arguments, false, Some(BTreeSet::new())),
-            "xargs" => self.xargs(arguments, command.pipeline),
+            "kill" => self.visit_kill(arguments, false, Some(BTreeSet::new())),
+            "xargs" => self.visit_xargs(arguments, command.pipeline),
             "awk" | "gawk" | "mawk" => {
                 let runs = ["system", "|", "getline"];
-                let text = |word: &Word| word.text();
+                let text = |word: &Word| word.literal();
                 let all: Option<String> = arguments.iter().map(text).collect();
                 let is_plain = all.is_some_and(|all| !runs.iter().any(|it| all.contains(it)));
                 is_plain.then_some(()).ok_or_else(|| "an `awk` that may run a program".to_owned())
@@ -252,45 +256,45 @@ impl ProcessSelection<'_> {
                 Ok(())
             }
             // It starts a node.
-            _ if arguments.iter().any(|word| word.is("-mode")) => Ok(()),
+            _ if arguments.iter().any(|word| word.is_literal("-mode")) => Ok(()),
             name => Err(format!("`{name}`, and nobody can tell what that ends")),
         }
     }
 
     /// Records where the values of variables come from.
-    fn variables(&mut self, command: &ShellCommand) {
+    fn track_variables(&mut self, command: &ShellCommand) {
         for word in &command.words {
-            let Some(name) = word.assigns() else { continue };
+            let Some(name) = word.assigned_variable() else { continue };
             let mut value = word.clone();
             if let Some(WordPart::Text(text)) = value.0.first_mut() {
                 *text = text.split_once('=').map(|(_, rest)| rest.to_owned()).unwrap_or_default();
             }
-            let source = self.source_of(&[value]);
-            self.set(name, source);
+            let source = self.words_source(&[value]);
+            self.add_source(name, source);
         }
         let program = command.program();
         match program {
-            [first, name, _, values @ ..] if first.is("for") => {
-                let source = self.source_of(values);
-                self.set(&name.text().unwrap_or_default(), source);
+            [first, name, _, values @ ..] if first.is_literal("for") => {
+                let source = self.words_source(values);
+                self.add_source(&name.literal().unwrap_or_default(), source);
             }
-            [first, names @ ..] if first.is("read") => {
-                for name in names.iter().filter_map(Word::text) {
-                    let source = self.printed(command.pipeline);
-                    self.set(&name, source);
+            [first, names @ ..] if first.is_literal("read") => {
+                for name in names.iter().filter_map(Word::literal) {
+                    let source = self.pipeline_source(command.pipeline);
+                    self.add_source(&name, source);
                 }
             }
             _ => {}
         }
     }
 
-    fn set(&mut self, name: &str, source: PidSource) {
+    fn add_source(&mut self, name: &str, source: PidSource) {
         let known = self.pids.entry(name.to_owned()).or_insert_with(|| Some(BTreeSet::new()));
         *known = known.take().zip(source).map(|(known, more)| &known | &more);
     }
 
     /// Where the pids in these words come from.
-    fn source_of(&self, words: &[Word]) -> PidSource {
+    fn words_source(&self, words: &[Word]) -> PidSource {
         let mut all = BTreeSet::new();
         for part in words.iter().flat_map(|word| &word.0) {
             match part {
@@ -298,7 +302,7 @@ impl ProcessSelection<'_> {
                 WordPart::Variable(name) => all.extend(self.pids.get(name)?.as_ref()?),
                 WordPart::Output(pipelines) => {
                     for pipeline in pipelines {
-                        all.extend(self.printed(*pipeline)?);
+                        all.extend(self.pipeline_source(*pipeline)?);
                     }
                 }
                 WordPart::Text(_) | WordPart::Unknown => return None,
@@ -308,32 +312,37 @@ impl ProcessSelection<'_> {
     }
 
     /// Where the pids that a pipeline prints come from.
-    fn printed(&self, pipeline: usize) -> PidSource {
+    fn pipeline_source(&self, pipeline: usize) -> PidSource {
         let first = self.script.commands.iter().find(|it| it.pipeline == pipeline)?;
         match first.name()?.as_str() {
             "ps" => Some(BTreeSet::from([pipeline])),
-            "echo" => self.source_of(first.program().get(1..)?),
+            "echo" => self.words_source(first.program().get(1..)?),
             _ => None,
         }
     }
 
     /// Analyzes a `kill`. If `xargs` runs it, `more` is the source of the appended arguments.
-    fn kill(&mut self, arguments: &[Word], by_xargs: bool, more: PidSource) -> Result<(), String> {
+    fn visit_kill(
+        &mut self,
+        arguments: &[Word],
+        by_xargs: bool,
+        more: PidSource,
+    ) -> Result<(), String> {
         let pids = match arguments {
-            [option, _, rest @ ..] if option.is("-s") || option.is("-n") => rest,
-            [signal, rest @ ..] if signal.beginning().starts_with('-') => rest,
+            [option, _, rest @ ..] if option.is_literal("-s") || option.is_literal("-n") => rest,
+            [signal, rest @ ..] if signal.literal_prefix().starts_with('-') => rest,
             all => all,
         };
         let pids: Vec<Word> =
-            pids.iter().filter(|word| !(by_xargs && word.is("{}"))).cloned().collect();
-        let source = self.source_of(&pids).zip(more).map(|(own, more)| &own | &more);
+            pids.iter().filter(|word| !(by_xargs && word.is_literal("{}"))).cloned().collect();
+        let source = self.words_source(&pids).zip(more).map(|(own, more)| &own | &more);
         self.ended.extend(source.ok_or("a `kill` of processes that `ps` did not find")?);
         Ok(())
     }
 
-    fn xargs(&mut self, arguments: &[Word], pipeline: usize) -> Result<(), String> {
+    fn visit_xargs(&mut self, arguments: &[Word], pipeline: usize) -> Result<(), String> {
         let is_option = |word: &Word| {
-            let text = word.text().unwrap_or_default();
+            let text = word.literal().unwrap_or_default();
             let is_number = !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
             // `-a` reads a file.
             let is_short = text.starts_with('-') && !text.starts_with("--") && !text.contains('a');
@@ -341,10 +350,10 @@ impl ProcessSelection<'_> {
         };
         let at = arguments.iter().position(|word| !is_option(word)).unwrap_or(arguments.len());
         let program = arguments.get(at..).unwrap_or_default();
-        match name_of(program).as_deref() {
+        match command_name(program).as_deref() {
             Some("kill") => {
-                let source = self.printed(pipeline);
-                self.kill(program.get(1..).unwrap_or_default(), true, source)
+                let source = self.pipeline_source(pipeline);
+                self.visit_kill(program.get(1..).unwrap_or_default(), true, source)
             }
             None if program.is_empty() => Ok(()),
             Some("echo") => Ok(()),
@@ -367,7 +376,7 @@ impl ProcessSelection<'_> {
                     return Err(unclear("a `grep` in lines that were changed".to_owned()));
                 }
                 Some("grep" | "egrep" | "fgrep") => {
-                    patterns.extend(Pattern::of(command.program(), value).map_err(unclear)?);
+                    patterns.extend(Pattern::from_grep(command.program(), value).map_err(unclear)?);
                 }
                 Some("sed" | "tr") => is_changed = true,
                 _ => {}
@@ -383,8 +392,8 @@ impl ProcessSelection<'_> {
     }
 }
 
-fn name_of(program: &[Word]) -> Option<String> {
-    program.first()?.text()?.rsplit('/').next().map(str::to_owned)
+fn command_name(program: &[Word]) -> Option<String> {
+    program.first()?.literal()?.rsplit('/').next().map(str::to_owned)
 }
 
 /// A set of alternatives, of which a line must contain one.
@@ -405,10 +414,13 @@ enum PatternSyntax {
 
 impl Pattern {
     /// Parses a `grep` command. `None` if it only excludes lines. `value` resolves variables.
-    fn of(grep: &[Word], value: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    fn from_grep(
+        grep: &[Word],
+        value: impl Fn(&str) -> Option<String>,
+    ) -> Result<Option<Self>, String> {
         let mut words = Vec::new();
         for word in grep {
-            let text = word.with(&value);
+            let text = word.expand(&value);
             words.push(text.ok_or("a `grep` for something that only a shell knows")?);
         }
         let mut words = words.into_iter();
@@ -462,7 +474,7 @@ impl Pattern {
         let mut texts = Vec::new();
         for one in &given {
             let one = if ignores_case { one.to_lowercase() } else { one.clone() };
-            let read = read(&one, form);
+            let read = parse_alternatives(&one, form);
             texts
                 .extend(read.ok_or_else(|| format!("a `grep` for `{one}`, a regular expression"))?);
         }
@@ -486,7 +498,7 @@ impl Pattern {
 }
 
 /// Parses a pattern into literal alternatives; `None` if it is a more complex regular expression.
-fn read(pattern: &str, form: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
+fn parse_alternatives(pattern: &str, form: PatternSyntax) -> Option<Vec<Vec<Option<char>>>> {
     let mut texts = vec![Vec::new()];
     let mut letters = pattern.chars();
     while let Some(letter) = letters.next() {
@@ -522,37 +534,37 @@ mod tests {
     use grayfin_types::plan::UpgradeMode;
 
     use super::*;
-    use crate::{checks::comes_again, shell::read, testing::installation};
+    use crate::{checks::is_hard_blocker, shell::parse_script, testing::installation};
 
     #[test]
     fn a_stop_script_that_cannot_be_used_is_found_while_everything_runs() {
         let dir = tempfile::tempdir().unwrap();
         let mut site = installation(dir.path());
         fs::create_dir_all(&site.work_dir).unwrap();
-        let nodes = [RunningNode::of_test(&site)];
-        assert_eq!(problem(&site, &nodes), None, "there is none");
+        let nodes = [RunningNode::for_test(&site)];
+        assert_eq!(check_stop_script(&site, &nodes), None, "there is none");
         site.stop = StopMethod::Script(vec!["sh".to_owned(), "stop.sh".to_owned()]);
         fs::write(site.work_dir.join("stop.sh"), "sleep 1\nkill `cat pid`\n").unwrap();
-        let found = problem(&site, &nodes).unwrap();
+        let found = check_stop_script(&site, &nodes).unwrap();
         assert_eq!(found.code, Code::StopScriptTooWide);
         assert!(found.detail.contains("line 2 of"), "{}", found.detail);
-        assert!(comes_again(&found, UpgradeMode::Native), "with the host half down");
-        assert_eq!(problem(&site, &[]), None, "nothing runs");
+        assert!(is_hard_blocker(&found, UpgradeMode::Native), "with the host half down");
+        assert_eq!(check_stop_script(&site, &[]), None, "nothing runs");
     }
 
     #[test]
     fn only_what_a_step_refuses_again_cannot_be_set_aside() {
         let of = |code, subject: &str| Problem { code, subject: subject.into(), detail: "".into() };
         let script = of(Code::RootScript, "upgrade_script");
-        assert!(comes_again(&script, UpgradeMode::Script));
-        assert!(!comes_again(&script, UpgradeMode::Native), "nobody runs it");
-        assert!(comes_again(&of(Code::RootScript, "c1"), UpgradeMode::Native));
-        assert!(!comes_again(&of(Code::MayNotRestart, "c1"), UpgradeMode::Script));
+        assert!(is_hard_blocker(&script, UpgradeMode::Script));
+        assert!(!is_hard_blocker(&script, UpgradeMode::Native), "nobody runs it");
+        assert!(is_hard_blocker(&of(Code::RootScript, "c1"), UpgradeMode::Native));
+        assert!(!is_hard_blocker(&of(Code::MayNotRestart, "c1"), UpgradeMode::Script));
     }
 
     /// Something that waits, and has this word among its arguments.
     fn waits(program: &Path, word: &str) -> Child {
-        process::waiting(Command::new(program).args(["-c", "read x", word]))
+        process::spawn_waiting(Command::new(program).args(["-c", "read x", word]))
     }
 
     #[test]
@@ -569,7 +581,7 @@ mod tests {
         let judged = |text: &str| {
             fs::write(site.work_dir.join("stop.sh"), text).unwrap();
             let uid = rustix::process::getuid().as_raw();
-            let error = ends_only_ours(&site, &script, uid, &[node.id()]).err()?;
+            let error = check_scope(&site, &script, uid, &[node.id()]).err()?;
             assert_eq!(error.code, Code::StopScriptTooWide);
             assert!(error.message.contains("`stop = \"signal\"`"), "{error}");
             Some(error.message)
@@ -581,7 +593,7 @@ mod tests {
         let nothing = judged(&format!("ps -ef | grep {word}None | xargs kill\n"));
         let unclear = judged("# by hand\nkill $(cat node.pid)\n");
         fs::remove_file(site.work_dir.join("stop.sh")).unwrap();
-        let missing = ends_only_ours(&site, &script, 0, &[]).err();
+        let missing = check_scope(&site, &script, 0, &[]).err();
         let theirs = format!("process {}", other.id());
         for child in [&mut node, &mut other] {
             drop(child.stdin.take());
@@ -606,7 +618,7 @@ mod tests {
 
     /// The last digits of what a script ends.
     fn ends(script: &str) -> Result<String, UnanalyzableAction> {
-        let all = chosen(&read(script), "ddb")?;
+        let all = kill_patterns(&parse_script(script), "ddb")?;
         let ended = |line: &&&str| all.iter().any(|by| by.iter().all(|it| it.matches(line)));
         Ok(LINES.iter().filter(ended).map(|line| line.get(5..6).unwrap_or_default()).collect())
     }
@@ -696,8 +708,10 @@ mod tests {
     }
 
     fn of(command: &str) -> Result<Option<Pattern>, String> {
-        let script = read(command);
-        Pattern::of(&script.commands[0].words, |name| (name == "USER").then(|| "ddb".to_owned()))
+        let script = parse_script(command);
+        Pattern::from_grep(&script.commands[0].words, |name| {
+            (name == "USER").then(|| "ddb".to_owned())
+        })
     }
 
     #[test]

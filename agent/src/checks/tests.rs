@@ -5,18 +5,18 @@ use std::{fs::File, io::Cursor, process::Command};
 use super::*;
 use crate::{
     checks::{
-        files::{first_closed, moved_to},
+        files::{first_inaccessible, renamed_dir},
         start_command::{
-            ProcessSnapshot, difference, elsewhere, gone_libraries, has_successor, lost_loader,
-            other_unit, start_command,
+            ProcessSnapshot, check_start_command, deleted_libraries, has_replacement,
+            loader_problem, script_mismatch, unit_mismatch, work_dir_mismatch,
         },
     },
-    files::volumes::{is_mounted, mount_id, mounts_below},
+    files::volumes::{is_mount_point, mount_id, nested_mounts},
     host::{
         config_files::NodeAddress,
-        state_folders::{InstallationSource, select},
+        state_folders::{InstallationSource, select_parts},
     },
-    process::{launch::loader_of, permissions::User, units::UnitDefinition},
+    process::{launch::read_interpreter, permissions::User, units::UnitDefinition},
 };
 
 /// A controller with its Raft folder, "run" by this very process.
@@ -33,7 +33,7 @@ impl Place {
         fs::create_dir_all(home.join("c1/raft")).unwrap();
         fs::write(home.join("c1/raft/log"), "entries").unwrap();
         let config = [("dfsHAMode".to_owned(), "Raft".to_owned())].into();
-        let spec = NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:1:c1").unwrap().to_spec(NodeRole::Controller);
         let source = NodeSource { spec, home, config };
         let parts = parts_of(folder.path(), &source);
         let process = process::identify(std::process::id()).unwrap().unwrap();
@@ -51,7 +51,7 @@ impl Place {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        files::places(&self.node, &self.parts)
+        files::check_replaced_dirs(&self.node, &self.parts)
     }
 }
 
@@ -63,7 +63,7 @@ fn parts_of(folder: &Path, node: &NodeSource) -> Vec<BackupSource> {
         apart: vec![],
         unit_files: vec![],
     };
-    select(&installation, std::slice::from_ref(node))
+    select_parts(&installation, std::slice::from_ref(node))
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_folder_that_was_replaced_under_its_node_is_found() {
 fn a_folder_that_a_backup_cannot_do_without_is_missed() {
     let place = Place::new();
     let raft = place.raft().display().to_string();
-    let missed = || files::missing(&place.parts).find(|it| it.subject == raft);
+    let missed = || files::check_required_parts(&place.parts).find(|it| it.subject == raft);
     assert_eq!(missed(), None);
     fs::remove_dir_all(place.raft()).unwrap();
     let found = missed().unwrap();
@@ -119,9 +119,9 @@ fn only_a_folder_with_a_longer_name_beside_it_is_taken_for_the_moved_one() {
     for name in ["raft", "raft.old", "other"] {
         fs::create_dir(at(name)).unwrap();
     }
-    assert_eq!(moved_to(&at("raft"), &at("raft.old/log")), Some(at("raft.old")));
+    assert_eq!(renamed_dir(&at("raft"), &at("raft.old/log")), Some(at("raft.old")));
     for file in ["raft/log", "other/log", "raft.old", "raft.lock"] {
-        assert_eq!(moved_to(&at("raft"), &at(file)), None, "{file}");
+        assert_eq!(renamed_dir(&at("raft"), &at(file)), None, "{file}");
     }
 }
 
@@ -135,7 +135,7 @@ fn a_file_is_closed_to_whom_its_mode_shuts_out() {
     let stranger = User { uid: owner + 4_711, groups: vec![] };
     let may = |user: &User, mode: u32, wanted: u32| {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
-        user.may(&fs::metadata(&file).unwrap(), wanted)
+        user.can_access_by_mode(&fs::metadata(&file).unwrap(), wanted)
     };
     assert!(may(&stranger, 0o646, 0o6) && !may(&stranger, 0o644, 0o6));
     assert!(may(&User { uid: 0, groups: vec![] }, 0o000, 0o6), "root may all");
@@ -155,7 +155,7 @@ fn what_was_closed_to_a_node_when_it_started_does_not_keep_it_from_starting() {
     let found = fs::metadata(&log).unwrap();
     let stranger = User { uid: found.uid() + 4_711, groups: vec![] };
     let part = place.parts.iter().find(|part| part.path() == raft).unwrap();
-    let closed = |started_s: i64| first_closed(&stranger, part, Some(started_s * 1_000));
+    let closed = |started_s: i64| first_inaccessible(&stranger, part, Some(started_s * 1_000));
     assert_eq!(closed(found.ctime() + 10), None);
     assert_eq!(closed(found.ctime() - 10), Some(log));
 }
@@ -172,9 +172,9 @@ fn a_start_script_that_only_root_can_run_is_named() {
     if rustix::process::geteuid().is_root() {
         node.uid(4321).gid(4321);
     }
-    let mut node = process::waiting(&mut node);
+    let mut node = process::spawn_waiting(&mut node);
     place.node.process = process::identify(node.id()).unwrap().unwrap();
-    let found = start_command(&installation, &place.node);
+    let found = check_start_command(&installation, &place.node);
     drop(node.stdin.take());
     node.wait().unwrap();
     assert!(found.iter().any(|it| it.detail.contains("`start_controller`")), "{found:?}");
@@ -182,7 +182,7 @@ fn a_start_script_that_only_root_can_run_is_named() {
 
 /// A process that waits for the end of its input, as somebody typed it in the work folder.
 fn typed(program: &str, arguments: &[String], folder: &Path) -> std::process::Child {
-    process::waiting(Command::new(program).args(arguments).current_dir(folder))
+    process::spawn_waiting(Command::new(program).args(arguments).current_dir(folder))
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_node_that_no_script_starts_is_started_again_as_somebody_typed_it() {
     fs::create_dir_all(&installation.work_dir).unwrap();
     let mut look = |node: &mut std::process::Child, installation: &Installation| {
         place.node.process = process::identify(node.id()).unwrap().unwrap();
-        let found = start_command(installation, &place.node);
+        let found = check_start_command(installation, &place.node);
         drop(node.stdin.take());
         node.wait().unwrap();
         found.into_iter().map(|it| it.detail).collect::<Vec<_>>().join("\n")
@@ -237,23 +237,29 @@ fn a_start_script_is_compared_with_the_process() {
     let runs = runs_with();
     let script =
         |rest: &str| format!("#!/bin/sh\n# ./x -mode old\nnohup ./x -console 0 -mode {rest}\n");
-    assert_eq!(difference(&script("controller -home data > c.nohup 2>&1 &"), &runs), None);
-    assert_eq!(difference(&script("controller \\\n -home data &"), &runs), None);
-    assert_eq!(difference(&script("\"controller\" -home 'data'>x;sleep 1"), &runs), None);
+    assert_eq!(script_mismatch(&script("controller -home data > c.nohup 2>&1 &"), &runs), None);
+    assert_eq!(script_mismatch(&script("controller \\\n -home data &"), &runs), None);
+    assert_eq!(script_mismatch(&script("\"controller\" -home 'data'>x;sleep 1"), &runs), None);
     let by_su = "su - ddb -c 'cd /opt/x; ./x -console 0 -mode controller -home data &'\n";
-    assert_eq!(difference(by_su, &runs), None);
+    assert_eq!(script_mismatch(by_su, &runs), None);
     for before in ["taskset -c 0-15", "cd /opt/x && numactl --interleave=all"] {
         let script = script("controller -home data &").replace("nohup", before);
-        assert_eq!(difference(&script, &runs), None, "{before}");
+        assert_eq!(script_mismatch(&script, &runs), None, "{before}");
     }
-    let moved = difference(&script("controller -home data2 &"), &runs).unwrap();
+    let moved = script_mismatch(&script("controller -home data2 &"), &runs).unwrap();
     assert_eq!(moved, "now has `data2`");
-    assert_eq!(difference(&script("controller &"), &runs).unwrap(), "has no `-home data` any more");
-    assert!(difference(&script("controller -home $HOME &"), &runs).unwrap().contains("variables"));
-    assert!(difference("exit 0\n", &runs).is_some());
+    assert_eq!(
+        script_mismatch(&script("controller &"), &runs).unwrap(),
+        "has no `-home data` any more"
+    );
+    assert!(
+        script_mismatch(&script("controller -home $HOME &"), &runs).unwrap().contains("variables")
+    );
+    assert!(script_mismatch("exit 0\n", &runs).is_some());
 
-    let with =
-        |line: &str| difference(&(line.to_owned() + &script("controller -home data &")), &runs);
+    let with = |line: &str| {
+        script_mismatch(&(line.to_owned() + &script("controller -home data &")), &runs)
+    };
     for fine in [
         "export TZ=UTC\n",
         "export LD_LIBRARY_PATH=$PWD/..:$LD_LIBRARY_PATH\n",
@@ -270,12 +276,20 @@ fn a_script_that_would_start_a_node_in_another_folder_is_found() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (one, other) = (one.path(), other.path());
     let script = "#!/bin/sh\nnohup ./../x -mode controller -home data &\n";
-    assert_eq!(elsewhere(script, one, one), None);
-    assert!(elsewhere(script, one, other).unwrap().contains("`work_dir`"));
-    assert_eq!(elsewhere(&format!("cd /srv\n{script}"), one, other), None, "it goes there itself");
+    assert_eq!(work_dir_mismatch(script, one, one), None);
+    assert!(work_dir_mismatch(script, one, other).unwrap().contains("`work_dir`"));
+    assert_eq!(
+        work_dir_mismatch(&format!("cd /srv\n{script}"), one, other),
+        None,
+        "it goes there itself"
+    );
     let asks = format!("here=$(cd .. && pwd)\n{script}");
-    assert!(elsewhere(&asks, one, other).is_some(), "only the question is asked there");
-    assert_eq!(elsewhere("exec /srv/start\n", one, other), None, "another script starts it");
+    assert!(work_dir_mismatch(&asks, one, other).is_some(), "only the question is asked there");
+    assert_eq!(
+        work_dir_mismatch("exec /srv/start\n", one, other),
+        None,
+        "another script starts it"
+    );
 }
 
 #[test]
@@ -284,7 +298,7 @@ fn a_script_that_would_start_a_node_with_another_home_is_found() {
     let folder = folder.path();
     fs::create_dir_all(folder.join("data/one")).unwrap();
     let runs_with = runs_with().arguments;
-    let look = |script: &str| start_command::other_home(script, folder, &runs_with, folder);
+    let look = |script: &str| start_command::home_mismatch(script, folder, &runs_with, folder);
     let line = |mode: &str, home: &str| format!("nohup ./../x -mode {mode} -home {home} &\n");
     let other = look(&line("controller", "data/one")).unwrap();
     assert!(other.contains("data/one`, with other data or none"), "{other}");
@@ -312,7 +326,7 @@ fn a_systemd_unit_is_compared_with_the_process() {
             environment: variables.collect(),
             ..UnitDefinition::default()
         };
-        other_unit(&unit, &runs_with(), &own)
+        unit_mismatch(&unit, &runs_with(), &own)
     };
     let same = [own.as_str(), "-console", "0", "-mode", "controller", "-home", "data"];
     assert_eq!(with(&same, &[("TZ", "UTC")]), None);
@@ -332,20 +346,20 @@ fn a_library_of_the_sites_own_that_nobody_can_load_any_more_is_found() {
          7f02-7f03 r-xp 00000000 fe:00 13 /usr/lib/libssl.so.3 (deleted)\n\
          7f04-7f05 rw-s 00000000 00:01 14 /dev/zero (deleted)\n\
          7f06-7f07 r-xp 00000000 fe:00 15 /opt/there/libA.so\n";
-    let lost: Vec<PathBuf> = gone_libraries(maps).into_iter().collect();
+    let lost: Vec<PathBuf> = deleted_libraries(maps).into_iter().collect();
     assert_eq!(lost, [PathBuf::from("/opt/ddb/plugins/zip/libPluginZip.so")]);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("libPluginZip.so");
-    assert!(!has_successor(&file));
+    assert!(!has_replacement(&file));
     fs::write(folder.path().join("libPluginZipper.so"), "").unwrap();
-    assert!(!has_successor(&file));
+    assert!(!has_replacement(&file));
     fs::write(folder.path().join("libPluginZip.so.2"), "").unwrap();
-    assert!(has_successor(&file));
+    assert!(has_replacement(&file));
 }
 
 #[test]
 fn the_loader_of_a_program_is_read() {
-    let own = loader_of(&mut File::open("/proc/self/exe").unwrap());
+    let own = read_interpreter(&mut File::open("/proc/self/exe").unwrap());
     assert!(own.is_none_or(|loader| loader.starts_with("/lib")), "a static program has none");
     // The smallest file that has one.
     let mut elf = vec![0_u8; 64 + 56];
@@ -358,24 +372,26 @@ fn the_loader_of_a_program_is_read() {
     let path = b"/opt/glibc/ld.so\0";
     elf[64 + 32] = 17;
     elf.extend_from_slice(path);
-    assert_eq!(loader_of(&mut Cursor::new(&elf)).as_deref(), Some("/opt/glibc/ld.so"));
+    assert_eq!(read_interpreter(&mut Cursor::new(&elf)).as_deref(), Some("/opt/glibc/ld.so"));
     for length in [0, 5, 63, 70, 119] {
-        assert_eq!(loader_of(&mut Cursor::new(&elf[..length])), None, "{length} bytes");
+        assert_eq!(read_interpreter(&mut Cursor::new(&elf[..length])), None, "{length} bytes");
     }
-    assert!(loader_of(&mut File::open(Path::new("/etc/passwd")).unwrap()).is_none());
+    assert!(read_interpreter(&mut File::open(Path::new("/etc/passwd")).unwrap()).is_none());
 }
 
 #[test]
 fn a_c_library_of_the_sites_own_is_missed_in_the_package() {
     let place = Place::new();
-    let found = lost_loader(&place.node, "/opt/glibc/ld.so").unwrap();
+    let found = loader_problem(&place.node, "/opt/glibc/ld.so").unwrap();
     assert!(found.detail.contains("`c1` runs with a C library of its own"), "{found:?}");
-    assert_eq!(lost_loader(&place.node, "/lib64/ld-linux-x86-64.so.2"), None);
+    assert_eq!(loader_problem(&place.node, "/lib64/ld-linux-x86-64.so.2"), None);
 }
 
 #[test]
 fn a_port_that_another_program_took_is_found() {
-    use crate::checks::network::{Listener, all_listeners, is_in_the_way, listeners, ports};
+    use crate::checks::network::{
+        Listener, all_listeners, check_port, is_conflicting, parse_listeners,
+    };
     // As the kernel writes it on a little-endian machine.
     let text = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
            0: 0100007F:22D8 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 4711 1 0 100\n\
@@ -385,27 +401,27 @@ fn a_port_that_another_program_took_is_found() {
     if cfg!(target_endian = "little") {
         let local = "127.0.0.1".parse().unwrap();
         assert_eq!(
-            listeners(text.as_bytes()),
+            parse_listeners(text.as_bytes()),
             [
                 Listener { address: local, port: 8920, inode: 4711 },
                 Listener { address: local, port: 8921, inode: 4713 },
             ]
         );
     }
-    let spec = NodeAddress::parse("127.0.0.2:8920:c1").unwrap().spec(NodeRole::Controller);
+    let spec = NodeAddress::parse("127.0.0.2:8920:c1").unwrap().to_spec(NodeRole::Controller);
     let at = |address: &str| Listener { address: address.parse().unwrap(), port: 8920, inode: 1 };
-    assert!(is_in_the_way(&at("0.0.0.0"), &spec) && is_in_the_way(&at("127.0.0.2"), &spec));
-    assert!(!is_in_the_way(&at("127.0.0.3"), &spec), "a host may have several addresses");
+    assert!(is_conflicting(&at("0.0.0.0"), &spec) && is_conflicting(&at("127.0.0.2"), &spec));
+    assert!(!is_conflicting(&at("127.0.0.3"), &spec), "a host may have several addresses");
 
     // We "are" the node: a socket of our own is none of another program.
     let mut place = Place::new();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let spec = &mut place.node.source.spec;
     (spec.address, spec.port) = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
-    let look = |node: &RunningNode| ports(node, &all_listeners(std::slice::from_ref(node)));
+    let look = |node: &RunningNode| check_port(node, &all_listeners(std::slice::from_ref(node)));
     assert_eq!(look(&place.node), None);
     // And if a child of ours "is" it, the socket is a stranger's.
-    let mut child = process::waiting(&mut Command::new("cat"));
+    let mut child = process::spawn_waiting(&mut Command::new("cat"));
     place.node.process = process::identify(child.id()).unwrap().unwrap();
     let found = look(&place.node);
     drop(child.stdin.take());
@@ -417,10 +433,10 @@ fn a_port_that_another_program_took_is_found() {
 #[test]
 fn a_volume_that_nothing_mounts_at_boot_is_worth_a_word() {
     use crate::{
-        checks::files::{forgotten, unit_of},
-        files::volumes::{mounted, mounted_at_boot},
+        checks::files::{mount_unit_name, transient_mount},
+        files::volumes::{parse_fstab, parse_mountinfo},
     };
-    let mounts = mounted(
+    let mounts = parse_mountinfo(
         "28 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
          40 28 8:1 / /data rw,relatime shared:1 - xfs /dev/sda1 rw\n\
          41 28 8:2 / /data/by\\040hand rw,relatime - xfs /dev/sdb1 rw\n\
@@ -428,62 +444,63 @@ fn a_volume_that_nothing_mounts_at_boot_is_worth_a_word() {
          43 28 0:8 / /auto rw - autofs systemd-1 rw\n\
          44 43 0:7 / /auto rw - nfs4 nas:/x rw\n",
     );
-    let table = mounted_at_boot(
+    let table = parse_fstab(
         "# <what> <where>\n/dev/sda1 /data/ xfs defaults 0 0\nUUID=x none swap sw 0 0\n",
     );
     assert_eq!(table, [PathBuf::from("/data")]);
-    let place = |path: &str| forgotten(Path::new(path), &mounts, &table).map(|it| it.place.clone());
+    let place =
+        |path: &str| transient_mount(Path::new(path), &mounts, &table).map(|it| it.place.clone());
     assert_eq!(place("/data/by hand/db"), Some("/data/by hand".into()));
     for fine in ["/data/db", "/srv/db", "/pool/db", "/auto/db"] {
         assert_eq!(place(fine), None, "{fine}");
     }
-    assert_eq!(unit_of(Path::new("/data/db-1")), "data-db\\x2d1.mount");
+    assert_eq!(mount_unit_name(Path::new("/data/db-1")), "data-db\\x2d1.mount");
 }
 
 #[test]
 fn a_smaller_limit_of_open_files_is_told() {
-    use crate::checks::start_command::smaller;
-    assert_eq!(smaller(Some(1024), Some(1024)), None);
-    assert_eq!(smaller(None, None), None);
-    assert_eq!(smaller(Some(102_400), Some(1024)).unwrap(), "only 1024 instead of 102400");
-    assert_eq!(smaller(None, Some(1024)).unwrap(), "only 1024");
+    use crate::checks::start_command::limit_shortfall;
+    assert_eq!(limit_shortfall(Some(1024), Some(1024)), None);
+    assert_eq!(limit_shortfall(None, None), None);
+    assert_eq!(limit_shortfall(Some(102_400), Some(1024)).unwrap(), "only 1024 instead of 102400");
+    assert_eq!(limit_shortfall(None, Some(1024)).unwrap(), "only 1024");
 }
 
 #[test]
 fn settings_that_a_node_does_not_run_with_are_named_without_their_values() {
-    use crate::checks::start_command::{changed_settings, same_value, shown};
-    assert!(same_value("true", "1") && same_value("8.0", " 8") && !same_value("a", "b"));
+    use crate::checks::start_command::{check_settings, format_keys, is_same_value};
+    assert!(is_same_value("true", "1") && is_same_value("8.0", " 8") && !is_same_value("a", "b"));
     let keys = ["f", "e", "d", "c", "b", "a", "a"];
-    assert_eq!(shown(keys.into_iter()).unwrap(), "`a`, `b`, `c`, `d`, `e` and 1 more");
+    assert_eq!(format_keys(keys.into_iter()).unwrap(), "`a`, `b`, `c`, `d`, `e` and 1 more");
 
     let mut place = Place::new();
     let installation = Installation {
         work_dir: place.folder.path().join("work"),
-        ..(*crate::testing::work().installation).clone()
+        ..(*crate::testing::step_input().installation).clone()
     };
     let file = installation.work_dir.join("config/controller.cfg");
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(&file, "dfsHAMode=raft\n").unwrap();
     assert_eq!(
-        changed_settings(&installation, &place.node),
+        check_settings(&installation, &place.node),
         None,
         "it was written, but to the same end"
     );
     fs::write(&file, "dfsHAMode=Raft\ns3SecretAccessKey=hunter2\n").unwrap();
     let later = std::time::SystemTime::now() + std::time::Duration::from_secs(60);
     File::options().append(true).open(&file).unwrap().set_modified(later).unwrap();
-    let found = changed_settings(&installation, &place.node).unwrap();
+    let found = check_settings(&installation, &place.node).unwrap();
     assert!(found.detail.contains("s3SecretAccessKey") && !found.detail.contains("hunter2"));
     // Started with it.
     place.node.source.config.insert("s3secretaccesskey".to_owned(), "hunter2".to_owned());
-    assert_eq!(changed_settings(&installation, &place.node), None);
+    assert_eq!(check_settings(&installation, &place.node), None);
 }
 
 #[test]
 fn what_is_mounted_in_a_folder_is_listed_without_the_folder_itself() {
-    assert!(mounts_below(Path::new("/")).contains(&PathBuf::from("proc")));
-    assert!(!mounts_below(Path::new("/proc")).contains(&PathBuf::new()));
-    assert!(is_mounted(Path::new("/proc")) && !is_mounted(Path::new("/proc/self")));
+    assert!(nested_mounts(Path::new("/")).contains(&PathBuf::from("proc")));
+    assert!(!nested_mounts(Path::new("/proc")).contains(&PathBuf::new()));
+    assert!(is_mount_point(Path::new("/proc")) && !is_mount_point(Path::new("/proc/self")));
 }
 
 #[test]
@@ -499,7 +516,7 @@ fn an_old_kernel_s_table_names_the_same_mount_as_a_new_kernel() {
 }
 
 fn source(home: &Path) -> NodeSource {
-    let spec = NodeAddress::parse("h:1:n1").unwrap().spec(NodeRole::DataNode);
+    let spec = NodeAddress::parse("h:1:n1").unwrap().to_spec(NodeRole::DataNode);
     NodeSource { spec, home: home.to_owned(), config: BTreeMap::new() }
 }
 
@@ -510,29 +527,30 @@ fn a_node_whose_agent_would_give_it_another_home_is_found() {
     fs::create_dir_all(&elsewhere).unwrap();
     fs::create_dir_all(&agent).unwrap();
     let given = agent.join("n1");
-    assert_eq!(other_home(&source(&elsewhere), &agent), Some(given.clone()), "not there yet");
+    assert_eq!(differing_home(&source(&elsewhere), &agent), Some(given.clone()), "not there yet");
     fs::create_dir(&given).unwrap();
-    assert_eq!(other_home(&source(&elsewhere), &agent), Some(given.clone()), "empty");
-    assert_eq!(other_home(&source(&given), &agent), None);
+    assert_eq!(differing_home(&source(&elsewhere), &agent), Some(given.clone()), "empty");
+    assert_eq!(differing_home(&source(&given), &agent), None);
     fs::remove_dir(&given).unwrap();
     std::os::unix::fs::symlink(&elsewhere, &given).unwrap();
-    assert_eq!(other_home(&source(&elsewhere), &agent), None, "a link to it");
-    assert_eq!(other_home(&source(&folder.path().join("gone")), &agent), None);
+    assert_eq!(differing_home(&source(&elsewhere), &agent), None, "a link to it");
+    assert_eq!(differing_home(&source(&folder.path().join("gone")), &agent), None);
 }
 
 #[test]
 fn what_the_manual_calls_the_default_stands_against_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let mut sh = process::waiting(Command::new("sh").args(["-c", "read line", "-home", "data"]));
+    let mut sh =
+        process::spawn_waiting(Command::new("sh").args(["-c", "read line", "-home", "data"]));
     let running = |source, pid| {
         let process = process::identify(pid).unwrap().unwrap();
         RunningNode { source, process, unit: None }
     };
-    let agent = NodeAddress::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
+    let agent = NodeAddress::parse("h:2:a1").unwrap().to_spec(NodeRole::DdbAgent);
     let agent = NodeSource { spec: agent, ..source(&folder.path().join("data")) };
     let nodes = [running(agent, sh.id()), running(source(folder.path()), std::process::id())];
     let own = nodes.each_ref().map(|node| node.source.spec.clone());
-    let (notes, against) = (other_homes(&nodes), by_hand(&own, &nodes));
+    let (notes, against) = (check_homes(&nodes), check_agent_present(&own, &nodes));
     drop(sh.stdin.take());
     sh.wait().unwrap();
     assert_eq!(against, []);
@@ -544,12 +562,12 @@ fn a_node_that_nobody_could_start_again_is_found() {
     let home = Path::new("/");
     let process = process::identify(std::process::id()).unwrap().unwrap();
     let mut node = RunningNode { source: source(home), process, unit: None };
-    let agent = NodeAddress::parse("h:2:a1").unwrap().spec(NodeRole::DdbAgent);
+    let agent = NodeAddress::parse("h:2:a1").unwrap().to_spec(NodeRole::DdbAgent);
     let own = [node.source.spec.clone(), agent];
-    assert_eq!(by_hand(&own, std::slice::from_ref(&node)), []);
-    let found = by_hand(&own[..1], std::slice::from_ref(&node));
+    assert_eq!(check_agent_present(&own, std::slice::from_ref(&node)), []);
+    let found = check_agent_present(&own[..1], std::slice::from_ref(&node));
     assert_eq!(found.len(), 1);
     assert!(found[0].detail.contains("no DolphinDB agent"), "{found:?}");
     node.unit = Some(UnitDefinition::default());
-    assert_eq!(by_hand(&own[..1], &[node]), []);
+    assert_eq!(check_agent_present(&own[..1], &[node]), []);
 }

@@ -11,7 +11,7 @@ use grayfin_agent_core::host_sequence::Phase;
 use grayfin_proto::{client::error_chain, command_line};
 use grayfin_types::{
     Code,
-    text::{self, some},
+    text::{self, pluralize},
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -19,16 +19,16 @@ use toml::{Spanned, Value};
 
 use crate::{
     backup::{Backup, BackupListing, BackupStore, CATCH_UP, Error},
-    cli::print_document,
+    cli::print_json,
     config::{AgentConfig, Installation},
-    files::{self, IoControl, PathExt, RealDisk, changeable_folder, create_dirs_durably},
-    joining::{FileTransaction, anywhere, request, roomiest, start_again},
+    files::{self, IoControl, PathExt, RealDisk, create_dirs_durably, find_untrusted_dir},
+    joining::{FileTransaction, absolute_path, default_backup_dir, request, restart_after_failure},
     ledger,
     process::{Owner, installation::HELD, launch_spec::user_name},
     steps::{RestoreContext, restore_in_place},
     terminal::{
-        CONFIG, CliError, InstallationArgs, Prompter, SERVICE, Terminal, choose, insists,
-        plain_output,
+        CONFIG, CliError, InstallationArgs, Prompter, SERVICE, Terminal, confirm_default_no,
+        plain_output, select_installation,
     },
 };
 
@@ -65,17 +65,17 @@ pub(super) fn run(verb: &BackupCommand) -> Result<(), CliError> {
     }
 }
 
-fn failed(error: &Error) -> CliError {
+fn backup_error(error: &Error) -> CliError {
     CliError::refused(error.code(), error)
 }
 
 fn list(chosen: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
-    let (_, installation) = choose(chosen)?;
+    let (_, installation) = select_installation(chosen)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
-    let all = store.list().map_err(|e| failed(&e))?;
+    let all = store.list().map_err(|e| backup_error(&e))?;
     if as_json {
-        let lines: Vec<_> = all.iter().map(as_document).collect();
-        return print_document(&json!(lines));
+        let lines: Vec<_> = all.iter().map(listing_to_json).collect();
+        return print_json(&json!(lines));
     }
     let mut out = plain_output();
     for one in &all {
@@ -89,7 +89,7 @@ fn list(chosen: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
                     one.name,
                     header.to,
                     header.rollout,
-                    text::bytes(bytes)
+                    text::format_bytes(bytes)
                 )?;
             }
             Err(e) => writeln!(out, "{}  NOT GOOD: {}", one.name, error_chain(e))?,
@@ -98,7 +98,7 @@ fn list(chosen: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-fn as_document(one: &BackupListing) -> serde_json::Value {
+fn listing_to_json(one: &BackupListing) -> serde_json::Value {
     match &one.state {
         Ok(header) => json!({ "name": one.name, "good": true, "backup": header }),
         Err(e) => json!({ "name": one.name, "good": false, "why": error_chain(e) }),
@@ -106,10 +106,10 @@ fn as_document(one: &BackupListing) -> serde_json::Value {
 }
 
 fn verify(names: &[String], chosen: &InstallationArgs) -> Result<(), CliError> {
-    let (_, installation) = choose(chosen)?;
+    let (_, installation) = select_installation(chosen)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
     let names = if names.is_empty() {
-        let all = store.list().map_err(|e| failed(&e))?;
+        let all = store.list().map_err(|e| backup_error(&e))?;
         all.into_iter().map(|one| one.name).collect()
     } else {
         names.to_vec()
@@ -119,12 +119,12 @@ fn verify(names: &[String], chosen: &InstallationArgs) -> Result<(), CliError> {
     for name in &names {
         match store.verify(name, &IoControl::default()) {
             Ok(seen) => {
-                let size = text::bytes(seen.bytes);
+                let size = text::format_bytes(seen.bytes);
                 writeln!(out, "{name}  good: {} files, {size}", seen.files)?;
             }
             Err(e) => {
                 writeln!(out, "{name}  NOT GOOD: {}", error_chain(&e))?;
-                first_bad.get_or_insert_with(|| failed(&e));
+                first_bad.get_or_insert_with(|| backup_error(&e));
             }
         }
     }
@@ -161,17 +161,17 @@ pub(super) struct RestoreArgs {
 
 /// Restores a backup and prints the destinations.
 fn restore(what: &RestoreArgs) -> Result<(), CliError> {
-    let (settings, installation) = choose(&what.chosen)?;
+    let (settings, installation) = select_installation(&what.chosen)?;
     let store = BackupStore { disk: &RealDisk, folder: &installation.backup_dir };
     let control = IoControl::default();
     let open = |store: &BackupStore<'_>, name: &str| {
-        let mut person = Terminal { asks: !what.yes && command_line::is_somebody_there() };
-        what.settle(store.open(name)?, &settings, &installation, &mut person)
+        let mut person = Terminal { asks: !what.yes && command_line::is_interactive() };
+        what.confirm_and_sanitize(store.open(name)?, &settings, &installation, &mut person)
     };
     let restored = if let Some(folder) = &what.to {
-        let backup = open(&store, &what.name).map_err(|e| failed(&e))?;
+        let backup = open(&store, &what.name).map_err(|e| backup_error(&e))?;
         let restored = store.restore_to(&backup, &what.parts, folder, &control);
-        restored.map_err(|e| failed(&e))?
+        restored.map_err(|e| backup_error(&e))?
     } else {
         let state =
             ledger::peek(&settings.state_dir).map_err(|e| CliError::refused(e.code(), &e))?;
@@ -203,7 +203,7 @@ fn restore(what: &RestoreArgs) -> Result<(), CliError> {
 impl RestoreArgs {
     /// Returns the backup, sanitized for a restore. Asks for confirmation unless only the host agent can have written
     /// it.
-    fn settle(
+    fn confirm_and_sanitize(
         &self,
         backup: Backup,
         settings: &AgentConfig,
@@ -211,54 +211,57 @@ impl RestoreArgs {
         person: &mut impl Prompter,
     ) -> Result<Backup, Error> {
         // An unreadable ledger vouches for no backup.
-        let is_ours = ledger::has_taken(&settings.state_dir, &backup.digest).unwrap_or(false);
-        let Some(doubt) = (!is_ours).then(|| backup.doubt()).flatten() else {
-            return Ok(backup.disarmed());
+        let is_ours =
+            ledger::has_taken_backup(&settings.state_dir, &backup.digest).unwrap_or(false);
+        let Some(doubt) = (!is_ours).then(|| backup.tamper_risk()).flatten() else {
+            return Ok(backup.without_privileges());
         };
         let name = &self.name;
         let refused = |why: String| Error::Doubtful { name: name.clone(), why };
-        let owner = account(installation).map_err(|why| {
+        let owner = ddb_account(installation).map_err(|why| {
             refused(format!(
                 "as whom it would be written is unknown: {why}. Name the account with `user` in agent.toml"
             ))
         })?;
-        let writes = backup.would_write(&self.parts, self.in_place)?;
+        let writes = backup.planned_writes(&self.parts, self.in_place)?;
         if self.in_place {
-            backup.stays_inside_target(&writes, owner.uid, &installation.server_dir)?;
+            backup.check_destinations(&writes, owner.uid, &installation.server_dir)?;
         }
         let whose = user_name(owner.uid).unwrap_or_else(|| format!("user {}", owner.uid));
-        person.tell(&format!(
+        person.print(&format!(
             "Somebody else may have made or changed `{name}`: {doubt}, and the ledger does not know this backup. It \
              would write, as {whose}:"
         ));
         for one in &writes {
             let place = self.to.as_ref().map_or_else(|| one.place.clone(), |to| to.join(&one.id));
-            let (files, size) = (some(one.files, "file"), text::bytes(one.bytes));
-            person.tell(&format!("  {}  {files}, {size}", place.display()));
+            let (files, size) = (pluralize(one.files, "file"), text::format_bytes(one.bytes));
+            person.print(&format!("  {}  {files}, {size}", place.display()));
         }
         if !self.yes {
-            if !person.is_there() {
+            if !person.is_interactive() {
                 return Err(refused(format!(
                     "{doubt}, and the ledger does not know this backup. Nobody can be asked here: add `--yes` if you \
                      know that it is good"
                 )));
             }
-            let answer = insists(person, "Do you know that it is good, and want it written?");
+            let answer =
+                confirm_default_no(person, "Do you know that it is good, and want it written?");
             if !answer.map_err(|failure| refused(failure.words))? {
                 return Err(refused("nothing was changed".to_owned()));
             }
         }
-        Ok(backup.owner_for((owner.uid, owner.gid)))
+        Ok(backup.with_owner((owner.uid, owner.gid)))
     }
 }
 
 /// DolphinDB's account: the configured one, or the owner of the executable, wherever it is now.
-fn account(installation: &Installation) -> Result<Owner, String> {
+fn ddb_account(installation: &Installation) -> Result<Owner, String> {
     if let Some(name) = &installation.user {
-        return Owner::named(name).map_err(|e| error_chain(&e));
+        return Owner::from_name(name).map_err(|e| error_chain(&e));
     }
     let held = installation.server_dir.join(HELD).join(&installation.executable);
-    let owner = Owner::of_file(&installation.executable_path()).or_else(|_| Owner::of_file(&held));
+    let owner =
+        Owner::from_file(&installation.executable_path()).or_else(|_| Owner::from_file(&held));
     owner.map_err(|e| error_chain(&e))
 }
 
@@ -274,9 +277,10 @@ pub(super) struct MoveArgs {
 
 /// Changes `backup_dir`, and restarts the host agent if it runs as a service.
 fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
-    let (settings, installation) = choose(&asked.chosen)?;
+    let (settings, installation) = select_installation(&asked.chosen)?;
     request::ensure_nothing_open(&settings)?;
-    let new = anywhere(asked.to.as_deref())?.unwrap_or_else(|| usual(&settings, &installation));
+    let new = absolute_path(asked.to.as_deref())?
+        .unwrap_or_else(|| default_cluster_dir(&settings, &installation));
     let old = &installation.backup_dir;
     let refused = |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), words };
     if new == *old {
@@ -285,7 +289,7 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
             new.display()
         )));
     }
-    let part = changeable_folder(&new)
+    let part = find_untrusted_dir(&new)
         .map_err(|e| CliError::usage(None, format!("look at `{}`: {e}", new.display())))?;
     if let Some(part) = part {
         let words = format!(
@@ -313,11 +317,11 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
         .and_then(|()| request::ensure_nothing_open(&settings))
         .and_then(|()| {
             let mut written = FileTransaction::default();
-            written.secret(&settings.file, &text)?;
-            written.keep();
+            written.write_secret(&settings.file, &text)?;
+            written.commit();
             Ok(())
         })
-        .map_err(|failure| start_again(running, failure))?;
+        .map_err(|failure| restart_after_failure(running, failure))?;
     if let Some(service) = running {
         service.start().map_err(|e| CliError::internal(error_chain(&e)))?;
     }
@@ -327,7 +331,7 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     if running.is_none() {
         writeln!(out, "Restart the host agent: it uses the old folder until then.")?;
     }
-    if old.is_there() {
+    if old.entry_exists() {
         writeln!(
             out,
             "Those that exist stay in {}: remove it when nobody needs them.",
@@ -338,9 +342,9 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
 }
 
 /// The backup directory that `join` would choose.
-fn usual(settings: &AgentConfig, installation: &Installation) -> PathBuf {
+fn default_cluster_dir(settings: &AgentConfig, installation: &Installation) -> PathBuf {
     let data = settings.state_dir.parent().unwrap_or(&settings.state_dir);
-    roomiest(data, &installation.server_dir).join(installation.cluster.as_str())
+    default_backup_dir(data, &installation.server_dir).join(installation.cluster.as_str())
 }
 
 /// The part of `agent.toml` that says where backups are.
@@ -373,7 +377,7 @@ mod tests {
     use crate::{
         backup::{BackupHeader, BackupRequest, create_backup},
         cli::tests::configuration,
-        host::state_folders::{InstallationSource, select},
+        host::state_folders::{InstallationSource, select_parts},
         terminal::{ConfigArg, scripted::ScriptedPrompter},
     };
 
@@ -400,7 +404,7 @@ mod tests {
             to: "2.00.8.12".parse().unwrap(),
             parts: Vec::new(),
         };
-        let parts = select(&source, &[]);
+        let parts = select_parts(&source, &[]);
         create_backup(&BackupRequest {
             disk: &RealDisk,
             control: &IoControl::default(),
@@ -433,9 +437,9 @@ mod tests {
             yes: false,
         };
         let settle = |person: &mut ScriptedPrompter| {
-            what.settle(store.open("b1").unwrap(), &settings, &installation, person)
+            what.confirm_and_sanitize(store.open("b1").unwrap(), &settings, &installation, person)
         };
-        let mut person = ScriptedPrompter::with(&[]);
+        let mut person = ScriptedPrompter::with_answers(&[]);
         settle(&mut person).unwrap();
         assert!(person.heard.is_empty(), "only root can have made it: {:?}", person.heard);
 
@@ -444,7 +448,7 @@ mod tests {
         for (answers, restored) in
             [(&[][..], false), (&[""], false), (&["no"], false), (&["yes"], true)]
         {
-            let mut person = ScriptedPrompter::with(answers);
+            let mut person = ScriptedPrompter::with_answers(answers);
             assert_eq!(settle(&mut person).is_ok(), restored, "{answers:?}");
             let heard = person.heard.join("\n");
             assert!(heard.contains("/scratch/executable  1 file, 3 B"), "{heard}");

@@ -18,11 +18,14 @@ use tokio::sync::mpsc;
 
 use crate::{
     canary::{Canaries, CanaryCluster, CanaryTimeouts},
-    cli::print_document,
+    cli::print_json,
     coordinator_client::Canary as _,
     doctor::{self, DoctorReport, Findings, files},
     ledger,
-    terminal::{CliError, InstallationArgs, choose, plain_output, probers, runtime},
+    terminal::{
+        CliError, InstallationArgs, build_probers, command_runtime, plain_output,
+        select_installation,
+    },
 };
 
 /// What to look at: the cluster of this host, unless a folder or a report is named.
@@ -47,26 +50,26 @@ pub(super) struct DoctorArgs {
 /// Runs the diagnosis and prints the findings.
 pub(super) fn doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     match (&ask.files, &ask.replay) {
-        (Some(folder), _) => read_files(folder, ask.json),
+        (Some(folder), _) => inspect_files(folder, ask.json),
         (None, Some(file)) => {
             let record =
                 doctor::read_report(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
-            show(&Findings::of(&record), ask.json)
+            print_findings(&Findings::from_report(&record), ask.json)
         }
         (None, None) => run_doctor(ask),
     }
 }
 
-fn read_files(folder: &Path, as_json: bool) -> Result<(), CliError> {
+fn inspect_files(folder: &Path, as_json: bool) -> Result<(), CliError> {
     let found = files::read(folder).map_err(|e| CliError::usage(None, error_chain(&e)))?;
     if as_json {
-        return print_document(&serde_json::json!(found));
+        return print_json(&serde_json::json!(found));
     }
     Ok(found.print(&mut plain_output())?)
 }
 
 fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
-    let (settings, installation) = choose(&ask.chosen).map_err(|mut bad| {
+    let (settings, installation) = select_installation(&ask.chosen).map_err(|mut bad| {
         if !ask.chosen.config.file().exists() {
             bad.words.push_str(
                 ". Before that, `grayfin-agent doctor --files FOLDER` reads DolphinDB's own files",
@@ -78,14 +81,14 @@ fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
         doctor::ensure_new(file).map_err(|e| CliError::usage(None, error_chain(&e)))?;
     }
     let cluster = installation.cluster.clone();
-    let prober = crate::terminal::prober(&settings, &installation)?;
-    let runtime = runtime()?;
+    let prober = crate::terminal::build_prober(&settings, &installation)?;
+    let runtime = command_runtime()?;
     // It can take a minute where there are many chunks.
     if !ask.json {
         writeln!(io::stderr(), "Looking at {cluster}; nothing is changed.")?;
     }
     let record = runtime.block_on(DoctorReport::diagnose(&prober));
-    let shown = show(&Findings::of(&record), ask.json);
+    let shown = print_findings(&Findings::from_report(&record), ask.json);
     if let Some(file) = &ask.report {
         let users = prober.pool().credentials().users();
         doctor::write_report(file, &record, &users)
@@ -100,16 +103,16 @@ fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
 }
 
 /// Prints the findings; fails if a rollout cannot rely on all of them.
-fn show(findings: &Findings, as_json: bool) -> Result<(), CliError> {
+fn print_findings(findings: &Findings, as_json: bool) -> Result<(), CliError> {
     if as_json {
-        print_document(&serde_json::json!(findings))?;
+        print_json(&serde_json::json!(findings))?;
     } else {
         findings.print(&mut plain_output())?;
     }
     if findings.well {
         return Ok(());
     }
-    let (bad, all) = (findings.bad().count(), findings.rows.len());
+    let (bad, all) = (findings.failed_rows().count(), findings.rows.len());
     let words = format!("{bad} of {all} checks failed: no rollout can start before they pass");
     Err(CliError { exit: 1, code: None, words })
 }
@@ -130,9 +133,9 @@ pub(super) enum CanaryCommand {
     },
 }
 
-pub(super) fn canary(verb: &CanaryCommand) -> Result<(), CliError> {
+pub(super) fn run_canary(verb: &CanaryCommand) -> Result<(), CliError> {
     let CanaryCommand::Check { chosen, rollout, json } = verb;
-    let (settings, installation) = choose(chosen)?;
+    let (settings, installation) = select_installation(chosen)?;
     let cluster = &installation.cluster;
     let newest = || newest_rollout(&settings.state_dir, cluster);
     let Some(rollout) = rollout.clone().or_else(newest) else {
@@ -151,14 +154,14 @@ pub(super) fn canary(verb: &CanaryCommand) -> Result<(), CliError> {
         .lock
         .is_some();
     let (reports, _unused) = mpsc::channel(1);
-    let sites = probers(&settings)?.into_iter().map(|(cluster, prober)| {
+    let sites = build_probers(&settings)?.into_iter().map(|(cluster, prober)| {
         (cluster, CanaryCluster::new(prober, CanaryTimeouts::default(), move || held))
     });
     let canaries =
         Canaries::new(settings.host.clone(), &settings.state_dir, sites.collect(), reports);
     // The epochs and the table come from the journals, not from this order.
     let order = CanaryOrder::new(rollout.clone(), 0, CanarySpec::Off);
-    let runtime = runtime()?;
+    let runtime = command_runtime()?;
     let status = runtime.block_on(canaries.check(cluster, &order));
     if runtime.block_on(canaries.is_superseded(cluster, &rollout, &status)) {
         let words = format!(
@@ -167,7 +170,7 @@ pub(super) fn canary(verb: &CanaryCommand) -> Result<(), CliError> {
         return Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words });
     }
     print_canary_status(&rollout, &status, *json)?;
-    evaluate(&status)
+    canary_verdict(&status)
 }
 
 fn print_canary_status(
@@ -176,7 +179,7 @@ fn print_canary_status(
     as_json: bool,
 ) -> Result<(), CliError> {
     if as_json {
-        return print_document(&json!({ "rollout": rollout, "canary": status }));
+        return print_json(&json!({ "rollout": rollout, "canary": status }));
     }
     let mut out = plain_output();
     writeln!(
@@ -203,7 +206,7 @@ fn print_canary_status(
     Ok(())
 }
 
-fn evaluate(status: &CanaryStatus) -> Result<(), CliError> {
+fn canary_verdict(status: &CanaryStatus) -> Result<(), CliError> {
     if status.lost > 0 {
         let words = format!("{} acknowledged rows of the canary are missing", status.lost);
         return Err(CliError { exit: 1, code: Some(Code::CanaryLoss), words });

@@ -17,7 +17,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use grayfin_proto::{
     client::{self, error_chain},
     clock::system_ms,
-    command_line::{self, for_stderr},
+    command_line::{self, format_for_stderr},
     logging,
 };
 use grayfin_types::{ClusterId, Code};
@@ -29,14 +29,17 @@ use crate::{
     ddb::accounts::Credentials,
     joining::{
         self, leave,
-        request::{self, AgentClient, new_certificate},
+        request::{self, AgentClient, renew_command},
     },
     ledger::{self, Ledger},
     probe::{ProbedNodes, Prober, Probers, exposed_backups, node_control::NodeControl},
     process::Owner,
     serve::{self, Backends},
     steps::HostSteps,
-    terminal::{CliError, ConfigArg, SERVICE, cert_mismatch, load, plain_output, probers, runtime},
+    terminal::{
+        CliError, ConfigArg, SERVICE, build_probers, cert_mismatch, command_runtime, load_config,
+        plain_output,
+    },
     threads,
 };
 
@@ -92,19 +95,19 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(refused) => {
             // Help and version also arrive as errors; they go to stdout and exit with 0.
             let exit = if refused.use_stderr() { 2 } else { 0 };
-            drop(in_our_words(refused).print());
+            drop(suggest_other_binary(refused).print());
             return exit.into();
         }
     };
     // The service's output is a log, which is not translated.
     if !matches!(cli.command, Command::Run(_)) {
-        cli.wish.grant();
+        cli.wish.apply();
     }
     match dispatch(&cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if failure.words.is_empty() => failure.exit.into(),
         Err(failure) => {
-            drop(writeln!(io::stderr(), "{}", for_stderr(&failure.text())));
+            drop(writeln!(io::stderr(), "{}", format_for_stderr(&failure.render())));
             failure.exit.into()
         }
     }
@@ -120,7 +123,7 @@ const OF_GRAYFIN: [&str; 8] =
     ["coordinators", "hosts", "package", "plan", "preflight", "rollout", "setup", "token"];
 
 /// Suggests `grayfin` for its subcommands: the parser does not know that there are two binaries.
-fn in_our_words(mut refused: clap::Error) -> clap::Error {
+fn suggest_other_binary(mut refused: clap::Error) -> clap::Error {
     use clap::error::{ContextKind, ContextValue};
     let typed = refused.get(ContextKind::InvalidSubcommand).cloned();
     if let Some(ContextValue::String(verb)) = typed
@@ -141,7 +144,7 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
         Command::CheckConfig(config) => check_config(&config.file()),
         Command::Doctor(ask) => inspect::doctor(ask),
         Command::Backup(verb) => backup::run(verb),
-        Command::Canary(verb) => inspect::canary(verb),
+        Command::Canary(verb) => inspect::run_canary(verb),
         Command::FailPoints => {
             let mut out = io::stdout().lock();
             for name in ledger::fail_points() {
@@ -160,7 +163,7 @@ fn dispatch(command: &Command) -> Result<(), CliError> {
 }
 
 /// Prints machine-readable JSON.
-fn print_document(document: &serde_json::Value) -> Result<(), CliError> {
+fn print_json(document: &serde_json::Value) -> Result<(), CliError> {
     let line = document.to_string();
     Ok(writeln!(io::stdout(), "{}", command_line::sanitize_json(&line))?)
 }
@@ -171,33 +174,34 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the host agent until a signal or an error ends it.
 fn run_agent(config: &Path) -> Result<(), CliError> {
-    logging::start_logging();
+    logging::init_logging();
     let usage = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
-    PsIdentity::own().check().map_err(usage)?;
-    let settings = load(config)?;
+    PsIdentity::current().check().map_err(usage)?;
+    let settings = load_config(config)?;
     settings.tls.check().map_err(|e| cert_mismatch(config, &e))?;
     let generation = settings.check_identity().map_err(usage)?;
-    let runtime = threads::for_service().map_err(|e| crate::terminal::no_runtime(&e))?;
+    let runtime =
+        threads::build_service_runtime().map_err(|e| crate::terminal::runtime_error(&e))?;
     let settings = Arc::new(settings);
-    let probers = probers(&settings)?;
+    let probers = build_probers(&settings)?;
     let ended = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())
             .map_err(|e| CliError::internal(format!("wait for signals: {e}")))?;
         let mut interrupt = signal(SignalKind::interrupt())
             .map_err(|e| CliError::internal(format!("wait for signals: {e}")))?;
         tokio::select! {
-            ended = serve::serve(Arc::clone(&settings), generation, hands(&settings, probers)) => {
+            ended = serve::serve(Arc::clone(&settings), generation, build_backends(&settings, probers)) => {
                 ended.map_err(|e| CliError::refused(e.code(), &e))
             }
-            _ = terminate.recv() => told_to_end(),
-            _ = interrupt.recv() => told_to_end(),
+            _ = terminate.recv() => on_shutdown_signal(),
+            _ = interrupt.recv() => on_shutdown_signal(),
         }
     });
-    threads::end_service(runtime, SHUTDOWN_MAX);
+    threads::shut_down_service(runtime, SHUTDOWN_MAX);
     ended
 }
 
-fn told_to_end() -> Result<(), CliError> {
+fn on_shutdown_signal() -> Result<(), CliError> {
     tracing::info!(
         "the host agent stops, as a signal asked; DolphinDB's nodes and an open lock stay as they are"
     );
@@ -205,7 +209,7 @@ fn told_to_end() -> Result<(), CliError> {
 }
 
 /// Builds the backends that probe and act on this host.
-fn hands(
+fn build_backends(
     settings: &Arc<AgentConfig>,
     probers: BTreeMap<ClusterId, Prober>,
 ) -> Backends<
@@ -237,8 +241,8 @@ fn hands(
 /// Prints the effective configuration, warns about what is missing, and fails on what cannot work.
 fn check_config(file: &Path) -> Result<(), CliError> {
     let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
-    let settings = load(file)?;
-    PsIdentity::own().check().map_err(bad)?;
+    let settings = load_config(file)?;
+    PsIdentity::current().check().map_err(bad)?;
     settings.tls.check().map_err(|e| cert_mismatch(file, &e))?;
     let generation = settings.check_identity().map_err(bad)?;
     let mut out = plain_output();
@@ -246,7 +250,7 @@ fn check_config(file: &Path) -> Result<(), CliError> {
     writeln!(out, "state_dir {}", settings.state_dir.display())?;
     writeln!(out, "coordinators {}", settings.coordinators.join(" "))?;
     for one in &settings.installations {
-        show(&mut out, one)?;
+        print_installation(&mut out, one)?;
     }
     out.flush()?;
     // Only warnings: a host may be checked before DolphinDB is installed.
@@ -259,31 +263,31 @@ fn check_config(file: &Path) -> Result<(), CliError> {
         if let Some(exposed) = exposed_backups(one) {
             warn(&format!("`backup_dir` of `{}`: {}", one.cluster, exposed.detail));
         }
-        if let Some(Err(unknown)) = one.user.as_deref().map(Owner::named) {
+        if let Some(Err(unknown)) = one.user.as_deref().map(Owner::from_name) {
             warn(&format!("`user` of `{}`: {}", one.cluster, error_chain(&unknown)));
         }
         let credentials = Credentials::new(one.credentials_file.clone());
         credentials.refresh();
-        if let Some(complaint) = credentials.complaint() {
+        if let Some(complaint) = credentials.load_error() {
             warn(&format!("the accounts of `{}` cannot be used: {complaint}", one.cluster));
         }
     }
-    let (life, now_ms) = (settings.tls.lifetime(), system_ms());
-    if let Some(life) = life.ok().filter(|life| life.is_late(now_ms)) {
+    let (life, now_ms) = (settings.tls.validity(), system_ms());
+    if let Some(life) = life.ok().filter(|life| life.is_renewal_due(now_ms)) {
         let cert = settings.tls.cert.display();
         warn(&if life.until_ms <= now_ms {
             format!(
                 "`{cert}` has expired: no coordinator accepts it any more. {} gets a new one",
-                new_certificate()
+                renew_command()
             )
         } else {
             format!("`{cert}` expires in {} days", life.days_left(now_ms))
         });
     }
-    call(&settings, &mut out)
+    check_coordinators(&settings, &mut out)
 }
 
-fn show(out: &mut impl Write, one: &Installation) -> io::Result<()> {
+fn print_installation(out: &mut impl Write, one: &Installation) -> io::Result<()> {
     writeln!(out, "installation of {}:", one.cluster)?;
     writeln!(out, "  executable {}", one.executable_path().display())?;
     writeln!(out, "  work_dir {}", one.work_dir.display())?;
@@ -302,16 +306,16 @@ fn show(out: &mut impl Write, one: &Installation) -> io::Result<()> {
 
 fn warn(words: &str) {
     // A failed write to stderr cannot be reported.
-    writeln!(io::stderr(), "{}", for_stderr(&format!("warning: {words}"))).ok();
+    writeln!(io::stderr(), "{}", format_for_stderr(&format!("warning: {words}"))).ok();
 }
 
 /// Connects to each coordinator. An unreachable one is no configuration error; one that refuses this host is.
-fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
-    if let Some(bad) = settings.coordinators.iter().find_map(|it| client::read_address(it).err()) {
+fn check_coordinators(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
+    if let Some(bad) = settings.coordinators.iter().find_map(|it| client::parse_address(it).err()) {
         let words = format!("`coordinators` of `{}`: {bad}", settings.file.display());
         return Err(CliError::usage(Some(Code::ConfigUnreadable), words));
     }
-    let (runtime, caller) = (runtime()?, AgentClient::new(settings));
+    let (runtime, caller) = (command_runtime()?, AgentClient::new(settings));
     let (mut accepted, mut refused) = (false, Vec::new());
     for address in &settings.coordinators {
         match runtime.block_on(caller.handshake(address)) {
@@ -331,7 +335,7 @@ fn call(settings: &AgentConfig, out: &mut impl Write) -> Result<(), CliError> {
         settings.tls.check_issuer().map_err(|e| cert_mismatch(&settings.file, &e))?;
     }
     if refused.is_empty() {
-        let restart = SERVICE.how_to_restart();
+        let restart = SERVICE.restart_command();
         writeln!(
             out,
             "The host agent can use this file. After a change it has to restart: `{restart}`"
@@ -368,7 +372,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_command_of_the_other_program_is_named_with_it() {
-        let said = |verb| in_our_words(Cli::try_parse_from(["x", verb]).unwrap_err()).to_string();
+        let said =
+            |verb| suggest_other_binary(Cli::try_parse_from(["x", verb]).unwrap_err()).to_string();
         assert!(said("setup").contains("'grayfin setup'"), "{}", said("setup"));
         assert!(!said("fly").contains("'grayfin fly'"), "{}", said("fly"));
     }
@@ -376,10 +381,10 @@ pub(crate) mod tests {
     #[test]
     fn an_error_names_the_page_of_its_code() {
         let mut failure = CliError::usage(Some(Code::ForbiddenName), "no".to_owned());
-        let text = failure.text();
+        let text = failure.render();
         assert!(text.starts_with("error: GF0104 no\nhint: `grayfin help GF0104` "), "{text}");
         failure.code = None;
-        assert_eq!(failure.text(), "error: no");
+        assert_eq!(failure.render(), "error: no");
     }
 
     /// Sites' scripts depend on them.
@@ -395,7 +400,7 @@ pub(crate) mod tests {
     fn a_login_that_leaves_the_host_in_clear_text_is_warned_of() {
         let folder = tempfile::tempdir().unwrap();
         let at = folder.path().display();
-        certificates::make_ca(folder.path()).unwrap();
+        certificates::create_ca(folder.path()).unwrap();
         let plain = configuration(folder.path());
         let with_tls = format!("{plain}[installation.database_tls]\nca = \"{at}/ca.pem\"\n");
         let in_part = format!("{with_tls}controllers_only = true\n");
@@ -404,7 +409,7 @@ pub(crate) mod tests {
             let log = folder.path().join("log");
             let file = File::create(&log).unwrap();
             let logger = tracing_subscriber::fmt().with_ansi(false).with_writer(file).finish();
-            let made = tracing::subscriber::with_default(logger, || probers(&settings));
+            let made = tracing::subscriber::with_default(logger, || build_probers(&settings));
             assert_eq!(made.unwrap().len(), 1);
             let said = fs::read_to_string(&log).unwrap();
             assert_eq!(said.contains("cross the network in clear text"), warns, "{said}");
@@ -417,7 +422,7 @@ pub(crate) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let identity =
             Identity::HostAgent { host: "db1".parse().unwrap(), generation: Generation(1) };
-        certificates::make_ca(folder.path()).unwrap();
+        certificates::create_ca(folder.path()).unwrap();
         certificates::issue(folder.path(), &identity, &folder.path().join("agent")).unwrap();
         let file = |name: &str| folder.path().join(name);
         let files = certificate_files::TlsFiles {
@@ -428,7 +433,7 @@ pub(crate) mod tests {
         // The label is too long for DNS, so no server is queried.
         let address = format!("{}:7430", "x".repeat(64));
         let caller = AgentClient { files: &files, revoked: RevocationFile::new(file("revoked")) };
-        let asked = runtime().unwrap().block_on(caller.handshake(&address));
+        let asked = command_runtime().unwrap().block_on(caller.handshake(&address));
         let unheard = asked.unwrap_err();
         assert!(unheard.why.contains("does not know the name"), "{}", unheard.why);
         assert!(!unheard.refusal, "it may be known later");

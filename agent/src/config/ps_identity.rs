@@ -20,7 +20,7 @@ pub struct PsIdentity {
 }
 
 impl PsIdentity {
-    pub fn own() -> Self {
+    pub fn current() -> Self {
         let uid = rustix::process::geteuid().as_raw();
         // Without a name `ps` prints the number, which is harmless.
         let user = user_name(uid).unwrap_or_else(|| uid.to_string());
@@ -33,18 +33,30 @@ impl PsIdentity {
 
     /// Refuses the word that the vendor's stop script kills by (GF0104).
     pub fn check(&self) -> Result<(), Error> {
-        forbid("the user name", &self.user, "run the host agent as another user, such as root")?;
+        check_forbidden_word(
+            "the user name",
+            &self.user,
+            "run the host agent as another user, such as root",
+        )?;
         let executable = self.executable.to_string_lossy();
-        forbid("the path of its own executable", &executable, "install it in another folder")?;
+        check_forbidden_word(
+            "the path of its own executable",
+            &executable,
+            "install it in another folder",
+        )?;
         for argument in &self.arguments {
             let what = format!("the argument `{argument}`");
-            forbid(&what, argument, "move the file to another folder")?;
+            check_forbidden_word(&what, argument, "move the file to another folder")?;
         }
         Ok(())
     }
 }
 
-pub(super) fn forbid(what: &str, text: &str, remedy: &'static str) -> Result<(), Error> {
+pub(super) fn check_forbidden_word(
+    what: &str,
+    text: &str,
+    remedy: &'static str,
+) -> Result<(), Error> {
     // Case-insensitive: a site may edit its script to grep with -i.
     if text.to_ascii_lowercase().contains(FORBIDDEN) {
         return Err(Error::ForbiddenWord { what: what.to_owned(), remedy });

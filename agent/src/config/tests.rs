@@ -50,9 +50,9 @@ fn a_short_file_gets_the_documented_defaults() {
     assert_eq!(one.upgrade_mode, UpgradeMode::Native);
     assert_eq!(one.units.systemctl, "/lab/systemctl");
     use grayfin_types::ids::NodeRole::{Controller, DataNode, DdbAgent};
-    assert_eq!(one.units.of(&spec("HActl43", Controller)), Some("ddbcontroller.service"));
-    assert_eq!(one.units.of(&spec("node43", DataNode)), Some("ddb-node43.service"));
-    assert_eq!(one.units.of(&spec("agent43", DdbAgent)), None);
+    assert_eq!(one.units.unit_for(&spec("HActl43", Controller)), Some("ddbcontroller.service"));
+    assert_eq!(one.units.unit_for(&spec("node43", DataNode)), Some("ddb-node43.service"));
+    assert_eq!(one.units.unit_for(&spec("agent43", DdbAgent)), None);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn the_word_that_the_stop_script_kills_by_is_refused_where_it_is_ours() {
 fn who_has_another_hosts_certificate_reads_how_to_get_the_right_one() {
     let folder = tempfile::tempdir().unwrap();
     let identity = Identity::HostAgent { host: "db2".parse().unwrap(), generation: Generation(1) };
-    grayfin_proto::certificates::make_ca(folder.path()).unwrap();
+    grayfin_proto::certificates::create_ca(folder.path()).unwrap();
     grayfin_proto::certificates::issue(folder.path(), &identity, &folder.path().join("a")).unwrap();
     let text = GOOD.replace("/c/", &format!("{}/", folder.path().display()));
     let refused = parse(&text).unwrap().check_identity().unwrap_err().to_string();
@@ -223,7 +223,7 @@ fn a_configuration_of_the_first_builds_is_read() {
     let settings = parse(include_str!("../../tests/earlier/agent.toml")).unwrap();
     let one = settings.installation(&"trade".parse().unwrap()).unwrap();
     assert_eq!(
-        one.units.of(&spec("c1", grayfin_types::ids::NodeRole::Controller)),
+        one.units.unit_for(&spec("c1", grayfin_types::ids::NodeRole::Controller)),
         Some("ddbcontroller.service")
     );
     assert_eq!((&one.stop, one.upgrade_mode), (&StopMethod::Signal, UpgradeMode::Native));
@@ -231,6 +231,6 @@ fn a_configuration_of_the_first_builds_is_read() {
 
 #[test]
 fn this_very_process_can_be_named() {
-    let own = PsIdentity::own();
+    let own = PsIdentity::current();
     assert!(!own.user.is_empty() && own.executable.is_absolute() && !own.arguments.is_empty());
 }

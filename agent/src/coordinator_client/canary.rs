@@ -39,7 +39,7 @@ enum CanaryJob {
 impl<C: Canary> CanaryLoop<C> {
     pub fn new(canary: Arc<C>, link: Arc<Link>) -> Self {
         let inherited = link.ledger.state(|state| {
-            state.clusters.keys().map(|it| (it.clone(), state.last_order(it))).collect()
+            state.clusters.keys().map(|it| (it.clone(), state.last_order_number(it))).collect()
         });
         Self { canary, link, started: BTreeMap::new(), inherited }
     }
@@ -47,20 +47,20 @@ impl<C: Canary> CanaryLoop<C> {
     /// Runs until the ledger fails.
     pub async fn run(mut self) -> Result<(), ledger::Error> {
         let mut changed = self.link.ledger.watch();
-        let mut trust = self.link.trust();
-        if self.next().is_some() {
-            lost_state::settled(&trust).await;
+        let mut trust = self.link.watch_trust();
+        if self.next_job().is_some() {
+            lost_state::wait_for_trust_verdict(&trust).await;
         }
         loop {
             changed.borrow_and_update();
             if *trust.borrow_and_update() == LedgerTrust::StaleLedger {
                 // Orders from a stale ledger must be neither started nor continued.
                 while let Some(cluster) = self.started.keys().next().cloned() {
-                    self.end(&cluster).await;
+                    self.stop_orphan(&cluster).await;
                 }
             }
-            lost_state::trusted(&trust).await;
-            let Some(next) = self.next() else {
+            lost_state::wait_while_stale(&trust).await;
+            let Some(next) = self.next_job() else {
                 let more = tokio::select! {
                     more = changed.changed() => more,
                     more = trust.changed() => more,
@@ -81,7 +81,7 @@ impl<C: Canary> CanaryLoop<C> {
                     self.canary.start(&cluster, &order).await;
                     self.started.insert(cluster, (number, order));
                 }
-                CanaryJob::End(cluster) => self.end(&cluster).await,
+                CanaryJob::End(cluster) => self.stop_orphan(&cluster).await,
                 CanaryJob::Owed(cluster, number, task) => {
                     let (order, status) = match task {
                         CanaryTask::Stop(order) => {
@@ -94,10 +94,10 @@ impl<C: Canary> CanaryLoop<C> {
                             (order, status)
                         }
                     };
-                    self.link.answer_canary(&cluster, number, &order, &status).await;
+                    self.link.send_canary_report(&cluster, number, &order, &status).await;
                 }
                 CanaryJob::Forget(cluster, number) => {
-                    self.link.forget_canary(&cluster, number);
+                    self.link.remove_canary_report(&cluster, number);
                     self.link.ledger.append(EntryBody::CanaryAnswered { cluster, number })?;
                 }
             }
@@ -105,7 +105,7 @@ impl<C: Canary> CanaryLoop<C> {
     }
 
     /// Stops a writer that no order accounts for.
-    async fn end(&mut self, cluster: &ClusterId) {
+    async fn stop_orphan(&mut self, cluster: &ClusterId) {
         if let Some((_, order)) = self.started.remove(cluster) {
             tracing::warn!(%cluster, rollout = %order.rollout, epoch = order.epoch, "ending a canary that the ledger does not know");
             // Its journal stays, so that its rows can still be read back.
@@ -113,7 +113,7 @@ impl<C: Canary> CanaryLoop<C> {
         }
     }
 
-    fn next(&self) -> Option<CanaryJob> {
+    fn next_job(&self) -> Option<CanaryJob> {
         self.link.ledger.state(|state| {
             for (cluster, known) in &state.clusters {
                 if known.canary_owed.len() > OWED_MAX
@@ -123,7 +123,7 @@ impl<C: Canary> CanaryLoop<C> {
                 }
                 let owed = known.canary_owed.iter();
                 for (number, task) in owed {
-                    if !self.link.has_answered(cluster, *number) {
+                    if !self.link.has_canary_report(cluster, *number) {
                         return Some(CanaryJob::Owed(cluster.clone(), *number, task.clone()));
                     }
                 }
@@ -142,22 +142,22 @@ impl<C: Canary> CanaryLoop<C> {
 
 impl Link {
     /// The reports for canary orders, to be resent at the start of a session.
-    pub(super) fn answered(&self) -> Vec<v1::CanaryReport> {
+    pub(super) fn canary_reports(&self) -> Vec<v1::CanaryReport> {
         let answers = self.answers.lock();
         answers.values().cloned().collect()
     }
 
-    fn has_answered(&self, cluster: &ClusterId, number: OrderNumber) -> bool {
+    fn has_canary_report(&self, cluster: &ClusterId, number: OrderNumber) -> bool {
         let answers = self.answers.lock();
         answers.contains_key(&(cluster.clone(), number.0))
     }
 
-    fn forget_canary(&self, cluster: &ClusterId, number: OrderNumber) {
+    fn remove_canary_report(&self, cluster: &ClusterId, number: OrderNumber) {
         let mut answers = self.answers.lock();
         answers.remove(&(cluster.clone(), number.0));
     }
 
-    async fn answer_canary(
+    async fn send_canary_report(
         &self,
         cluster: &ClusterId,
         number: OrderNumber,
@@ -168,7 +168,7 @@ impl Link {
             cluster: cluster.to_string(),
             rollout: order.rollout.to_string(),
             epoch: order.epoch,
-            status: Some(documents::wrap(status)),
+            status: Some(documents::to_document(status)),
             order: number.0,
         };
         {

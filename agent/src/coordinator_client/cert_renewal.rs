@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tonic::{Request, transport::Channel};
 
 use super::Link;
-use crate::{files::PathExt, threads::may_block};
+use crate::{files::PathExt, threads::run_blocking};
 
 /// The interval between expiry checks. Months are left when renewal is due.
 const LOOK_EVERY: Duration = Duration::from_hours(1);
@@ -24,15 +24,15 @@ const LOOK_EVERY: Duration = Duration::from_hours(1);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
 /// Renews the certificate whenever less than a third of its lifetime is left. Runs forever.
-pub(super) async fn renew_certificate(link: Arc<Link>) {
+pub(super) async fn renewal_loop(link: Arc<Link>) {
     let tls = &link.settings.tls;
-    let mut connected = link.connected();
+    let mut connected = link.watch_session();
     loop {
         let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
             return;
         };
         if let Some(session) = session
-            && may_block(|| tls.lifetime()).is_ok_and(|life| life.is_late(system_ms()))
+            && run_blocking(|| tls.validity()).is_ok_and(|life| life.is_renewal_due(system_ms()))
         {
             match renew(tls, session.channel).await {
                 Ok(days) => tracing::info!(days, "this host agent's certificate was renewed"),
@@ -51,7 +51,7 @@ async fn renew(tls: &certificate_files::TlsFiles, channel: Channel) -> Result<u6
     let answer = tokio::time::timeout(ANSWER_MAX, asking).await;
     let answer = answer.map_err(|_| "no answer in time".to_owned())?;
     let renewed = answer.map_err(|status| status.message().to_owned())?.into_inner();
-    let life = may_block(|| tls.renew(&renewed.pem))
+    let life = run_blocking(|| tls.install_renewed(&renewed.pem))
         .map_err(|e| grayfin_proto::client::error_chain(&e))?;
     Ok(life.days_left(system_ms()))
 }
@@ -62,22 +62,22 @@ pub(super) struct CertExpiryCache(Mutex<Option<(SystemTime, Validity)>>);
 
 impl CertExpiryCache {
     pub(super) fn lifetime(&self, tls: &certificate_files::TlsFiles) -> Option<Validity> {
-        let changed = tls.cert.look_behind().and_then(|file| file.modified()).ok()?;
+        let changed = tls.cert.stat().and_then(|file| file.modified()).ok()?;
         let mut known = self.0.lock();
         if known.is_none_or(|(at, _)| at != changed) {
-            *known = Some((changed, tls.lifetime().ok()?));
+            *known = Some((changed, tls.validity().ok()?));
         }
         known.map(|(_, life)| life)
     }
 }
 
 /// Returns a warning if the certificate expires soon. Blocks.
-pub(super) fn note_certificate_end(
+pub(super) fn certificate_expiry_warning(
     tls: &certificate_files::TlsFiles,
     known: &CertExpiryCache,
 ) -> Option<Problem> {
     let (life, now_ms) = (known.lifetime(tls)?, system_ms());
-    life.is_late(now_ms).then(|| Problem {
+    life.is_renewal_due(now_ms).then(|| Problem {
         code: Code::CertificateEnds,
         subject: tls.cert.display().to_string(),
         detail: format!("the host agent's certificate ends in {} days", life.days_left(now_ms)),

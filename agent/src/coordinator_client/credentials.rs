@@ -19,13 +19,13 @@ pub(super) struct CredentialLoader {
 }
 
 impl CredentialLoader {
-    pub(super) async fn read(&mut self, link: &Arc<Link>) -> Result<Connector, String> {
+    pub(super) async fn load(&mut self, link: &Arc<Link>) -> Result<Connector, String> {
         let own = Arc::clone(link);
         let at_work = self.at_work.get_or_insert_with(|| {
             tokio::task::spawn_blocking(move || {
                 // Loads the revocation list into memory.
-                own.revoked.names().map_err(|e| e.to_string())?;
-                own.settings.tls.caller().map_err(|e| error_chain(&e))
+                own.revoked.revoked_names().map_err(|e| e.to_string())?;
+                own.settings.tls.connector().map_err(|e| error_chain(&e))
             })
         });
         if let Ok(read) = timeout(READ_MAX, at_work).await {

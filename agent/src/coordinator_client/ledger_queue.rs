@@ -40,8 +40,11 @@ pub(super) struct Welcome {
 
 impl Welcome {
     /// Returns the entry to record before this leader is obeyed.
-    pub(super) fn news(&self, state: &State) -> Result<Option<EntryBody>, fence::Refusal> {
-        fence::welcome(state, &self.by, self.membership, self.recovery_act.as_ref())
+    pub(super) fn entry_to_record(
+        &self,
+        state: &State,
+    ) -> Result<Option<EntryBody>, fence::Refusal> {
+        fence::check_welcome(state, &self.by, self.membership, self.recovery_act.as_ref())
     }
 }
 
@@ -79,22 +82,22 @@ impl LedgerQueue {
         if self.waiting.len() < WAITING_MAX && !self.waiting.contains(&job) {
             self.waiting.push_back(job);
         }
-        self.poll_next(link, stale_ledger);
+        self.start_next(link, stale_ledger);
     }
 
     /// Starts the next job, unless one is running.
-    pub(super) fn poll_next(&mut self, link: &Arc<Link>, stale_ledger: bool) {
+    pub(super) fn start_next(&mut self, link: &Arc<Link>, stale_ledger: bool) {
         if self.is_idle()
             && let Some(job) = self.waiting.pop_front()
         {
             let link = Arc::clone(link);
             self.at_work =
-                Some(tokio::task::spawn_blocking(move || work(&link, stale_ledger, job)));
+                Some(tokio::task::spawn_blocking(move || run_job(&link, stale_ledger, job)));
         }
     }
 
     /// Waits for the running job to finish; pends forever if there is none.
-    pub(super) async fn done(&mut self) -> Result<LedgerJobResult, ledger::Error> {
+    pub(super) async fn next_result(&mut self) -> Result<LedgerJobResult, ledger::Error> {
         let Some(work) = &mut self.at_work else { return std::future::pending().await };
         let ended = work.await;
         self.at_work = None;
@@ -108,21 +111,25 @@ impl LedgerQueue {
     }
 }
 
-fn work(link: &Link, stale_ledger: bool, job: LedgerJob) -> Result<LedgerJobResult, ledger::Error> {
+fn run_job(
+    link: &Link,
+    stale_ledger: bool,
+    job: LedgerJob,
+) -> Result<LedgerJobResult, ledger::Error> {
     let ledger = &link.ledger;
     let answer = match job {
         LedgerJob::Welcome(welcome) => {
-            let judge = |state: &State| match welcome.news(state) {
+            let judge = |state: &State| match welcome.entry_to_record(state) {
                 Ok(news) => (news, LedgerJobResult::Welcomed),
                 Err(_) => (None, LedgerJobResult::Late),
             };
-            return ledger.decide(judge).map(|(_, done)| done);
+            return ledger.decide_and_append(judge).map(|(_, done)| done);
         }
         LedgerJob::Promise(asked) => {
-            Message::Promise(orders::promise(ledger, stale_ledger, asked)?)
+            Message::Promise(orders::handle_promise(ledger, stale_ledger, asked)?)
         }
         LedgerJob::Order(order) => {
-            Message::Order(orders::order(ledger, stale_ledger, &link.boot_id, &order)?)
+            Message::Order(orders::handle_order(ledger, stale_ledger, &link.boot_id, &order)?)
         }
         LedgerJob::Reports { after, max } => {
             return ledger.reports_after(after, max).map(LedgerJobResult::Reports);

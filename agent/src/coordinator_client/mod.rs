@@ -52,7 +52,7 @@ use crate::{
     probe::FactSource,
 };
 
-use self::cert_renewal::{CertExpiryCache, note_certificate_end, renew_certificate};
+use self::cert_renewal::{CertExpiryCache, certificate_expiry_warning, renewal_loop};
 pub use canary::CanaryLoop;
 
 /// The initial reconnect backoff, doubled up to [`BACKOFF_MAX`]. A restarting coordinator is back in a second or two,
@@ -88,7 +88,7 @@ const PASSING_MAX: usize = 256;
 const LOOKS_MAX: usize = 64;
 
 /// The certificates that coordinators have revoked, as far as this host knows.
-pub(crate) fn revoked(state_dir: &Path) -> RevocationFile {
+pub(crate) fn revocation_file(state_dir: &Path) -> RevocationFile {
     RevocationFile::new(state_dir.join(REVOKED))
 }
 
@@ -159,10 +159,13 @@ impl Link {
         let (passing, passing_queue) = mpsc::channel(PASSING_MAX);
         let (canary, canary_queue) = mpsc::channel(PASSING_MAX);
         let (looks, looks_queue) = mpsc::channel(LOOKS_MAX);
-        let trust =
-            if ledger.lost().is_some() { LedgerTrust::StaleLedger } else { LedgerTrust::Unknown };
+        let trust = if ledger.stale_reason().is_some() {
+            LedgerTrust::StaleLedger
+        } else {
+            LedgerTrust::Unknown
+        };
         let link = Arc::new(Self {
-            revoked: revoked(&settings.state_dir),
+            revoked: revocation_file(&settings.state_dir),
             settings,
             ledger,
             generation,
@@ -193,49 +196,49 @@ impl Link {
     }
 
     /// The sender for transient reports, which are dropped if the queue is full.
-    pub fn passing(&self) -> mpsc::Sender<Report> {
+    pub fn transient_sender(&self) -> mpsc::Sender<Report> {
         self.passing.clone()
     }
 
     /// The sender for transient canary reports (`order` 0), which are dropped if the queue is full.
-    pub fn canary(&self) -> mpsc::Sender<v1::CanaryReport> {
+    pub fn canary_sender(&self) -> mpsc::Sender<v1::CanaryReport> {
         self.canary.clone()
     }
 
     /// Subscribes to the coordinators' verdict on this ledger.
-    pub fn trust(&self) -> watch::Receiver<LedgerTrust> {
+    pub fn watch_trust(&self) -> watch::Receiver<LedgerTrust> {
         self.trust.subscribe()
     }
 
     /// Subscribes to readmission requests from a coordinator (S8).
-    pub fn wish(&self) -> watch::Receiver<Option<ReadmissionRequest>> {
+    pub fn watch_readmission(&self) -> watch::Receiver<Option<ReadmissionRequest>> {
         self.wish.subscribe()
     }
 
-    fn connected(&self) -> watch::Receiver<Option<Connected>> {
+    fn watch_session(&self) -> watch::Receiver<Option<Connected>> {
         self.connected.subscribe()
     }
 
     fn is_locked(&self) -> bool {
-        self.ledger.state(|state| state.open_lock().is_some())
+        self.ledger.state(|state| state.open_token().is_some())
     }
 
-    fn number(&self) -> u64 {
+    fn next_id(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn expect_go(&self) -> (u64, oneshot::Receiver<v1::GoAnswer>) {
+    fn register_permit_request(&self) -> (u64, oneshot::Receiver<v1::GoAnswer>) {
         let (sender, receiver) = oneshot::channel();
-        let request = self.number();
+        let request = self.next_id();
         self.gos.lock().insert(request, sender);
         (request, receiver)
     }
 
-    fn forget_go(&self, request: u64) {
+    fn remove_permit_request(&self, request: u64) {
         self.gos.lock().remove(&request);
     }
 
-    fn answer_go(&self, answer: v1::GoAnswer) {
+    fn resolve_permit_request(&self, answer: v1::GoAnswer) {
         let waiting = self.gos.lock().remove(&answer.request);
         if let Some(waiting) = waiting {
             // The requester may have given up meanwhile.
@@ -252,47 +255,47 @@ impl LinkLoop {
         let looks = Arc::new(ProbeScheduler::new(Arc::clone(&link), look));
         // The background tasks are aborted when this set is dropped.
         let mut beside = JoinSet::new();
-        beside.spawn(renew_certificate(Arc::clone(&link)));
+        beside.spawn(renewal_loop(Arc::clone(&link)));
         for installation in &link.settings.installations {
             beside.spawn(SettingsReconciler::new(&link, &looks, &installation.cluster).run());
         }
         beside.spawn(probe_scheduler::send_calendars(Arc::clone(&link), Arc::clone(&looks.look)));
-        beside.spawn(packages::follow(Arc::clone(&link)));
-        beside.spawn(packages::fetch(Arc::clone(&link)));
+        beside.spawn(packages::follow_offers(Arc::clone(&link)));
+        beside.spawn(packages::download_loop(Arc::clone(&link)));
         tokio::select! {
-            error = sessions(&link, &looks, &mut queues) => Err(error.into()),
+            error = session_loop(&link, &looks, &mut queues) => Err(error.into()),
             Some(Err(panic)) = beside.join_next() => Err(FatalError::Panic(panic)),
         }
     }
 }
 
 /// Reconnects in a loop, until the ledger fails.
-async fn sessions<L: FactSource>(
+async fn session_loop<L: FactSource>(
     link: &Arc<Link>,
     looks: &Arc<ProbeScheduler<L>>,
     queues: &mut Queues,
 ) -> ledger::Error {
     let mut dialler = Dialler::new(&link.settings.coordinators);
     loop {
-        let address = dialler.next();
+        let address = dialler.next_address();
         let mut session = Session::new(link, looks, queues);
         let ended = session.run(&address).await;
         let known = std::mem::take(&mut session.coordinators);
         let within = session.come_back_within;
         link.connected.send_replace(None);
-        dialler.learn(known);
+        dialler.learn_addresses(known);
         if matches!(ended, SessionEnd::Displaced) {
-            looks.double.notice();
+            looks.double.mark_detected();
         }
         if let SessionEnd::Ledger(error) = ended {
             return error;
         }
-        dialler.ended(&address, ended);
+        dialler.on_session_end(&address, ended);
         if !within.is_zero() {
             dialler.spread = within;
         }
         dialler.has_promised = queues.promised_at.is_some_and(|at| at.elapsed() < PROMISE_RECENT);
-        tokio::time::sleep(dialler.pause(link.is_locked())).await;
+        tokio::time::sleep(dialler.reconnect_delay(link.is_locked())).await;
     }
 }
 
@@ -337,7 +340,7 @@ impl Dialler {
         }
     }
 
-    fn next(&mut self) -> String {
+    fn next_address(&mut self) -> String {
         if let Some(hint) = self.hint.take() {
             return hint;
         }
@@ -347,7 +350,7 @@ impl Dialler {
     }
 
     /// Learns addresses beyond the configured ones, which always stay.
-    fn learn(&mut self, addresses: Vec<String>) {
+    fn learn_addresses(&mut self, addresses: Vec<String>) {
         if addresses.is_empty() {
             return;
         }
@@ -359,7 +362,7 @@ impl Dialler {
         }
     }
 
-    fn ended(&mut self, address: &str, ended: SessionEnd) {
+    fn on_session_end(&mut self, address: &str, ended: SessionEnd) {
         self.refused =
             if matches!(ended, SessionEnd::Refused { .. }) { self.refused + 1 } else { 0 };
         self.redirected = false;
@@ -418,7 +421,7 @@ impl Dialler {
 
     /// The backoff with jitter, so that a fleet does not reconnect simultaneously. A locked host needs a coordinator
     /// soon: its backoff stays short, and is not spread over the fleet.
-    fn pause(&self, held: bool) -> Duration {
+    fn reconnect_delay(&self, held: bool) -> Duration {
         let pause = self.backoff.delay().min(if held { BACKOFF_MAX } else { Duration::MAX });
         let alone = held || self.redirected || self.has_promised;
         pause + jitter(if alone { pause } else { pause + self.spread })
@@ -445,7 +448,7 @@ struct DuplicateAgent(Mutex<Option<Instant>>);
 
 impl DuplicateAgent {
     /// Records that the duplicate has just displaced this host agent.
-    fn notice(&self) {
+    fn mark_detected(&self) {
         *self.0.lock() = Some(Instant::now());
     }
 
@@ -494,16 +497,19 @@ mod tests {
         let mut dialler = Dialler::new(&["a".to_owned(), "b".to_owned()]);
         let mut called = Vec::new();
         for _ in 0..40 {
-            let address = dialler.next();
-            dialler.ended(&address, broken(false));
+            let address = dialler.next_address();
+            dialler.on_session_end(&address, broken(false));
             called.push(address);
         }
         assert_eq!(called[..4], ["a", "b", "a", "b"]);
-        assert!(dialler.pause(false) >= BACKOFF_MAX && dialler.pause(false) < BACKOFF_MAX * 2);
-        let address = dialler.next();
-        dialler.ended(&address, broken(true));
-        assert!(dialler.pause(false) < BACKOFF_MIN * 2);
-        assert_eq!(dialler.next(), address, "the one that worked is called again first");
+        assert!(
+            dialler.reconnect_delay(false) >= BACKOFF_MAX
+                && dialler.reconnect_delay(false) < BACKOFF_MAX * 2
+        );
+        let address = dialler.next_address();
+        dialler.on_session_end(&address, broken(true));
+        assert!(dialler.reconnect_delay(false) < BACKOFF_MIN * 2);
+        assert_eq!(dialler.next_address(), address, "the one that worked is called again first");
     }
 
     #[test]
@@ -512,42 +518,48 @@ mod tests {
         let refused = || SessionEnd::Refused { why: "another CA".to_owned() };
         for _ in 0..20 {
             // One of the two may only be away.
-            dialler.ended("a", refused());
-            dialler.ended("b", broken(false));
+            dialler.on_session_end("a", refused());
+            dialler.on_session_end("b", broken(false));
         }
-        assert!(dialler.pause(false) < BACKOFF_MAX * 2);
+        assert!(dialler.reconnect_delay(false) < BACKOFF_MAX * 2);
         for _ in 0..20 {
-            dialler.ended("a", refused());
+            dialler.on_session_end("a", refused());
         }
-        assert!(dialler.pause(false) >= REFUSED_MAX && dialler.pause(false) < REFUSED_MAX * 2);
-        assert!(dialler.pause(true) < BACKOFF_MAX * 2);
-        dialler.ended("b", broken(false));
-        assert!(dialler.pause(false) < BACKOFF_MAX * 2);
+        assert!(
+            dialler.reconnect_delay(false) >= REFUSED_MAX
+                && dialler.reconnect_delay(false) < REFUSED_MAX * 2
+        );
+        assert!(dialler.reconnect_delay(true) < BACKOFF_MAX * 2);
+        dialler.on_session_end("b", broken(false));
+        assert!(dialler.reconnect_delay(false) < BACKOFF_MAX * 2);
     }
 
     #[test]
     fn two_that_take_each_others_place_rest_in_between() {
         let mut dialler = Dialler::new(&["a".to_owned()]);
-        dialler.ended("a", SessionEnd::Displaced);
-        assert!(dialler.pause(false) >= REST && dialler.pause(true) < BACKOFF_MAX * 2);
+        dialler.on_session_end("a", SessionEnd::Displaced);
+        assert!(
+            dialler.reconnect_delay(false) >= REST
+                && dialler.reconnect_delay(true) < BACKOFF_MAX * 2
+        );
     }
 
     #[test]
     fn host_agents_that_lose_their_sessions_together_come_back_one_by_one() {
         let mut dialler = Dialler::new(&["a".to_owned()]);
-        dialler.ended("a", broken(true));
+        dialler.on_session_end("a", broken(true));
         dialler.spread = Duration::from_secs(10);
-        let pauses: Vec<Duration> = (0..400).map(|_| dialler.pause(false)).collect();
+        let pauses: Vec<Duration> = (0..400).map(|_| dialler.reconnect_delay(false)).collect();
         assert!(pauses.iter().all(|pause| *pause < Duration::from_millis(10_100)));
         // Each second has its part; that one of them has none would happen once in 10^17 times.
         for second in 0..10 {
             assert!(pauses.iter().any(|pause| pause.as_secs() == second), "{second}");
         }
-        assert!(dialler.pause(true) < BACKOFF_MIN * 2, "a held host is waited for");
-        dialler.ended("a", SessionEnd::NotLeader { leader: "b".to_owned() });
-        assert!(dialler.pause(false) < BACKOFF_MIN * 2, "its turn has come already");
-        dialler.ended("a", SessionEnd::Full { why: "x".to_owned() });
-        assert!(dialler.pause(false) >= FULL_PAUSE);
+        assert!(dialler.reconnect_delay(true) < BACKOFF_MIN * 2, "a held host is waited for");
+        dialler.on_session_end("a", SessionEnd::NotLeader { leader: "b".to_owned() });
+        assert!(dialler.reconnect_delay(false) < BACKOFF_MIN * 2, "its turn has come already");
+        dialler.on_session_end("a", SessionEnd::Full { why: "x".to_owned() });
+        assert!(dialler.reconnect_delay(false) >= FULL_PAUSE);
     }
 
     #[test]
@@ -564,21 +576,21 @@ mod tests {
     fn hints_are_followed_but_not_in_circles() {
         let mut dialler = Dialler::new(&["a".to_owned()]);
         for _ in 0..3 {
-            let address = dialler.next();
-            dialler.ended(&address, SessionEnd::NotLeader { leader: "z".to_owned() });
+            let address = dialler.next_address();
+            dialler.on_session_end(&address, SessionEnd::NotLeader { leader: "z".to_owned() });
             assert_eq!(dialler.hint.as_deref(), Some("z"));
         }
-        let address = dialler.next();
-        dialler.ended(&address, SessionEnd::NotLeader { leader: "z".to_owned() });
-        assert_eq!(dialler.next(), "a");
+        let address = dialler.next_address();
+        dialler.on_session_end(&address, SessionEnd::NotLeader { leader: "z".to_owned() });
+        assert_eq!(dialler.next_address(), "a");
     }
 
     #[test]
     fn learnt_addresses_come_on_top_of_the_configured_ones() {
         let mut dialler = Dialler::new(&["a".to_owned()]);
-        dialler.learn(vec!["a".to_owned(), "b".to_owned()]);
-        dialler.learn(vec![]);
-        dialler.learn((0..99).map(|n| format!("c{n}")).collect());
+        dialler.learn_addresses(vec!["a".to_owned(), "b".to_owned()]);
+        dialler.learn_addresses(vec![]);
+        dialler.learn_addresses((0..99).map(|n| format!("c{n}")).collect());
         assert_eq!(dialler.addresses.len(), ADDRESSES_MAX);
         assert_eq!(dialler.addresses[0], "a");
     }

@@ -26,7 +26,7 @@ use crate::{
     step_context::{Boxed, Coordination, PermitDenied, StepError, StepInput},
 };
 
-pub(super) fn authority(wire: Option<&v1::Authority>) -> Authority {
+pub(super) fn parse_authority(wire: Option<&v1::Authority>) -> Authority {
     // A missing authority becomes an empty group, which the fence refuses.
     let wire = wire.cloned().unwrap_or_default();
     Authority {
@@ -37,27 +37,27 @@ pub(super) fn authority(wire: Option<&v1::Authority>) -> Authority {
 }
 
 /// Handles a promise request. A granted promise is durable before this returns.
-pub(super) fn promise(
+pub(super) fn handle_promise(
     ledger: &Ledger,
     stale_ledger: bool,
     asked: v1::PromiseRequest,
 ) -> Result<v1::PromiseAnswer, ledger::Error> {
     let token = Token(asked.token);
     let decided = if stale_ledger {
-        Err(is_stale())
+        Err(stale_ledger_refusal())
     } else {
         match asked.cluster.parse() {
             Ok(cluster) => {
-                let by = authority(asked.authority.as_ref());
+                let by = parse_authority(asked.authority.as_ref());
                 // None from an older coordinator.
                 let held = HostId::new(asked.held).ok();
-                refusable(ledger.decide(|state| {
-                    match fence::promise(state, &by, &cluster, token, held.as_ref()) {
+                refuse_if_recoverable(ledger.decide_and_append(
+                    |state| match fence::check_promise(state, &by, &cluster, token, held.as_ref()) {
                         PromiseVerdict::Record(body) => (Some(body), Ok(())),
                         PromiseVerdict::Already => (None, Ok(())),
                         PromiseVerdict::Refuse(refusal) => (None, Err(refusal)),
-                    }
-                }))?
+                    },
+                ))?
             }
             Err(e) => Err(bad_request(format!("{e}"))),
         }
@@ -80,7 +80,7 @@ pub(super) fn promise(
 }
 
 /// Handles an order, which is durable before this returns. The loops pick up the resulting work from the ledger.
-pub(super) fn order(
+pub(super) fn handle_order(
     ledger: &Ledger,
     stale_ledger: bool,
     boot_id: &str,
@@ -89,7 +89,11 @@ pub(super) fn order(
     let host = ledger.state(|state| state.host.clone()).map(display);
     let (rollout, cluster) = (wire.rollout.escape_debug(), wire.cluster.escape_debug());
     let _span = tracing::error_span!("rollout", %rollout, %cluster, host).entered();
-    let decided = if stale_ledger { Err(is_stale()) } else { decide(ledger, boot_id, wire)? };
+    let decided = if stale_ledger {
+        Err(stale_ledger_refusal())
+    } else {
+        decide_order(ledger, boot_id, wire)?
+    };
     let answer = decided.unwrap_or_else(|refusal| OrderResponse::reject(refusal.code, refusal.why));
     if answer.accepted {
         tracing::info!(number = wire.number, kind = wire.kind, token = wire.token, "order taken");
@@ -106,37 +110,39 @@ pub(super) fn order(
         why: answer.why,
         ledger_position: mark.position,
         ledger_chain: mark.chain,
-        state: answer.state.as_ref().map(documents::wrap),
+        state: answer.state.as_ref().map(documents::to_document),
     })
 }
 
-fn decide(
+fn decide_order(
     ledger: &Ledger,
     boot_id: &str,
     wire: &v1::Order,
 ) -> Result<Result<OrderResponse, Refusal>, ledger::Error> {
-    let order = match read(wire) {
+    let order = match parse_order(wire) {
         Ok(order) => order,
         Err(why) => return Ok(Err(bad_request(why))),
     };
     // Reserve disk space for the entire sequence before it begins (S5). A duplicate order already has it, and gets the
     // same response even if the disk is full by now.
-    let is_new = ledger.state(|state| order.number > state.last_order(&order.cluster));
+    let is_new = ledger.state(|state| order.number > state.last_order_number(&order.cluster));
     if is_new
         && matches!(order.task, Task::Run { .. })
         && let Err(e) = ledger.reserve(LOCK_ROOM)
     {
-        return refusable(Err(e));
+        return refuse_if_recoverable(Err(e));
     }
-    refusable(ledger.decide(|state| match fence::order(state, &order, boot_id) {
-        OrderVerdict::Record(body, answer) => (Some(*body), Ok(answer)),
-        OrderVerdict::Repeat(answer) => (None, Ok(answer)),
-        OrderVerdict::Refuse(refusal) => (None, Err(refusal)),
+    refuse_if_recoverable(ledger.decide_and_append(|state| {
+        match fence::check_order(state, &order, boot_id) {
+            OrderVerdict::Record(body, answer) => (Some(*body), Ok(answer)),
+            OrderVerdict::Repeat(answer) => (None, Ok(answer)),
+            OrderVerdict::Refuse(refusal) => (None, Err(refusal)),
+        }
     }))
 }
 
 /// Maps a full disk or an illegal entry to a refusal. Any other ledger error is fatal to the host agent.
-fn refusable<T>(
+fn refuse_if_recoverable<T>(
     decided: Result<(u64, Result<T, Refusal>), ledger::Error>,
 ) -> Result<Result<T, Refusal>, ledger::Error> {
     match decided {
@@ -153,15 +159,15 @@ fn refusable<T>(
 }
 
 /// Parses an order. The error is a message that describes what is wrong.
-fn read(wire: &v1::Order) -> Result<Order, String> {
+fn parse_order(wire: &v1::Order) -> Result<Order, String> {
     let text = |e: &dyn std::fmt::Display| e.to_string();
     let document = wire.document.as_ref();
     let plan = || {
-        let plan: Plan = documents::read("plan", document).map_err(|e| unread(&e))?;
-        plain_name(&plan.package.file)?;
+        let plan: Plan = documents::read("plan", document).map_err(|e| describe_parse_error(&e))?;
+        validate_package_name(&plan.package.file)?;
         Ok::<_, String>(Box::new(plan))
     };
-    let canary = || documents::read("canary order", document).map_err(|e| unread(&e));
+    let canary = || documents::read("canary order", document).map_err(|e| describe_parse_error(&e));
     let kind = v1::OrderKind::try_from(wire.kind).map_err(|_| {
         format!("this host agent does not know orders of kind {}: upgrade it", wire.kind)
     })?;
@@ -170,9 +176,9 @@ fn read(wire: &v1::Order) -> Result<Order, String> {
         v1::OrderKind::Run | v1::OrderKind::Lend => Task::Run { plan: plan()? },
         v1::OrderKind::Retry => Task::Retry,
         v1::OrderKind::Undo => Task::Undo,
-        v1::OrderKind::Vouch => {
-            Task::Vouch { vouch: documents::read("vouch", document).map_err(|e| unread(&e))? }
-        }
+        v1::OrderKind::Vouch => Task::Vouch {
+            vouch: documents::read("vouch", document).map_err(|e| describe_parse_error(&e))?,
+        },
         v1::OrderKind::Abort => Task::Abort,
         v1::OrderKind::Close => Task::Close,
         v1::OrderKind::CanaryStart => Task::CanaryStart { canary: canary()? },
@@ -186,7 +192,7 @@ fn read(wire: &v1::Order) -> Result<Order, String> {
         v1::OrderKind::Unspecified => return Err("the order has no kind".to_owned()),
     };
     Ok(Order {
-        authority: authority(wire.authority.as_ref()),
+        authority: parse_authority(wire.authority.as_ref()),
         cluster: wire.cluster.parse().map_err(|e| text(&e))?,
         number: OrderNumber(wire.number),
         token: Token(wire.token),
@@ -196,13 +202,13 @@ fn read(wire: &v1::Order) -> Result<Order, String> {
 }
 
 /// Prevents path traversal: a package is read and written by this name in the host agent's directories.
-fn plain_name(file: &str) -> Result<(), String> {
+fn validate_package_name(file: &str) -> Result<(), String> {
     let plain = !file.contains(['/', '\0']) && !matches!(file, "." | "..");
     if plain { Ok(()) } else { Err(format!("`{file}` is not the plain name of a package")) }
 }
 
 /// Describes why an order's document cannot be parsed.
-fn unread(error: &documents::Error) -> String {
+fn describe_parse_error(error: &documents::Error) -> String {
     let mut words = grayfin_proto::client::error_chain(error);
     if matches!(error, documents::Error::Malformed { .. }) {
         // A newer coordinator may send a field or a value that this build does not know. It must not be ignored: it may
@@ -216,7 +222,7 @@ fn bad_request(why: String) -> Refusal {
     Refusal { code: Code::BadRequest, why }
 }
 
-fn is_stale() -> Refusal {
+fn stale_ledger_refusal() -> Refusal {
     let why = "the ledger of this host agent was lost or replaced by an older copy: readmit the host with `grayfin host readmit CLUSTER/HOST`";
     Refusal { code: Code::StaleLedger, why: why.to_owned() }
 }
@@ -239,13 +245,13 @@ const FETCH_PATIENCE: Duration = Duration::from_secs(20);
 const FETCH_AGAIN: Duration = Duration::from_secs(1);
 
 impl Coordination for Link {
-    fn ask_permit<'a>(
+    fn request_permit<'a>(
         &'a self,
         work: &'a StepInput,
         nodes: &'a [NodeAlias],
         limit: Duration,
     ) -> Boxed<'a, Result<(), PermitDenied>> {
-        Box::pin(self.ask(work, nodes, Instant::now() + limit))
+        Box::pin(self.request_permit(work, nodes, Instant::now() + limit))
     }
 
     fn fetch_package<'a>(
@@ -255,20 +261,20 @@ impl Coordination for Link {
         target: &'a Path,
     ) -> Boxed<'a, Result<(), StepError>> {
         Box::pin(async move {
-            failpoint::pass_fail_point(&["act.fetch_package.before"]);
-            let fetched = self.fetch(work, package, target).await;
-            failpoint::pass_fail_point(&["act.fetch_package.after"]);
+            failpoint::hit_fail_point(&["act.fetch_package.before"]);
+            let fetched = self.fetch_with_retry(work, package, target).await;
+            failpoint::hit_fail_point(&["act.fetch_package.after"]);
             fetched
         })
     }
 
-    fn set_again<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
+    fn reapply_settings<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         Box::pin(self.reapply_to_controller(work))
     }
 }
 
 impl Link {
-    async fn ask(
+    async fn request_permit(
         &self,
         work: &StepInput,
         nodes: &[NodeAlias],
@@ -278,14 +284,14 @@ impl Link {
             reasons: Vec::new(),
             why: "no leading coordinator answered in time".to_owned(),
         };
-        let mut sessions = self.connected();
+        let mut sessions = self.watch_session();
         loop {
             let session = match timeout_at(deadline, sessions.wait_for(Option::is_some)).await {
                 Ok(Ok(now)) => now.clone(),
                 Ok(Err(_)) | Err(_) => return Err(nobody()),
             };
             let Some(session) = session else { continue };
-            let (request, mut answer) = self.expect_go();
+            let (request, mut answer) = self.register_permit_request();
             let asked = v1::GoRequest {
                 cluster: work.installation.cluster.to_string(),
                 token: work.token.0,
@@ -300,12 +306,12 @@ impl Link {
                     drop(gone);
                     None
                 }
-                answered = timeout_at(until, exchange(&session, message, &mut answer)) => {
+                answered = timeout_at(until, send_permit_request(&session, message, &mut answer)) => {
                     answered.ok().flatten()
                 }
             };
-            self.forget_go(request);
-            match answered.and_then(|answer| self.evaluate(work, request, answer)) {
+            self.remove_permit_request(request);
+            match answered.and_then(|answer| self.evaluate_permit(work, request, answer)) {
                 Some(verdict) => return verdict,
                 None if Instant::now() >= deadline => return Err(nobody()),
                 None => tokio::time::sleep(ASK_AGAIN).await,
@@ -314,7 +320,7 @@ impl Link {
     }
 
     /// `None` if the response must be ignored.
-    fn evaluate(
+    fn evaluate_permit(
         &self,
         work: &StepInput,
         request: u64,
@@ -323,12 +329,15 @@ impl Link {
         let ours = answer.request == request
             && answer.token == work.token.0
             && answer.cluster == work.installation.cluster.as_str();
-        let by = authority(answer.authority.as_ref());
-        let raised = self.ledger.decide(|state| match fence::authority(state, &by) {
-            Ok(AuthorityRank::Known) => (None, true),
-            Ok(AuthorityRank::Higher) => (Some(EntryBody::Raised { authority: by.clone() }), true),
-            Err(_) => (None, false),
-        });
+        let by = parse_authority(answer.authority.as_ref());
+        let raised =
+            self.ledger.decide_and_append(|state| match fence::check_authority(state, &by) {
+                Ok(AuthorityRank::Known) => (None, true),
+                Ok(AuthorityRank::Higher) => {
+                    (Some(EntryBody::Raised { authority: by.clone() }), true)
+                }
+                Err(_) => (None, false),
+            });
         if !ours || !matches!(raised, Ok((_, true))) {
             tracing::warn!(
                 request,
@@ -338,7 +347,7 @@ impl Link {
         }
         if answer.allowed {
             let suspends = work.plan.policy.recovery == RecoveryPolicy::Suspend;
-            if suspends && !self.is_told(&work.installation.cluster, work.token) {
+            if suspends && !self.has_settings_request(&work.installation.cluster, work.token) {
                 let why = "recovery is to be suspended, and no coordinator asked this host for it";
                 return Some(Err(PermitDenied { reasons: Vec::new(), why: why.to_owned() }));
             }
@@ -349,7 +358,7 @@ impl Link {
         Some(Err(PermitDenied { reasons, why: "the coordinator gave no permit".to_owned() }))
     }
 
-    async fn fetch(
+    async fn fetch_with_retry(
         &self,
         work: &StepInput,
         package: &Package,
@@ -364,7 +373,7 @@ impl Link {
         let fetched = FetchedPackages::new(&self.settings.state_dir);
         let until = Instant::now() + FETCH_PATIENCE;
         loop {
-            match packages::get(self, &fetched, &wanted, target, &|_| true).await {
+            match packages::download(self, &fetched, &wanted, target, &|_| true).await {
                 Ok(()) => return Ok(()),
                 Err(trouble) if trouble.lasts || Instant::now() > until => {
                     let why = format!("fetch `{}` from the coordinator: {trouble}", package.file);
@@ -376,7 +385,7 @@ impl Link {
     }
 }
 
-async fn exchange(
+async fn send_permit_request(
     session: &Connected,
     message: v1::from_host::Message,
     answer: &mut oneshot::Receiver<v1::GoAnswer>,
@@ -397,9 +406,9 @@ mod tests {
     fn a_run_order_that_comes_again_needs_no_more_room() {
         let (file, host) = (LossyFile::default(), HostId::new("db1").unwrap());
         let storage = Box::new(file.clone());
-        let ledger = Ledger::open_on(storage, Path::new("/s/ledger"), &host).unwrap();
-        let hosts = vec![HostPlan::bare(host)];
-        let plan = Plan::bare("trade".parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts);
+        let ledger = Ledger::open_with_storage(storage, Path::new("/s/ledger"), &host).unwrap();
+        let hosts = vec![HostPlan::minimal(host)];
+        let plan = Plan::minimal("trade".parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts);
         let authority = v1::Authority { group: "g".to_owned(), incarnation: 1, term: 1 };
         let run = v1::Order {
             authority: Some(authority),
@@ -408,19 +417,19 @@ mod tests {
             token: 5,
             kind: v1::OrderKind::Run.into(),
             rollout: "r1".to_owned(),
-            document: Some(documents::wrap(&plan)),
+            document: Some(documents::to_document(&plan)),
         };
-        let first = order(&ledger, false, "boot", &run).unwrap();
+        let first = handle_order(&ledger, false, "boot", &run).unwrap();
         assert!(first.accepted, "{first:?}");
-        file.set_room(Some(0));
-        assert_eq!(order(&ledger, false, "boot", &run).unwrap(), first);
+        file.set_capacity(Some(0));
+        assert_eq!(handle_order(&ledger, false, "boot", &run).unwrap(), first);
     }
 
     #[test]
     fn the_name_of_a_package_leads_nowhere() {
-        assert_eq!(plain_name("DolphinDB_Linux64_V2.00.8.12.zip"), Ok(()));
+        assert_eq!(validate_package_name("DolphinDB_Linux64_V2.00.8.12.zip"), Ok(()));
         for bad in ["/etc/passwd", "../x.zip", "a/b.zip", "..", "a\0b"] {
-            assert!(plain_name(bad).is_err(), "{bad:?}");
+            assert!(validate_package_name(bad).is_err(), "{bad:?}");
         }
     }
 }

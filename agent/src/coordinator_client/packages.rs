@@ -26,7 +26,7 @@ use tonic::Status;
 use crate::{
     coordinator_client::{Connected, Link},
     files::PathExt,
-    packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, own_platform},
+    packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, local_platform},
 };
 
 /// The timeout for one piece of a package; the sender may queue the request.
@@ -55,7 +55,7 @@ pub(super) struct Downloads {
 }
 
 impl Downloads {
-    fn say(&self, cluster: &ClusterId, file: &str, arrival: TransferState) {
+    fn set_state(&self, cluster: &ClusterId, file: &str, arrival: TransferState) {
         self.arrivals.send_if_modified(|all| {
             let known = all.iter_mut().find(|one| &one.cluster == cluster && one.file == file);
             match known {
@@ -72,8 +72,8 @@ impl Downloads {
 }
 
 /// Exchanges package offers and transfer states with the leader. Runs forever.
-pub(super) async fn follow(link: Arc<Link>) {
-    let mut connected = link.connected();
+pub(super) async fn follow_offers(link: Arc<Link>) {
+    let mut connected = link.watch_session();
     loop {
         let Ok(session) = connected.wait_for(Option::is_some).await.map(|it| it.clone()) else {
             return;
@@ -82,7 +82,7 @@ pub(super) async fn follow(link: Arc<Link>) {
         let id = session.id;
         let another = connected.wait_for(|now| now.as_ref().map(|it| it.id) != Some(id));
         let ended = tokio::select! {
-            ended = talk(&link.travels, session) => ended,
+            ended = run_offer_stream(&link.travels, session) => ended,
             other = another => {
                 drop(other);
                 continue;
@@ -94,7 +94,7 @@ pub(super) async fn follow(link: Arc<Link>) {
     }
 }
 
-async fn talk(travels: &Downloads, session: Connected) -> Status {
+async fn run_offer_stream(travels: &Downloads, session: Connected) -> Status {
     let (say, said) = mpsc::channel(1);
     let mut client = PackagesClient::new(session.channel);
     let mut offered = match client.follow(ReceiverStream::new(said)).await {
@@ -115,7 +115,7 @@ async fn talk(travels: &Downloads, session: Connected) -> Status {
                 drop(changed);
                 tokio::time::sleep(SAY_EVERY).await;
                 let now = arrivals.borrow_and_update().clone();
-                if say.send(documents::wrap(&now)).await.is_err() {
+                if say.send(documents::to_document(&now)).await.is_err() {
                     return Status::unavailable("the coordinator does not listen any more");
                 }
             }
@@ -124,15 +124,15 @@ async fn talk(travels: &Downloads, session: Connected) -> Status {
 }
 
 /// Downloads the packages that are offered and needed. Runs forever.
-pub(super) async fn fetch(link: Arc<Link>) {
+pub(super) async fn download_loop(link: Arc<Link>) {
     let mut offered = link.travels.offered.subscribe();
     let fetched = FetchedPackages::new(&link.settings.state_dir);
     loop {
         let all = offered.borrow_and_update().clone();
         if let Some(all) = all {
-            tidy(&link, &fetched, all.clone()).await;
+            remove_withdrawn(&link, &fetched, all.clone()).await;
             for wanted in all {
-                one(&link, &fetched, wanted).await;
+                sync_package(&link, &fetched, wanted).await;
             }
         }
         // Its sender lives as long as the link.
@@ -141,7 +141,7 @@ pub(super) async fn fetch(link: Arc<Link>) {
 }
 
 /// Removes packages that are no longer offered. Not while a lock is open: its sequence may need them.
-async fn tidy(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted>) {
+async fn remove_withdrawn(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted>) {
     link.travels.arrivals.send_if_modified(|all| {
         let before = all.len();
         all.retain(|one| {
@@ -152,7 +152,7 @@ async fn tidy(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted
         });
         all.len() != before
     });
-    if is_held(link) {
+    if is_locked(link) {
         return;
     }
     let _turn = link.travels.turn.lock().await;
@@ -164,19 +164,19 @@ async fn tidy(link: &Link, fetched: &FetchedPackages, offered: Vec<PackageWanted
             let mut packages = offered.iter().filter_map(|wanted| wanted.package.as_ref());
             packages.any(|package| package.file == file && package.sha256.starts_with(digits))
         };
-        fetched.tidy(&folders, &known);
+        fetched.clean_up(&folders, &known);
     };
     if let Err(error) = tokio::task::spawn_blocking(work).await {
         tracing::warn!(%error, "cannot remove old packages");
     }
 }
 
-fn is_held(link: &Link) -> bool {
-    link.ledger.state(|state| state.open_lock().is_some())
+fn is_locked(link: &Link) -> bool {
+    link.ledger.state(|state| state.open_token().is_some())
 }
 
 /// Checks one package, and downloads it if it is needed here.
-async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
+async fn sync_package(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     let Ok(cluster) = wanted.cluster.parse::<ClusterId>() else { return };
     let (Some(installation), Some(package)) =
         (link.settings.installation(&cluster), wanted.package)
@@ -185,13 +185,13 @@ async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     };
     // A valid package name cannot escape the directory.
     let Some((platform, _)) = parse_name(&package.file) else { return };
-    let say = |arrival| link.travels.say(&cluster, &package.file, arrival);
-    if platform != own_platform() {
+    let say = |arrival| link.travels.set_state(&cluster, &package.file, arrival);
+    if platform != local_platform() {
         return say(TransferState::OtherPlatform);
     }
     let target = installation.package_dir.join(&package.file);
     // The directory may be on a network volume that hangs.
-    match found_at(&target).await {
+    match file_metadata(&target).await {
         Some(found) if found.is_file() && found.len() == package.bytes => {
             return say(TransferState::There);
         }
@@ -211,9 +211,9 @@ async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
     let wanted = PackageToFetch { file, sha256, bytes, free_floor_bytes: wanted.free_floor_bytes };
     let goes_on = |bytes| {
         say(TransferState::Coming { bytes });
-        !is_held(link)
+        !is_locked(link)
     };
-    match get(link, fetched, &wanted, &target, &goes_on).await {
+    match download(link, fetched, &wanted, &target, &goes_on).await {
         Ok(()) => say(TransferState::There),
         Err(FetchError { why, lasts: true, .. }) => {
             tracing::warn!(file = wanted.file, why, "the package cannot be fetched");
@@ -225,7 +225,7 @@ async fn one(link: &Link, fetched: &FetchedPackages, wanted: PackageWanted) {
 
 /// Downloads a package, resuming a partial download. `goes_on` receives the byte count so far, and cancels by returning
 /// false.
-pub(super) async fn get(
+pub(super) async fn download(
     link: &Link,
     fetched: &FetchedPackages,
     wanted: &PackageToFetch,
@@ -233,29 +233,33 @@ pub(super) async fn get(
     goes_on: &(dyn Fn(u64) -> bool + Sync),
 ) -> Result<(), FetchError> {
     let _turn = link.travels.turn.lock().await;
-    if found_at(target).await.is_some_and(|found| found.is_file()) {
+    if file_metadata(target).await.is_some_and(|found| found.is_file()) {
         return Ok(());
     }
     let (goal, what) = (target.to_path_buf(), wanted.clone());
-    let mut part = blocking(move || PartialDownload::open(&goal, &what)).await?;
-    while !part.is_whole() {
+    let mut part = run_blocking(move || PartialDownload::open(&goal, &what)).await?;
+    while !part.is_complete() {
         if !goes_on(part.received_bytes()) {
             return Err(FetchError::transient("this host is being worked on"));
         }
-        let data = piece(link, wanted, part.received_bytes()).await?;
+        let data = fetch_piece(link, wanted, part.received_bytes()).await?;
         if !data.is_empty() {
-            part = blocking(move || part.take(&data).map(|()| part)).await?;
+            part = run_blocking(move || part.append_chunk(&data).map(|()| part)).await?;
         }
     }
     let fetched = fetched.clone();
-    blocking(move || part.finish(&fetched)).await?;
+    run_blocking(move || part.finish(&fetched)).await?;
     tracing::info!(file = wanted.file, bytes = wanted.bytes, "the package has arrived");
     Ok(())
 }
 
 /// Requests the next piece. Returns no bytes, after a delay, if others are served first.
-async fn piece(link: &Link, wanted: &PackageToFetch, offset: u64) -> Result<Vec<u8>, FetchError> {
-    let session = link.connected().borrow().clone();
+async fn fetch_piece(
+    link: &Link,
+    wanted: &PackageToFetch,
+    offset: u64,
+) -> Result<Vec<u8>, FetchError> {
+    let session = link.watch_session().borrow().clone();
     let session = session.ok_or_else(|| {
         FetchError::transient("no coordinator is connected to fetch the package from")
     })?;
@@ -281,12 +285,12 @@ async fn piece(link: &Link, wanted: &PackageToFetch, offset: u64) -> Result<Vec<
     Ok(piece.data)
 }
 
-async fn found_at(path: &Path) -> Option<Metadata> {
+async fn file_metadata(path: &Path) -> Option<Metadata> {
     let path = path.to_owned();
-    blocking(move || Ok(path.look_behind().ok())).await.ok().flatten()
+    run_blocking(move || Ok(path.stat().ok())).await.ok().flatten()
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FetchError> + Send + 'static,
 ) -> Result<T, FetchError> {
     let done = tokio::task::spawn_blocking(work).await;

@@ -52,7 +52,7 @@ pub(super) enum ProbeKind {
 
 impl ProbeKind {
     /// Parses a coordinator's request for a cluster probe.
-    pub(super) fn cluster(wanted: &v1::Observe) -> Self {
+    pub(super) fn for_cluster(wanted: &v1::Observe) -> Self {
         let digest = Some(wanted.list_digest.clone()).filter(|digest| !digest.is_empty());
         let rollout = wanted.list_rollout.parse().ok();
         Self::Cluster {
@@ -62,7 +62,7 @@ impl ProbeKind {
         }
     }
 
-    const fn kind(&self) -> u8 {
+    const fn slot(&self) -> u8 {
         match self {
             Self::Host => 0,
             Self::Cluster { .. } => 1,
@@ -71,7 +71,7 @@ impl ProbeKind {
     }
 
     /// Coalesces a newer request with a queued one.
-    fn and(self, waiting: Option<Self>) -> Self {
+    fn coalesce(self, waiting: Option<Self>) -> Self {
         match (self, waiting) {
             (
                 Self::Cluster { chunks, known_scan, list },
@@ -135,17 +135,17 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// Records a request's time. Probes that start from now on count as later than it.
-    pub(super) fn asked(&self, at_ms: u64) {
+    pub(super) fn record_request_time(&self, at_ms: u64) {
         self.asked_ms.store(at_ms, Ordering::SeqCst);
     }
 
     /// Starts a probe now, or queues it behind the running one of its kind.
-    pub(super) fn ask(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
-        let place = (cluster.clone(), ask.kind());
+    pub(super) fn schedule(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
+        let place = (cluster.clone(), ask.slot());
         {
             let mut places = self.places.lock();
             if let Some(waiting) = places.get_mut(&place) {
-                *waiting = Some(ask.and(waiting.take()));
+                *waiting = Some(ask.coalesce(waiting.take()));
                 return;
             }
             places.insert(place.clone(), None);
@@ -155,7 +155,7 @@ impl<L: FactSource> ProbeScheduler<L> {
             let _free = ProbeSlotGuard { looks: &looks, place: &place };
             let mut ask = Some(ask);
             while let Some(now) = ask.take() {
-                looks.one(&place.0, now).await;
+                looks.run_probe(&place.0, now).await;
                 let mut places = looks.places.lock();
                 ask = places.get_mut(&place).and_then(Option::take);
                 if ask.is_none() {
@@ -174,39 +174,39 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// Whether the session `came_in` is still the current one.
-    fn lasts(&self, came_in: u64) -> bool {
+    fn is_current_session(&self, came_in: u64) -> bool {
         self.session.load(Ordering::SeqCst) == came_in
     }
 
-    async fn one(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
+    async fn run_probe(self: &Arc<Self>, cluster: &ClusterId, ask: ProbeKind) {
         let look = self.count.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let standing = || agent_status(&self.link.ledger, self.link.generation);
         let session = self.session.load(Ordering::SeqCst);
         let asked_ms = self.asked_ms.load(Ordering::SeqCst);
         // Another coordinator's request time means nothing to this one.
-        let after = |asked_ms| Some(if self.lasts(session) { asked_ms } else { 0 });
+        let after = |asked_ms| Some(if self.is_current_session(session) { asked_ms } else { 0 });
         let found = match ask {
             ProbeKind::Host => {
                 self.last_quick.fetch_max(look, Ordering::SeqCst);
                 let full_ms = self.full_ms().get(cluster).copied().unwrap_or_default();
                 let facts = self.look.host_facts(cluster, standing(), None);
-                let facts = timeout(LOOK_MAX, self.with_certificate(facts)).await;
-                facts.map(|facts| self.of_host(look, after(full_ms), facts))
+                let facts = timeout(LOOK_MAX, self.with_expiry_note(facts)).await;
+                facts.map(|facts| self.host_result(look, after(full_ms), facts))
             }
             ProbeKind::Package { version } => {
                 // No timeout: this reads entire packages and measures backups. Nothing can cancel that, and a
                 // concurrent probe would only make a slow disk slower.
                 let facts = self.look.host_facts(cluster, standing(), Some(&version));
-                let facts = self.with_certificate(facts).await;
-                if self.lasts(session) {
+                let facts = self.with_expiry_note(facts).await;
+                if self.is_current_session(session) {
                     self.full_ms().insert(cluster.clone(), asked_ms);
                 }
                 // Coordinators keep the most recently started probe, so the requester would have to wait for the next
                 // quick one.
                 if self.last_quick.load(Ordering::SeqCst) > look {
-                    self.ask(cluster, ProbeKind::Host);
+                    self.schedule(cluster, ProbeKind::Host);
                 }
-                Ok(self.of_host(look, after(asked_ms), facts))
+                Ok(self.host_result(look, after(asked_ms), facts))
             }
             ProbeKind::Cluster { chunks, known_scan, list } => {
                 let facts = self.look.cluster_facts(cluster, chunks, list.as_ref());
@@ -214,10 +214,10 @@ impl<L: FactSource> ProbeScheduler<L> {
                 let facts = facts.map(|facts| ClusterFacts {
                     look,
                     asked_ms: after(asked_ms),
-                    chunks: unless_known(facts.chunks, known_scan),
+                    chunks: omit_known_scan(facts.chunks, known_scan),
                     ..facts
                 });
-                facts.map(|facts| ProbeResult::Cluster(documents::wrap(&facts)))
+                facts.map(|facts| ProbeResult::Cluster(documents::to_document(&facts)))
             }
         };
         match found {
@@ -230,13 +230,16 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// Adds a note if this host agent's certificate expires soon.
-    async fn with_certificate(
+    async fn with_expiry_note(
         self: &Arc<Self>,
         look: impl Future<Output = HostFacts>,
     ) -> HostFacts {
         let looks = Arc::clone(self);
         let note = move || {
-            coordinator_client::note_certificate_end(&looks.link.settings.tls, &looks.certificate)
+            coordinator_client::certificate_expiry_warning(
+                &looks.link.settings.tls,
+                &looks.certificate,
+            )
         };
         let note = tokio::task::spawn_blocking(note);
         let mut facts = look.await;
@@ -245,7 +248,7 @@ impl<L: FactSource> ProbeScheduler<L> {
     }
 
     /// Completes the facts with the link's state.
-    fn of_host(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> ProbeResult {
+    fn host_result(&self, look: u64, asked_ms: Option<u64>, mut facts: HostFacts) -> ProbeResult {
         (facts.look, facts.asked_ms) = (look, asked_ms);
         facts.boot_id.clone_from(&self.link.boot_id);
         facts.problems.extend(self.double.problem(&self.link.settings.tls.cert));
@@ -255,7 +258,7 @@ impl<L: FactSource> ProbeScheduler<L> {
 }
 
 /// Omits a scan that the coordinator already has: it can have megabytes, and probes run several times a second.
-fn unless_known(chunks: Observed<ChunkFacts>, known_scan: u64) -> Observed<ChunkFacts> {
+fn omit_known_scan(chunks: Observed<ChunkFacts>, known_scan: u64) -> Observed<ChunkFacts> {
     match chunks {
         Observed::Known(chunks) if known_scan != 0 && chunks.scan == known_scan => {
             Observed::Unknown("the next scan is not there yet".to_owned())

@@ -152,7 +152,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     pub(super) async fn run(&mut self, address: &str) -> SessionEnd {
-        match self.whole(address).await {
+        match self.connect_and_serve(address).await {
             Ok(never) => match never {},
             Err(ended) => ended,
         }
@@ -163,16 +163,16 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Classifies the status that ended an established session.
-    fn ended(&self, status: &Status) -> SessionEnd {
+    fn classify_stream_error(&self, status: &Status) -> SessionEnd {
         let displaced = status.code() == tonic::Code::Aborted;
         if displaced { SessionEnd::Displaced } else { self.broken(status.message()) }
     }
 
     /// Classifies the status that prevented a session.
-    fn failed(&self, status: &Status) -> SessionEnd {
+    fn classify_connect_error(&self, status: &Status) -> SessionEnd {
         let refusals = [tonic::Code::PermissionDenied, tonic::Code::Unauthenticated];
         let why = status.message().to_owned();
-        match ConnectError::find(status) {
+        match ConnectError::find_in_chain(status) {
             Some(trouble) if trouble.is_refusal() => {
                 SessionEnd::Refused { why: trouble.to_string() }
             }
@@ -183,20 +183,25 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
     }
 
-    async fn whole(&mut self, address: &str) -> Result<std::convert::Infallible, SessionEnd> {
-        let read = self.queues.credentials.read(self.link).await;
+    async fn connect_and_serve(
+        &mut self,
+        address: &str,
+    ) -> Result<std::convert::Infallible, SessionEnd> {
+        let read = self.queues.credentials.load(self.link).await;
         let caller = read.map_err(|why| self.broken(why))?;
         // A locked host must find out quickly that it needs another leader.
         let is_held = self.link.is_locked();
         self.pings_seldom = !is_held && self.queues.ping_after > KEEPALIVE_INTERVAL;
         let caller = if is_held { caller } else { caller.with_keepalive(self.queues.ping_after) };
-        let revoked = self.link.revoked.names().map_err(|e| self.broken(e))?;
-        let channel = caller.channel_without(address, revoked).map_err(|e| self.broken(e))?;
+        let revoked = self.link.revoked.revoked_names().map_err(|e| self.broken(e))?;
+        let channel = caller.channel_with_revoked(address, revoked).map_err(|e| self.broken(e))?;
         self.queues.desk.on_session_start();
         let (to, outgoing) = mpsc::channel(OUTGOING_MAX);
         let mut changed = self.link.ledger.watch();
         self.looks.on_session_start();
-        send(&to, from_host::Message::Hello(self.hello())).await.map_err(|e| self.broken(e))?;
+        send(&to, from_host::Message::Hello(self.build_hello()))
+            .await
+            .map_err(|e| self.broken(e))?;
         let mut client = HostAgentLinkClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
@@ -217,7 +222,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         let opened = timeout(WELCOME_MAX, opening).await;
         let (mut from, first) = opened
             .map_err(|_| self.broken("the coordinator did not answer in time"))?
-            .map_err(|status| self.failed(&status))?;
+            .map_err(|status| self.classify_connect_error(&status))?;
         let Some(to_host::Message::Welcome(welcome)) = first.and_then(|m| m.message) else {
             return Err(self.broken("the coordinator answered with an unexpected message"));
         };
@@ -229,9 +234,9 @@ impl<'a, L: FactSource> Session<'a, L> {
         if std::mem::replace(&mut self.queues.ping_after, wanted) < wanted && !is_held {
             return Err(SessionEnd::TooEager);
         }
-        let is_new = match self.judge(&welcome).await {
+        let is_new = match self.verify_welcome(&welcome).await {
             Ok(is_new) => is_new,
-            Err(refusal) => return Err(say_why(&to, &mut from, refusal).await),
+            Err(refusal) => return Err(send_refusal(&to, &mut from, refusal).await),
         };
         let interval_ms = match welcome.look_interval_ms {
             0 => millis(self.link.settings.look_interval),
@@ -240,16 +245,16 @@ impl<'a, L: FactSource> Session<'a, L> {
         let address = address.to_owned();
         self.new_leader = Some(NewLeader { address, welcome, channel, temporary: Vec::new() });
         if !is_new {
-            self.obey(&to).await?;
+            self.adopt_leader(&to).await?;
         }
-        self.follow(from, to, &mut changed, interval_ms).await
+        self.event_loop(from, to, &mut changed, interval_ms).await
     }
 
-    fn hello(&self) -> v1::Hello {
+    fn build_hello(&self) -> v1::Hello {
         let link = self.link;
         let clusters = link.settings.installations.iter().map(|i| &i.cluster);
         let mark = link.ledger.mark(None);
-        let lost = link.ledger.lost().unwrap_or_default();
+        let lost = link.ledger.stale_reason().unwrap_or_default();
         link.ledger.state(|state| v1::Hello {
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             wire: WIRE,
@@ -264,8 +269,8 @@ impl<'a, L: FactSource> Session<'a, L> {
                 .map(|cluster| v1::FenceState {
                     cluster: cluster.to_string(),
                     floor: state.floor.0,
-                    open_lock: state.open_lock().map_or(0, |token| token.0),
-                    last_order: state.last_order(cluster).0,
+                    open_lock: state.open_token().map_or(0, |token| token.0),
+                    last_order: state.last_order_number(cluster).0,
                 })
                 .collect(),
             own_token: state.own.0,
@@ -275,21 +280,22 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Refuses a coordinator, or returns whether it is a new leader, in which case its ledger entry is queued.
-    async fn judge(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
-        let by = orders::authority(welcome.authority.as_ref());
+    async fn verify_welcome(&mut self, welcome: &v1::Welcome) -> Result<bool, v1::Refusal> {
+        let by = orders::parse_authority(welcome.authority.as_ref());
         // The act comes with each welcome, but is verified only when needed: its signer's certificate expires
         // eventually.
         let raises = self.link.ledger.state(|state| {
             state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
         });
-        let recovery_act = if raises { self.recovery_act(welcome).await } else { None };
+        let recovery_act = if raises { self.verified_recovery_act(welcome).await } else { None };
         let asked = ledger_queue::Welcome { by, membership: welcome.membership, recovery_act };
-        let (news, position) = self.link.ledger.state(|state| (asked.news(state), state.position));
+        let (news, position) =
+            self.link.ledger.state(|state| (asked.entry_to_record(state), state.position));
         let news = news.map_err(|no| v1::Refusal { code: no.code.to_string(), why: no.why })?;
         // Check before the welcome's entry extends the ledger, which could hide that it is an old copy.
         self.stale_ledger = welcome.committed_position > position
             || !welcome.stale_ledger.is_empty()
-            || self.link.ledger.lost().is_some();
+            || self.link.ledger.stale_reason().is_some();
         if self.stale_ledger {
             self.link.trust.send_replace(LedgerTrust::StaleLedger);
             tracing::error!(
@@ -298,26 +304,26 @@ impl<'a, L: FactSource> Session<'a, L> {
             );
         }
         if news.is_some() {
-            self.hand_in(LedgerJob::Welcome(Box::new(asked)));
+            self.submit_job(LedgerJob::Welcome(Box::new(asked)));
         }
         self.worked = true;
         self.reported = welcome.committed_position;
-        self.told = SentFacts::after(welcome);
+        self.told = SentFacts::for_session(welcome);
         self.come_back_within = Duration::from_millis(welcome.come_back_within_ms.into());
         Ok(news.is_some())
     }
 
     /// Publishes the leader to the rest of the host agent, once it is recorded in the ledger.
-    async fn obey(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
+    async fn adopt_leader(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
         let Some(NewLeader { address, welcome, channel, temporary }) = self.new_leader.take()
         else {
             return Ok(());
         };
-        let by = orders::authority(welcome.authority.as_ref());
-        self.wish(&welcome, &by);
+        let by = orders::parse_authority(welcome.authority.as_ref());
+        self.forward_readmission(&welcome, &by);
         let (link, revoked) = (Arc::clone(self.link), welcome.revoked.clone());
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = link.revoked.learn(&revoked) {
+            if let Err(error) = link.revoked.merge(&revoked) {
                 tracing::warn!(%error, "cannot save which certificates were revoked; after a restart, the coordinators send the list again");
             }
         });
@@ -330,17 +336,17 @@ impl<'a, L: FactSource> Session<'a, L> {
             term = by.term.0,
             "connected to the coordinator"
         );
-        let session = Connected { id: self.link.number(), to: to.clone(), channel };
+        let session = Connected { id: self.link.next_id(), to: to.clone(), channel };
         self.link.connected.send_replace(Some(session));
-        for report in self.link.answered() {
+        for report in self.link.canary_reports() {
             self.send(to, from_host::Message::Canary(report)).await?;
         }
         temporary.iter().for_each(|settings| self.link.request_settings(settings));
-        self.readmitted()
+        self.end_if_readmitted()
     }
 
     /// Forwards a welcome's readmission to the runner, which applies it between two steps. The next hello reports it.
-    fn wish(&mut self, welcome: &v1::Welcome, by: &Authority) {
+    fn forward_readmission(&mut self, welcome: &v1::Welcome, by: &Authority) {
         let Some(document) = &welcome.readmit else { return };
         match documents::read::<Readmit>("readmission", Some(document)) {
             Ok(readmit) => {
@@ -356,7 +362,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Ends the session when the readmission that came with its welcome is in the ledger.
-    fn readmitted(&self) -> Result<(), SessionEnd> {
+    fn end_if_readmitted(&self) -> Result<(), SessionEnd> {
         let taken = self.link.ledger.state(|state| state.readmitted.clone());
         if self.readmission.is_some() && self.readmission == taken {
             self.link.wish.send_replace(None);
@@ -366,7 +372,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Returns a welcome's recovery act, if its signature is valid.
-    async fn recovery_act(&self, welcome: &v1::Welcome) -> Option<RecoveryAct> {
+    async fn verified_recovery_act(&self, welcome: &v1::Welcome) -> Option<RecoveryAct> {
         let signed: SignedRecoveryAct =
             documents::read("recovery_act", Some(welcome.recovery_act.as_ref()?)).ok()?;
         let ca = self.link.settings.tls.ca.clone();
@@ -384,7 +390,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         }
     }
 
-    async fn follow(
+    async fn event_loop(
         &mut self,
         mut from: Streaming<v1::ToHost>,
         to: mpsc::Sender<v1::FromHost>,
@@ -395,7 +401,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         looking.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Facts that waited for a session would look fresh: their age is measured from receipt.
         while self.queues.looks.try_recv().is_ok() {}
-        self.report(&to).await?;
+        self.flush_reports(&to).await?;
         // A connection's ping interval is fixed, and a lock may open later. Under a lock, the session sends its own
         // pings.
         let (mut due, mut awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
@@ -405,41 +411,41 @@ impl<'a, L: FactSource> Session<'a, L> {
                     if awaits_echo {
                         return Err(self.broken("the coordinator did not answer in time"));
                     }
-                    let nonce = *self.ping.insert(self.link.number());
+                    let nonce = *self.ping.insert(self.link.next_id());
                     self.send(&to, from_host::Message::Ping(v1::Ping { nonce })).await?;
                     (due, awaits_echo) = (Instant::now() + KEEPALIVE_TIMEOUT, true);
                 }
                 message = from.message() => {
                     (due, awaits_echo) = (Instant::now() + KEEPALIVE_INTERVAL, false);
                     let message = message
-                        .map_err(|status| self.ended(&status))?
+                        .map_err(|status| self.classify_stream_error(&status))?
                         .ok_or_else(|| self.broken("the coordinator ended the session"))?;
-                    self.receive(&to, message).await?;
+                    self.handle_message(&to, message).await?;
                 }
-                done = self.queues.desk.done() => self.done(&to, done?).await?,
+                done = self.queues.desk.next_result() => self.handle_job_result(&to, done?).await?,
                 changed = changed.changed() => {
                     changed.map_err(|_| self.broken("the ledger is gone"))?;
-                    self.readmitted()?;
-                    self.report(&to).await?;
+                    self.end_if_readmitted()?;
+                    self.flush_reports(&to).await?;
                 }
                 Some(report) = self.queues.passing.recv() => {
                     // A step's progress must not be reported before its start.
-                    self.report(&to).await?;
-                    self.send(&to, from_host::Message::Report(documents::wrap(&report))).await?;
+                    self.flush_reports(&to).await?;
+                    self.send(&to, from_host::Message::Report(documents::to_document(&report))).await?;
                 }
                 Some(report) = self.queues.canary.recv() => {
                     self.send(&to, from_host::Message::Canary(report)).await?;
                 }
                 Some(found) = self.queues.looks.recv() => {
                     let message = match found {
-                        ProbeResult::Host(facts) => self.told.message(*facts),
+                        ProbeResult::Host(facts) => self.told.encode(*facts),
                         ProbeResult::Cluster(facts) => from_host::Message::ClusterFacts(facts),
                     };
                     self.send(&to, message).await?;
                 }
                 _ = looking.tick() => {
                     for installation in &self.link.settings.installations {
-                        self.looks.ask(&installation.cluster, ProbeKind::Host);
+                        self.looks.schedule(&installation.cluster, ProbeKind::Host);
                     }
                 }
             }
@@ -455,13 +461,15 @@ impl<'a, L: FactSource> Session<'a, L> {
     }
 
     /// Sends the ledger's unsent reports. An order's response precedes the reports that follow from it.
-    async fn report(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
+    async fn flush_reports(&mut self, to: &mpsc::Sender<v1::FromHost>) -> Result<(), SessionEnd> {
         let ledger = &self.link.ledger;
         while !self.stale_ledger && self.reported < ledger.position() && self.queues.desk.is_idle()
         {
             match ledger.recent_reports(self.reported, REPORTS_MAX) {
                 Some(reports) => self.send_reports(to, reports).await?,
-                None => self.hand_in(LedgerJob::Reports { after: self.reported, max: REPORTS_MAX }),
+                None => {
+                    self.submit_job(LedgerJob::Reports { after: self.reported, max: REPORTS_MAX })
+                }
             }
         }
         Ok(())
@@ -473,35 +481,35 @@ impl<'a, L: FactSource> Session<'a, L> {
         (reports, upto): ledger::Reports,
     ) -> Result<(), SessionEnd> {
         for report in reports {
-            self.send(to, from_host::Message::Report(documents::wrap(&report))).await?;
+            self.send(to, from_host::Message::Report(documents::to_document(&report))).await?;
         }
         self.reported = upto;
         Ok(())
     }
 
-    fn hand_in(&mut self, job: LedgerJob) {
+    fn submit_job(&mut self, job: LedgerJob) {
         self.queues.desk.submit(self.link, self.stale_ledger, job);
     }
 
-    async fn done(
+    async fn handle_job_result(
         &mut self,
         to: &mpsc::Sender<v1::FromHost>,
         done: LedgerJobResult,
     ) -> Result<(), SessionEnd> {
         match done {
-            LedgerJobResult::Welcomed => self.obey(to).await?,
+            LedgerJobResult::Welcomed => self.adopt_leader(to).await?,
             LedgerJobResult::Answer(answer) => self.send(to, *answer).await?,
             LedgerJobResult::Reports(reports) => self.send_reports(to, reports).await?,
             LedgerJobResult::Late => {
                 return Err(self.broken("the ledger has changed since the hello"));
             }
         }
-        self.report(to).await?;
-        self.queues.desk.poll_next(self.link, self.stale_ledger);
+        self.flush_reports(to).await?;
+        self.queues.desk.start_next(self.link, self.stale_ledger);
         Ok(())
     }
 
-    async fn receive(
+    async fn handle_message(
         &mut self,
         to: &mpsc::Sender<v1::FromHost>,
         message: v1::ToHost,
@@ -516,12 +524,12 @@ impl<'a, L: FactSource> Session<'a, L> {
             to_host::Message::Welcome(_) | to_host::Message::Prove(_) => {
                 return Err(self.broken("the coordinator sent an unexpected message"));
             }
-            to_host::Message::Observe(wanted) => self.observe(&wanted),
+            to_host::Message::Observe(wanted) => self.handle_observe(&wanted),
             to_host::Message::Promise(asked) => {
                 self.queues.promised_at = Some(Instant::now());
-                self.hand_in(LedgerJob::Promise(asked));
+                self.submit_job(LedgerJob::Promise(asked));
             }
-            to_host::Message::Order(order) => self.hand_in(LedgerJob::Order(order)),
+            to_host::Message::Order(order) => self.submit_job(LedgerJob::Order(order)),
             to_host::Message::Temporary(settings) if !self.stale_ledger => {
                 if let Some(leader) = &mut self.new_leader {
                     leader.temporary.retain(|it| it.cluster != settings.cluster);
@@ -534,7 +542,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             to_host::Message::Committed(committed) => {
                 tracing::debug!(position = committed.position, "reports committed");
             }
-            to_host::Message::Go(answer) => self.link.answer_go(answer),
+            to_host::Message::Go(answer) => self.link.resolve_permit_request(answer),
             // The echo of this session's own ping.
             to_host::Message::Ping(ping) if self.ping == Some(ping.nonce) => {}
             to_host::Message::Ping(ping) => self.send(to, from_host::Message::Ping(ping)).await?,
@@ -542,7 +550,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         Ok(())
     }
 
-    fn observe(&self, wanted: &v1::Observe) {
+    fn handle_observe(&self, wanted: &v1::Observe) {
         let cluster = wanted.cluster.parse().ok();
         let installation = cluster.and_then(|c| self.link.settings.installation(&c));
         let Some(installation) = installation else {
@@ -552,21 +560,21 @@ impl<'a, L: FactSource> Session<'a, L> {
             );
             return;
         };
-        self.looks.asked(wanted.asked_ms);
+        self.looks.record_request_time(wanted.asked_ms);
         if wanted.package_version.is_empty() {
-            self.looks.ask(&installation.cluster, ProbeKind::Host);
+            self.looks.schedule(&installation.cluster, ProbeKind::Host);
         } else {
             let version = wanted.package_version.clone();
-            self.looks.ask(&installation.cluster, ProbeKind::Package { version });
+            self.looks.schedule(&installation.cluster, ProbeKind::Package { version });
         }
         if wanted.whole_cluster {
-            self.looks.ask(&installation.cluster, ProbeKind::cluster(wanted));
+            self.looks.schedule(&installation.cluster, ProbeKind::for_cluster(wanted));
         }
     }
 }
 
 /// Sends the refusal to the coordinator, so that operators see it there too.
-async fn say_why(
+async fn send_refusal(
     to: &mpsc::Sender<v1::FromHost>,
     from: &mut Streaming<v1::ToHost>,
     refusal: v1::Refusal,

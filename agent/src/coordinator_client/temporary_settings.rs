@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use grayfin_agent_core::{
     EntryBody, fence,
     state::RecordedSettings,
-    temporary_settings::{calls_left, changes},
+    temporary_settings::{may_have_pending_calls, planned_changes},
 };
 use grayfin_proto::{clock::wall_ms, documents, v1};
 use grayfin_types::{
@@ -44,8 +44,8 @@ pub(super) type SettingsStatus = BTreeMap<ClusterId, (u64, TemporaryFacts)>;
 impl Link {
     /// Accepts a coordinator's settings request. Versions older than the newest known one are ignored.
     pub(super) fn request_settings(&self, wire: &v1::TemporarySettings) {
-        let by = orders::authority(wire.authority.as_ref());
-        let counts = self.ledger.state(|state| fence::authority(state, &by).is_ok());
+        let by = orders::parse_authority(wire.authority.as_ref());
+        let counts = self.ledger.state(|state| fence::check_authority(state, &by).is_ok());
         let asked = documents::read("temporary settings", wire.document.as_ref());
         let (Ok(cluster), Ok(asked), true) = (wire.cluster.parse(), asked, counts) else {
             tracing::warn!(
@@ -66,8 +66,8 @@ impl Link {
     }
 
     /// Whether coordinators requested the settings for this lock.
-    pub(super) fn is_told(&self, cluster: &ClusterId, token: Token) -> bool {
-        let known = self.ledger.state(|state| state.temporary(cluster).asked.lock);
+    pub(super) fn has_settings_request(&self, cluster: &ClusterId, token: Token) -> bool {
+        let known = self.ledger.state(|state| state.recorded_settings(cluster).asked.lock);
         let asked = self.wanted.borrow().asked.get(cluster).and_then(|asked| asked.lock);
         known.max(asked) == Some(token)
     }
@@ -115,18 +115,18 @@ struct ControllerSettings {
 
 impl ControllerSettings {
     fn lacks(&self, effect: TemporarySetting) -> bool {
-        let is_in = |list: &[TemporarySetting]| list.iter().any(|it| it.is_alike(effect));
+        let is_in = |list: &[TemporarySetting]| list.iter().any(|it| it.is_same_setting(effect));
         (is_in(&self.unsupported) || is_in(&self.deferred)) && !is_in(&self.made)
     }
 
     /// Applies or restores a setting, and records the outcome. Returns whether the controller accepted it.
-    async fn change(
+    async fn apply(
         &mut self,
         effect: TemporarySetting,
         undo: bool,
         call: impl Future<Output = Result<Applied, String>>,
     ) -> Result<bool, String> {
-        let other = |it: &TemporarySetting| !it.is_alike(effect);
+        let other = |it: &TemporarySetting| !it.is_same_setting(effect);
         let was_made = !self.made.iter().all(other);
         if !undo && !was_made {
             self.made.push(effect);
@@ -166,7 +166,7 @@ impl<L: FactSource> SettingsReconciler<L> {
     }
 
     pub(super) async fn run(mut self) {
-        let (mut wanted, mut trust) = (self.link.wanted.subscribe(), self.link.trust());
+        let (mut wanted, mut trust) = (self.link.wanted.subscribe(), self.link.watch_trust());
         let pause = self.link.settings.look_interval;
         loop {
             let now = wanted.borrow_and_update().clone();
@@ -176,12 +176,13 @@ impl<L: FactSource> SettingsReconciler<L> {
                 LedgerTrust::Unknown => now.steps > 0,
                 LedgerTrust::StaleLedger => false,
             };
-            let known = self.link.ledger.state(|state| state.temporary(&self.cluster).asked);
+            let known =
+                self.link.ledger.state(|state| state.recorded_settings(&self.cluster).asked);
             let newest = now.asked.get(&self.cluster).filter(|it| it.version > known.version);
             let asked = newest.cloned().unwrap_or(known);
-            let found = self.looks.look.controller(&self.cluster).await;
+            let found = self.looks.look.probe_controller(&self.cluster).await;
             let done = match &found {
-                Ok(found) if trusted => self.settle(&asked, found.as_ref()).await,
+                Ok(found) if trusted => self.reconcile(&asked, found.as_ref()).await,
                 Ok(_) => Err("no coordinator has confirmed this host's ledger yet".to_owned()),
                 Err(why) => Err(why.clone()),
             };
@@ -189,7 +190,7 @@ impl<L: FactSource> SettingsReconciler<L> {
                 // The controller's state has changed: probe it again.
                 continue;
             }
-            self.say(now.steps, &asked, found.ok().flatten(), done.err());
+            self.publish_status(now.steps, &asked, found.ok().flatten(), done.err());
             let changed =
                 async { tokio::select!(it = wanted.changed() => it, it = trust.changed() => it) };
             drop(timeout(pause, changed).await);
@@ -198,7 +199,7 @@ impl<L: FactSource> SettingsReconciler<L> {
 
     /// Returns whether any settings were applied or restored. The error describes why the controller is not in the
     /// desired state.
-    async fn settle(
+    async fn reconcile(
         &mut self,
         asked: &TemporarySettings,
         found: Option<&LocalController>,
@@ -209,8 +210,8 @@ impl<L: FactSource> SettingsReconciler<L> {
             let Some(told) = self.told.as_mut().filter(|_| !undo) else { return Ok(false) };
             let mut took = false;
             for effect in told.deferred.clone() {
-                let call = self.looks.look.change_controller(&self.cluster, effect, false);
-                took |= told.change(effect, false, call).await?;
+                let call = self.looks.look.apply_temporary_setting(&self.cluster, effect, false);
+                took |= told.apply(effect, false, call).await?;
             }
             return Ok(took);
         }
@@ -219,13 +220,16 @@ impl<L: FactSource> SettingsReconciler<L> {
         }
         let (ledger, interval_s) = (&self.link.ledger, controller.interval_s.known().copied());
         let over = self.began + CALL_LIVES;
-        if Instant::now() < over && ledger.state(|state| calls_left(state, &self.cluster, asked)) {
+        if Instant::now() < over
+            && ledger.state(|state| may_have_pending_calls(state, &self.cluster, asked))
+        {
             // Report the wait to the coordinators. No step takes this for its response: 0 stands for no request.
             let why = "its host agent was restarted: for up to 10 s an earlier call can come late";
-            self.say(0, asked, Some(controller.clone()), Some(why.to_owned()));
+            self.publish_status(0, asked, Some(controller.clone()), Some(why.to_owned()));
             sleep_until(over).await;
         }
-        let changed = ledger.state(|state| changes(state, &self.cluster, asked, interval_s));
+        let changed =
+            ledger.state(|state| planned_changes(state, &self.cluster, asked, interval_s));
         let process = controller.process.clone();
         let mut told = match self.told.take() {
             Some(told) if told.process == process => told,
@@ -233,16 +237,17 @@ impl<L: FactSource> SettingsReconciler<L> {
             Some(_) => ControllerSettings { process, ..ControllerSettings::default() },
             None => {
                 // An earlier host agent process may have applied the settings in the ledger.
-                let earlier = || ledger.state(|state| state.temporary(&self.cluster).changed);
+                let earlier =
+                    || ledger.state(|state| state.recorded_settings(&self.cluster).changed);
                 let made = if undo { changed.clone() } else { earlier() };
                 ControllerSettings { process, made, ..ControllerSettings::default() }
             }
         };
         let done = async {
-            self.write(asked, &changed)?;
+            self.persist(asked, &changed)?;
             for effect in changed.iter().filter(|_| controller.process.is_some()) {
-                let call = self.looks.look.change_controller(&self.cluster, *effect, undo);
-                told.change(*effect, undo, call).await?;
+                let call = self.looks.look.apply_temporary_setting(&self.cluster, *effect, undo);
+                told.apply(*effect, undo, call).await?;
             }
             Ok::<(), String>(())
         };
@@ -250,17 +255,21 @@ impl<L: FactSource> SettingsReconciler<L> {
         self.told = Some(told);
         done?;
         if undo {
-            self.write(asked, &[])?;
+            self.persist(asked, &[])?;
         }
         tracing::info!(cluster = %self.cluster, version = asked.version, undo, "the DolphinDB controller has its settings");
         self.taken = now;
         Ok(true)
     }
 
-    fn write(&self, asked: &TemporarySettings, changed: &[TemporarySetting]) -> Result<(), String> {
+    fn persist(
+        &self,
+        asked: &TemporarySettings,
+        changed: &[TemporarySetting],
+    ) -> Result<(), String> {
         let new = RecordedSettings { asked: asked.clone(), changed: changed.to_vec() };
-        let written = self.link.ledger.decide(|state| {
-            let news = state.temporary(&self.cluster) != new;
+        let written = self.link.ledger.decide_and_append(|state| {
+            let news = state.recorded_settings(&self.cluster) != new;
             let RecordedSettings { asked, changed } = new;
             let cluster = self.cluster.clone();
             (news.then_some(EntryBody::Temporary { cluster, asked, changed }), ())
@@ -269,7 +278,7 @@ impl<L: FactSource> SettingsReconciler<L> {
     }
 
     /// Publishes the status, and reports a change to the coordinators immediately.
-    fn say(
+    fn publish_status(
         &self,
         steps: u64,
         asked: &TemporarySettings,
@@ -280,7 +289,8 @@ impl<L: FactSource> SettingsReconciler<L> {
         let same = before.as_ref().filter(|it| it.version == asked.version);
         let since_ms = same.and_then(|it| it.since_ms).unwrap_or_else(wall_ms);
         let none = || Observed::Unknown("no controller of this host tells it".to_owned());
-        let mut changed = self.link.ledger.state(|state| state.temporary(&self.cluster).changed);
+        let mut changed =
+            self.link.ledger.state(|state| state.recorded_settings(&self.cluster).changed);
         changed.retain(|effect| !self.told.as_ref().is_some_and(|told| told.lacks(*effect)));
         let facts = TemporaryFacts {
             version: asked.version,
@@ -294,7 +304,7 @@ impl<L: FactSource> SettingsReconciler<L> {
         let news = before.as_ref() != Some(&facts);
         self.link.said.send_modify(|said| drop(said.insert(self.cluster.clone(), (steps, facts))));
         if news {
-            self.looks.ask(&self.cluster, ProbeKind::Host);
+            self.looks.schedule(&self.cluster, ProbeKind::Host);
         }
     }
 }
@@ -315,10 +325,10 @@ mod tests {
         ] {
             let mut told = ControllerSettings::default();
             for answer in answers.clone() {
-                drop(told.change(effect, false, async { answer }).await);
+                drop(told.apply(effect, false, async { answer }).await);
             }
             assert_eq!(told.lacks(effect), !may_have_it, "{answers:?}");
-            let restored = told.change(effect, true, async { follows() }).await;
+            let restored = told.apply(effect, true, async { follows() }).await;
             assert_eq!(restored.is_err(), may_have_it, "{answers:?}");
         }
     }

@@ -149,13 +149,14 @@ impl Credentials {
     /// Reloads the file if it has changed, and then clears all refusals.
     pub fn refresh(&self) {
         let found = std::fs::metadata(&self.file).ok();
-        let is_settled =
-            found.as_ref().is_none_or(|m| crate::host::config_files::is_settled(m.ctime()));
+        let is_settled = found
+            .as_ref()
+            .is_none_or(|m| crate::host::config_files::is_timestamp_stable(m.ctime()));
         let stamp =
             found.map(|m| (m.dev(), m.ino(), m.mtime(), m.mtime_nsec() ^ i64::from(m.mode())));
         let mut state = self.state();
         let is_same = state.stamp == Some(stamp);
-        let logins = if is_same && is_settled { return } else { read(&self.file) };
+        let logins = if is_same && is_settled { return } else { read_logins(&self.file) };
         if is_same && logins == state.logins {
             return;
         }
@@ -176,7 +177,7 @@ impl Credentials {
     }
 
     /// Why the file cannot be used, if it cannot.
-    pub fn complaint(&self) -> Option<String> {
+    pub fn load_error(&self) -> Option<String> {
         self.state().logins.as_ref().err().cloned()
     }
 
@@ -186,23 +187,23 @@ impl Credentials {
     }
 
     /// Waits for a permit to log in.
-    pub(super) async fn attempt(
+    pub(super) async fn begin_login(
         &self,
         account: Account,
     ) -> Result<LoginAttempt<'_>, CredentialsError> {
         // Checked before and after the wait: another login may have been refused meanwhile.
-        self.usable(account)?;
+        self.usable_login(account)?;
         let alone = !self.state().accounts.get(&account).is_some_and(|s| s.proven);
         let permits = if alone { LOGINS_AT_ONCE } else { 1 };
         let permit = self.gate.acquire_many(permits).await;
         let permit =
             permit.map_err(|_| CredentialsError::File("the host agent is ending".to_owned()))?;
-        let login = self.usable(account)?;
+        let login = self.usable_login(account)?;
         Ok(LoginAttempt { login, generation: self.generation(), _permit: permit })
     }
 
     /// Returns the login if it may be tried.
-    fn usable(&self, account: Account) -> Result<ddb::Login, CredentialsError> {
+    fn usable_login(&self, account: Account) -> Result<ddb::Login, CredentialsError> {
         let state = self.state();
         let logins = state.logins.as_ref().map_err(|why| CredentialsError::File(why.clone()))?;
         let login = logins.get(&account).cloned();
@@ -212,7 +213,7 @@ impl Credentials {
         let rests = standing.rests_until.is_some_and(|until| Instant::now() < until);
         let user = login.user.clone();
         match standing.refused {
-            Some(text) if !is_locked(&text) => {
+            Some(text) if !is_lockout(&text) => {
                 Err(CredentialsError::Refused { user, text, file: self.file.clone() })
             }
             Some(text) if rests => Err(CredentialsError::Locked { user, text }),
@@ -222,7 +223,12 @@ impl Credentials {
     }
 
     /// Records the outcome of a login.
-    pub(super) fn note(&self, account: Account, generation: u64, outcome: Result<(), &ddb::Error>) {
+    pub(super) fn record_login(
+        &self,
+        account: Account,
+        generation: u64,
+        outcome: Result<(), &ddb::Error>,
+    ) {
         let mut state = self.state();
         if state.generation != generation {
             return;
@@ -231,11 +237,11 @@ impl Credentials {
         match outcome {
             Ok(()) => *standing = AccountState { proven: true, ..AccountState::default() },
             Err(ddb::Error::Refused { text, .. }) => {
-                let rests_until = is_locked(text).then(|| Instant::now() + REST);
+                let rests_until = is_lockout(text).then(|| Instant::now() + REST);
                 let refused = Some(text.clone());
                 *standing = AccountState { refused, rests_until, ..AccountState::default() };
             }
-            Err(ddb::Error::Server { tag: None, text, .. }) if !is_passing(text) => {
+            Err(ddb::Error::Server { tag: None, text, .. }) if !is_transient(text) => {
                 standing.strange += 1;
                 if standing.strange >= STRANGE_MAX {
                     standing.strange = 0;
@@ -256,7 +262,12 @@ impl Credentials {
     }
 
     /// Records whether an account may call a function.
-    pub(crate) fn note_right(&self, function: &str, account: Account, error: Option<&ddb::Error>) {
+    pub(crate) fn record_privilege(
+        &self,
+        function: &str,
+        account: Account,
+        error: Option<&ddb::Error>,
+    ) {
         // A guest cannot be granted anything; the real problem is the missing login.
         if account == Account::Guest {
             return;
@@ -264,7 +275,7 @@ impl Credentials {
         let mut state = self.state();
         let key = (function.to_owned(), account);
         match error {
-            Some(error) if error.is_missing_right() => {
+            Some(error) if error.is_permission_denied() => {
                 state.missing.insert(key, error.server_text().unwrap_or_default().to_owned());
             }
             None => {
@@ -292,7 +303,7 @@ impl Credentials {
             let user = logins.and_then(|l| l.get(account)).map_or("", |login| login.user.as_str());
             if let Some(text) = &standing.refused {
                 let text = text.trim_end_matches('.');
-                let next = if is_locked(text) {
+                let next = if is_lockout(text) {
                     "It is tried again every ten minutes, and when the file changes".to_owned()
                 } else {
                     format!("It is tried again when `{subject}` has changed")
@@ -324,22 +335,22 @@ impl Credentials {
 }
 
 /// Whether a login was refused because the account is locked, whatever the password.
-fn is_locked(text: &str) -> bool {
+fn is_lockout(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     ["is locked", "been locked"].iter().any(|part| lower.contains(part))
 }
 
 /// Whether the message means that the node temporarily rejects everybody, whatever the password.
-fn is_passing(text: &str) -> bool {
+fn is_transient(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
-    ddb::means_shutdown(text)
+    ddb::is_shutdown_message(text)
         || ["connection", "initializ", "not ready", "not available", "leader", "s00006"]
             .iter()
             .any(|part| lower.contains(part))
 }
 
 /// Reads the file. The error text never holds a line of it.
-fn read(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
+fn read_logins(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
     let shown = file.display();
     let metadata =
         std::fs::metadata(file).map_err(|error| format!("`{shown}` cannot be read: {error}"))?;
@@ -392,13 +403,20 @@ mod tests {
     #[tokio::test]
     async fn a_refused_login_is_not_tried_again_until_the_file_changes() {
         let (_dir, credentials) = written(GOOD, 0o600);
-        let attempt = credentials.attempt(Account::Probe).await.unwrap();
-        credentials.note(Account::Probe, attempt.generation, Err(&refusal("wrong password")));
+        let attempt = credentials.begin_login(Account::Probe).await.unwrap();
+        credentials.record_login(
+            Account::Probe,
+            attempt.generation,
+            Err(&refusal("wrong password")),
+        );
         drop(attempt);
         credentials.refresh();
-        let error = credentials.attempt(Account::Probe).await.unwrap_err();
+        let error = credentials.begin_login(Account::Probe).await.unwrap_err();
         assert!(matches!(error, CredentialsError::Refused { .. }), "{error}");
-        assert!(credentials.attempt(Account::Operate).await.is_ok(), "the other one is untouched");
+        assert!(
+            credentials.begin_login(Account::Operate).await.is_ok(),
+            "the other one is untouched"
+        );
         let problems = credentials.problems();
         assert_eq!(problems[0].code, Code::CredentialsRefused);
         assert!(!problems[0].detail.contains("one"), "{problems:?}");
@@ -412,7 +430,7 @@ mod tests {
             .set_modified(later)
             .unwrap();
         credentials.refresh();
-        assert!(credentials.attempt(Account::Probe).await.is_ok());
+        assert!(credentials.begin_login(Account::Probe).await.is_ok());
         assert!(credentials.problems().is_empty());
     }
 
@@ -432,23 +450,23 @@ mod tests {
     async fn a_locked_account_is_tried_again_after_a_while() {
         let (_dir, credentials) = written(GOOD, 0o600);
         let locked = refusal("The user p is locked. Try again in 10 minutes.");
-        credentials.note(Account::Probe, credentials.generation(), Err(&locked));
-        let error = credentials.attempt(Account::Probe).await.unwrap_err();
+        credentials.record_login(Account::Probe, credentials.generation(), Err(&locked));
+        let error = credentials.begin_login(Account::Probe).await.unwrap_err();
         assert!(matches!(error, CredentialsError::Locked { .. }), "{error}");
         assert!(credentials.problems()[0].detail.contains("every ten minutes"));
         let rested = Some(Instant::now());
         credentials.state().accounts.get_mut(&Account::Probe).unwrap().rests_until = rested;
-        assert!(credentials.attempt(Account::Probe).await.is_ok());
+        assert!(credentials.begin_login(Account::Probe).await.is_ok());
     }
 
     #[tokio::test]
     async fn the_first_login_of_an_account_is_made_alone() {
         let (_dir, credentials) = written(GOOD, 0o600);
-        let first = credentials.attempt(Account::Probe).await.unwrap();
-        let second = credentials.attempt(Account::Probe);
+        let first = credentials.begin_login(Account::Probe).await.unwrap();
+        let second = credentials.begin_login(Account::Probe);
         tokio::pin!(second);
         assert!(futures_are_pending(&mut second).await);
-        credentials.note(Account::Probe, first.generation, Err(&refusal("wrong password")));
+        credentials.record_login(Account::Probe, first.generation, Err(&refusal("wrong password")));
         drop(first);
         assert!(matches!(second.await, Err(CredentialsError::Refused { .. })));
     }
@@ -469,14 +487,14 @@ mod tests {
         for _ in 0..5 {
             let generation = credentials.generation();
             let passing = strange("The data node isn't initialized yet. Please try again later");
-            credentials.note(Account::Probe, generation, Err(&passing));
+            credentials.record_login(Account::Probe, generation, Err(&passing));
         }
-        assert!(credentials.attempt(Account::Probe).await.is_ok());
+        assert!(credentials.begin_login(Account::Probe).await.is_ok());
         for _ in 0..3 {
             let generation = credentials.generation();
-            credentials.note(Account::Probe, generation, Err(&strange("no way")));
+            credentials.record_login(Account::Probe, generation, Err(&strange("no way")));
         }
-        let error = credentials.attempt(Account::Probe).await.unwrap_err();
+        let error = credentials.begin_login(Account::Probe).await.unwrap_err();
         assert!(matches!(error, CredentialsError::Resting(_)), "{error}");
     }
 
@@ -502,12 +520,12 @@ mod tests {
         let endpoint = ddb::Endpoint::new("h", 1);
         let text = "Login is required for script execution".to_owned();
         let error = ddb::Error::Server { endpoint, text, tag: None };
-        credentials.note_right("getClusterPerf", Account::Probe, Some(&error));
+        credentials.record_privilege("getClusterPerf", Account::Probe, Some(&error));
         let problems = credentials.problems();
         assert_eq!(problems[0].code, Code::RightMissing);
         assert_eq!(problems[0].subject, "getClusterPerf");
         assert!(problems[0].detail.contains("`probe` (user `p`)"), "{problems:?}");
-        credentials.note_right("getClusterPerf", Account::Probe, None);
+        credentials.record_privilege("getClusterPerf", Account::Probe, None);
         assert!(credentials.problems().is_empty());
     }
 }

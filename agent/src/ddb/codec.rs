@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
 use crate::ddb::{
     ReplyLimits,
-    values::{Data, DataType, Dictionary, NULL, NULL_REAL, Table, Value, Vector, widened},
+    values::{Data, DataType, Dictionary, NULL, NULL_REAL, Table, Value, Vector, widen},
 };
 
 /// The maximum bytes per read, so that memory grows with the data that has arrived, not with the announced size.
@@ -39,13 +39,13 @@ impl From<io::Error> for DecodeError {
 
 /// Decodes one object of a reply from a buffer, as tests do with hostile input. The error describes what is wrong.
 pub async fn decode(mut bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
-    Decoder::new(&mut bytes, little, limits).object(0).await.map_err(|fault| match fault {
+    Decoder::new(&mut bytes, little, limits).read_object(0).await.map_err(|fault| match fault {
         DecodeError::Io(error) => error.to_string(),
         DecodeError::Bad(what) => what,
     })
 }
 
-fn bad<T>(what: impl Into<String>) -> Result<T, DecodeError> {
+fn malformed<T>(what: impl Into<String>) -> Result<T, DecodeError> {
     Err(DecodeError::Bad(what.into()))
 }
 
@@ -74,33 +74,36 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                 self.budget = left;
                 Ok(())
             }
-            None => bad(format!("it is larger than {} bytes", self.limits.reply_bytes)),
+            None => malformed(format!("it is larger than {} bytes", self.limits.reply_bytes)),
         }
     }
 
     /// Reads one object, including its type header.
-    pub(super) fn object(&mut self, depth: usize) -> Boxed<'_, Value> {
+    pub(super) fn read_object(&mut self, depth: usize) -> Boxed<'_, Value> {
         Box::pin(async move {
             if depth >= self.limits.depth {
-                return bad(format!("objects are nested more than {} deep", self.limits.depth));
+                return malformed(format!(
+                    "objects are nested more than {} deep",
+                    self.limits.depth
+                ));
             }
-            let (code, form) = self.word().await?;
+            let (code, form) = self.read_type_header().await?;
             match form {
-                0 => Ok(Value::Scalar(self.scalar(code).await?)),
+                0 => Ok(Value::Scalar(self.read_scalar(code).await?)),
                 // A vector or a pair.
-                1 | 2 => Ok(Value::Vector(self.vector(code, depth).await?)),
-                3 => self.matrix(depth).await,
+                1 | 2 => Ok(Value::Vector(self.read_vector(code, depth).await?)),
+                3 => self.skip_matrix(depth).await,
                 // A set.
-                4 => Ok(Value::Vector(self.inner_vector(depth).await?)),
-                5 => Ok(Value::Dictionary(Box::new(self.dictionary(depth).await?))),
-                6 => Ok(Value::Table(self.table(depth).await?)),
-                other => bad(format!("unknown form {other}")),
+                4 => Ok(Value::Vector(self.read_nested_vector(depth).await?)),
+                5 => Ok(Value::Dictionary(Box::new(self.read_dictionary(depth).await?))),
+                6 => Ok(Value::Table(self.read_table(depth).await?)),
+                other => malformed(format!("unknown form {other}")),
             }
         })
     }
 
     /// Reads `N` bytes and returns them in little-endian order.
-    async fn ordered<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    async fn read_le_bytes<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let mut bytes = [0; N];
         self.reader.read_exact(&mut bytes).await?;
         if !self.little {
@@ -110,71 +113,71 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Reads an object's type header: data type and form.
-    async fn word(&mut self) -> Result<(u8, u8), DecodeError> {
-        let [code, form]: [u8; 2] = self.ordered().await?;
+    async fn read_type_header(&mut self) -> Result<(u8, u8), DecodeError> {
+        let [code, form]: [u8; 2] = self.read_le_bytes().await?;
         Ok((code, form))
     }
 
-    async fn i32(&mut self) -> Result<i32, DecodeError> {
-        Ok(i32::from_le_bytes(self.ordered().await?))
+    async fn read_i32(&mut self) -> Result<i32, DecodeError> {
+        Ok(i32::from_le_bytes(self.read_le_bytes().await?))
     }
 
     /// Reads a count that must not be negative.
-    async fn count(&mut self, what: &str) -> Result<usize, DecodeError> {
-        let count = self.i32().await?;
-        usize::try_from(count).or_else(|_| bad(format!("{count} {what}")))
+    async fn read_count(&mut self, what: &str) -> Result<usize, DecodeError> {
+        let count = self.read_i32().await?;
+        usize::try_from(count).or_else(|_| malformed(format!("{count} {what}")))
     }
 
-    fn kind(code: u8) -> Result<DataType, DecodeError> {
-        DataType::from_code(code).map_or_else(|| bad(format!("unknown type {code}")), Ok)
+    fn parse_data_type(code: u8) -> Result<DataType, DecodeError> {
+        DataType::from_code(code).map_or_else(|| malformed(format!("unknown type {code}")), Ok)
     }
 
     /// Reads a scalar after its type header.
-    async fn scalar(&mut self, code: u8) -> Result<Vector, DecodeError> {
-        let kind = Self::kind(code)?;
-        self.pass_scale(kind).await?;
+    async fn read_scalar(&mut self, code: u8) -> Result<Vector, DecodeError> {
+        let kind = Self::parse_data_type(code)?;
+        self.skip_scale(kind).await?;
         let data = if kind == DataType::Function {
             // One byte says what sort of function it is.
-            self.bytes(1).await?;
-            Data::Text(vec![self.text().await?])
+            self.read_bytes(1).await?;
+            Data::Text(vec![self.read_string().await?])
         } else if kind == DataType::Any {
-            return bad("a scalar of type ANY");
+            return malformed("a scalar of type ANY");
         } else if kind == DataType::Void {
             // Unlike an element of a VOID vector, the scalar has a byte.
-            Data::Whole(self.fixed(1, |[_]| NULL).await?)
+            Data::Whole(self.read_fixed(1, |[_]| NULL).await?)
         } else {
-            self.elements(kind, 1, 0).await?
+            self.read_elements(kind, 1, 0).await?
         };
         Ok(Vector { kind, data })
     }
 
     /// Decimals carry their scale in front of their values.
-    async fn pass_scale(&mut self, kind: DataType) -> Result<(), DecodeError> {
+    async fn skip_scale(&mut self, kind: DataType) -> Result<(), DecodeError> {
         if matches!(kind, DataType::Decimal32 | DataType::Decimal64 | DataType::Decimal128) {
-            self.i32().await?;
+            self.read_i32().await?;
         }
         Ok(())
     }
 
     /// Reads a nested vector with its type header, such as a column, labels or keys.
-    async fn inner_vector(&mut self, depth: usize) -> Result<Vector, DecodeError> {
-        let (code, form) = self.word().await?;
+    async fn read_nested_vector(&mut self, depth: usize) -> Result<Vector, DecodeError> {
+        let (code, form) = self.read_type_header().await?;
         if form != 1 {
-            return bad(format!("form {form} where a vector must be"));
+            return malformed(format!("form {form} where a vector must be"));
         }
-        self.vector(code, depth).await
+        self.read_vector(code, depth).await
     }
 
     /// Reads rows, columns and the elements of a vector.
-    async fn vector(&mut self, code: u8, depth: usize) -> Result<Vector, DecodeError> {
-        let rows = self.count("rows").await?;
-        let columns = self.count("columns").await?;
-        self.body(code, rows, columns, depth).await
+    async fn read_vector(&mut self, code: u8, depth: usize) -> Result<Vector, DecodeError> {
+        let rows = self.read_count("rows").await?;
+        let columns = self.read_count("columns").await?;
+        self.read_vector_body(code, rows, columns, depth).await
     }
 
     /// Reads the elements of a vector whose size has been read. `columns` is no width: for tuples and array vectors it
     /// counts nested elements.
-    async fn body(
+    async fn read_vector_body(
         &mut self,
         code: u8,
         rows: usize,
@@ -183,24 +186,24 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     ) -> Result<Vector, DecodeError> {
         if code & SYMBOL_BASE_BIT != 0 {
             return if code == SYMBOL_BASE_BIT | DataType::Symbol.code() {
-                self.symbols(rows).await
+                self.read_symbols(rows).await
             } else {
-                bad(format!("unknown type {code}"))
+                malformed(format!("unknown type {code}"))
             };
         }
         if code & ARRAY_BIT != 0 {
-            let kind = Self::kind(code & !ARRAY_BIT)?;
-            self.pass_scale(kind).await?;
-            self.pass_arrays(kind, rows, columns).await?;
+            let kind = Self::parse_data_type(code & !ARRAY_BIT)?;
+            self.skip_scale(kind).await?;
+            self.skip_array_vector(kind, rows, columns).await?;
             return Ok(Vector { kind, data: Data::Unread(rows) });
         }
-        let kind = Self::kind(code)?;
-        self.pass_scale(kind).await?;
-        let data = self.elements(kind, rows, depth).await?;
+        let kind = Self::parse_data_type(code)?;
+        self.skip_scale(kind).await?;
+        let data = self.read_elements(kind, rows, depth).await?;
         Ok(Vector { kind, data })
     }
 
-    async fn elements(
+    async fn read_elements(
         &mut self,
         kind: DataType,
         count: usize,
@@ -214,15 +217,15 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             }
             DataType::Bool => {
                 let flag = |[byte]: [u8; 1]| if byte == 128 { NULL } else { (byte != 0).into() };
-                Data::Whole(self.fixed(count, flag).await?)
+                Data::Whole(self.read_fixed(count, flag).await?)
             }
             DataType::Char => {
-                let number = |bytes| widened(i8::from_le_bytes(bytes), i8::MIN);
-                Data::Whole(self.fixed(count, number).await?)
+                let number = |bytes| widen(i8::from_le_bytes(bytes), i8::MIN);
+                Data::Whole(self.read_fixed(count, number).await?)
             }
             DataType::Short => {
-                let number = |bytes| widened(i16::from_le_bytes(bytes), i16::MIN);
-                Data::Whole(self.fixed(count, number).await?)
+                let number = |bytes| widen(i16::from_le_bytes(bytes), i16::MIN);
+                Data::Whole(self.read_fixed(count, number).await?)
             }
             DataType::Int
             | DataType::Date
@@ -232,55 +235,55 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             | DataType::Second
             | DataType::Datetime
             | DataType::DateHour => {
-                let number = |bytes| widened(i32::from_le_bytes(bytes), i32::MIN);
-                Data::Whole(self.fixed(count, number).await?)
+                let number = |bytes| widen(i32::from_le_bytes(bytes), i32::MIN);
+                Data::Whole(self.read_fixed(count, number).await?)
             }
             DataType::Long | DataType::Timestamp | DataType::Nanotime | DataType::Nanotimestamp => {
-                Data::Whole(self.fixed(count, i64::from_le_bytes).await?)
+                Data::Whole(self.read_fixed(count, i64::from_le_bytes).await?)
             }
-            DataType::Float => Data::Real(self.fixed(count, real).await?),
-            DataType::Double => Data::Real(self.fixed(count, f64::from_le_bytes).await?),
-            DataType::Symbol | DataType::Text => Data::Text(self.texts(count).await?),
+            DataType::Float => Data::Real(self.read_fixed(count, widen_float).await?),
+            DataType::Double => Data::Real(self.read_fixed(count, f64::from_le_bytes).await?),
+            DataType::Symbol | DataType::Text => Data::Text(self.read_strings(count).await?),
             DataType::Uuid => {
-                let ids = self.fixed(count, u128::from_le_bytes).await?;
+                let ids = self.read_fixed(count, u128::from_le_bytes).await?;
                 self.charge(count.saturating_mul(TEXT_COST + UUID_LENGTH))?;
-                Data::Text(ids.into_iter().map(uuid_text).collect())
+                Data::Text(ids.into_iter().map(format_uuid).collect())
             }
             DataType::Any => {
                 let mut values = Vec::new();
                 for _ in 0..count {
                     self.charge(size_of::<Value>())?;
-                    values.push(self.object(depth + 1).await?);
+                    values.push(self.read_object(depth + 1).await?);
                 }
                 Data::Any(values)
             }
             DataType::Blob => {
                 for _ in 0..count {
-                    let length = self.count("bytes").await?;
+                    let length = self.read_count("bytes").await?;
                     self.charge(size_of::<i32>())?;
-                    self.bytes(length).await?;
+                    self.read_bytes(length).await?;
                 }
                 Data::Unread(count)
             }
-            DataType::Decimal32 => self.unread(count, 4).await?,
-            DataType::Decimal64 | DataType::Duration => self.unread(count, 8).await?,
+            DataType::Decimal32 => self.skip_elements(count, 4).await?,
+            DataType::Decimal64 | DataType::Duration => self.skip_elements(count, 8).await?,
             DataType::Decimal128
             | DataType::IpAddr
             | DataType::Int128
             | DataType::Complex
-            | DataType::Point => self.unread(count, 16).await?,
-            DataType::Function => return bad("a vector of functions"),
+            | DataType::Point => self.skip_elements(count, 16).await?,
+            DataType::Function => return malformed("a vector of functions"),
         })
     }
 
     /// Skips `count` elements of `width` bytes each.
-    async fn unread(&mut self, count: usize, width: usize) -> Result<Data, DecodeError> {
-        self.bytes(count.saturating_mul(width)).await?;
+    async fn skip_elements(&mut self, count: usize, width: usize) -> Result<Data, DecodeError> {
+        self.read_bytes(count.saturating_mul(width)).await?;
         Ok(Data::Unread(count))
     }
 
     /// Reads elements of `N` bytes. `convert` gets them in little-endian order.
-    async fn fixed<const N: usize, T>(
+    async fn read_fixed<const N: usize, T>(
         &mut self,
         count: usize,
         convert: fn([u8; N]) -> T,
@@ -291,7 +294,9 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         while left > 0 {
             let take = left.min(STRIDE / N);
             self.charge(take * size_of::<T>())?;
-            let Some(bytes) = buffer.get_mut(..take * N) else { return bad("an empty buffer") };
+            let Some(bytes) = buffer.get_mut(..take * N) else {
+                return malformed("an empty buffer");
+            };
             self.reader.read_exact(bytes).await?;
             let chunks = bytes.as_chunks_mut::<N>().0;
             if !self.little {
@@ -304,12 +309,12 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         Ok(values)
     }
 
-    async fn bytes(&mut self, count: usize) -> Result<Vec<u8>, DecodeError> {
-        self.fixed(count, |[byte]| byte).await
+    async fn read_bytes(&mut self, count: usize) -> Result<Vec<u8>, DecodeError> {
+        self.read_fixed(count, |[byte]| byte).await
     }
 
     /// Reads a NUL-terminated string.
-    async fn text(&mut self) -> Result<String, DecodeError> {
+    async fn read_string(&mut self) -> Result<String, DecodeError> {
         let mut bytes = Vec::new();
         self.charge(TEXT_COST)?;
         loop {
@@ -321,7 +326,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
             let taken = part.len();
             if self.budget < taken {
-                return bad(format!("it is larger than {} bytes", self.limits.reply_bytes));
+                return malformed(format!("it is larger than {} bytes", self.limits.reply_bytes));
             }
             self.budget -= taken;
             bytes.extend_from_slice(part);
@@ -335,23 +340,23 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
         }
     }
 
-    async fn texts(&mut self, count: usize) -> Result<Vec<String>, DecodeError> {
+    async fn read_strings(&mut self, count: usize) -> Result<Vec<String>, DecodeError> {
         let mut texts = Vec::new();
         for _ in 0..count {
-            texts.push(self.text().await?);
+            texts.push(self.read_string().await?);
         }
         Ok(texts)
     }
 
     /// Reads a SYMBOL vector with its base.
-    async fn symbols(&mut self, rows: usize) -> Result<Vector, DecodeError> {
-        let id = self.i32().await?;
-        let size = self.count("symbols").await?;
+    async fn read_symbols(&mut self, rows: usize) -> Result<Vector, DecodeError> {
+        let id = self.read_i32().await?;
+        let size = self.read_count("symbols").await?;
         let known = self.bases.get(&id).filter(|_| size == 0).cloned();
         let base = match known {
             Some(base) => base,
             None => {
-                let base = Arc::new(self.texts(size).await?);
+                let base = Arc::new(self.read_strings(size).await?);
                 // A table has at most a few bases; the map cannot grow without strings or type headers arriving.
                 self.charge(64)?;
                 self.bases.insert(id, Arc::clone(&base));
@@ -359,9 +364,9 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
             }
         };
         let mut texts = Vec::new();
-        for at in self.fixed(rows, u32::from_le_bytes).await? {
+        for at in self.read_fixed(rows, u32::from_le_bytes).await? {
             let Some(text) = base.get(at as usize) else {
-                return bad(format!("symbol {at} of a base of {}", base.len()));
+                return malformed(format!("symbol {at} of a base of {}", base.len()));
             };
             self.charge(TEXT_COST + text.len())?;
             texts.push(text.clone());
@@ -370,7 +375,7 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
     }
 
     /// Skips an array vector: blocks of row counts and values.
-    async fn pass_arrays(
+    async fn skip_array_vector(
         &mut self,
         kind: DataType,
         rows: usize,
@@ -386,78 +391,78 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
                     | DataType::Blob
                     | DataType::Function
             ) {
-                return bad(format!("an array vector of type {}", kind.code()));
+                return malformed(format!("an array vector of type {}", kind.code()));
             }
-            let block = usize::from(u16::from_le_bytes(self.ordered().await?));
+            let block = usize::from(u16::from_le_bytes(self.read_le_bytes().await?));
             if block == 0 || block > rows {
-                return bad(format!("an array block of {block} rows"));
+                return malformed(format!("an array block of {block} rows"));
             }
             // The width of each count in bytes, and one unused byte.
             let mut head = [0; 2];
             self.reader.read_exact(&mut head).await?;
             let counts: Vec<u32> = match head[0] {
-                1 => self.fixed(block, |[byte]| u32::from(byte)).await?,
-                2 => self.fixed(block, |bytes| u32::from(u16::from_le_bytes(bytes))).await?,
-                4 => self.fixed(block, u32::from_le_bytes).await?,
-                other => return bad(format!("array counts of {other} bytes")),
+                1 => self.read_fixed(block, |[byte]| u32::from(byte)).await?,
+                2 => self.read_fixed(block, |bytes| u32::from(u16::from_le_bytes(bytes))).await?,
+                4 => self.read_fixed(block, u32::from_le_bytes).await?,
+                other => return malformed(format!("array counts of {other} bytes")),
             };
             let total = counts.iter().fold(0_usize, |sum, &n| sum.saturating_add(n as usize));
             let Some(left) = cells_left.checked_sub(total) else {
-                return bad(format!("more than {cells} values in an array vector"));
+                return malformed(format!("more than {cells} values in an array vector"));
             };
             (rows, cells_left) = (rows - block, left);
-            self.elements(kind, total, 0).await?;
+            self.read_elements(kind, total, 0).await?;
         }
         Ok(())
     }
 
     /// Skips a matrix after its type header.
-    async fn matrix(&mut self, depth: usize) -> Result<Value, DecodeError> {
-        let labels = self.bytes(1).await?.first().copied().unwrap_or(0);
+    async fn skip_matrix(&mut self, depth: usize) -> Result<Value, DecodeError> {
+        let labels = self.read_bytes(1).await?.first().copied().unwrap_or(0);
         for bit in [1, 2] {
             if labels & bit != 0 {
-                self.inner_vector(depth).await?;
+                self.read_nested_vector(depth).await?;
             }
         }
-        let (code, form) = self.word().await?;
+        let (code, form) = self.read_type_header().await?;
         if form != 3 && form != 1 {
-            return bad(format!("form {form} inside a matrix"));
+            return malformed(format!("form {form} inside a matrix"));
         }
-        let (rows, columns) = (self.count("rows").await?, self.count("columns").await?);
+        let (rows, columns) = (self.read_count("rows").await?, self.read_count("columns").await?);
         let Some(cells) = rows.checked_mul(columns) else {
-            return bad(format!("{rows} rows of {columns} columns"));
+            return malformed(format!("{rows} rows of {columns} columns"));
         };
-        self.body(code, cells, 1, depth).await?;
+        self.read_vector_body(code, cells, 1, depth).await?;
         Ok(Value::Matrix)
     }
 
     /// Reads a dictionary after its type header.
-    async fn dictionary(&mut self, depth: usize) -> Result<Dictionary, DecodeError> {
-        let keys = self.inner_vector(depth).await?;
-        let values = self.inner_vector(depth).await?;
+    async fn read_dictionary(&mut self, depth: usize) -> Result<Dictionary, DecodeError> {
+        let keys = self.read_nested_vector(depth).await?;
+        let values = self.read_nested_vector(depth).await?;
         if keys.len() == values.len() {
             Ok(Dictionary { keys, values })
         } else {
-            bad(format!("{} keys and {} values", keys.len(), values.len()))
+            malformed(format!("{} keys and {} values", keys.len(), values.len()))
         }
     }
 
     /// Reads a table after its type header.
-    async fn table(&mut self, depth: usize) -> Result<Table, DecodeError> {
-        let rows = self.count("rows").await?;
-        let width = self.count("columns").await?;
+    async fn read_table(&mut self, depth: usize) -> Result<Table, DecodeError> {
+        let rows = self.read_count("rows").await?;
+        let width = self.read_count("columns").await?;
         if width > self.limits.columns {
-            return bad(format!("{width} columns"));
+            return malformed(format!("{width} columns"));
         }
-        self.text().await?;
-        let names = self.texts(width).await?;
+        self.read_string().await?;
+        let names = self.read_strings(width).await?;
         self.bases.clear();
         let mut columns = Vec::new();
         for name in names {
-            let column = self.inner_vector(depth).await?;
+            let column = self.read_nested_vector(depth).await?;
             if column.len() != rows {
                 let length = column.len();
-                return bad(format!("column `{name}` has {length} of {rows} rows"));
+                return malformed(format!("column `{name}` has {length} of {rows} rows"));
             }
             columns.push((name, column));
         }
@@ -466,13 +471,13 @@ impl<'a, R: AsyncBufRead + Unpin + Send> Decoder<'a, R> {
 }
 
 /// Widens a FLOAT. The smallest one is its NULL.
-fn real(bytes: [u8; 4]) -> f64 {
+fn widen_float(bytes: [u8; 4]) -> f64 {
     let number = f32::from_le_bytes(bytes);
     if number == -f32::MAX { NULL_REAL } else { number.into() }
 }
 
 /// Formats a UUID; 0 is its NULL.
-fn uuid_text(id: u128) -> String {
+fn format_uuid(id: u128) -> String {
     if id == 0 { String::new() } else { uuid::Uuid::from_u128(id).to_string() }
 }
 
@@ -493,53 +498,55 @@ pub(super) fn encode_value(out: &mut Vec<u8>, value: &Value) -> Result<(), &'sta
         }
         Value::Scalar(vector) => {
             out.extend([vector.kind.code(), SCALAR]);
-            elements(out, vector)
+            encode_elements(out, vector)
         }
-        Value::Vector(vector) => column(out, vector),
-        Value::Table(table) => whole_table(out, table),
+        Value::Vector(vector) => encode_vector(out, vector),
+        Value::Table(table) => encode_table(out, table),
         Value::Matrix | Value::Dictionary(_) => Err("this form of argument is not supported"),
     }
 }
 
 /// Appends a vector with its type header.
-fn column(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
+fn encode_vector(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     out.extend([vector.kind.code(), VECTOR]);
-    out.extend(count(vector.len())?);
+    out.extend(encode_count(vector.len())?);
     out.extend(1_i32.to_le_bytes());
-    elements(out, vector)
+    encode_elements(out, vector)
 }
 
-fn whole_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
+fn encode_table(out: &mut Vec<u8>, table: &Table) -> Result<(), &'static str> {
     out.extend([0, TABLE]);
-    out.extend(count(table.rows)?);
-    out.extend(count(table.columns.len())?);
+    out.extend(encode_count(table.rows)?);
+    out.extend(encode_count(table.columns.len())?);
     // The table has no name.
     out.push(0);
     for (name, _) in &table.columns {
-        text(out, name)?;
+        encode_string(out, name)?;
     }
     for (_, vector) in &table.columns {
         if vector.len() != table.rows {
             return Err("a column of another length than its table");
         }
-        column(out, vector)?;
+        encode_vector(out, vector)?;
     }
     Ok(())
 }
 
 /// Appends the elements without a header.
-fn elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
+fn encode_elements(out: &mut Vec<u8>, vector: &Vector) -> Result<(), &'static str> {
     match &vector.data {
-        Data::Whole(numbers) => numbers.iter().try_for_each(|one| whole(out, vector.kind, *one)),
+        Data::Whole(numbers) => {
+            numbers.iter().try_for_each(|one| encode_integer(out, vector.kind, *one))
+        }
         Data::Text(texts) if vector.kind == DataType::Text => {
-            texts.iter().try_for_each(|one| text(out, one))
+            texts.iter().try_for_each(|one| encode_string(out, one))
         }
         Data::Real(_) | Data::Text(_) | Data::Any(_) | Data::Unread(_) => Err(UNSUPPORTED),
     }
 }
 
 /// Appends an integer in the width of its type.
-fn whole(out: &mut Vec<u8>, kind: DataType, number: i64) -> Result<(), &'static str> {
+fn encode_integer(out: &mut Vec<u8>, kind: DataType, number: i64) -> Result<(), &'static str> {
     if matches!(kind, DataType::Long | DataType::Timestamp) {
         out.extend(number.to_le_bytes());
     } else if kind == DataType::Int {
@@ -554,7 +561,7 @@ fn whole(out: &mut Vec<u8>, kind: DataType, number: i64) -> Result<(), &'static 
 }
 
 /// Appends a NUL-terminated string.
-fn text(out: &mut Vec<u8>, text: &str) -> Result<(), &'static str> {
+fn encode_string(out: &mut Vec<u8>, text: &str) -> Result<(), &'static str> {
     if text.contains('\0') {
         return Err("a text with a NUL in it");
     }
@@ -563,6 +570,6 @@ fn text(out: &mut Vec<u8>, text: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn count(count: usize) -> Result<[u8; 4], &'static str> {
+fn encode_count(count: usize) -> Result<[u8; 4], &'static str> {
     i32::try_from(count).map(i32::to_le_bytes).map_err(|_| "more than 2^31 elements")
 }

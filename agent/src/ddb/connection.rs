@@ -11,7 +11,7 @@ use crate::ddb::{
     Endpoint, Error, RedirectTag, ReplyLimits, Tls,
     catalogue::{Function, PartialApplication, ResponseSchema, Script},
     codec::{self, DecodeError, Decoder},
-    means_wrong_credentials,
+    is_bad_credentials_message,
     values::Value,
 };
 
@@ -37,7 +37,7 @@ impl Login {
     }
 
     /// Redacts the password from a node's message, in case the node echoes it.
-    fn masked(&self, text: &str) -> String {
+    fn redact(&self, text: &str) -> String {
         if self.password.is_empty() {
             return text.to_owned();
         }
@@ -64,13 +64,13 @@ pub struct CallOptions {
 
 impl CallOptions {
     /// An ordinary call.
-    pub fn plain(deadline: Duration) -> Self {
+    pub fn normal(deadline: Duration) -> Self {
         Self { deadline, urgent: false, limits: ReplyLimits::default() }
     }
 
     /// A probe, which a busy node answers too.
     pub fn urgent(deadline: Duration) -> Self {
-        Self { urgent: true, ..Self::plain(deadline) }
+        Self { urgent: true, ..Self::normal(deadline) }
     }
 
     /// The request header's fields after the slash: flags, cancellable, priority, parallelism.
@@ -131,7 +131,7 @@ impl Connection {
             .map_err(|error| io("connect to", error))?;
         tcp.set_nodelay(true).map_err(|error| io("connect to", error))?;
         let Some(tls) = tls else { return Ok(Box::new(tcp)) };
-        let name = tls.name_of(&endpoint.host).ok_or_else(|| Error::Request {
+        let name = tls.server_name(&endpoint.host).ok_or_else(|| Error::Request {
             endpoint: endpoint.clone(),
             what: "its address cannot stand in a certificate",
         })?;
@@ -165,28 +165,28 @@ impl Connection {
         let limits = ReplyLimits::default();
         let request = format!("API 0 {} / {FLAG_CLIENT}_1_4_2\n{body}", body.len());
         connection.send(request.as_bytes()).await?;
-        match (connection.reply(&limits, true).await, login) {
+        match (connection.read_reply(&limits, true).await, login) {
             (Ok(value), login) => {
                 let refused = value.boolean() == Some(false);
                 if let (true, Some(login)) = (refused, login) {
-                    return Err(connection.refused(login, "the node answered `false`"));
+                    return Err(connection.login_error(login, "the node answered `false`"));
                 }
                 connection.usable = true;
                 Ok(connection)
             }
-            (Err(Error::Server { text, .. }), Some(login)) if means_wrong_credentials(&text) => {
-                Err(connection.refused(login, &text))
+            (Err(Error::Server { text, .. }), Some(login)) if is_bad_credentials_message(&text) => {
+                Err(connection.login_error(login, &text))
             }
             (Err(Error::Server { endpoint, text, tag }), Some(login)) => {
-                Err(Error::Server { endpoint, text: login.masked(&text), tag })
+                Err(Error::Server { endpoint, text: login.redact(&text), tag })
             }
             (Err(error), _) => Err(error),
         }
     }
 
     /// Builds the error for a refused login.
-    fn refused(&self, login: &Login, text: &str) -> Error {
-        let (user, text) = (login.user.clone(), login.masked(text));
+    fn login_error(&self, login: &Login, text: &str) -> Error {
+        let (user, text) = (login.user.clone(), login.redact(text));
         Error::Refused { endpoint: self.endpoint.clone(), user, text }
     }
 
@@ -196,44 +196,48 @@ impl Connection {
     }
 
     /// Runs a script and returns its last value.
-    pub async fn script(&mut self, script: &Script, call: &CallOptions) -> Result<Value, Error> {
-        self.run_text(script.source(), call).await
+    pub async fn run_script(
+        &mut self,
+        script: &Script,
+        call: &CallOptions,
+    ) -> Result<Value, Error> {
+        self.run_source(script.source(), call).await
     }
 
     /// Calls a function. A response that does not match its declared return type is an error.
-    pub async fn function(
+    pub async fn call_function(
         &mut self,
         function: &Function,
         arguments: &[Value],
         call: &CallOptions,
     ) -> Result<Value, Error> {
-        let value = self.call_name(function.name, arguments, call).await?;
-        self.checked(function, value)
+        let value = self.call_by_name(function.name, arguments, call).await?;
+        self.validate_response(function, value)
     }
 
     /// Calls a function whose first arguments are in its text.
-    pub async fn partial(
+    pub async fn call_partial(
         &mut self,
         partial: &PartialApplication,
         arguments: &[Value],
         call: &CallOptions,
     ) -> Result<Value, Error> {
-        let value = self.call_name(partial.text(), arguments, call).await?;
-        self.checked(partial.function, value)
+        let value = self.call_by_name(partial.text(), arguments, call).await?;
+        self.validate_response(partial.function, value)
     }
 
-    fn checked(&self, function: &Function, value: Value) -> Result<Value, Error> {
+    fn validate_response(&self, function: &Function, value: Value) -> Result<Value, Error> {
         match function.answer.check(&value) {
             Ok(()) => Ok(value),
             Err(lacks) => {
                 let (endpoint, function) = (self.endpoint.clone(), function.name);
-                let form = Box::new(ResponseSchema::of(&value));
+                let form = Box::new(ResponseSchema::from_value(&value));
                 Err(Error::Form { endpoint, function, lacks, form, excerpt: value.excerpt() })
             }
         }
     }
 
-    pub(super) async fn run_text(
+    pub(super) async fn run_source(
         &mut self,
         source: &str,
         call: &CallOptions,
@@ -242,7 +246,7 @@ impl Connection {
         self.request(&body, &[], call).await
     }
 
-    pub(super) async fn call_name(
+    pub(super) async fn call_by_name(
         &mut self,
         name: &str,
         arguments: &[Value],
@@ -275,7 +279,7 @@ impl Connection {
         self.usable = false;
         let exchange = async {
             self.send(&request).await?;
-            self.reply(&call.limits, false).await
+            self.read_reply(&call.limits, false).await
         };
         let answer = match tokio::time::timeout(call.deadline, exchange).await {
             Ok(answer) => answer,
@@ -298,17 +302,17 @@ impl Connection {
             self.writer.write_all(bytes).await?;
             self.writer.flush().await
         };
-        written.await.map_err(|error| self.io("write to", error))
+        written.await.map_err(|error| self.io_error("write to", error))
     }
 
-    async fn reply(&mut self, limits: &ReplyLimits, connecting: bool) -> Result<Value, Error> {
-        let header = self.header(limits).await?;
+    async fn read_reply(&mut self, limits: &ReplyLimits, connecting: bool) -> Result<Value, Error> {
+        let header = self.read_header(limits).await?;
         let mut words = header.split(' ');
         let (session, objects, endian) = (words.next(), words.next(), words.next());
         let (Some(session), Some(objects), Some(endian), None) =
             (session, objects, endian, words.next())
         else {
-            return Err(self.protocol(format!("header `{}`", shown(&header))));
+            return Err(self.protocol_error(format!("header `{}`", escaped_excerpt(&header))));
         };
         let good = !session.is_empty()
             && session.len() <= SESSION_BYTES
@@ -316,15 +320,15 @@ impl Connection {
         let little = match endian {
             "1" => true,
             "0" => false,
-            _ => return Err(self.protocol(format!("header `{}`", shown(&header)))),
+            _ => return Err(self.protocol_error(format!("header `{}`", escaped_excerpt(&header)))),
         };
         if !good {
-            return Err(self.protocol("a session id of strange characters".to_owned()));
+            return Err(self.protocol_error("a session id of strange characters".to_owned()));
         }
         if connecting {
             session.clone_into(&mut self.session);
         }
-        let status = self.line(limits.error_bytes, "an error line").await?;
+        let status = self.read_line(limits.error_bytes, "an error line").await?;
         if status.trim_end_matches('\r') != "OK" {
             let text = status.trim_end_matches('\r').to_owned();
             let tag = RedirectTag::parse(&text);
@@ -333,36 +337,38 @@ impl Connection {
         match objects {
             "0" => Ok(Value::Nothing),
             "1" => {
-                let read = Decoder::new(&mut self.reader, little, limits).object(0).await;
+                let read = Decoder::new(&mut self.reader, little, limits).read_object(0).await;
                 read.map_err(|fault| match fault {
-                    DecodeError::Io(error) => self.io("read from", error),
-                    DecodeError::Bad(what) => self.protocol(what),
+                    DecodeError::Io(error) => self.io_error("read from", error),
+                    DecodeError::Bad(what) => self.protocol_error(what),
                 })
             }
-            other => Err(self.protocol(format!("`{}` objects", shown(other)))),
+            other => Err(self.protocol_error(format!("`{}` objects", escaped_excerpt(other)))),
         }
     }
 
     /// Reads the header line, skipping any printed messages.
-    async fn header(&mut self, limits: &ReplyLimits) -> Result<String, Error> {
+    async fn read_header(&mut self, limits: &ReplyLimits) -> Result<String, Error> {
         let mut left = limits.reply_bytes;
         for _ in 0..MESSAGES {
-            let line = self.line(limits.header_bytes, "a header").await?;
+            let line = self.read_line(limits.header_bytes, "a header").await?;
             if line != "MSG" {
                 return Ok(line);
             }
             left = self.skip_message(left).await?;
         }
-        Err(self.protocol(format!("more than {MESSAGES} messages")))
+        Err(self.protocol_error(format!("more than {MESSAGES} messages")))
     }
 
     /// Skips a printed text up to its NUL; returns what is left of `left` bytes.
     async fn skip_message(&mut self, mut left: usize) -> Result<usize, Error> {
         loop {
             let arrived = match self.reader.fill_buf().await {
-                Ok([]) => return Err(self.io("read from", io::ErrorKind::UnexpectedEof.into())),
+                Ok([]) => {
+                    return Err(self.io_error("read from", io::ErrorKind::UnexpectedEof.into()));
+                }
                 Ok(arrived) => arrived,
-                Err(error) => return Err(self.io("read from", error)),
+                Err(error) => return Err(self.io_error("read from", error)),
             };
             let end = arrived.iter().position(|&byte| byte == 0);
             let taken = end.map_or(arrived.len(), |end| end + 1);
@@ -370,24 +376,26 @@ impl Connection {
             match left.checked_sub(taken) {
                 Some(rest) if end.is_some() => return Ok(rest),
                 Some(rest) => left = rest,
-                None => return Err(self.protocol("messages without end".to_owned())),
+                None => return Err(self.protocol_error("messages without end".to_owned())),
             }
         }
     }
 
     /// Reads a line of at most `limit` bytes, without its newline.
-    async fn line(&mut self, limit: usize, what: &str) -> Result<String, Error> {
+    async fn read_line(&mut self, limit: usize, what: &str) -> Result<String, Error> {
         let mut bytes = Vec::new();
         loop {
             let arrived = match self.reader.fill_buf().await {
-                Ok([]) => return Err(self.io("read from", io::ErrorKind::UnexpectedEof.into())),
+                Ok([]) => {
+                    return Err(self.io_error("read from", io::ErrorKind::UnexpectedEof.into()));
+                }
                 Ok(arrived) => arrived,
-                Err(error) => return Err(self.io("read from", error)),
+                Err(error) => return Err(self.io_error("read from", error)),
             };
             let end = arrived.iter().position(|&byte| byte == b'\n');
             let part = arrived.get(..end.unwrap_or(arrived.len())).unwrap_or_default();
             if bytes.len() + part.len() > limit {
-                return Err(self.protocol(format!("{what} of more than {limit} bytes")));
+                return Err(self.protocol_error(format!("{what} of more than {limit} bytes")));
             }
             bytes.extend_from_slice(part);
             let taken = part.len() + usize::from(end.is_some());
@@ -398,16 +406,16 @@ impl Connection {
         }
     }
 
-    fn io(&self, what: &'static str, source: io::Error) -> Error {
+    fn io_error(&self, what: &'static str, source: io::Error) -> Error {
         Error::Io { endpoint: self.endpoint.clone(), what, source }
     }
 
-    fn protocol(&self, what: String) -> Error {
+    fn protocol_error(&self, what: String) -> Error {
         Error::Protocol { endpoint: self.endpoint.clone(), what }
     }
 }
 
 /// Truncates and escapes untrusted text for an error message.
-fn shown(text: &str) -> String {
+fn escaped_excerpt(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_default).collect()
 }

@@ -22,7 +22,7 @@ mod values;
 
 use std::{fmt, time::Duration};
 
-use grayfin_types::text::{duration, millis};
+use grayfin_types::text::{format_duration, millis};
 
 use self::catalogue::ResponseSchema;
 
@@ -123,7 +123,7 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    #[error("`{endpoint}` did not {what} within {}", duration(millis(*after)))]
+    #[error("`{endpoint}` did not {what} within {}", format_duration(millis(*after)))]
     Timeout {
         /// The node.
         endpoint: Endpoint,
@@ -198,7 +198,7 @@ impl Error {
     }
 
     /// Whether the request may have been executed although no response arrived.
-    pub const fn outcome_unknown(&self) -> bool {
+    pub const fn is_outcome_unknown(&self) -> bool {
         match self {
             Self::Io { what, .. } | Self::Timeout { what, .. } => !matches!(
                 what.as_bytes(),
@@ -264,7 +264,7 @@ impl Error {
 
     /// Whether no connection was established.
     pub const fn is_unreachable(&self) -> bool {
-        matches!(self, Self::Io { .. } | Self::Timeout { .. }) && !self.outcome_unknown()
+        matches!(self, Self::Io { .. } | Self::Timeout { .. }) && !self.is_outcome_unknown()
     }
 
     /// Returns the `host:port:alias` that a `<NotLeader>` names.
@@ -280,7 +280,7 @@ impl Error {
 
     /// Whether the node is shutting down: it accepts no new task until it exits.
     pub fn is_shutting_down(&self) -> bool {
-        self.is_server() && self.server_text().is_some_and(means_shutdown)
+        self.is_server() && self.server_text().is_some_and(is_shutdown_message)
     }
 
     /// Whether streaming is disabled on the node: it neither publishes stream tables nor reports streaming status.
@@ -289,18 +289,18 @@ impl Error {
     }
 
     /// Whether a Raft group of data nodes currently has no leader.
-    pub fn is_without_leader(&self) -> bool {
+    pub fn is_leaderless(&self) -> bool {
         self.is_server() && self.server_text().is_some_and(|text| text.contains("S03020"))
     }
 
     /// Whether the session may have expired: the node then treats the caller as a guest, or reports the expiry.
     pub fn may_be_logged_out(&self) -> bool {
         let text = self.server_text().filter(|_| self.is_server()).unwrap_or_default();
-        self.is_missing_right() || text.to_ascii_lowercase().contains("session")
+        self.is_permission_denied() || text.to_ascii_lowercase().contains("session")
     }
 
     /// Whether the account lacks a privilege, or a login is required.
-    pub fn is_missing_right(&self) -> bool {
+    pub fn is_permission_denied(&self) -> bool {
         /// Wordings vary between versions; these are parts of the documented ones.
         const PARTS: [&str; 9] = [
             "no permission",
@@ -322,14 +322,14 @@ impl Error {
 }
 
 /// Whether an error message comes from a node that is shutting down. Newer versions use the code S00005.
-fn means_shutdown(text: &str) -> bool {
+fn is_shutdown_message(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     lower.contains("s00005") || lower.contains("shutdown") || lower.contains("shutting down")
 }
 
 /// Whether a login error means that the credentials are wrong. Anything else (not ready, too many connections) may be
 /// transient.
-fn means_wrong_credentials(text: &str) -> bool {
+fn is_bad_credentials_message(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     RedirectTag::parse(text).is_none()
         && !lower.contains("leader")

@@ -39,7 +39,7 @@ pub enum QueryError {
 }
 
 impl QueryError {
-    pub const fn call(&self) -> Option<&Error> {
+    pub const fn call_error(&self) -> Option<&Error> {
         match self {
             Self::Call(error) => Some(error),
             Self::Login(_) => None,
@@ -48,7 +48,7 @@ impl QueryError {
 
     /// Whether the node's response is unusable: see [`Error::is_unreadable`].
     pub fn is_unreadable(&self) -> bool {
-        self.call().is_some_and(Error::is_unreadable)
+        self.call_error().is_some_and(Error::is_unreadable)
     }
 
     /// The error with its cause, in one line.
@@ -115,67 +115,77 @@ impl PooledConnection<'_> {
         self.connection.as_mut().ok_or_else(closed)
     }
 
-    pub async fn function(
+    pub async fn call_function(
         &mut self,
         function: &Function,
         arguments: &[Value],
         call: &CallOptions,
     ) -> Result<Value, Error> {
-        let answer = self.connection()?.function(function, arguments, call).await;
-        self.note_session(&answer);
-        self.note_rights(&[function.name], answer)
+        let answer = self.connection()?.call_function(function, arguments, call).await;
+        self.detect_logout(&answer);
+        self.record_privileges(&[function.name], answer)
     }
 
     /// Calls a partial application, whose first arguments are part of its text.
-    pub async fn partial(
+    pub async fn call_partial(
         &mut self,
         partial: &PartialApplication,
         arguments: &[Value],
         call: &CallOptions,
     ) -> Result<Value, Error> {
-        let answer = self.connection()?.partial(partial, arguments, call).await;
-        self.note_session(&answer);
-        self.note_rights(partial.calls(), answer)
+        let answer = self.connection()?.call_partial(partial, arguments, call).await;
+        self.detect_logout(&answer);
+        self.record_privileges(partial.calls(), answer)
     }
 
-    pub async fn script(&mut self, script: &Script, call: &CallOptions) -> Result<Value, Error> {
-        let answer = self.connection()?.script(script, call).await;
-        self.note_session(&answer);
-        self.note_rights(script.calls(), answer)
+    pub async fn run_script(
+        &mut self,
+        script: &Script,
+        call: &CallOptions,
+    ) -> Result<Value, Error> {
+        let answer = self.connection()?.run_script(script, call).await;
+        self.detect_logout(&answer);
+        self.record_privileges(script.calls(), answer)
     }
 
-    async fn put(
+    async fn query(
         &mut self,
         question: ReadOnlyQuery<'_>,
         call: &CallOptions,
     ) -> Result<Value, Error> {
         match question {
             ReadOnlyQuery::Function(function, arguments) => {
-                self.function(function, arguments, call).await
+                self.call_function(function, arguments, call).await
             }
-            ReadOnlyQuery::Script(script) => self.script(script, call).await,
+            ReadOnlyQuery::Script(script) => self.run_script(script, call).await,
         }
     }
 
     /// With `strictSecurityPolicy` sessions expire. A reused connection that gets a permission or session error is not
     /// returned to the pool, so the next one logs in again.
-    fn note_session(&mut self, answer: &Result<Value, Error>) {
+    fn detect_logout(&mut self, answer: &Result<Value, Error>) {
         let is_lacking = answer.as_ref().is_err_and(Error::may_be_logged_out);
         self.logged_out |= is_lacking && self.used && self.key.1 != Account::Guest;
     }
 
     /// Records what a response implies about the account's privileges. A denial applies to the function that it names,
     /// else to the one that was called.
-    fn note_rights(&self, names: &[&str], answer: Result<Value, Error>) -> Result<Value, Error> {
+    fn record_privileges(
+        &self,
+        names: &[&str],
+        answer: Result<Value, Error>,
+    ) -> Result<Value, Error> {
         let credentials = &self.pool.credentials;
         match &answer {
-            Ok(_) => names.iter().for_each(|name| credentials.note_right(name, self.key.1, None)),
+            Ok(_) => {
+                names.iter().for_each(|name| credentials.record_privilege(name, self.key.1, None))
+            }
             Err(error) => {
                 let text = error.server_text().unwrap_or_default();
                 let named =
                     names.iter().find(|name| text.contains(**name)).or_else(|| names.first());
                 if let Some(name) = named {
-                    credentials.note_right(name, self.key.1, Some(error));
+                    credentials.record_privilege(name, self.key.1, Some(error));
                 }
             }
         }
@@ -196,7 +206,7 @@ impl PooledConnection<'_> {
 impl Drop for PooledConnection<'_> {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take() else { return };
-        let mut shelf = self.pool.shelf();
+        let mut shelf = self.pool.lock_idle();
         let is_good = connection.is_usable() && !self.logged_out;
         if !is_good || shelf.generation != self.generation {
             return;
@@ -213,7 +223,7 @@ impl Pool {
         Self { credentials, tls, shelf: Mutex::default() }
     }
 
-    fn shelf(&self) -> MutexGuard<'_, IdleConnections> {
+    fn lock_idle(&self) -> MutexGuard<'_, IdleConnections> {
         self.shelf.lock()
     }
 
@@ -222,7 +232,7 @@ impl Pool {
     }
 
     /// Checks out an idle connection, or opens one.
-    pub async fn take(
+    pub async fn checkout(
         &self,
         spec: &NodeSpec,
         account: Account,
@@ -231,7 +241,7 @@ impl Pool {
         let key = (endpoint(spec), account);
         let generation = self.credentials.generation();
         let idle = {
-            let mut shelf = self.shelf();
+            let mut shelf = self.lock_idle();
             if shelf.generation != generation {
                 shelf.idle.clear();
                 shelf.generation = generation;
@@ -258,10 +268,10 @@ impl Pool {
             let opened = Connection::open(&key.0, None, tls, deadline).await?;
             (opened, self.credentials.generation())
         } else {
-            let attempt = self.credentials.attempt(account).await?;
+            let attempt = self.credentials.begin_login(account).await?;
             let opened = Connection::open(&key.0, Some(&attempt.login), tls, deadline).await;
             let outcome = opened.as_ref().map(|_| ());
-            self.credentials.note(account, attempt.generation, outcome);
+            self.credentials.record_login(account, attempt.generation, outcome);
             (opened?, attempt.generation)
         };
         Ok(self.lease(key, generation, connection, false))
@@ -279,19 +289,19 @@ impl Pool {
     }
 
     /// Calls a read-only function with the account that the catalogue lists for it.
-    pub async fn ask(
+    pub async fn query(
         &self,
         spec: &NodeSpec,
         function: &Function,
         arguments: &[Value],
         call: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.ask_as(spec, function.account_on(spec.role), function, arguments, call).await
+        self.query_as(spec, function.account_on(spec.role), function, arguments, call).await
     }
 
     /// Like `query`, for a function that guests may call too: after any failed login it is called as a guest. A
     /// follower controller may accept no logins at all.
-    pub async fn ask_or_as_guest(
+    pub async fn query_with_guest_fallback(
         &self,
         spec: &NodeSpec,
         function: &Function,
@@ -300,16 +310,16 @@ impl Pool {
     ) -> Result<Value, QueryError> {
         let account = function.account_on(spec.role);
         let question = ReadOnlyQuery::Function(function, arguments);
-        match self.put_after_login(spec, account, question, call).await {
+        match self.login_and_execute(spec, account, question, call).await {
             Ok(answer) => Ok(answer?),
             Err(error) if account == Account::Guest => Err(error),
-            Err(error) if error.call().is_some_and(Error::is_unreachable) => Err(error),
-            Err(_) => self.put(spec, Account::Guest, question, call).await,
+            Err(error) if error.call_error().is_some_and(Error::is_unreachable) => Err(error),
+            Err(_) => self.execute(spec, Account::Guest, question, call).await,
         }
     }
 
     /// Calls a read-only function with the given account.
-    pub async fn ask_as(
+    pub async fn query_as(
         &self,
         spec: &NodeSpec,
         account: Account,
@@ -317,54 +327,54 @@ impl Pool {
         arguments: &[Value],
         call: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.put(spec, account, ReadOnlyQuery::Function(function, arguments), call).await
+        self.execute(spec, account, ReadOnlyQuery::Function(function, arguments), call).await
     }
 
     /// Runs a read-only script with the account that the catalogue lists for it.
-    pub async fn run(
+    pub async fn run_script(
         &self,
         spec: &NodeSpec,
         script: &Script,
         call: &CallOptions,
     ) -> Result<Value, QueryError> {
-        self.put(spec, script.account, ReadOnlyQuery::Script(script), call).await
+        self.execute(spec, script.account, ReadOnlyQuery::Script(script), call).await
     }
 
-    async fn put(
+    async fn execute(
         &self,
         spec: &NodeSpec,
         account: Account,
         question: ReadOnlyQuery<'_>,
         call: &CallOptions,
     ) -> Result<Value, QueryError> {
-        Ok(self.put_after_login(spec, account, question, call).await??)
+        Ok(self.login_and_execute(spec, account, question, call).await??)
     }
 
     /// Executes a query, and retries once on a new connection if the pooled one is stale. The outer error is from
     /// connecting or logging in, the inner one from the query.
-    async fn put_after_login(
+    async fn login_and_execute(
         &self,
         spec: &NodeSpec,
         account: Account,
         question: ReadOnlyQuery<'_>,
         call: &CallOptions,
     ) -> Result<Result<Value, Error>, QueryError> {
-        let mut lease = self.take(spec, account, call.deadline).await?;
-        match lease.put(question, call).await {
+        let mut lease = self.checkout(spec, account, call.deadline).await?;
+        match lease.query(question, call).await {
             Err(error) if lease.is_stale(&error) => {
                 drop(lease);
-                self.forget(spec);
+                self.evict(spec);
                 let mut lease = self.open(spec, account, call.deadline).await?;
-                Ok(lease.put(question, call).await)
+                Ok(lease.query(question, call).await)
             }
             answer => Ok(answer),
         }
     }
 
     /// Drops the idle connections of a node: it was restarted or is gone.
-    pub fn forget(&self, spec: &NodeSpec) {
+    pub fn evict(&self, spec: &NodeSpec) {
         let endpoint = endpoint(spec);
-        self.shelf().idle.retain(|(place, _), _| *place != endpoint);
+        self.lock_idle().idle.retain(|(place, _), _| *place != endpoint);
     }
 }
 
@@ -384,7 +394,7 @@ mod tests {
     #[tokio::test]
     async fn tls_can_be_on_for_controllers_alone() {
         let dir = tempfile::tempdir().unwrap();
-        certificates::make_ca(dir.path()).unwrap();
+        certificates::create_ca(dir.path()).unwrap();
         let mut tls = Tls::new(&std::fs::read(dir.path().join("ca.pem")).unwrap(), None).unwrap();
         tls.controllers_only = true;
         let credentials = Credentials::new(dir.path().join("credentials.toml"));
@@ -393,7 +403,7 @@ mod tests {
         let site = format!("127.0.0.1:{}:n1", listener.local_addr().unwrap().port());
         // The first bytes of a TLS handshake, and of a plain request.
         for (role, first) in [(NodeRole::Controller, 22), (NodeRole::DataNode, b'A')] {
-            let spec = NodeAddress::parse(&site).unwrap().spec(role);
+            let spec = NodeAddress::parse(&site).unwrap().to_spec(role);
             let hears = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
             let open = pool.open(&spec, Account::Guest, Duration::from_secs(30));
             let (heard, opened) = tokio::join!(hears, open);

@@ -40,7 +40,7 @@ async fn answered(reply: &[u8]) -> Result<Value, Error> {
         drop(theirs.write_all(&reply).await);
         drop(theirs.shutdown().await);
     });
-    let value = connection.run_text("1+1", &CallOptions::plain(Duration::from_secs(5))).await;
+    let value = connection.run_source("1+1", &CallOptions::normal(Duration::from_secs(5))).await;
     let good = match &value {
         Ok(_) => true,
         Err(error) => error.is_server(),
@@ -77,10 +77,10 @@ async fn requests_have_the_documented_bytes() {
         seen
     });
     let call = CallOptions::urgent(Duration::from_secs(5));
-    assert_eq!(connection.run_text("1+1", &call).await.unwrap().integer(), Some(2));
+    assert_eq!(connection.run_source("1+1", &call).await.unwrap().integer(), Some(2));
     let arguments = [Value::text("admin"), Value::bool(true), Value::int(5)];
-    let call = CallOptions::plain(Duration::from_secs(5));
-    let nothing = connection.call_name("login", &arguments, &call).await.unwrap();
+    let call = CallOptions::normal(Duration::from_secs(5));
+    let nothing = connection.call_by_name("login", &arguments, &call).await.unwrap();
     assert_eq!(nothing, Value::Nothing);
     let seen = server.await.unwrap();
     assert_eq!(seen[0], b"API 606069726 10 / 33_1_8_2\nscript\n1+1");
@@ -117,14 +117,14 @@ async fn scalars_are_read() {
     assert!(object("04 00 00 00 00 80").await.unwrap().is_null());
     let double = object("10 00 00 00 00 00 00 00 f8 3f").await.unwrap();
     assert_eq!(double.scalar().unwrap().number(0), Some(1.5));
-    assert_eq!(object("12 00 61 62 00").await.unwrap().word().as_deref(), Some("ab"));
+    assert_eq!(object("12 00 61 62 00").await.unwrap().to_text().as_deref(), Some("ab"));
     let time = object("0c 00 7b c8 a0 6a 85 01 00 00").await.unwrap();
     assert_eq!(time.integer(), Some(1_672_531_200_123));
     let uuid = "13 00 0f 0e 0d 0c 0b 0a 09 08 07 06 05 04 03 02 01 00";
     let uuid = object(uuid).await.unwrap();
-    assert_eq!(uuid.word().as_deref(), Some("00010203-0405-0607-0809-0a0b0c0d0e0f"));
+    assert_eq!(uuid.to_text().as_deref(), Some("00010203-0405-0607-0809-0a0b0c0d0e0f"));
     let function = object("14 00 01 66 00").await.unwrap();
-    assert_eq!(function.word().as_deref(), Some("f"));
+    assert_eq!(function.to_text().as_deref(), Some("f"));
     let decimal = object("25 00 02 00 00 00 2c 01 00 00").await.unwrap();
     assert_eq!((decimal.integer(), decimal.is_null()), (None, false));
 }
@@ -205,7 +205,7 @@ async fn vectors_and_tables_are_read() {
     let dictionary = "19 05 12 01 01 00 00 00 01 00 00 00 61 00 19 01 01 00 00 00 01 00 00 00 04 \
         00 01 00 00 00";
     let dictionary = object(dictionary).await.unwrap();
-    assert_eq!(dictionary.dictionary().unwrap().word("a").as_deref(), Some("1"));
+    assert_eq!(dictionary.dictionary().unwrap().get_text("a").as_deref(), Some("1"));
     let table = "00 06 01 00 00 00 02 00 00 00 00 6e 6f 64 65 00 76 61 6c 75 65 00 12 01 01 00 00 \
         00 01 00 00 00 6e 31 00 12 01 01 00 00 00 01 00 00 00 76 00";
     let table = object(table).await.unwrap();
@@ -273,7 +273,7 @@ async fn big_endian_nodes_are_understood() {
     assert_eq!(answered(&reply).await.unwrap().vector().unwrap().integer(0), Some(7));
     let mut reply = b"1 1 0\nOK\n".to_vec();
     reply.extend(bytes("00 13 00 01 02 03 04 05 06 07 08 09 0a 0b 0c 0d 0e 0f"));
-    let uuid = answered(&reply).await.unwrap().word();
+    let uuid = answered(&reply).await.unwrap().to_text();
     assert_eq!(uuid.as_deref(), Some("00010203-0405-0607-0809-0a0b0c0d0e0f"));
 }
 
@@ -295,7 +295,7 @@ async fn server_errors_keep_the_connection_and_carry_their_tag() {
     let error = answered(b"1 0 1\nrpc(`a, f) => <DataNodeNotAvail>node44\n").await.unwrap_err();
     assert_eq!(error.tag(), Some(RedirectTag::NotReady));
     let error = answered(b"1 0 1\nLogin is required for script execution with client authentication enabled. RefId: S04009\n").await.unwrap_err();
-    assert!(error.is_missing_right() && !error.is_unknown_function());
+    assert!(error.is_permission_denied() && !error.is_unknown_function());
 }
 
 /// Everything here must end in an error, quickly, without a panic and without much memory.
@@ -405,24 +405,26 @@ async fn random_bytes_never_panic() {
 async fn a_cancelled_call_poisons_the_connection() {
     let (mut connection, mut theirs) = greeted().await;
     {
-        let call = CallOptions::plain(Duration::from_secs(60));
-        let mut cancelled = Box::pin(connection.run_text("777", &call));
+        let call = CallOptions::normal(Duration::from_secs(60));
+        let mut cancelled = Box::pin(connection.run_source("777", &call));
         // Polled once, so that the request is on its way, and then dropped.
         let polled = tokio::time::timeout(Duration::ZERO, &mut cancelled).await;
         assert!(polled.is_err());
     }
     theirs.write_all(b"1 1 1\nOK\n\x04\0\x09\x03\0\0").await.unwrap();
-    let after = connection.run_text("1+1", &CallOptions::plain(Duration::from_secs(1))).await;
+    let after = connection.run_source("1+1", &CallOptions::normal(Duration::from_secs(1))).await;
     assert!(matches!(after, Err(Error::Closed { .. })), "{after:?}");
 }
 
 #[tokio::test]
 async fn a_node_that_never_answers_costs_the_deadline() {
     let (mut connection, _theirs) = greeted().await;
-    let error =
-        connection.run_text("1", &CallOptions::plain(Duration::from_millis(50))).await.unwrap_err();
+    let error = connection
+        .run_source("1", &CallOptions::normal(Duration::from_millis(50)))
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("did not answer within 50 ms"), "{error}");
-    assert!(error.outcome_unknown() && !connection.is_usable());
+    assert!(error.is_outcome_unknown() && !connection.is_usable());
 }
 
 #[tokio::test]
@@ -436,7 +438,7 @@ async fn a_listener_that_never_accepts_costs_the_deadline() {
     drop(listener);
     let error = Connection::open(&here, None, None, Duration::from_secs(5)).await.unwrap_err();
     assert!(matches!(error, Error::Io { what: "connect to", .. }), "{error}");
-    assert!(!error.outcome_unknown());
+    assert!(!error.is_outcome_unknown());
 }
 
 #[tokio::test]
@@ -499,7 +501,7 @@ fn a_node_that_shuts_down_says_so() {
 
 /// What a node with `enableHTTPS` does with its certificate, whose name is `coordinator`.
 fn acceptor(ca: &Path) -> TlsAcceptor {
-    certificates::make_ca(ca).unwrap();
+    certificates::create_ca(ca).unwrap();
     certificates::issue(ca, &Identity::Coordinator(1), &ca.join("node")).unwrap();
     let certificate = CertificateDer::from_pem_file(ca.join("node.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(ca.join("node.key")).unwrap();
@@ -518,7 +520,7 @@ async fn a_login_is_sent_only_to_whom_the_authorities_know_and_in_no_clear_text(
     let dir = tempfile::tempdir().unwrap();
     let (ours, other) = (dir.path().join("ours"), dir.path().join("other"));
     let acceptor = acceptor(&ours);
-    certificates::make_ca(&other).unwrap();
+    certificates::create_ca(&other).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::new("127.0.0.1", listener.local_addr().unwrap().port());
     let login = Login::new("operate", "hunter2");

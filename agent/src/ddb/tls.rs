@@ -49,7 +49,7 @@ impl Tls {
     }
 
     /// Returns the name that the certificate of the node at `host` must have.
-    pub(super) fn name_of(&self, host: &str) -> Option<ServerName<'static>> {
+    pub(super) fn server_name(&self, host: &str) -> Option<ServerName<'static>> {
         self.name.clone().or_else(|| ServerName::try_from(host.to_owned()).ok())
     }
 }

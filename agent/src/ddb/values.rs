@@ -79,7 +79,7 @@ impl Vector {
 
     /// Creates an INT vector.
     pub fn int(values: Vec<i32>) -> Self {
-        let values = values.into_iter().map(|value| widened(value, i32::MIN)).collect();
+        let values = values.into_iter().map(|value| widen(value, i32::MIN)).collect();
         Self { kind: DataType::Int, data: Data::Whole(values) }
     }
 
@@ -129,39 +129,39 @@ impl Vector {
     }
 
     /// Returns an integer element; `None` for other types.
-    fn whole(&self, at: usize) -> Option<i64> {
+    fn strict_integer(&self, at: usize) -> Option<i64> {
         match &self.data {
             Data::Whole(numbers) => numbers.get(at).copied().filter(|number| *number != NULL),
-            Data::Any(values) => values.get(at)?.scalar()?.whole(0),
+            Data::Any(values) => values.get(at)?.scalar()?.strict_integer(0),
             Data::Real(_) | Data::Text(_) | Data::Unread(_) => None,
         }
     }
 
     /// Returns a floating-point element; `None` for other types.
-    fn real(&self, at: usize) -> Option<f64> {
+    fn strict_float(&self, at: usize) -> Option<f64> {
         match &self.data {
             Data::Real(numbers) => numbers.get(at).copied().filter(|number| *number != NULL_REAL),
-            Data::Any(values) => values.get(at)?.scalar()?.real(0),
+            Data::Any(values) => values.get(at)?.scalar()?.strict_float(0),
             Data::Whole(_) | Data::Text(_) | Data::Unread(_) => None,
         }
     }
 
     /// Returns a string, UUID or integer element as text. `None` for NULL and other types.
-    pub fn word(&self, at: usize) -> Option<Cow<'_, str>> {
+    pub fn text_at(&self, at: usize) -> Option<Cow<'_, str>> {
         let text = self.str(at).map(Cow::Borrowed);
-        text.or_else(|| Some(Cow::Owned(self.whole(at)?.to_string())))
+        text.or_else(|| Some(Cow::Owned(self.strict_integer(at)?.to_string())))
     }
 
     /// Returns an element as an integer. BOOL counts as 0 and 1; a string is parsed.
     pub fn integer(&self, at: usize) -> Option<i64> {
-        self.whole(at).or_else(|| self.str(at)?.trim().parse().ok())
+        self.strict_integer(at).or_else(|| self.str(at)?.trim().parse().ok())
     }
 
     /// Returns an element as a number.
     pub fn number(&self, at: usize) -> Option<f64> {
         #[expect(clippy::cast_precision_loss, reason = "figures for people and estimates")]
-        let whole = || self.whole(at).map(|number| number as f64);
-        self.real(at).or_else(whole).or_else(|| self.str(at)?.trim().parse().ok())
+        let whole = || self.strict_integer(at).map(|number| number as f64);
+        self.strict_float(at).or_else(whole).or_else(|| self.str(at)?.trim().parse().ok())
     }
 
     /// Returns an element as a boolean; a non-zero number is true.
@@ -170,22 +170,25 @@ impl Vector {
             Some("1" | "true") => Some(true),
             Some("0" | "false") => Some(false),
             Some(_) => None,
-            None => self.whole(at).map(|number| number != 0),
+            None => self.strict_integer(at).map(|number| number != 0),
         }
     }
 
     /// Returns every element as text; nulls are empty.
     pub fn to_strings(&self) -> Vec<String> {
-        (0..self.len()).map(|at| self.word(at).unwrap_or_default().into_owned()).collect()
+        (0..self.len()).map(|at| self.text_at(at).unwrap_or_default().into_owned()).collect()
     }
 
     fn excerpt(&self) -> String {
-        format!("[{}]", first_of((0..self.len()).map(|at| self.excerpt_of(at))))
+        format!("[{}]", join_truncated((0..self.len()).map(|at| self.excerpt_at(at))))
     }
 
-    fn excerpt_of(&self, at: usize) -> String {
-        let plain =
-            || self.word(at).map(Cow::into_owned).or_else(|| Some(self.real(at)?.to_string()));
+    fn excerpt_at(&self, at: usize) -> String {
+        let plain = || {
+            self.text_at(at)
+                .map(Cow::into_owned)
+                .or_else(|| Some(self.strict_float(at)?.to_string()))
+        };
         self.value(at).map(Value::excerpt).or_else(plain).unwrap_or_default()
     }
 
@@ -208,18 +211,18 @@ impl Table {
 
 impl Dictionary {
     /// Returns the index of a key and its value.
-    pub fn place(&self, key: &str) -> Option<usize> {
+    pub fn index_of(&self, key: &str) -> Option<usize> {
         (0..self.keys.len()).find(|&at| self.keys.str(at) == Some(key))
     }
 
     /// Returns the value of a key as text.
-    pub fn word(&self, key: &str) -> Option<String> {
-        self.place(key).and_then(|at| self.values.word(at)).map(Cow::into_owned)
+    pub fn get_text(&self, key: &str) -> Option<String> {
+        self.index_of(key).and_then(|at| self.values.text_at(at)).map(Cow::into_owned)
     }
 
     /// Returns the value of a key as it is, if the values are of type ANY.
     pub fn value(&self, key: &str) -> Option<&Value> {
-        self.place(key).and_then(|at| self.values.value(at))
+        self.index_of(key).and_then(|at| self.values.value(at))
     }
 }
 
@@ -252,8 +255,8 @@ impl Value {
     }
 
     /// Returns a scalar as text.
-    pub fn word(&self) -> Option<String> {
-        self.scalar().and_then(|vector| vector.word(0)).map(Cow::into_owned)
+    pub fn to_text(&self) -> Option<String> {
+        self.scalar().and_then(|vector| vector.text_at(0)).map(Cow::into_owned)
     }
 
     /// Returns a scalar as an integer.
@@ -279,17 +282,17 @@ impl Value {
         let text = match self {
             Self::Nothing => "NULL".to_owned(),
             Self::Matrix => "MATRIX".to_owned(),
-            Self::Scalar(vector) => vector.excerpt_of(0),
+            Self::Scalar(vector) => vector.excerpt_at(0),
             Self::Vector(vector) => vector.excerpt(),
             Self::Dictionary(dictionary) => {
                 let Dictionary { keys, values } = &**dictionary;
-                let entry = |at| format!("{}={}", keys.excerpt_of(at), values.excerpt_of(at));
-                format!("{{{}}}", first_of((0..keys.len()).map(entry)))
+                let entry = |at| format!("{}={}", keys.excerpt_at(at), values.excerpt_at(at));
+                format!("{{{}}}", join_truncated((0..keys.len()).map(entry)))
             }
             Self::Table(table) => {
                 let column =
                     |(name, values): &(String, Vector)| format!("{name}={}", values.excerpt());
-                first_of(table.columns.iter().map(column))
+                join_truncated(table.columns.iter().map(column))
             }
         };
         let mut letters = text.chars().map(|c| if c.is_control() || c == '`' { ' ' } else { c });
@@ -304,14 +307,14 @@ impl Value {
 }
 
 /// Joins the first items, with an ellipsis if there are more.
-fn first_of(mut items: impl Iterator<Item = String>) -> String {
+fn join_truncated(mut items: impl Iterator<Item = String>) -> String {
     let mut first: Vec<String> = items.by_ref().take(EXCERPT_ITEMS).collect();
     first.extend(items.next().map(|_| "…".to_owned()));
     first.join(", ")
 }
 
 /// Widens an integer. The minimum of each type is its NULL.
-pub(super) fn widened<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
+pub(super) fn widen<T: Into<i64> + PartialEq>(number: T, null: T) -> i64 {
     if number == null { NULL } else { number.into() }
 }
 

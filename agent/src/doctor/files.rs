@@ -16,8 +16,8 @@ use serde::Serialize;
 use crate::{
     doctor, files,
     host::config_files::{
-        BadLine, ConfigPaths, DdbConfig, FILE_MAX, Properties, SeenSites, is_here, is_secret,
-        one_controller, shared_host,
+        BadLine, ConfigPaths, DdbConfig, FILE_MAX, Properties, SeenSites, is_local_address,
+        is_secret, shared_host_problem, single_controller_warning,
     },
     packages::{self, Plugin},
 };
@@ -96,43 +96,45 @@ pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
         return Err(Error::File(folder.to_owned()));
     }
     std::fs::read_dir(folder).map_err(unreadable)?;
-    let config = config_folder(folder);
-    let places = ConfigPaths::within(&config);
+    let config = find_config_dir(folder);
+    let places = ConfigPaths::for_config_dir(&config);
     let mut configured = DdbConfig::load(&places);
     // On the host itself, a file copied from another host can be detected.
-    configured.believe(&places, &SeenSites::new(), &is_here);
-    let nodes = configured.named();
+    configured.reconcile_with_processes(&places, &SeenSites::new(), &is_local_address);
+    let nodes = configured.all_nodes();
     let mut problems: Vec<ConfigProblem> =
-        configured.problems.iter().map(ConfigProblem::of_line).collect();
-    let is_own = |spec: &NodeSpec| configured.is_own(&nodes, spec);
+        configured.problems.iter().map(ConfigProblem::from_bad_line).collect();
+    let is_own = |spec: &NodeSpec| configured.is_local(&nodes, spec);
     let own: Vec<NodeSpec> = nodes.iter().filter(|spec| is_own(spec)).cloned().collect();
-    problems
-        .extend(shared_host(&own).map(|problem| ConfigProblem::of_nodes(&places.nodes, problem)));
+    problems.extend(
+        shared_host_problem(&own)
+            .map(|problem| ConfigProblem::from_node_problem(&places.nodes, problem)),
+    );
     let mut settings = BTreeMap::new();
     for path in cfg_files(&config) {
         if configured.unused.contains(&path) {
             continue;
         }
-        let (values, bad) = values(&path);
-        settings.insert(name(&path), values);
-        if !CLUSTER_FILES.contains(&&*name(&path)) {
-            problems.extend(bad.iter().map(ConfigProblem::of_line));
+        let (values, bad) = read_settings(&path);
+        settings.insert(file_name(&path), values);
+        if !CLUSTER_FILES.contains(&&*file_name(&path)) {
+            problems.extend(bad.iter().map(ConfigProblem::from_bad_line));
         }
     }
-    let (plugins, unread) = plugins(folder);
+    let (plugins, unread) = find_plugins(folder);
     problems.extend(unread);
     let nothing = nodes.is_empty() && settings.is_empty() && plugins.is_empty();
     if nothing && problems.is_empty() {
         return Err(Error::Nothing(folder.to_owned()));
     }
-    let remarks = remarks(&configured, &nodes, &settings);
-    let nodes = nodes.iter().map(|spec| ConfiguredNode::of(spec, is_own(spec))).collect();
-    let unused = configured.unused.iter().map(|path| name(path)).collect();
+    let remarks = collect_remarks(&configured, &nodes, &settings);
+    let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_own(spec))).collect();
+    let unused = configured.unused.iter().map(|path| file_name(path)).collect();
     Ok(FolderInspection { nodes, settings, plugins, problems, unused, remarks })
 }
 
 /// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
-fn config_folder(folder: &Path) -> PathBuf {
+fn find_config_dir(folder: &Path) -> PathBuf {
     let places = || CONFIG.iter().map(|place| folder.join(place));
     let has_cluster = |place: &PathBuf| CLUSTER_FILES.iter().any(|file| place.join(file).is_file());
     let found = places().find(has_cluster);
@@ -150,9 +152,9 @@ fn cfg_files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-fn values(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
+fn read_settings(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
     let text = files::read_text(path, FILE_MAX).ok().flatten().unwrap_or_default();
-    let (properties, bad) = Properties::read(&path.display().to_string(), &text);
+    let (properties, bad) = Properties::parse_lenient(&path.display().to_string(), &text);
     let shown = properties.pairs().into_iter().map(|(key, value)| {
         let value = if is_secret(&key) { "(hidden)".to_owned() } else { value };
         (key, value)
@@ -160,11 +162,12 @@ fn values(path: &Path) -> (BTreeMap<String, String>, Vec<BadLine>) {
     (shown.collect(), bad)
 }
 
-fn plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
+fn find_plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
     let (mut found, mut unread) = (Vec::new(), Vec::new());
     for place in PLUGINS.iter().map(|place| folder.join(place)) {
-        let several = if place == folder { Ok(Vec::new()) } else { packages::installed_in(&place) };
-        for plugins in [packages::described_in(&place), several] {
+        let several =
+            if place == folder { Ok(Vec::new()) } else { packages::list_installed_plugins(&place) };
+        for plugins in [packages::read_plugin_descriptions(&place), several] {
             match plugins {
                 Ok(plugins) => found.extend(plugins),
                 Err(text) => {
@@ -182,23 +185,23 @@ fn plugins(folder: &Path) -> (Vec<Plugin>, Vec<ConfigProblem>) {
     (found, unread)
 }
 
-fn name(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 impl ConfiguredNode {
-    fn of(spec: &NodeSpec, own: bool) -> Self {
+    fn from_spec(spec: &NodeSpec, own: bool) -> Self {
         let (alias, address) = (spec.alias.to_string(), spec.address.clone());
         Self { alias, role: spec.role, address, port: spec.port, own }
     }
 }
 
 impl ConfigProblem {
-    fn of_line(bad: &BadLine) -> Self {
+    fn from_bad_line(bad: &BadLine) -> Self {
         Self { file: bad.file.clone(), line: bad.line, text: bad.why.clone() }
     }
 
-    fn of_nodes(file: &Path, problem: Problem) -> Self {
+    fn from_node_problem(file: &Path, problem: Problem) -> Self {
         let text = format!("{}: {}", problem.subject, problem.detail);
         Self { file: file.display().to_string(), line: None, text }
     }
@@ -215,13 +218,13 @@ impl FolderInspection {
             [node.alias.clone(), role, node.address.clone(), node.port.to_string(), own.to_owned()]
         }));
         if rows.len() > 1 {
-            doctor::whole_table(out, &rows)?;
+            doctor::print_unwrapped_table(out, &rows)?;
         }
         for (file, values) in &self.settings {
             writeln!(out, "\n{file}")?;
             let rows: Vec<[String; 2]> =
                 values.iter().map(|(key, value)| [format!("  {key}"), value.clone()]).collect();
-            doctor::whole_table(out, &rows)?;
+            doctor::print_unwrapped_table(out, &rows)?;
         }
         if !self.plugins.is_empty() {
             writeln!(out, "\nplugins")?;
@@ -233,7 +236,7 @@ impl FolderInspection {
                     [format!("  {}", it.name), version.unwrap_or_else(|| "version unknown".into())]
                 })
                 .collect();
-            doctor::whole_table(out, &rows)?;
+            doctor::print_unwrapped_table(out, &rows)?;
         }
         if !self.unused.is_empty() {
             let names = self.unused.join(", ");
@@ -258,23 +261,23 @@ impl FolderInspection {
 }
 
 /// Collects hints for the operator. `nodes` are all configured nodes, `files` all settings by file.
-fn remarks(
+fn collect_remarks(
     configured: &DdbConfig,
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,
 ) -> Vec<String> {
     let copied = configured.copied.as_ref().map(|copied| format!("{copied}. It is not used here"));
     let all = [&configured.controller_cfg, &configured.agent_cfg, &configured.cluster_cfg];
-    let joined = all.into_iter().flat_map(joined_volumes);
+    let joined = all.into_iter().flat_map(volume_separator_remarks);
     // Without the node list, the files do not name all nodes.
     let is_listed = matches!(configured.nodes, Observed::Known(Some(_)));
-    copied.into_iter().chain(joined).chain(shape(nodes, files, is_listed)).collect()
+    copied.into_iter().chain(joined).chain(topology_remark(nodes, files, is_listed)).collect()
 }
 
 /// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`.
-fn joined_volumes(cfg: &Properties) -> Vec<String> {
+fn volume_separator_remarks(cfg: &Properties) -> Vec<String> {
     let is_joined = |folder: &&str| folder.starts_with('/') && folder.contains(":/");
-    let folders = cfg.all("volumes").flat_map(|value| value.split(',').map(str::trim));
+    let folders = cfg.get_all("volumes").flat_map(|value| value.split(',').map(str::trim));
     let remark = |folder| {
         format!(
             "`volumes` has `{folder}`: DolphinDB takes this for one folder. Commas stand between several, not colons"
@@ -284,7 +287,7 @@ fn joined_volumes(cfg: &Properties) -> Vec<String> {
 }
 
 /// A remark if the topology prevents a rolling upgrade, whatever the other settings are.
-fn shape(
+fn topology_remark(
     nodes: &[NodeSpec],
     files: &BTreeMap<String, BTreeMap<String, String>>,
     is_listed: bool,
@@ -297,7 +300,7 @@ fn shape(
             "this is a single node, not a cluster: Grayfin does not upgrade it".to_owned()
         });
     }
-    if let Some(why) = one_controller(nodes) {
+    if let Some(why) = single_controller_warning(nodes) {
         return Some(why.to_owned());
     }
     let works = count(NodeRole::DataNode) + count(NodeRole::ComputeNode) > 0;

@@ -57,58 +57,58 @@ enum MaskRule {
 }
 
 /// Returns a redacted copy of the report. `users` are the account names, `machine` is the OS hostname.
-pub fn masked(
+pub fn redact(
     record: &DoctorReport,
     users: &[String],
     machine: &str,
 ) -> Result<DoctorReport, serde_json::Error> {
     let mut masks = Masks::new(record.versions().into_values());
-    name_all(&mut masks, record, users, machine);
+    register_names(&mut masks, record, users, machine);
     let mut bare = record.clone();
     // Meaningless to the recipient.
     bare.host.boot_id.clear();
     bare.masked = true;
     let mut document = serde_json::to_value(&bare)?;
-    replace(&mut document, MaskRule::Words, &mut masks);
+    redact_value(&mut document, MaskRule::Words, &mut masks);
     serde_json::from_value(document)
 }
 
 /// Assigns a mask to every known name.
-fn name_all(masks: &mut Masks, record: &DoctorReport, users: &[String], machine: &str) {
+fn register_names(masks: &mut Masks, record: &DoctorReport, users: &[String], machine: &str) {
     let (host, cluster) = (&record.host, &record.cluster);
     let live = cluster.nodes.known().into_iter().flatten().map(|node| &node.spec);
     let own = host.nodes.iter().map(|node| &node.spec);
     let specs: BTreeSet<&NodeSpec> = host.configured.iter().chain(own).chain(live).collect();
     for spec in &specs {
-        masks.name(NameKind::Node, spec.alias.as_str());
+        masks.register(NameKind::Node, spec.alias.as_str());
     }
     for spec in &specs {
-        masks.name(NameKind::Address, &spec.address);
-        masks.name(NameKind::Name, &spec.compute_group);
+        masks.register(NameKind::Address, &spec.address);
+        masks.register(NameKind::Name, &spec.compute_group);
     }
     for name in [host.cluster.as_str(), cluster.cluster.as_str()] {
-        masks.name(NameKind::Cluster, name);
+        masks.register(NameKind::Cluster, name);
     }
     for name in [host.host.as_str(), cluster.seen_from.as_str(), machine] {
-        masks.name(NameKind::Host, name);
+        masks.register(NameKind::Host, name);
     }
-    users.iter().for_each(|user| masks.name(NameKind::User, user));
-    cluster.zones.iter().for_each(|zone| masks.name(NameKind::Name, &zone.name));
+    users.iter().for_each(|user| masks.register(NameKind::User, user));
+    cluster.zones.iter().for_each(|zone| masks.register(NameKind::Name, &zone.name));
     for object in host.memory.known().into_iter().flatten() {
         // `host:port:alias/table/action`: each word is a name, even if it is on the allowlist.
         let words = object.name.split(|c: char| !c.is_alphanumeric() && c != '_');
-        words.for_each(|word| masks.name(NameKind::Name, word));
+        words.for_each(|word| masks.register(NameKind::Name, word));
     }
 }
 
-fn replace(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
+fn redact_value(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
     match value {
         Value::String(text) => match rule {
             MaskRule::Keep => {}
-            MaskRule::Names => *text = masks.text(text, false),
-            MaskRule::Words => *text = masks.text(text, true),
+            MaskRule::Names => *text = masks.redact_text(text, false),
+            MaskRule::Words => *text = masks.redact_text(text, true),
         },
-        Value::Array(items) => items.iter_mut().for_each(|item| replace(item, rule, masks)),
+        Value::Array(items) => items.iter_mut().for_each(|item| redact_value(item, rule, masks)),
         Value::Object(fields) => {
             for (field, value) in fields {
                 let below = match field.as_str() {
@@ -118,7 +118,7 @@ fn replace(value: &mut Value, rule: MaskRule, masks: &mut Masks) {
                     field if KEPT.contains(&field) => MaskRule::Keep,
                     _ => MaskRule::Words,
                 };
-                replace(value, below, masks);
+                redact_value(value, below, masks);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -144,7 +144,7 @@ enum NameKind {
 }
 
 impl NameKind {
-    const fn word(self) -> &'static str {
+    const fn prefix(self) -> &'static str {
         match self {
             Self::Address => "ADDRESS",
             Self::Cluster => "CLUSTER",
@@ -181,7 +181,7 @@ impl Masks {
     }
 
     /// Assigns a mask to a name, if it has none yet. Plain numbers are not names.
-    fn name(&mut self, what: NameKind, name: &str) {
+    fn register(&mut self, what: NameKind, name: &str) {
         if name.chars().any(char::is_alphabetic) || name.parse::<IpAddr>().is_ok() {
             self.mask(what, name);
         }
@@ -193,19 +193,19 @@ impl Masks {
         }
         let count = self.counts.entry(what).or_default();
         *count += 1;
-        let mask = format!("{}-{count}", what.word());
+        let mask = format!("{}-{count}", what.prefix());
         self.known.insert(name.to_owned(), mask.clone());
         mask
     }
 
     /// Replaces names and addresses, and with `strict` every word that is not on the allowlist.
-    fn text(&mut self, text: &str, strict: bool) -> String {
+    fn redact_text(&mut self, text: &str, strict: bool) -> String {
         let mut shown = String::new();
         let mut rest = text;
         while let Some(start) = rest.find(char::is_alphanumeric) {
             let (before, from) = rest.split_at(start);
             shown.push_str(before);
-            let (length, word) = self.next(from, strict);
+            let (length, word) = self.redact_next(from, strict);
             shown.push_str(&word);
             rest = from.split_at(length).1;
         }
@@ -213,7 +213,7 @@ impl Masks {
     }
 
     /// Reads the name or word at the start of a text. Returns its length and its replacement.
-    fn next(&mut self, from: &str, strict: bool) -> (usize, String) {
+    fn redact_next(&mut self, from: &str, strict: bool) -> (usize, String) {
         let inside = |c: char| c.is_alphanumeric() || INSIDE.contains(&c);
         let end = from.char_indices().take(NAME_MAX).find(|(_, c)| !inside(*c));
         let end = end.map_or_else(
@@ -236,12 +236,12 @@ impl Masks {
             let Some(shorter) = name.rfind(INSIDE) else { break };
             name = name.split_at(shorter).0;
         }
-        let stays = !strict || self.may_stay(name);
+        let stays = !strict || self.is_allowed(name);
         (name.len(), if stays { name.to_owned() } else { self.mask(NameKind::Name, name) })
     }
 
     /// Whether a word is on the allowlist, a number with an optional unit, or an error code.
-    fn may_stay(&self, word: &str) -> bool {
+    fn is_allowed(&self, word: &str) -> bool {
         let bare = word.trim_start_matches(|c: char| c.is_ascii_digit());
         let is_code = ["GF", "S"].iter().any(|front| {
             let digits = word.strip_prefix(front).unwrap_or_default();

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::probe::{ApiCheckResult, Prober};
 
-pub use mask::masked;
+pub use mask::redact;
 pub use rows::{Row, RowCategory, evaluate};
 
 /// The report's format version; a higher one is rejected.
@@ -71,7 +71,7 @@ impl DoctorReport {
             |nodes| nodes.iter().map(|node| node.spec.clone()).collect(),
         );
         let groups = cluster.raft_groups.known().map_or(&[][..], Vec::as_slice);
-        let tried = prober.try_all(&nodes, cluster.leader.known(), groups).await;
+        let tried = prober.check_api(&nodes, cluster.leader.known(), groups).await;
         Self {
             form: FORM,
             grayfin: env!("CARGO_PKG_VERSION").to_owned(),
@@ -139,7 +139,7 @@ pub fn ensure_new(file: &Path) -> Result<(), Error> {
 /// Writes a redacted report to a new file that only its owner can read.
 pub fn write_report(file: &Path, record: &DoctorReport, users: &[String]) -> Result<(), Error> {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let masked = masked(record, users, &machine).map_err(Error::Unmasked)?;
+    let masked = redact(record, users, &machine).map_err(Error::Unmasked)?;
     let mut text = serde_json::to_vec_pretty(&masked).map_err(Error::Unmasked)?;
     text.push(b'\n');
     let failed = |source: io::Error| {
@@ -205,7 +205,7 @@ pub struct Findings {
 
 impl Findings {
     /// Evaluates a report.
-    pub fn of(record: &DoctorReport) -> Self {
+    pub fn from_report(record: &DoctorReport) -> Self {
         let rows = evaluate(record);
         Self {
             well: rows.iter().all(|row| row.rely),
@@ -217,7 +217,7 @@ impl Findings {
     }
 
     /// The rows that a rollout cannot rely on.
-    pub fn bad(&self) -> impl Iterator<Item = &Row> {
+    pub fn failed_rows(&self) -> impl Iterator<Item = &Row> {
         self.rows.iter().filter(|row| !row.rely)
     }
 
@@ -237,14 +237,14 @@ impl Findings {
             });
             let table: Vec<[String; 4]> = std::iter::once(head).chain(rows).collect();
             writeln!(out)?;
-            crate::doctor::table(out, &table, WIDTHS)?;
+            print_table(out, &table, WIDTHS)?;
         }
         writeln!(out)?;
         if self.well {
             return writeln!(out, "A rollout can rely on all of this.");
         }
         writeln!(out, "A rollout cannot rely on these:")?;
-        for row in self.bad() {
+        for row in self.failed_rows() {
             writeln!(out, "\n{}", row.about)?;
             let more = [
                 ("came", Some(&row.came)),
@@ -253,7 +253,7 @@ impl Findings {
             ];
             for (what, text) in more {
                 for (at, line) in
-                    text.map(|text| fold(text, DETAIL)).into_iter().flatten().enumerate()
+                    text.map(|text| wrap_text(text, DETAIL)).into_iter().flatten().enumerate()
                 {
                     let front = if at == 0 { format!("  {what:4}  ") } else { INDENT.to_owned() };
                     writeln!(out, "{front}{line}")?;
@@ -268,7 +268,7 @@ impl Findings {
 const LISTED_MAX: usize = 4;
 
 /// Joins names with commas; the rest of a long list is counted.
-fn names_in_a_line<'a>(names: impl Iterator<Item = &'a str>) -> String {
+fn join_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.collect();
     let shown = names.iter().take(LISTED_MAX).copied().collect::<Vec<_>>().join(", ");
     match names.len().checked_sub(LISTED_MAX) {
@@ -278,12 +278,15 @@ fn names_in_a_line<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// Prints rows in aligned columns of unlimited width.
-fn whole_table<const N: usize>(out: &mut impl Write, rows: &[[String; N]]) -> io::Result<()> {
-    table(out, rows, [usize::MAX; N])
+fn print_unwrapped_table<const N: usize>(
+    out: &mut impl Write,
+    rows: &[[String; N]],
+) -> io::Result<()> {
+    print_table(out, rows, [usize::MAX; N])
 }
 
 /// Prints rows in aligned columns. A cell wider than its column's limit is wrapped.
-fn table<const N: usize>(
+fn print_table<const N: usize>(
     out: &mut impl Write,
     rows: &[[String; N]],
     limits: [usize; N],
@@ -291,7 +294,7 @@ fn table<const N: usize>(
     let folded: Vec<[Vec<String>; N]> = rows
         .iter()
         .map(|row| {
-            let mut cells = row.iter().zip(limits).map(|(cell, limit)| fold(cell, limit));
+            let mut cells = row.iter().zip(limits).map(|(cell, limit)| wrap_text(cell, limit));
             std::array::from_fn(|_| cells.next().unwrap_or_default())
         })
         .collect();
@@ -314,7 +317,7 @@ fn table<const N: usize>(
 }
 
 /// Wraps a text between words; an overlong word gets its own line. A line that fits is unchanged.
-fn fold(text: &str, limit: usize) -> Vec<String> {
+fn wrap_text(text: &str, limit: usize) -> Vec<String> {
     if text.chars().count() <= limit && !text.contains(char::is_control) {
         return vec![text.to_owned()];
     }

@@ -8,7 +8,7 @@ use grayfin_types::{
     host::{BackupClass, BackupPart, HostFacts, NodeFacts, Problem, ProcessState, VolumeFacts},
     ids::NodeRole,
     reason::Observed,
-    text::{bytes, duration},
+    text::{format_bytes, format_duration},
 };
 use serde::Serialize;
 
@@ -17,7 +17,7 @@ use crate::{
         self, Account, Function, GET_CLUSTER_CHUNKS_STATUS, GET_RECOVERY_TASK_STATUS,
     },
     doctor::{self, DoctorReport},
-    host::config_files::one_controller,
+    host::config_files::single_controller_warning,
     probe::{ApiCheckFailure, ApiCheckOutcome, ApiCheckResult},
 };
 
@@ -55,7 +55,12 @@ pub struct Row {
 }
 
 impl Row {
-    fn good(part: RowCategory, about: &str, expected: impl ToString, came: impl ToString) -> Self {
+    fn passed(
+        part: RowCategory,
+        about: &str,
+        expected: impl ToString,
+        came: impl ToString,
+    ) -> Self {
         let (expected, came) = (expected.to_string(), came.to_string());
         Self {
             part,
@@ -69,12 +74,12 @@ impl Row {
     }
 
     /// Marks the row as one that a rollout cannot rely on.
-    fn bad(self, effect: impl Into<String>, remedy: impl Into<String>) -> Self {
+    fn with_failure(self, effect: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { rely: false, effect: Some(effect.into()), remedy: Some(remedy.into()), ..self }
     }
 
     /// A row for a fact that must be known.
-    fn fact<T>(
+    fn for_fact<T>(
         part: RowCategory,
         about: &str,
         expected: &str,
@@ -82,9 +87,9 @@ impl Row {
         words: impl FnOnce(&T) -> String,
     ) -> Self {
         match fact {
-            Observed::Known(value) => Self::good(part, about, expected, words(value)),
-            Observed::Unknown(why) => Self::good(part, about, expected, why)
-                .bad("Grayfin stops no host while this is unknown", remedy_for(why)),
+            Observed::Known(value) => Self::passed(part, about, expected, words(value)),
+            Observed::Unknown(why) => Self::passed(part, about, expected, why)
+                .with_failure("Grayfin stops no host while this is unknown", remedy_for(why)),
         }
     }
 }
@@ -108,23 +113,23 @@ pub fn evaluate(record: &DoctorReport) -> Vec<Row> {
 
 fn host_rows(record: &DoctorReport) -> Vec<Row> {
     let host = &record.host;
-    let mut rows = vec![configured(host)];
-    rows.extend(processes(host));
-    rows.extend(host.nodes.iter().filter_map(not_ready));
-    rows.extend(host.nodes.iter().filter_map(start_marker));
-    rows.extend(started_by(host));
-    rows.push(Row::fact(
+    let mut rows = vec![config_row(host)];
+    rows.extend(process_rows(host));
+    rows.extend(host.nodes.iter().filter_map(not_ready_row));
+    rows.extend(host.nodes.iter().filter_map(start_marker_row));
+    rows.extend(start_method_rows(host));
+    rows.push(Row::for_fact(
         RowCategory::Host,
         "executable",
         "its version",
         &host.installed,
         ToString::to_string,
     ));
-    rows.push(licence(host));
-    rows.push(folders(host));
-    rows.push(backup(host));
-    let memory = |objects: &Vec<_>| held(objects);
-    rows.push(Row::fact(
+    rows.push(licence_row(host));
+    rows.push(disk_space_row(host));
+    rows.push(backup_row(host));
+    let memory = |objects: &Vec<_>| describe_memory(objects);
+    rows.push(Row::for_fact(
         RowCategory::Host,
         "memory",
         "what a restart takes away",
@@ -133,10 +138,16 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     ));
     let plugins = |plugins: &Vec<(String, String)>| match plugins.as_slice() {
         [] => "none".to_owned(),
-        some => doctor::names_in_a_line(some.iter().map(|(name, _)| name.as_str())),
+        some => doctor::join_names(some.iter().map(|(name, _)| name.as_str())),
     };
-    rows.push(Row::fact(RowCategory::Host, "plugins", "those installed", &host.plugins, plugins));
-    rows.push(packages(host));
+    rows.push(Row::for_fact(
+        RowCategory::Host,
+        "plugins",
+        "those installed",
+        &host.plugins,
+        plugins,
+    ));
+    rows.push(packages_row(host));
     let refused = |it: &ApiCheckResult| {
         matches!(it.outcome, ApiCheckOutcome::Failed { why: ApiCheckFailure::Right, .. })
     };
@@ -145,21 +156,23 @@ fn host_rows(record: &DoctorReport) -> Vec<Row> {
     // The row for the denied function already reports this.
     let told = |it: &Problem| it.code == Code::RightMissing && refused.contains(&*it.subject);
     rows.extend(host.problems.iter().filter(|it| !told(it)).map(|problem| {
-        let row = Row::good(RowCategory::Host, &problem.subject, "nothing to fix", &problem.detail);
+        let row =
+            Row::passed(RowCategory::Host, &problem.subject, "nothing to fix", &problem.detail);
         let remedy = format!("fix it; `grayfin help {}` says how", problem.code);
-        row.bad(problem.code.title(), remedy)
+        row.with_failure(problem.code.title(), remedy)
     }));
-    let note =
-        |note: &Problem| Row::good(RowCategory::Host, &note.subject, "worth knowing", &note.detail);
+    let note = |note: &Problem| {
+        Row::passed(RowCategory::Host, &note.subject, "worth knowing", &note.detail)
+    };
     rows.extend(host.notes.iter().map(note));
     rows
 }
 
 /// The nodes in this host's configuration files.
-fn configured(host: &HostFacts) -> Row {
+fn config_row(host: &HostFacts) -> Row {
     let (all, own) = (host.configured.len(), host.nodes.len());
     let came = |_: &String| format!("{all} nodes, {own} of them here");
-    Row::fact(
+    Row::for_fact(
         RowCategory::Host,
         "configuration",
         "the nodes of the cluster",
@@ -169,24 +182,27 @@ fn configured(host: &HostFacts) -> Row {
 }
 
 /// Checks that each node has a process.
-fn processes(host: &HostFacts) -> Vec<Row> {
+fn process_rows(host: &HostFacts) -> Vec<Row> {
     let expected = "a process for each node";
     let mut rows = Vec::new();
     let running = |node: &&NodeFacts| matches!(node.process, ProcessState::Running(_));
     let runs = host.nodes.iter().filter(running).count();
     if runs > 0 {
-        rows.push(Row::good(RowCategory::Host, "processes", expected, format!("{runs} run")));
+        rows.push(Row::passed(RowCategory::Host, "processes", expected, format!("{runs} run")));
     }
     for node in &host.nodes {
         let row =
-            |came: &str| Row::good(RowCategory::Host, node.spec.alias.as_str(), expected, came);
+            |came: &str| Row::passed(RowCategory::Host, node.spec.alias.as_str(), expected, came);
         match &node.process {
             ProcessState::Running(_) => {}
             ProcessState::Absent => rows.push(
                 row(["it does not run", &node.last_words].join("; ").trim_end_matches("; "))
-                    .bad("Grayfin cannot check a node that is down", "start it, and look again"),
+                    .with_failure(
+                        "Grayfin cannot check a node that is down",
+                        "start it, and look again",
+                    ),
             ),
-            ProcessState::Unknown(why) => rows.push(row(why).bad(
+            ProcessState::Unknown(why) => rows.push(row(why).with_failure(
                 "Grayfin does not stop a process that it cannot identify",
                 "run this as root, as the host agent does",
             )),
@@ -196,7 +212,7 @@ fn processes(host: &HostFacts) -> Vec<Row> {
 }
 
 /// A row for a node that is running but not ready.
-fn not_ready(node: &NodeFacts) -> Option<Row> {
+fn not_ready_row(node: &NodeFacts) -> Option<Row> {
     if !matches!(node.process, ProcessState::Running(_)) || node.ready == Observed::Known(true) {
         return None;
     }
@@ -204,15 +220,21 @@ fn not_ready(node: &NodeFacts) -> Option<Row> {
         Observed::Known(_) => "it says that it is not ready",
         Observed::Unknown(why) => why.as_str(),
     };
-    let row = Row::good(RowCategory::Host, node.spec.alias.as_str(), "a node that is ready", came);
-    Some(row.bad("no host goes down while a node is not ready", "wait for it, and look again"))
+    let row =
+        Row::passed(RowCategory::Host, node.spec.alias.as_str(), "a node that is ready", came);
+    Some(
+        row.with_failure(
+            "no host goes down while a node is not ready",
+            "wait for it, and look again",
+        ),
+    )
 }
 
 /// Checks for the log line that a DolphinDB controller writes when it has started.
-fn start_marker(node: &NodeFacts) -> Option<Row> {
+fn start_marker_row(node: &NodeFacts) -> Option<Row> {
     let about = format!("log of {}", node.spec.alias);
     let row =
-        |came: &str| Row::good(RowCategory::Host, &about, "the line of a complete start", came);
+        |came: &str| Row::passed(RowCategory::Host, &about, "the line of a complete start", came);
     let effect = "no rollout goes on until the log says that this controller has started up";
     if node.spec.role != NodeRole::Controller || !matches!(node.process, ProcessState::Running(_)) {
         return None;
@@ -221,13 +243,13 @@ fn start_marker(node: &NodeFacts) -> Option<Row> {
         None => row("left out at its logLevel, not needed"),
         Some(Observed::Known(true)) => row("found"),
         Some(_) if node.ready == Observed::Known(true) => row("not found, not needed"),
-        Some(Observed::Known(false)) => row("not there").bad(effect, SEND),
-        Some(Observed::Unknown(why)) => row(why).bad(effect, SEND),
+        Some(Observed::Known(false)) => row("not there").with_failure(effect, SEND),
+        Some(Observed::Unknown(why)) => row(why).with_failure(effect, SEND),
     })
 }
 
 /// How controllers and DolphinDB's agents would be restarted.
-fn started_by(host: &HostFacts) -> Vec<Row> {
+fn start_method_rows(host: &HostFacts) -> Vec<Row> {
     let by_themselves =
         |node: &&NodeFacts| matches!(node.spec.role, NodeRole::Controller | NodeRole::DdbAgent);
     let row = |node: &NodeFacts| {
@@ -236,7 +258,7 @@ fn started_by(host: &HostFacts) -> Vec<Row> {
             "" => "by the command in agent.toml",
             unit => unit,
         };
-        Row::good(RowCategory::Host, &about, "a unit or a command", came)
+        Row::passed(RowCategory::Host, &about, "a unit or a command", came)
     };
     // A problem that prevents the restart has its own row.
     let could_not = |node: &&NodeFacts| {
@@ -247,53 +269,62 @@ fn started_by(host: &HostFacts) -> Vec<Row> {
 }
 
 /// The licence that the next start reads.
-fn licence(host: &HostFacts) -> Row {
+fn licence_row(host: &HostFacts) -> Row {
     let (about, expected) = ("licence", "one that is valid tomorrow");
     let licence = match &host.licence {
         Observed::Known(licence) => licence,
         Observed::Unknown(_) => {
-            return Row::fact(RowCategory::Host, about, expected, &host.licence, |_| String::new());
+            return Row::for_fact(RowCategory::Host, about, expected, &host.licence, |_| {
+                String::new()
+            });
         }
     };
-    let row = Row::fact(RowCategory::Host, about, expected, &licence.days_left, |days| {
+    let row = Row::for_fact(RowCategory::Host, about, expected, &licence.days_left, |days| {
         let cap = licence.version_cap.known().and_then(Option::as_ref);
         let cap = cap.map(|cap| format!(", for versions up to {cap}")).unwrap_or_default();
         format!("{days} days left{cap}")
     });
     if licence.days_left.known().is_some_and(|days| *days <= 0) {
-        return row.bad("a stopped node would not start again", "put a new licence in its place");
+        return row.with_failure(
+            "a stopped node would not start again",
+            "put a new licence in its place",
+        );
     }
     row
 }
 
 /// Free disk space for what Grayfin writes, and on the database's own volumes.
-fn folders(host: &HostFacts) -> Row {
-    let free = |volume: &VolumeFacts| format!("{} {}", volume.purpose, bytes(volume.free_bytes));
+fn disk_space_row(host: &HostFacts) -> Row {
+    let free =
+        |volume: &VolumeFacts| format!("{} {}", volume.purpose, format_bytes(volume.free_bytes));
     let free: Vec<String> = host.volumes.iter().map(free).collect();
-    let row = Row::good(RowCategory::Host, "folders", "their free room", free.join(", "));
+    let row = Row::passed(RowCategory::Host, "folders", "their free room", free.join(", "));
     if host.volumes.is_empty() {
-        return row.bad("nothing can be backed up", "look at the folders that agent.toml names");
+        return row
+            .with_failure("nothing can be backed up", "look at the folders that agent.toml names");
     }
     row
 }
 
 /// What a backup would contain. Optional parts are only listed, never copied.
-fn backup(host: &HostFacts) -> Row {
+fn backup_row(host: &HostFacts) -> Row {
     let copied = host.backup.iter().filter(|part| part.class != BackupClass::Optional);
     let parts: Vec<&BackupPart> = copied.collect();
     let sizes = parts.iter().filter_map(|part| part.bytes.known().copied().flatten());
-    let came = format!("{} parts, {}", parts.len(), bytes(sizes.sum()));
-    let row = Row::good(RowCategory::Host, "backup", "folders that can be read", came);
+    let came = format!("{} parts, {}", parts.len(), format_bytes(sizes.sum()));
+    let row = Row::passed(RowCategory::Host, "backup", "folders that can be read", came);
     let unread = parts.iter().find_map(|part| Some((part, part.bytes.why_unknown()?)));
     match unread {
         None => row,
-        Some((part, why)) => Row { came: format!("{}: {why}", part.path), ..row }
-            .bad("a backup would be incomplete, and no host goes down", "run this as root"),
+        Some((part, why)) => Row { came: format!("{}: {why}", part.path), ..row }.with_failure(
+            "a backup would be incomplete, and no host goes down",
+            "run this as root",
+        ),
     }
 }
 
 /// Counts in-memory objects, and those that nothing recreates after a restart.
-fn held(objects: &[grayfin_types::host::MemoryObject]) -> String {
+fn describe_memory(objects: &[grayfin_types::host::MemoryObject]) -> String {
     let lost = objects.iter().filter(|object| !object.provided_for).count();
     match (objects.len(), lost) {
         (0, _) => "nothing".to_owned(),
@@ -303,35 +334,35 @@ fn held(objects: &[grayfin_types::host::MemoryObject]) -> String {
 }
 
 /// Packages are needed for a rollout, not for a probe.
-fn packages(host: &HostFacts) -> Row {
+fn packages_row(host: &HostFacts) -> Row {
     let came = match host.packages.as_slice() {
         [] => "none yet".to_owned(),
-        some => doctor::names_in_a_line(some.iter().map(|package| package.file.as_str())),
+        some => doctor::join_names(some.iter().map(|package| package.file.as_str())),
     };
-    Row::good(RowCategory::Host, "packages", "the vendor's zips, if any", came)
+    Row::passed(RowCategory::Host, "packages", "the vendor's zips, if any", came)
 }
 
 fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     let fact =
         |about: &str, expected: &str, value: &Observed<u64>, words: &dyn Fn(u64) -> String| {
-            Row::fact(RowCategory::Cluster, about, expected, value, |value| words(*value))
+            Row::for_fact(RowCategory::Cluster, about, expected, value, |value| words(*value))
         };
     let number = |about: &str, value: &Observed<u32>| {
-        Row::fact(RowCategory::Cluster, about, "a number", value, ToString::to_string)
+        Row::for_fact(RowCategory::Cluster, about, "a number", value, ToString::to_string)
     };
     let off = |value: u64, words: String| if value == 0 { "off".to_owned() } else { words };
     let votes = cluster.leader_votes.len();
-    let mut rows = vec![Row::fact(
+    let mut rows = vec![Row::for_fact(
         RowCategory::Cluster,
         "leading controller",
         "named alike by a majority",
         &cluster.leader,
         |leader| format!("{leader}, asked {votes}"),
     )];
-    rows.extend(nodes(&cluster.nodes));
+    rows.extend(node_rows(&cluster.nodes));
     rows.push(number("replicas of a chunk", &cluster.replication_factor));
     rows.push(number("dfsReplicaReliabilityLevel", &cluster.reliability_level));
-    let wait = |ms: u64| off(ms, duration(ms));
+    let wait = |ms: u64| off(ms, format_duration(ms));
     rows.push(fact("dfsRecoveryWaitTime", "a time, or off", &cluster.recovery_wait_ms, &wait));
     let interval = |seconds: u64| off(seconds, format!("{seconds} s"));
     let value = &cluster.restart_interval_s;
@@ -341,14 +372,14 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     let open = |tasks: u64| format!("{tasks} open");
     let about = GET_RECOVERY_TASK_STATUS.name;
     rows.push(fact(about, "tasks by their state", &cluster.recovery_tasks, &open));
-    rows.push(Row::fact(
+    rows.push(Row::for_fact(
         RowCategory::Cluster,
         GET_CLUSTER_CHUNKS_STATUS.name,
         "where every chunk lies",
         &cluster.chunks,
-        chunks,
+        describe_chunks,
     ));
-    rows.push(Row::fact(
+    rows.push(Row::for_fact(
         RowCategory::Cluster,
         "cluster.cfg as it runs",
         "Raft groups of data nodes",
@@ -358,24 +389,24 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     rows
 }
 
-fn nodes(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
+fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
     let (about, expected) = ("nodes", "all alive, each with its version");
     let well = |node: &ClusterNode| {
         node.up && node.answers == Observed::Known(true) && node.version.known().is_some()
     };
-    let mut rows = vec![Row::fact(RowCategory::Cluster, about, expected, nodes, |all| {
+    let mut rows = vec![Row::for_fact(RowCategory::Cluster, about, expected, nodes, |all| {
         let versions: BTreeSet<String> =
             all.iter().filter_map(|node| node.version.known().map(ToString::to_string)).collect();
         let alive = all.iter().filter(|node| well(node)).count();
         format!(
             "{alive} of {} alive, {}",
             all.len(),
-            doctor::names_in_a_line(versions.iter().map(String::as_str))
+            doctor::join_names(versions.iter().map(String::as_str))
         )
     })];
     let specs: Vec<_> = nodes.known().into_iter().flatten().map(|node| node.spec.clone()).collect();
-    rows.extend(one_controller(&specs).map(|_| {
-        Row::good(RowCategory::Cluster, "controllers", "three or more", "one").bad(
+    rows.extend(single_controller_warning(&specs).map(|_| {
+        Row::passed(RowCategory::Cluster, "controllers", "three or more", "one").with_failure(
             "the cluster stands still while it is down",
             "upgrade this cluster by hand, or give it high availability",
         )
@@ -389,15 +420,15 @@ fn nodes(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
             (true, None) => "it says that it is not ready".to_owned(),
         };
         let row =
-            Row::good(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", came);
-        row.bad("no host goes down while another node is down", "start it, and look again")
+            Row::passed(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", came);
+        row.with_failure("no host goes down while another node is down", "start it, and look again")
     }));
     rows
 }
 
-fn chunks(found: &ChunkFacts) -> String {
+fn describe_chunks(found: &ChunkFacts) -> String {
     let more = if found.truncated { "more than " } else { "" };
-    let took = duration(found.scan_ms);
+    let took = format_duration(found.scan_ms);
     format!("{} chunks, {more}{} not settled, in {took}", found.total, found.unsettled.len())
 }
 
@@ -428,7 +459,7 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
     let mut logins: BTreeMap<Account, &String> = BTreeMap::new();
     for function in catalogue::functions() {
         let mut groups: Vec<(RowVerdict, Vec<&NodeAlias>)> = Vec::new();
-        for tried in record.tried.iter().filter(|tried| is_of(tried, function)) {
+        for tried in record.tried.iter().filter(|tried| is_result_for(tried, function)) {
             // One row reports the failed login for all functions.
             if let ApiCheckOutcome::Failed { why: ApiCheckFailure::Login, text } = &tried.outcome {
                 logins.insert(function.account, text);
@@ -445,23 +476,32 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
         let is_optional = function.may_miss && function.has_fallback;
         if groups.is_empty() && !function.needs.is_empty() && !is_optional {
             let came = format!("not asked: that needs {}", function.needs);
-            rows.push(Row::good(RowCategory::Call, &about(function), function.answer, came));
+            rows.push(Row::passed(
+                RowCategory::Call,
+                &function_label(function),
+                function.answer,
+                came,
+            ));
         }
-        rows.extend(groups.into_iter().map(|(verdict, nodes)| row(function, verdict, &nodes)));
+        rows.extend(groups.into_iter().map(|(verdict, nodes)| call_row(function, verdict, &nodes)));
     }
     rows.extend(logins.into_iter().map(|(account, text)| {
-        let row =
-            Row::good(RowCategory::Call, &format!("account {account}"), "a login that works", text);
-        row.bad("nothing can be asked with it, and no host goes down", CREDENTIALS)
+        let row = Row::passed(
+            RowCategory::Call,
+            &format!("account {account}"),
+            "a login that works",
+            text,
+        );
+        row.with_failure("nothing can be asked with it, and no host goes down", CREDENTIALS)
     }));
-    rows.extend(record.tried.iter().filter(|tried| !is_known(tried)).map(|tried| {
-        let row = Row::good(
+    rows.extend(record.tried.iter().filter(|tried| !is_in_catalogue(tried)).map(|tried| {
+        let row = Row::passed(
             RowCategory::Call,
             &tried.function,
             "a function that this build calls",
             "another",
         );
-        row.bad(
+        row.with_failure(
             "Grayfin cannot check it",
             "read the report with the newer `grayfin-agent` that wrote it",
         )
@@ -469,15 +509,15 @@ fn call_rows(record: &DoctorReport) -> Vec<Row> {
     rows
 }
 
-fn is_of(tried: &ApiCheckResult, function: &Function) -> bool {
+fn is_result_for(tried: &ApiCheckResult, function: &Function) -> bool {
     tried.function == function.name && tried.arguments == function.arguments
 }
 
-fn is_known(tried: &ApiCheckResult) -> bool {
+fn is_in_catalogue(tried: &ApiCheckResult) -> bool {
     catalogue::find(&tried.function, &tried.arguments).is_some()
 }
 
-fn row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> Row {
+fn call_row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> Row {
     let on = match nodes {
         [one] => one.to_string(),
         few if few.len() <= NAMED_MAX => {
@@ -485,18 +525,20 @@ fn row(function: &Function, verdict: RowVerdict, nodes: &[&NodeAlias]) -> Row {
         }
         many => format!("{} nodes", many.len()),
     };
-    let row = |came: String| Row::good(RowCategory::Call, &about(function), function.answer, came);
+    let row = |came: String| {
+        Row::passed(RowCategory::Call, &function_label(function), function.answer, came)
+    };
     match verdict {
         RowVerdict::Good("") => row(format!("as expected from {on}")),
         RowVerdict::Good(words) => row(format!("{words} ({on})")),
         RowVerdict::Bad { came, remedy } => {
-            row(format!("{on}: {came}")).bad(function.without, remedy)
+            row(format!("{on}: {came}")).with_failure(function.without, remedy)
         }
     }
 }
 
 /// The function's name, with its argument if the catalogue has two of that name.
-fn about(function: &Function) -> String {
+fn function_label(function: &Function) -> String {
     match function.arguments {
         more @ ("key" | "fileName") => format!("{function}({more})"),
         _ => function.name.to_owned(),
@@ -511,7 +553,7 @@ fn evaluate_call(
     let bad = |came: String, remedy: &str| RowVerdict::Bad { came, remedy: remedy.to_owned() };
     let (why, text) = match outcome {
         ApiCheckOutcome::Answered(form) => {
-            return match function.answer.check_form(form) {
+            return match function.answer.check_schema(form) {
                 Ok(()) => RowVerdict::Good(""),
                 Err(_) if function.has_fallback => RowVerdict::Good(FALLBACK),
                 Err(lacks) => bad(format!("{lacks}, but {form}"), SEND),

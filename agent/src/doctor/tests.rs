@@ -17,25 +17,28 @@ async fn played() -> Cluster {
     let lines = Vector::strings(["198.51.100.7:8920:c1,controller"]);
     for controller in &cluster.controllers {
         let access = [("userId", Vector::strings(["operate"])), ("isAdmin", Vector::bools([true]))];
-        controller.answer("getUserAccess", Value::table(access).unwrap());
-        controller.answer("getDatanodeRestartInterval", Value::int(0));
-        controller.answer("loadClusterNodesConfigs", Vector::strings(["maxMemSize=4"]).into());
+        controller.set_reply("getUserAccess", Value::table(access).unwrap());
+        controller.set_reply("getDatanodeRestartInterval", Value::int(0));
+        controller.set_reply("loadClusterNodesConfigs", Vector::strings(["maxMemSize=4"]).into());
         if controller.spec.alias.as_str() != "c2" {
-            controller.answer("getClusterNodesCfg", lines.clone().into());
+            controller.set_reply("getClusterNodesCfg", lines.clone().into());
         }
     }
     for node in &cluster.data {
         memory::empty(node);
         let counts = ["numOfTxnPendingGC", "numOfTxnPendingFlush", "minTidPendingFlush"];
         let counts = counts.map(|name| (name, Vector::longs([0])));
-        node.answer("getRedoLogGCStat", Value::table(counts).unwrap());
+        node.set_reply("getRedoLogGCStat", Value::table(counts).unwrap());
     }
     for node in cluster.controllers.iter().chain(&cluster.data) {
-        node.answer("getConfig", Value::dictionary([("secretVolume", Value::string("/d/hush"))]));
-        node.answer("getConfig/1", Value::null());
-        node.answer("getHomeDir", Value::string("/srv/hush/home"));
+        node.set_reply(
+            "getConfig",
+            Value::dictionary([("secretVolume", Value::string("/d/hush"))]),
+        );
+        node.set_reply("getConfig/1", Value::null());
+        node.set_reply("getHomeDir", Value::string("/srv/hush/home"));
         let licence = [("expiration", Value::date(60_000)), ("clientName", Value::string("Hush"))];
-        node.answer("license", Value::dictionary(licence));
+        node.set_reply("license", Value::dictionary(licence));
     }
     cluster
 }
@@ -51,7 +54,7 @@ fn bad_calls(findings: &Findings) -> Vec<&Row> {
 #[tokio::test]
 async fn every_row_agrees_where_all_is_as_the_catalogue_says() {
     let cluster = played().await;
-    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
+    let findings = Findings::from_report(&DoctorReport::diagnose(&cluster.prober).await);
     assert_eq!(bad_calls(&findings), Vec::<&Row>::new());
     let row = |about: &str| findings.rows.iter().find(|row| row.about == about).unwrap();
     assert_eq!(row("version").came, "as expected from 5 nodes");
@@ -80,19 +83,19 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     let node = &cluster.data[0];
     let yes = || Vector::bools([true]);
     let kept = [("name", Vector::strings(["kept"])), ("persisted", yes()), ("loaded", yes())];
-    node.answer("getStreamTables", Value::table(kept).unwrap());
-    node.answer("objByName", Value::string("kept"));
-    node.answer("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(-1))]));
-    node.answer("getLoadedPlugins", one_column("plugin", Vector::strings(["zip"])));
-    node.answer("getAllChunks", one_column("chunkId", Vector::strings(["c"])));
-    node.answer("getHaMvccRaftGroups", one_column("id", Vector::ints([5])));
+    node.set_reply("getStreamTables", Value::table(kept).unwrap());
+    node.set_reply("objByName", Value::string("kept"));
+    node.set_reply("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(-1))]));
+    node.set_reply("getLoadedPlugins", one_column("plugin", Vector::strings(["zip"])));
+    node.set_reply("getAllChunks", one_column("chunkId", Vector::strings(["c"])));
+    node.set_reply("getHaMvccRaftGroups", one_column("id", Vector::ints([5])));
     let groups = ["streamingRaftGroups=2:n1:n2", "mvccTableRaftGroups=5:n1:n2"];
-    cluster.controllers[1].answer("loadClusterNodesConfigs", Vector::strings(groups).into());
+    cluster.controllers[1].set_reply("loadClusterNodesConfigs", Vector::strings(groups).into());
     for node in &cluster.data {
-        node.answer("getStreamingLeader", Value::string("n1"));
-        node.answer("getHaMvccLeader", Value::string("n1"));
+        node.set_reply("getStreamingLeader", Value::string("n1"));
+        node.set_reply("getHaMvccLeader", Value::string("n1"));
     }
-    node.answer("getMarketCalendar", Vector::collect(vec![Value::date(20_808)]).into());
+    node.set_reply("getMarketCalendar", Vector::collect(vec![Value::date(20_808)]).into());
     let canary = format!("{}/{}", catalogue::OWN_DATABASE, catalogue::OWN_TABLE);
     let rows = Table::new([("part", Vector::ints([0]))]).unwrap();
     node.store.tables.lock().unwrap().insert(canary, rows);
@@ -100,7 +103,7 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
     node.store.engines.lock().unwrap().extend([site]);
     std::fs::write(cluster.prober.installation().licence_path(), "").unwrap();
 
-    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
+    let findings = Findings::from_report(&DoctorReport::diagnose(&cluster.prober).await);
     assert_eq!(bad_calls(&findings), Vec::<&Row>::new());
     // Without Orca's filters the unfiltered answer counts, so they cannot fail a rollout.
     let reads = catalogue::functions().filter(|function| function.changes.is_none());
@@ -108,7 +111,10 @@ async fn every_call_of_the_catalogue_that_only_reads_is_made_and_has_a_row() {
         let arguments = function.arguments.split(',').filter(|one| !one.is_empty()).count();
         let call = format!("{function}/{arguments}");
         let nodes = cluster.controllers.iter().chain(&cluster.data);
-        assert!(nodes.map(|node| node.count(&call)).sum::<usize>() > 0, "{call} is never called");
+        assert!(
+            nodes.map(|node| node.call_count(&call)).sum::<usize>() > 0,
+            "{call} is never called"
+        );
         assert!(findings.rows.iter().any(|row| row.about == function.name), "{call} has no row");
     }
     assert!(findings.rows.iter().all(|row| !row.came.contains("not asked")), "{findings:?}");
@@ -122,8 +128,8 @@ fn one_column(name: &str, values: Vector) -> Value {
 async fn an_answer_in_an_unknown_form_is_named_and_breaks_nothing() {
     let cluster = played().await;
     let strange = Value::table([("jobName", Vector::strings(["hush"]))]).unwrap();
-    cluster.data[1].answer("getRecentJobs", strange);
-    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
+    cluster.data[1].set_reply("getRecentJobs", strange);
+    let findings = Findings::from_report(&DoctorReport::diagnose(&cluster.prober).await);
     let bad = bad_calls(&findings);
     assert_eq!(bad.len(), 1, "{bad:?}");
     assert_eq!(bad[0].about, "getRecentJobs");
@@ -139,12 +145,12 @@ async fn a_silent_node_and_a_missing_right_have_a_row_each() {
     let cluster = played().await;
     cluster.data[0].set_down(true);
     let refused = "Only administrators can execute the function getScheduledJobs.".to_owned();
-    cluster.data[1].act("getScheduledJobs", FakeBehaviour::Error(refused));
-    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
+    cluster.data[1].set_behaviour("getScheduledJobs", FakeBehaviour::Error(refused));
+    let findings = Findings::from_report(&DoctorReport::diagnose(&cluster.prober).await);
     let bad: Vec<&str> = bad_calls(&findings).iter().map(|row| row.about.as_str()).collect();
     // Asked once; the cluster's own row says that it is down.
     assert_eq!(bad, ["version", "getScheduledJobs", "n1"]);
-    let right = findings.bad().find(|row| row.about == "getScheduledJobs").unwrap();
+    let right = findings.failed_rows().find(|row| row.about == "getScheduledJobs").unwrap();
     assert!(right.remedy.as_ref().unwrap().contains("account `probe`"), "{right:?}");
 }
 
@@ -152,8 +158,8 @@ async fn a_silent_node_and_a_missing_right_have_a_row_each() {
 async fn accounts_without_a_login_are_one_row_each() {
     let cluster = played().await;
     std::fs::remove_file(&cluster.prober.installation().credentials_file).unwrap();
-    let findings = Findings::of(&DoctorReport::diagnose(&cluster.prober).await);
-    let accounts = findings.bad().filter(|row| row.about.starts_with("account "));
+    let findings = Findings::from_report(&DoctorReport::diagnose(&cluster.prober).await);
+    let accounts = findings.failed_rows().filter(|row| row.about.starts_with("account "));
     let accounts: Vec<&str> = accounts.map(|row| row.about.as_str()).collect();
     assert_eq!(accounts, ["account probe", "account operate"]);
     assert!(findings.rows.iter().any(|row| row.about == "version" && row.rely), "guests may ask");
@@ -163,9 +169,11 @@ async fn accounts_without_a_login_are_one_row_each() {
 async fn a_report_has_no_name_and_is_judged_alike() {
     let cluster = played().await;
     let strange = Value::table([("jobName", Vector::strings(["hush"]))]).unwrap();
-    cluster.data[1].answer("getRecentJobs", strange);
-    cluster.data[0]
-        .act("getScheduledJobs", FakeBehaviour::Error("no such thing as hush_table".to_owned()));
+    cluster.data[1].set_reply("getRecentJobs", strange);
+    cluster.data[0].set_behaviour(
+        "getScheduledJobs",
+        FakeBehaviour::Error("no such thing as hush_table".to_owned()),
+    );
     let record = DoctorReport::diagnose(&cluster.prober).await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("report.json");
@@ -179,7 +187,8 @@ async fn a_report_has_no_name_and_is_judged_alike() {
     let temporary = cluster.prober.installation().server_dir.display().to_string();
     assert!(!text.contains(&temporary) && text.contains("jobName"), "{text}");
 
-    let (live, replayed) = (Findings::of(&record), Findings::of(&read_report(&file).unwrap()));
+    let (live, replayed) =
+        (Findings::from_report(&record), Findings::from_report(&read_report(&file).unwrap()));
     assert_eq!(live.rows.len(), replayed.rows.len());
     for (live, replayed) in live.rows.iter().zip(&replayed.rows) {
         assert_eq!((live.part, live.rely), (replayed.part, replayed.rely), "{live:?} {replayed:?}");
@@ -197,11 +206,11 @@ fn long_cells_go_on_in_the_next_line() {
     let rows = [["ok", "one two three", "x"], ["", "four", "y"]];
     let rows = rows.map(|row| row.map(str::to_owned));
     let mut out = Vec::new();
-    table(&mut out, &rows, [4, 8, 4]).unwrap();
+    print_table(&mut out, &rows, [4, 8, 4]).unwrap();
     let text = String::from_utf8(out).unwrap();
     assert_eq!(text, "ok  one two  x\n    three\n    four     y\n");
     let mut out = Vec::new();
-    whole_table(
+    print_unwrapped_table(
         &mut out,
         &[["  key", "a  long value"], ["", "b"]].map(|row| row.map(str::to_owned)),
     )
@@ -211,9 +220,6 @@ fn long_cells_go_on_in_the_next_line() {
 
 #[test]
 fn long_lists_are_cut() {
-    assert_eq!(
-        names_in_a_line(["a", "b", "c", "d", "e", "f"].into_iter()),
-        "a, b, c, d and 2 more"
-    );
-    assert_eq!(names_in_a_line(["a"].into_iter()), "a");
+    assert_eq!(join_names(["a", "b", "c", "d", "e", "f"].into_iter()), "a, b, c, d and 2 more");
+    assert_eq!(join_names(["a"].into_iter()), "a");
 }

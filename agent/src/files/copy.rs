@@ -12,9 +12,9 @@ use rustix::{fs::SeekFrom, io::Errno};
 
 use crate::files::{
     Attributes, Disk, Error, FileKind, FileStamp, IoControl, OwnerPolicy, WORKERS, WorkerBuffer,
-    folder::modified_ns,
-    in_parallel,
-    manifest::{Digests, quick_open},
+    folder::mtime_nanos,
+    manifest::{Digests, blake3_open_file},
+    parallel_for_each,
 };
 
 /// Up to this many entries are fsynced individually and concurrently, so that the file system's journal batches them.
@@ -31,7 +31,7 @@ const SHARED_MIN: u64 = 64 << 10;
 const STAT_BLOCK: u64 = 512;
 
 /// Fsyncs files and directories, whoever wrote them.
-pub fn make_names_durable(
+pub fn sync_paths(
     disk: &dyn Disk,
     files: &[PathBuf],
     folders: &BTreeSet<PathBuf>,
@@ -39,30 +39,30 @@ pub fn make_names_durable(
     if files.len() + folders.len() > ONE_BY_ONE_MAX {
         let mut volumes = BTreeMap::new();
         for folder in folders {
-            let metadata = folder.metadata().map_err(Error::at("look at", folder))?;
+            let metadata = folder.metadata().map_err(Error::with_context("look at", folder))?;
             volumes.entry(metadata.dev()).or_insert(folder);
         }
         return volumes.into_values().try_for_each(|volume| {
-            disk.sync_volume(volume).map_err(Error::at("make durable", volume))
+            disk.sync_volume(volume).map_err(Error::with_context("make durable", volume))
         });
     }
-    make_each_durable(disk, files, folders)
+    sync_each_path(disk, files, folders)
 }
 
 /// Fsyncs each path individually, however many there are: slower, but it flushes no other process's data. For use while
 /// nodes are serving.
-pub(super) fn make_each_durable(
+pub(super) fn sync_each_path(
     disk: &dyn Disk,
     files: &[PathBuf],
     folders: &BTreeSet<PathBuf>,
 ) -> Result<(), Error> {
-    in_parallel(files, FLUSHED_AT_ONCE, |_, path| {
-        let file = disk.open_read(path).map_err(Error::at("open", path))?;
-        disk.sync_file(&file, path).map_err(Error::at("make durable", path))
+    parallel_for_each(files, FLUSHED_AT_ONCE, |_, path| {
+        let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
+        disk.sync_file(&file, path).map_err(Error::with_context("make durable", path))
     })?;
     let folders: Vec<&PathBuf> = folders.iter().collect();
-    in_parallel(&folders, FLUSHED_AT_ONCE, |_, path| {
-        disk.sync_dir(path).map_err(Error::at("make durable", path))
+    parallel_for_each(&folders, FLUSHED_AT_ONCE, |_, path| {
+        disk.sync_dir(path).map_err(Error::with_context("make durable", path))
     })
 }
 
@@ -105,86 +105,94 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies one regular file durably to a name that must not exist; returns its digest.
-    pub fn copy_one(
+    pub fn copy_file(
         &self,
         from: &Path,
         to: &Path,
         attributes: &Attributes,
     ) -> Result<String, Error> {
-        let source = self.disk.open_read(from).map_err(Error::at("open", from))?;
-        let target = self.disk.create_file(to, 0o600).map_err(Error::at("create", to))?;
-        let found = source.metadata().map_err(Error::at("look at", from))?;
+        let source = self.disk.open_read(from).map_err(Error::with_context("open", from))?;
+        let target = self.disk.create_file(to, 0o600).map_err(Error::with_context("create", to))?;
+        let found = source.metadata().map_err(Error::with_context("look at", from))?;
         let done =
             self.transfer(&mut WorkerBuffer::default(), (&source, from), (&target, to), &found)?;
-        self.give(&target, to, attributes)?;
-        self.disk.sync_file(&target, to).map_err(Error::at("make durable", to))?;
+        self.apply_attributes(&target, to, attributes)?;
+        self.disk.sync_file(&target, to).map_err(Error::with_context("make durable", to))?;
         Ok(done.finish().0)
     }
 
     /// Reads a walked file and returns whether it matches its copy. Fails if the file was replaced since the walk. Size
     /// and mtime are trusted only if they differ.
-    pub(super) fn still_has(
+    pub(super) fn matches_copy(
         &self,
         hand: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
         copy: &Content,
     ) -> Result<bool, Error> {
-        if found.len() != copy.size || modified_ns(found) != copy.attributes.mtime_ns {
+        if found.len() != copy.size || mtime_nanos(found) != copy.attributes.mtime_ns {
             return Ok(false);
         }
-        let (file, _, attributes) = self.open_found(hand, path, found)?;
+        let (file, _, attributes) = self.open_unchanged(hand, path, found)?;
         if attributes != copy.attributes {
             return Ok(false);
         }
-        let (quick, size) = quick_open(self.disk, (&file, path), &mut hand.buffer, self.control)?;
+        let (quick, size) =
+            blake3_open_file(self.disk, (&file, path), &mut hand.buffer, self.control)?;
         Ok(size == copy.size && quick == copy.quick)
     }
 
-    fn open_found(
+    fn open_unchanged(
         &self,
         hand: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
     ) -> Result<(File, Metadata, Attributes), Error> {
-        let folder = hand.source(path).map_err(at_source("open the folder of", path))?;
-        let file = self.disk.open_read_in(folder, path).map_err(at_source("open", path))?;
-        let metadata = file.metadata().map_err(Error::at("look at", path))?;
-        if FileStamp::of(&metadata) != FileStamp::of(found) {
-            return Err(changed(path, "it was replaced or written"));
+        let folder = hand.source_dir(path).map_err(map_source_error("open the folder of", path))?;
+        let file = self.disk.open_read_in(folder, path).map_err(map_source_error("open", path))?;
+        let metadata = file.metadata().map_err(Error::with_context("look at", path))?;
+        if FileStamp::from_metadata(&metadata) != FileStamp::from_metadata(found) {
+            return Err(source_changed_error(path, "it was replaced or written"));
         }
-        let attributes = Attributes::read_of(&file, &metadata)
-            .map_err(Error::at("read the attributes of", path))?;
+        let attributes = Attributes::from_file(&file, &metadata)
+            .map_err(Error::with_context("read the attributes of", path))?;
         Ok((file, metadata, attributes))
     }
 
     /// Copies a walked file to a name that must not exist, without fsync. Fails if the file was replaced since the
     /// walk, or is written during the copy.
-    pub(super) fn copy_found(
+    pub(super) fn copy_walked(
         &self,
         hand: &mut WorkerBuffer,
         from: &Path,
         to: &Path,
         found: &Metadata,
     ) -> Result<Content, Error> {
-        let (source, metadata, attributes) = self.open_found(hand, from, found)?;
-        let folder = hand.target(to).map_err(Error::at("open the folder of", to))?;
-        let target =
-            self.disk.create_file_in(folder, to, 0o600).map_err(Error::at("create", to))?;
+        let (source, metadata, attributes) = self.open_unchanged(hand, from, found)?;
+        let folder = hand.target_dir(to).map_err(Error::with_context("open the folder of", to))?;
+        let target = self
+            .disk
+            .create_file_in(folder, to, 0o600)
+            .map_err(Error::with_context("create", to))?;
         let done = self.transfer(hand, (&source, from), (&target, to), &metadata)?;
-        let after = source.metadata().map_err(Error::at("look at", from))?;
-        if FileStamp::of(&after) != FileStamp::of(&metadata) {
-            return Err(changed(from, "it was written"));
+        let after = source.metadata().map_err(Error::with_context("look at", from))?;
+        if FileStamp::from_metadata(&after) != FileStamp::from_metadata(&metadata) {
+            return Err(source_changed_error(from, "it was written"));
         }
-        self.give(&target, to, &attributes)?;
+        self.apply_attributes(&target, to, &attributes)?;
         let (sha256, quick) = done.finish();
         Ok(Content { size: metadata.len(), sha256, quick, attributes })
     }
 
-    fn give(&self, file: &File, path: &Path, attributes: &Attributes) -> Result<(), Error> {
+    fn apply_attributes(
+        &self,
+        file: &File,
+        path: &Path,
+        attributes: &Attributes,
+    ) -> Result<(), Error> {
         self.disk
-            .set_attributes_of(file, path, attributes, self.owners)
-            .map_err(Error::at("set owner, mode and time of", path))
+            .set_file_attributes(file, path, attributes, self.owners)
+            .map_err(Error::with_context("set owner, mode and time of", path))
     }
 
     /// Copies a file up to the size in `found`, preserving holes. The digests cover holes as zeros.
@@ -198,34 +206,39 @@ impl<'a> Copier<'a> {
         let size = found.len();
         let shared = hand.shares
             && size >= SHARED_MIN
-            && self.disk.share_blocks(source, target, to).map_err(Error::at("write", to))?;
+            && self.disk.reflink(source, target, to).map_err(Error::with_context("write", to))?;
         hand.shares &= shared || size < SHARED_MIN;
         let has_holes = found.blocks().saturating_mul(STAT_BLOCK) < size;
         let mut digests = Digests::default();
         let mut position = 0;
         while position < size {
             let (data, hole) =
-                if has_holes { next_data(source, position, size) } else { (position, size) };
+                if has_holes { next_data_extent(source, position, size) } else { (position, size) };
             if data > position {
                 self.skip_hole(&mut digests, &mut hand.buffer, data - position)?;
             }
             let mut at = data;
             if has_holes {
-                seek(source, at).map_err(Error::at("read", from))?;
-                seek(target, at).map_err(Error::at("write", to))?;
+                seek(source, at).map_err(Error::with_context("read", from))?;
+                seek(target, at).map_err(Error::with_context("write", to))?;
             }
             while at < hole {
                 let want = usize::try_from(hole - at).unwrap_or(usize::MAX);
                 let want = want.min(hand.buffer.len());
                 let room = hand.buffer.get_mut(..want).unwrap_or_default();
-                let count = self.disk.read(source, from, room).map_err(Error::at("read", from))?;
+                let count = self
+                    .disk
+                    .read(source, from, room)
+                    .map_err(Error::with_context("read", from))?;
                 if count == 0 {
-                    return Err(changed(from, "it became shorter"));
+                    return Err(source_changed_error(from, "it became shorter"));
                 }
                 let bytes = hand.buffer.get(..count).unwrap_or_default();
                 digests.update(bytes);
                 if !shared {
-                    self.disk.write_all(target, to, bytes).map_err(Error::at("write", to))?;
+                    self.disk
+                        .write_all(target, to, bytes)
+                        .map_err(Error::with_context("write", to))?;
                 }
                 at += count as u64;
                 self.control.advance(count as u64)?;
@@ -233,7 +246,7 @@ impl<'a> Copier<'a> {
             position = hole.max(data);
         }
         if has_holes && !shared {
-            self.disk.set_len(target, to, size).map_err(Error::at("write", to))?;
+            self.disk.set_len(target, to, size).map_err(Error::with_context("write", to))?;
         }
         Ok(digests)
     }
@@ -249,23 +262,23 @@ impl<'a> Copier<'a> {
             let part = length.min(buffer.len() as u64);
             digests.update(buffer.get(..usize::try_from(part).unwrap_or(0)).unwrap_or_default());
             length -= part;
-            self.control.check()?;
+            self.control.check_cancelled()?;
         }
         Ok(())
     }
 }
 
-pub(super) fn changed(path: &Path, what: &str) -> Error {
+pub(super) fn source_changed_error(path: &Path, what: &str) -> Error {
     Error::SourceChanged { path: path.to_path_buf(), what: what.to_owned() }
 }
 
 /// Maps an I/O error on a walked source file. `NotFound` means that it was removed meanwhile.
-fn at_source(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+fn map_source_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |error| {
         if error.kind() == io::ErrorKind::NotFound {
-            return changed(path, "it was removed");
+            return source_changed_error(path, "it was removed");
         }
-        Error::at(action, path)(error)
+        Error::with_context(action, path)(error)
     }
 }
 
@@ -275,7 +288,7 @@ fn seek(file: &File, to: u64) -> io::Result<()> {
 }
 
 /// The start and end of the next data extent. Without `SEEK_DATA` support everything is data.
-fn next_data(file: &File, position: u64, size: u64) -> (u64, u64) {
+fn next_data_extent(file: &File, position: u64, size: u64) -> (u64, u64) {
     match rustix::fs::seek(file, SeekFrom::Data(position)) {
         Ok(data) => {
             let hole = rustix::fs::seek(file, SeekFrom::Hole(data)).unwrap_or(size);

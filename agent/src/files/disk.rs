@@ -20,28 +20,32 @@ use rustix::{
 
 use crate::files::{
     Attributes, DiskSpace, Error, OwnerPolicy,
-    folder::{self, Folder, parent, walk_alive},
-    volumes::{ResolvedRequirement, Shortage, SpaceRequirement, volume_root},
+    folder::{self, Folder, parent, walk_live},
+    volumes::{ResolvedRequirement, Shortage, SpaceRequirement, nearest_existing_dir},
 };
 
 /// Sums the requirements per volume and returns the volumes that are too small.
-pub fn shortages(
+pub fn find_shortages(
     disk: &dyn Disk,
     needs: &[SpaceRequirement],
     floor_bytes: u64,
 ) -> Result<Vec<Shortage>, Error> {
     let mut places = Vec::new();
     for need in needs {
-        let root = volume_root(&need.path);
-        let space = disk.space(&root).map_err(Error::at("ask for the free room of", &root))?;
+        let root = nearest_existing_dir(&need.path);
+        let space =
+            disk.space(&root).map_err(Error::with_context("ask for the free room of", &root))?;
         places.push((root, space, need));
     }
-    Ok(too_small(&places, floor_bytes))
+    Ok(compute_shortages(&places, floor_bytes))
 }
 
 /// A directory with a quota appears as a smaller volume on the same device. What is written there also uses space on
 /// the larger volume.
-pub(super) fn too_small(places: &[ResolvedRequirement<'_>], floor_bytes: u64) -> Vec<Shortage> {
+pub(super) fn compute_shortages(
+    places: &[ResolvedRequirement<'_>],
+    floor_bytes: u64,
+) -> Vec<Shortage> {
     let mut volumes = BTreeMap::new();
     for (root, space, _) in places {
         let is_inside =
@@ -62,7 +66,7 @@ pub(super) fn too_small(places: &[ResolvedRequirement<'_>], floor_bytes: u64) ->
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Opens a file for reading.
     fn open_read(&self, path: &Path) -> io::Result<File> {
-        self.open_read_in(&Folder::above(path)?, path)
+        self.open_read_in(&Folder::open_parent(path)?, path)
     }
     /// Opens a file for reading in an open directory; `path` is the full path.
     fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File>;
@@ -70,13 +74,13 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn read(&self, file: &File, path: &Path, buffer: &mut [u8]) -> io::Result<usize>;
     /// Creates a file that must not exist yet.
     fn create_file(&self, path: &Path, mode: u32) -> io::Result<File> {
-        self.create_file_in(&Folder::above(path)?, path, mode)
+        self.create_file_in(&Folder::open_parent(path)?, path, mode)
     }
     /// Creates a new file in an open directory; `path` is the full path.
     fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File>;
     /// Makes a new file share the blocks of another, copy-on-write. Returns false if the file system does not support
     /// it.
-    fn share_blocks(&self, from: &File, to: &File, path: &Path) -> io::Result<bool>;
+    fn reflink(&self, from: &File, to: &File, path: &Path) -> io::Result<bool>;
     /// Writes all bytes at the file's position.
     fn write_all(&self, file: &File, path: &Path, bytes: &[u8]) -> io::Result<()>;
     /// Sets the length; what is added is a hole.
@@ -100,7 +104,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Creates a symbolic link.
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()>;
     /// Atomically creates a directory or symlink with its attributes. It must not exist yet.
-    fn make(
+    fn create_with_attributes(
         &self,
         new: NewEntry<'_>,
         path: &Path,
@@ -110,7 +114,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Sets owner, mode, times and extended attributes.
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()>;
     /// Sets the attributes of an open file.
-    fn set_attributes_of(
+    fn set_file_attributes(
         &self,
         file: &File,
         path: &Path,
@@ -130,7 +134,7 @@ impl RealDisk {
     /// modify it: its content cannot be trusted then.
     pub fn reopen(&self, path: &Path) -> io::Result<Option<File>> {
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let (folder, name) = folder::above(path)?;
+        let (folder, name) = folder::open_parent(path)?;
         let file = match rustix::fs::openat(folder, name, flags, Mode::empty()) {
             Err(Errno::NOENT | Errno::LOOP | Errno::ISDIR | Errno::NXIO) => return Ok(None),
             other => other?,
@@ -147,7 +151,7 @@ impl Disk for RealDisk {
     fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
         // Without NONBLOCK, a FIFO put in the file's place would block the open.
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat(&folder.0, folder::name(path)?, flags, Mode::empty())?.into())
+        Ok(rustix::fs::openat(&folder.0, folder::file_name(path)?, flags, Mode::empty())?.into())
     }
 
     fn read(&self, mut file: &File, _: &Path, buffer: &mut [u8]) -> io::Result<usize> {
@@ -161,11 +165,11 @@ impl Disk for RealDisk {
 
     fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let (name, mode) = (folder::name(path)?, Mode::from_raw_mode(mode));
+        let (name, mode) = (folder::file_name(path)?, Mode::from_raw_mode(mode));
         Ok(rustix::fs::openat(&folder.0, name, flags, mode)?.into())
     }
 
-    fn share_blocks(&self, from: &File, to: &File, _: &Path) -> io::Result<bool> {
+    fn reflink(&self, from: &File, to: &File, _: &Path) -> io::Result<bool> {
         match rustix::fs::ioctl_ficlone(to, from) {
             Ok(()) => Ok(true),
             Err(e @ (Errno::IO | Errno::NOSPC | Errno::DQUOT)) => Err(e.into()),
@@ -187,7 +191,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()> {
-        let (folder, name) = folder::above(path)?;
+        let (folder, name) = folder::open_parent(path)?;
         let mode = Mode::from_raw_mode(mode);
         rustix::fs::mkdirat(&folder, name, mode)?;
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -196,70 +200,70 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        listed(path)?.sync_all()
+        open_dir_for_sync(path)?.sync_all()
     }
 
     fn sync_volume(&self, path: &Path) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(listed(path)?)?)
+        Ok(rustix::fs::syncfs(open_dir_for_sync(path)?)?)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((old, from), (new, to)) = (folder::above(from)?, folder::above(to)?);
-        rename(&old, from, &new, to)
+        let ((old, from), (new, to)) = (folder::open_parent(from)?, folder::open_parent(to)?);
+        rename_noreplace(&old, from, &new, to)
     }
 
     fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((old, from), (new, to)) = (folder::above(from)?, folder::above(to)?);
+        let ((old, from), (new, to)) = (folder::open_parent(from)?, folder::open_parent(to)?);
         Ok(rustix::fs::renameat(old, from, new, to)?)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let (folder, name) = folder::above(path)?;
+        let (folder, name) = folder::open_parent(path)?;
         Ok(rustix::fs::unlinkat(folder, name, AtFlags::empty())?)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        let (folder, name) = folder::above(path)?;
+        let (folder, name) = folder::open_parent(path)?;
         Ok(rustix::fs::unlinkat(folder, name, AtFlags::REMOVEDIR)?)
     }
 
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
-        let (folder, name) = folder::above(path)?;
+        let (folder, name) = folder::open_parent(path)?;
         Ok(rustix::fs::symlinkat(target, folder, name)?)
     }
 
-    fn make(
+    fn create_with_attributes(
         &self,
         new: NewEntry<'_>,
         path: &Path,
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        make_given(new, path, to, owners)
+        create_staged(new, path, to, owners)
     }
 
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
-        let (folder, name) = folder::above(path)?;
+        let (folder, name) = folder::open_parent(path)?;
         to.apply(&folder, name, owners)
     }
 
-    fn set_attributes_of(
+    fn set_file_attributes(
         &self,
         file: &File,
         _: &Path,
         to: &Attributes,
         owners: OwnerPolicy,
     ) -> io::Result<()> {
-        to.apply_to(file.as_fd(), owners)
+        to.apply_to_fd(file.as_fd(), owners)
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        DiskSpace::of(path)
+        DiskSpace::for_path(path)
     }
 }
 
 /// Opens a directory with a descriptor that fsync and syncfs accept.
-fn listed(path: &Path) -> io::Result<File> {
+fn open_dir_for_sync(path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(folder::open(path)?, ".", flags, Mode::empty())?.into())
 }
@@ -276,9 +280,10 @@ pub fn replace_durably(
     bytes: &[u8],
     mode: u32,
 ) -> Result<File, Error> {
-    let (parent, fresh) = (parent(path), temporary_name(path));
-    remove_if_there(disk, &fresh)?;
-    let file = disk.create_file(&fresh, mode).map_err(Error::at("create the file", &fresh))?;
+    let (parent, fresh) = (parent(path), temp_path(path));
+    remove_if_exists(disk, &fresh)?;
+    let file =
+        disk.create_file(&fresh, mode).map_err(Error::with_context("create the file", &fresh))?;
     // The caller may have a umask that hides new files from others, as root has on hardened servers.
     let written = file
         .set_permissions(Permissions::from_mode(mode))
@@ -288,14 +293,14 @@ pub fn replace_durably(
     if let Err(source) = written {
         // The partial file is useless, and a failure to remove it is not worth reporting.
         drop(disk.remove_file(&fresh));
-        return Err(Error::at("write", path)(source));
+        return Err(Error::with_context("write", path)(source));
     }
-    disk.sync_dir(parent).map_err(Error::at("make durable", parent))?;
+    disk.sync_dir(parent).map_err(Error::with_context("make durable", parent))?;
     Ok(file)
 }
 
 /// The path of a file while [`write_durably`] writes it. A crash at that point leaves it behind.
-pub fn temporary_name(path: &Path) -> PathBuf {
+pub fn temp_path(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".new");
@@ -304,16 +309,16 @@ pub fn temporary_name(path: &Path) -> PathBuf {
 
 /// Renames within one file system and makes it durable; fails if the new name exists.
 pub fn rename_durably(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
-    disk.rename(from, to).map_err(Error::at("rename", from))?;
+    disk.rename(from, to).map_err(Error::with_context("rename", from))?;
     sync_rename(disk, from, to)
 }
 
 /// Fsyncs a completed rename: the process that renamed may have exited before its own fsync.
 pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     let (old, new) = (parent(from), parent(to));
-    disk.sync_dir(new).map_err(Error::at("make durable", new))?;
+    disk.sync_dir(new).map_err(Error::with_context("make durable", new))?;
     if old != new && old.is_dir() {
-        disk.sync_dir(old).map_err(Error::at("make durable", old))?;
+        disk.sync_dir(old).map_err(Error::with_context("make durable", old))?;
     }
     Ok(())
 }
@@ -322,10 +327,10 @@ pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error>
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), Error> {
     match disk.create_dir(path, mode) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-        other => other.map_err(Error::at("create the folder", path))?,
+        other => other.map_err(Error::with_context("create the folder", path))?,
     }
     let parent = parent(path);
-    disk.sync_dir(parent).map_err(Error::at("make durable", parent))
+    disk.sync_dir(parent).map_err(Error::with_context("make durable", parent))
 }
 
 /// Creates a directory and its missing parents durably.
@@ -343,26 +348,27 @@ pub fn create_dirs_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<()
 
 /// Removes a tree without following links. A missing tree, or entries removed concurrently, are no error.
 pub fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-    let all = match walk_alive(path, &|_| false) {
+    let all = match walk_live(path, &|_| false) {
         Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(()),
         all => all?,
     };
     for found in all.into_iter().rev() {
-        let full = found.below(path);
+        let full = found.path_under(path);
         if found.metadata.is_dir() {
-            unless_gone(disk.remove_dir(&full)).map_err(Error::at("remove the folder", full))?;
+            ignore_not_found(disk.remove_dir(&full))
+                .map_err(Error::with_context("remove the folder", full))?;
         } else {
-            remove_if_there(disk, &full)?;
+            remove_if_exists(disk, &full)?;
         }
     }
     Ok(())
 }
 
-fn remove_if_there(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-    unless_gone(disk.remove_file(path)).map_err(Error::at("remove", path))
+fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    ignore_not_found(disk.remove_file(path)).map_err(Error::with_context("remove", path))
 }
 
-fn unless_gone(removed: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -387,13 +393,13 @@ pub enum NewEntry<'a> {
     Link(&'a Path),
 }
 
-fn make_given(
+fn create_staged(
     new: NewEntry<'_>,
     path: &Path,
     to: &Attributes,
     owners: OwnerPolicy,
 ) -> io::Result<()> {
-    let (folder, name) = folder::above(path)?;
+    let (folder, name) = folder::open_parent(path)?;
     match rustix::fs::mkdirat(&folder, PRIVATE, Mode::RWXU) {
         // Left behind by an earlier process.
         Err(Errno::EXIST) => {
@@ -402,9 +408,9 @@ fn make_given(
         }
         other => other?,
     }
-    let made = enter(&folder, owners).and_then(|private| {
-        let made = make_in(&private, name, new, to, owners)
-            .and_then(|()| rename(&private, name, &folder, name));
+    let made = open_private_dir(&folder, owners).and_then(|private| {
+        let made = create_entry_in(&private, name, new, to, owners)
+            .and_then(|()| rename_noreplace(&private, name, &folder, name));
         made.inspect_err(|_| {
             let flags =
                 if matches!(new, NewEntry::Folder) { AtFlags::REMOVEDIR } else { AtFlags::empty() };
@@ -416,7 +422,7 @@ fn make_given(
     Ok(removed?)
 }
 
-fn enter(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd> {
+fn open_private_dir(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = rustix::fs::openat(folder, PRIVATE, flags, Mode::empty())?;
     let found = rustix::fs::fstat(&private)?;
@@ -430,7 +436,7 @@ fn enter(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd> {
     Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }
 
-fn make_in(
+fn create_entry_in(
     private: &OwnedFd,
     name: &OsStr,
     new: NewEntry<'_>,
@@ -445,7 +451,7 @@ fn make_in(
 }
 
 /// Renames; fails if the new name exists.
-fn rename(old: &OwnedFd, from: &OsStr, new: &OwnedFd, to: &OsStr) -> io::Result<()> {
+fn rename_noreplace(old: &OwnedFd, from: &OsStr, new: &OwnedFd, to: &OsStr) -> io::Result<()> {
     match rustix::fs::renameat_with(old, from, new, to, RenameFlags::NOREPLACE) {
         // The kernel or file system lacks the call. Only we write these names, so checking first is nearly as good.
         Err(Errno::NOSYS | Errno::INVAL) => {
@@ -481,8 +487,8 @@ mod tests {
         for (new, path) in
             [(NewEntry::Folder, &folder), (NewEntry::Link(Path::new("there")), &link)]
         {
-            make_given(new, path, &to, OwnerPolicy::Exact).unwrap();
-            let again = make_given(new, path, &to, OwnerPolicy::Exact).unwrap_err();
+            create_staged(new, path, &to, OwnerPolicy::Exact).unwrap();
+            let again = create_staged(new, path, &to, OwnerPolicy::Exact).unwrap_err();
             assert_eq!(again.kind(), io::ErrorKind::AlreadyExists);
         }
         assert_eq!(fs::metadata(&folder).unwrap().mode() & 0o7777, 0o750);
@@ -510,10 +516,10 @@ mod tests {
                 std::thread::yield_now();
             }
             for _ in 0..5_000 {
-                make_given(NewEntry::Link(Path::new("/etc")), &path, &to, OwnerPolicy::Exact)
+                create_staged(NewEntry::Link(Path::new("/etc")), &path, &to, OwnerPolicy::Exact)
                     .unwrap();
                 fs::remove_file(&path).unwrap();
-                make_given(NewEntry::Folder, &path, &to, OwnerPolicy::Exact).unwrap();
+                create_staged(NewEntry::Folder, &path, &to, OwnerPolicy::Exact).unwrap();
                 fs::remove_dir(&path).unwrap();
             }
             done.store(true, Ordering::Relaxed);

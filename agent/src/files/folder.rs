@@ -31,7 +31,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{files::Error, threads::blocks};
+use crate::{files::Error, threads::assert_can_block};
 
 /// As many links as the kernel itself follows.
 const LINKS_MAX: usize = 40;
@@ -45,7 +45,7 @@ pub struct Folder(pub(super) OwnedFd);
 
 impl Folder {
     /// Opens the parent directory of a path.
-    pub fn above(path: &Path) -> io::Result<Self> {
+    pub fn open_parent(path: &Path) -> io::Result<Self> {
         open(parent(path)).map(Self)
     }
 }
@@ -56,19 +56,19 @@ pub(super) fn parent(path: &Path) -> &Path {
 }
 
 /// The last component of a path.
-pub(super) fn name(path: &Path) -> io::Result<&OsStr> {
+pub(super) fn file_name(path: &Path) -> io::Result<&OsStr> {
     path.file_name().ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
 /// Opens the parent directory of a path; returns it with the last component.
-pub(super) fn above(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
-    let name = name(path)?;
+pub(super) fn open_parent(path: &Path) -> io::Result<(OwnedFd, &OsStr)> {
+    let name = file_name(path)?;
     Ok((open(parent(path))?, name))
 }
 
 /// Opens a directory for use with `*at` calls.
 pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
-    blocks();
+    assert_can_block();
     let flags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
     let plain = ResolveFlags::NO_SYMLINKS;
     match rustix::fs::openat2(CWD, path, flags, Mode::empty(), plain) {
@@ -76,7 +76,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         // The path contains a symlink, or the kernel lacks `openat2` (added in 5.6).
         Err(_) => {
-            let here = name_by_name(path, OpenPurpose::Change)?;
+            let here = resolve_path(path, OpenPurpose::Change)?;
             Ok(rustix::fs::openat(&here, ".", flags, Mode::empty())?)
         }
     }
@@ -84,14 +84,14 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
 
 /// Opens a file to read it.
 pub(crate) fn open_file(path: &Path) -> io::Result<File> {
-    blocks();
+    assert_can_block();
     // Without NONBLOCK, a FIFO put in the file's place would block the open.
     let flags = OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     match rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS) {
         Ok(file) => Ok(file.into()),
         Err(Errno::NOENT) => Err(Errno::NOENT.into()),
         Err(_) => {
-            let named = name_by_name(path, OpenPurpose::Reading)?;
+            let named = resolve_path(path, OpenPurpose::Reading)?;
             // Opening some devices has side effects.
             if FileType::from_raw_mode(rustix::fs::fstat(&named)?.st_mode) != FileType::RegularFile
             {
@@ -120,20 +120,20 @@ struct FollowedLink {
 }
 
 impl FollowedLink {
-    fn is_fine(&self, end: &Stat, wanted: OpenPurpose) -> bool {
+    fn is_safe(&self, end: &Stat, wanted: OpenPurpose) -> bool {
         let may_read = wanted == OpenPurpose::Reading && self.may_pass && end.st_mode & 0o004 != 0;
         end.st_uid == self.maker || may_read
     }
 }
 
-fn name_by_name(path: &Path, wanted: OpenPurpose) -> io::Result<OwnedFd> {
+fn resolve_path(path: &Path, wanted: OpenPurpose) -> io::Result<OwnedFd> {
     let start = |path: &Path| {
         let from = if path.is_absolute() { "/" } else { "." };
         rustix::fs::openat(CWD, from, OFlags::PATH.union(OFlags::CLOEXEC), Mode::empty())
     };
     let own = rustix::process::geteuid().as_raw();
     let mut here = start(path)?;
-    let mut left: VecDeque<OsString> = names(path).collect();
+    let mut left: VecDeque<OsString> = path_components(path).collect();
     let (mut followed, mut links) = (Vec::<FollowedLink>::new(), 0);
     while let Some(name) = left.pop_front() {
         if !followed.is_empty() {
@@ -159,21 +159,21 @@ fn name_by_name(path: &Path, wanted: OpenPurpose) -> io::Result<OwnedFd> {
                 here = start(&target)?;
             }
             let behind = std::mem::take(&mut left);
-            left = names(&target).chain(behind).collect();
+            left = path_components(&target).chain(behind).collect();
         } else {
             here = next;
         }
         while let Some(link) = followed.pop_if(|link| link.behind == left.len()) {
             let end = rustix::fs::fstat(&here)?;
-            if !link.is_fine(&end, wanted) {
-                return Err(refused(path, link.maker, end.st_uid));
+            if !link.is_safe(&end, wanted) {
+                return Err(unsafe_link_error(path, link.maker, end.st_uid));
             }
         }
     }
     Ok(here)
 }
 
-fn refused(path: &Path, maker: u32, owner: u32) -> io::Error {
+fn unsafe_link_error(path: &Path, maker: u32, owner: u32) -> io::Error {
     let why = format!(
         "a link on the way to {} belongs to user {maker} and leads to something of user {owner}: \
          it is not followed; if it is right, give it to root with `chown -h root`",
@@ -182,7 +182,7 @@ fn refused(path: &Path, maker: u32, owner: u32) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
-fn names(path: &Path) -> impl Iterator<Item = OsString> {
+fn path_components(path: &Path) -> impl Iterator<Item = OsString> {
     path.components().filter_map(|part| match part {
         Component::Normal(name) => Some(name.to_owned()),
         Component::ParentDir => Some(OsString::from("..")),
@@ -292,7 +292,7 @@ impl FileKind {
 
 impl TreeEntry {
     /// Returns the path relative to the root; `None` if the text is corrupt or escapes the root.
-    pub fn relative(&self) -> Option<PathBuf> {
+    pub fn relative_path(&self) -> Option<PathBuf> {
         let path = decode_path(&self.path)?;
         let inside = path.components().all(|c| matches!(c, Component::Normal(_)));
         inside.then_some(path)
@@ -328,7 +328,7 @@ impl From<FileStamp> for PackedStamp {
 }
 
 impl FileStamp {
-    pub fn of(metadata: &Metadata) -> Self {
+    pub fn from_metadata(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -350,41 +350,41 @@ pub struct WalkEntry {
 
 impl WalkEntry {
     /// Returns the encoded relative path.
-    pub fn encoded(&self) -> String {
+    pub fn encoded_path(&self) -> String {
         encode_path(&self.relative)
     }
 
     /// Returns the entry's path under `root`.
-    pub fn below(&self, root: &Path) -> PathBuf {
-        crate::files::below(root, &self.relative)
+    pub fn path_under(&self, root: &Path) -> PathBuf {
+        crate::files::join_relative(root, &self.relative)
     }
 
     /// Returns the stamp that detects changes to the entry.
     pub fn stamp(&self) -> FileStamp {
-        FileStamp::of(&self.metadata)
+        FileStamp::from_metadata(&self.metadata)
     }
 }
 
 /// Lists `root` and everything under it, parents before children, sorted by name. A path for which `skip` returns true
 /// is omitted with its subtree.
 pub fn walk(root: &Path, skip: &dyn Fn(&Path) -> bool) -> Result<Vec<WalkEntry>, Error> {
-    list(root, skip, &|_| false)
+    walk_with(root, skip, &|_| false)
 }
 
 /// Walks a tree that is being modified: entries that disappear meanwhile are omitted.
-pub(super) fn walk_alive(
+pub(super) fn walk_live(
     root: &Path,
     skip: &dyn Fn(&Path) -> bool,
 ) -> Result<Vec<WalkEntry>, Error> {
-    list(root, skip, &|error| error.kind() == io::ErrorKind::NotFound)
+    walk_with(root, skip, &|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-fn list(
+fn walk_with(
     root: &Path,
     skip: &dyn Fn(&Path) -> bool,
     passes: &dyn Fn(&io::Error) -> bool,
 ) -> Result<Vec<WalkEntry>, Error> {
-    let metadata = root.look().map_err(Error::at("look at", root))?;
+    let metadata = root.lstat().map_err(Error::with_context("look at", root))?;
     let is_dir = metadata.is_dir();
     let mut all = vec![WalkEntry { relative: PathBuf::new(), metadata }];
     let mut folders = if is_dir { vec![PathBuf::new()] } else { Vec::new() };
@@ -397,10 +397,10 @@ fn list(
         let mut names = Vec::new();
         let entries = match fs::read_dir(&full) {
             Err(e) if passes(&e) => continue,
-            entries => entries.map_err(Error::at("list", &full))?,
+            entries => entries.map_err(Error::with_context("list", &full))?,
         };
         for entry in entries {
-            let entry = entry.map_err(Error::at("list", &full))?;
+            let entry = entry.map_err(Error::with_context("list", &full))?;
             names.push((entry.file_name(), entry));
         }
         names.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
@@ -413,7 +413,9 @@ fn list(
             // Relative to the open directory, so the path is not resolved again for each entry.
             let metadata = match entry.metadata() {
                 Err(e) if passes(&e) => continue,
-                metadata => metadata.map_err(Error::at("look at", root.join(&relative)))?,
+                metadata => {
+                    metadata.map_err(Error::with_context("look at", root.join(&relative)))?
+                }
             };
             if metadata.is_dir() {
                 below.push(relative.clone());
@@ -472,7 +474,7 @@ impl Attributes {
     }
 
     /// Reads the attributes of an open file.
-    pub fn read_of(file: &File, metadata: &Metadata) -> io::Result<Self> {
+    pub fn from_file(file: &File, metadata: &Metadata) -> io::Result<Self> {
         let list = |names: &mut [u8]| rustix::fs::flistxattr(file, names);
         let value = |name: &OsStr, value: &mut [u8]| rustix::fs::fgetxattr(file, name, value);
         Ok(Self::new(metadata, read_xattrs(&list, &value)?))
@@ -483,7 +485,7 @@ impl Attributes {
             mode: metadata.mode() & 0o7777,
             uid: metadata.uid(),
             gid: metadata.gid(),
-            mtime_ns: modified_ns(metadata),
+            mtime_ns: mtime_nanos(metadata),
             xattrs,
         }
     }
@@ -500,19 +502,19 @@ impl Attributes {
         if FileType::from_raw_mode(found.st_mode) != FileType::Symlink {
             let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let file = rustix::fs::openat(folder, name, flags, Mode::empty())?;
-            return self.apply_to(file.as_fd(), owners);
+            return self.apply_to_fd(file.as_fd(), owners);
         }
         let (owner, group) = self.owner();
         let flags = AtFlags::SYMLINK_NOFOLLOW;
-        is_given(owners, rustix::fs::chownat(folder, name, owner, group, flags))?;
+        check_chown(owners, rustix::fs::chownat(folder, name, owner, group, flags))?;
         Ok(rustix::fs::utimensat(folder, name, &self.times(), flags)?)
     }
 
     /// Sets the attributes on an open descriptor that is not a symlink.
-    pub(super) fn apply_to(&self, file: BorrowedFd<'_>, owners: OwnerPolicy) -> io::Result<()> {
+    pub(super) fn apply_to_fd(&self, file: BorrowedFd<'_>, owners: OwnerPolicy) -> io::Result<()> {
         let (owner, group) = self.owner();
         // Chown first: it clears privileges, and labels with them.
-        let is_given = is_given(owners, rustix::fs::fchown(file, owner, group))?;
+        let is_given = check_chown(owners, rustix::fs::fchown(file, owner, group))?;
         self.apply_xattrs(file, is_given)?;
         // If the file is still ours, others would run it with our privileges.
         let mode = if is_given { self.mode } else { self.mode & !0o6000 };
@@ -558,13 +560,13 @@ impl Attributes {
 }
 
 /// Returns the modification time in nanoseconds since 1970.
-pub fn modified_ns(metadata: &Metadata) -> i64 {
+pub fn mtime_nanos(metadata: &Metadata) -> i64 {
     metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec())
 }
 
 /// Returns whether `chown` succeeded, or an error if the policy requires it. An NFSv4 server that does not know the
 /// account returns `EINVAL`, not `EPERM`.
-fn is_given(owners: OwnerPolicy, chowned: Result<(), Errno>) -> Result<bool, Errno> {
+fn check_chown(owners: OwnerPolicy, chowned: Result<(), Errno>) -> Result<bool, Errno> {
     match chowned {
         Err(Errno::PERM | Errno::INVAL) if owners == OwnerPolicy::WhereAllowed => Ok(false),
         other => other.map(|()| true),
@@ -575,7 +577,7 @@ type Lists<'a> = &'a dyn Fn(&mut [u8]) -> Result<usize, Errno>;
 type Reads<'a> = &'a dyn Fn(&OsStr, &mut [u8]) -> Result<usize, Errno>;
 
 fn read_xattrs(list: Lists<'_>, read: Reads<'_>) -> io::Result<BTreeMap<String, String>> {
-    let names = match whole(list) {
+    let names = match read_xattr_bytes(list) {
         Ok(names) => names,
         Err(Errno::OPNOTSUPP) => Vec::new(),
         Err(e) => return Err(e.into()),
@@ -583,7 +585,7 @@ fn read_xattrs(list: Lists<'_>, read: Reads<'_>) -> io::Result<BTreeMap<String, 
     let mut all = BTreeMap::new();
     for name in names.split(|b| *b == 0).filter(|name| !name.is_empty()) {
         let Ok(text) = std::str::from_utf8(name) else { continue };
-        match whole(&|value| read(OsStr::from_bytes(name), value)) {
+        match read_xattr_bytes(&|value| read(OsStr::from_bytes(name), value)) {
             Ok(value) => drop(all.insert(text.to_owned(), HEXLOWER.encode(&value))),
             // Removed meanwhile, or readable only by the security module.
             Err(Errno::NODATA | Errno::PERM | Errno::ACCESS) => {}
@@ -594,7 +596,7 @@ fn read_xattrs(list: Lists<'_>, read: Reads<'_>) -> io::Result<BTreeMap<String, 
 }
 
 /// Reads into a small buffer, and retries with the largest one on `ERANGE`.
-fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
+fn read_xattr_bytes(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
     let mut small = [0; XATTR_BYTES];
     match read(&mut small) {
         Err(Errno::RANGE) => {
@@ -615,57 +617,57 @@ fn whole(read: Lists<'_>) -> Result<Vec<u8>, Errno> {
 /// Queries on a path. Each blocks for as long as its volume hangs.
 pub trait PathExt {
     /// Whether the entry exists, even as a dangling symlink.
-    fn is_there(&self) -> bool;
+    fn entry_exists(&self) -> bool;
     /// Whether it is a directory, or a symlink to one.
-    fn is_folder(&self) -> bool;
+    fn is_directory(&self) -> bool;
     /// Whether it is a regular file, or a symlink to one.
-    fn is_plain_file(&self) -> bool;
+    fn is_regular_file(&self) -> bool;
     /// Returns the metadata without following a symlink.
-    fn look(&self) -> io::Result<Metadata>;
+    fn lstat(&self) -> io::Result<Metadata>;
     /// Returns the metadata, following symlinks.
-    fn look_behind(&self) -> io::Result<Metadata>;
+    fn stat(&self) -> io::Result<Metadata>;
     /// Returns the canonical path.
-    fn real(&self) -> io::Result<PathBuf>;
+    fn realpath(&self) -> io::Result<PathBuf>;
     /// Returns the target of a symlink.
-    fn points_to(&self) -> io::Result<PathBuf>;
-    fn names(&self) -> io::Result<ReadDir>;
+    fn link_target(&self) -> io::Result<PathBuf>;
+    fn list_dir(&self) -> io::Result<ReadDir>;
 }
 
 impl PathExt for Path {
-    fn is_there(&self) -> bool {
-        self.look().is_ok()
+    fn entry_exists(&self) -> bool {
+        self.lstat().is_ok()
     }
 
-    fn is_folder(&self) -> bool {
-        self.look_behind().is_ok_and(|found| found.is_dir())
+    fn is_directory(&self) -> bool {
+        self.stat().is_ok_and(|found| found.is_dir())
     }
 
-    fn is_plain_file(&self) -> bool {
-        self.look_behind().is_ok_and(|found| found.is_file())
+    fn is_regular_file(&self) -> bool {
+        self.stat().is_ok_and(|found| found.is_file())
     }
 
-    fn look(&self) -> io::Result<Metadata> {
-        blocks();
+    fn lstat(&self) -> io::Result<Metadata> {
+        assert_can_block();
         fs::symlink_metadata(self)
     }
 
-    fn look_behind(&self) -> io::Result<Metadata> {
-        blocks();
+    fn stat(&self) -> io::Result<Metadata> {
+        assert_can_block();
         fs::metadata(self)
     }
 
-    fn real(&self) -> io::Result<PathBuf> {
-        blocks();
+    fn realpath(&self) -> io::Result<PathBuf> {
+        assert_can_block();
         fs::canonicalize(self)
     }
 
-    fn points_to(&self) -> io::Result<PathBuf> {
-        blocks();
+    fn link_target(&self) -> io::Result<PathBuf> {
+        assert_can_block();
         fs::read_link(self)
     }
 
-    fn names(&self) -> io::Result<ReadDir> {
-        blocks();
+    fn list_dir(&self) -> io::Result<ReadDir> {
+        assert_can_block();
         fs::read_dir(self)
     }
 }

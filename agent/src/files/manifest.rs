@@ -18,12 +18,12 @@ use grayfin_proto::client::error_chain;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use self::digest::hash_open;
-pub(crate) use self::digest::{BLOCK, quick_open};
-pub use self::digest::{Blake3BySha256, Digests, Hasher, hash_file, quick_hash_file};
+use self::digest::sha256_open_file;
+pub(crate) use self::digest::{BLOCK, blake3_open_file};
+pub use self::digest::{Blake3BySha256, Digests, Hasher, blake3_file, hash_file};
 use crate::files::{
     Attributes, BIG, Disk, Error, FileKind, IoControl, TreeEntry, WORKERS, WorkerBuffer,
-    encode_path, in_parallel_with, walk, write_durably,
+    encode_path, parallel_for_each_init, walk, write_durably,
 };
 
 /// The format version; a reader rejects any other.
@@ -76,7 +76,7 @@ pub fn write_manifest<H: Serialize, E: Serialize>(
     header: &H,
     entries: &[E],
 ) -> Result<String, Error> {
-    let fail = |e: serde_json::Error| Error::at("write", path)(e.into());
+    let fail = |e: serde_json::Error| Error::with_context("write", path)(e.into());
     let mut bytes = serde_json::to_vec(&FirstLine { form: FORM, header }).map_err(fail)?;
     bytes.push(b'\n');
     for entry in entries {
@@ -100,19 +100,20 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(H, Vec<E>, String), ManifestError> {
-    let file = disk.open_read(path).map_err(Error::at("open", path))?;
+    let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
     let mut lines = Lines::new(file, path);
-    let Some(first) = lines.next_line()? else { return Err(lines.damaged("it is empty")) };
+    let Some(first) = lines.next_line()? else { return Err(lines.damaged_error("it is empty")) };
     let first: FirstLine<serde_json::Value> = lines.parse(&first)?;
     if first.form != FORM {
-        return Err(lines.damaged(&format!("its form {} is not known here", first.form)));
+        return Err(lines.damaged_error(&format!("its form {} is not known here", first.form)));
     }
-    let header = serde_json::from_value(first.header).map_err(|e| lines.damaged(&e.to_string()))?;
+    let header =
+        serde_json::from_value(first.header).map_err(|e| lines.damaged_error(&e.to_string()))?;
     let mut entries = Vec::new();
     loop {
         let so_far = lines.hasher.clone();
         let Some(line) = lines.next_line()? else {
-            return Err(lines.damaged("its end is missing"));
+            return Err(lines.damaged_error("its end is missing"));
         };
         if !line.starts_with(b"{\"end\":") {
             entries.push(lines.parse(&line)?);
@@ -120,10 +121,10 @@ pub fn read_manifest<H: DeserializeOwned, E: DeserializeOwned>(
         }
         let LastLine { end } = lines.parse(&line)?;
         if end.entries != entries.len() || end.sha256 != so_far.finish() {
-            return Err(lines.damaged("its content is not what its last line says"));
+            return Err(lines.damaged_error("its content is not what its last line says"));
         }
         if lines.next_line()?.is_some() {
-            return Err(lines.damaged("something follows its end"));
+            return Err(lines.damaged_error("something follows its end"));
         }
         return Ok((header, entries, lines.hasher.finish()));
     }
@@ -147,28 +148,28 @@ impl<'a> Lines<'a> {
         let count = (&mut self.reader)
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)
-            .map_err(Error::at("read", self.path))?;
+            .map_err(Error::with_context("read", self.path))?;
         self.number += 1;
         if count == 0 {
             return Ok(None);
         }
         if line.last() != Some(&b'\n') {
-            return Err(self.damaged("the line is cut off or too long"));
+            return Err(self.damaged_error("the line is cut off or too long"));
         }
         self.hasher.update(&line);
         Ok(Some(line))
     }
 
     fn parse<T: DeserializeOwned>(&self, line: &[u8]) -> Result<T, ManifestError> {
-        serde_json::from_slice(line).map_err(|e| self.damaged(&e.to_string()))
+        serde_json::from_slice(line).map_err(|e| self.damaged_error(&e.to_string()))
     }
 
-    fn damaged(&self, why: &str) -> ManifestError {
+    fn damaged_error(&self, why: &str) -> ManifestError {
         let path = self.path.to_path_buf();
         ManifestError::Damaged {
             path,
             line: self.number,
-            why: grayfin_types::text::cut(why).into_owned(),
+            why: grayfin_types::text::truncate_foreign(why).into_owned(),
         }
     }
 }
@@ -221,7 +222,9 @@ pub struct ComparisonResult {
 
 impl std::fmt::Debug for CompareOptions<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Comparison").field("attributes", &self.attributes).finish_non_exhaustive()
+        f.debug_struct("CompareOptions")
+            .field("attributes", &self.attributes)
+            .finish_non_exhaustive()
     }
 }
 
@@ -243,12 +246,12 @@ impl<'a> CompareOptions<'a> {
     pub fn run(&self, root: &Path, entries: &[TreeEntry]) -> Result<ComparisonResult, Error> {
         let result = Mutex::new(ComparisonResult::default());
         // A tmpfs has no backing device, and dropping its cache is slow.
-        let from_disk = self.from_disk && !is_in_memory(root);
+        let from_disk = self.from_disk && !is_tmpfs(root);
         let mut ordered: Vec<&TreeEntry> = entries.iter().collect();
         ordered.sort_by_key(|entry| Reverse(entry.kind.bytes() / BIG));
-        in_parallel_with(&ordered, self.workers, WorkerBuffer::default, |hand, _, entry| {
-            self.control.check()?;
-            let (difference, bytes) = self.one(hand, root, entry, from_disk)?;
+        parallel_for_each_init(&ordered, self.workers, WorkerBuffer::default, |hand, _, entry| {
+            self.control.check_cancelled()?;
+            let (difference, bytes) = self.compare_entry(hand, root, entry, from_disk)?;
             let mut all = result.lock();
             if matches!(entry.kind, FileKind::File { .. }) {
                 all.files += 1;
@@ -259,30 +262,30 @@ impl<'a> CompareOptions<'a> {
         })?;
         let mut compared = result.into_inner();
         if let Some(skip) = self.extra {
-            compared.differences.extend(surplus(root, entries, skip));
+            compared.differences.extend(find_extra_entries(root, entries, skip));
         }
         compared.differences.sort_by(|a, b| a.path.cmp(&b.path));
         compared.differences.truncate(DIFFERENCES_MAX);
         Ok(compared)
     }
 
-    fn one(
+    fn compare_entry(
         &self,
         hand: &mut WorkerBuffer,
         root: &Path,
         entry: &TreeEntry,
         from_disk: bool,
     ) -> Result<(Option<Difference>, u64), Error> {
-        let Some(relative) = entry.relative() else {
+        let Some(relative) = entry.relative_path() else {
             let path = root.join(&entry.path);
             return Ok((Some(Difference { path, what: "is no path inside".into() }), 0));
         };
-        let path = crate::files::below(root, &relative);
-        let (what, bytes) = self.difference(hand, &path, entry, from_disk)?;
+        let path = crate::files::join_relative(root, &relative);
+        let (what, bytes) = self.compare_path(hand, &path, entry, from_disk)?;
         Ok((what.map(|what| Difference { path, what }), bytes))
     }
 
-    fn difference(
+    fn compare_path(
         &self,
         hand: &mut WorkerBuffer,
         path: &Path,
@@ -314,9 +317,9 @@ impl<'a> CompareOptions<'a> {
                 Some(format!("has {} bytes, expected {size}", metadata.len()))
             }
             FileKind::File { sha256, .. } => {
-                let file = open_again(self.disk, hand, path, from_disk);
+                let file = open_for_verify(self.disk, hand, path, from_disk);
                 let quick = self.quick.and_then(|quick| quick.get(sha256));
-                let read = if quick.is_some() { quick_open } else { hash_open };
+                let read = if quick.is_some() { blake3_open_file } else { sha256_open_file };
                 let hashed = file.and_then(|file| {
                     read(self.disk, (&file, path), &mut hand.buffer, self.control)
                 });
@@ -343,25 +346,25 @@ impl<'a> CompareOptions<'a> {
 }
 
 /// Computes the BLAKE3 of a file in a tree; with `from_disk`, its page cache is dropped first.
-pub(super) fn quick_again(
+pub(super) fn rehash_blake3(
     disk: &dyn Disk,
     hand: &mut WorkerBuffer,
     path: &Path,
     control: &IoControl,
     from_disk: bool,
 ) -> Result<(String, u64), Error> {
-    let file = open_again(disk, hand, path, from_disk)?;
-    quick_open(disk, (&file, path), &mut hand.buffer, control)
+    let file = open_for_verify(disk, hand, path, from_disk)?;
+    blake3_open_file(disk, (&file, path), &mut hand.buffer, control)
 }
 
-fn open_again(
+fn open_for_verify(
     disk: &dyn Disk,
     hand: &mut WorkerBuffer,
     path: &Path,
     from_disk: bool,
 ) -> Result<File, Error> {
-    let folder = hand.source(path).map_err(Error::at("open the folder of", path))?;
-    let file = disk.open_read_in(folder, path).map_err(Error::at("open", path))?;
+    let folder = hand.source_dir(path).map_err(Error::with_context("open the folder of", path))?;
+    let file = disk.open_read_in(folder, path).map_err(Error::with_context("open", path))?;
     if from_disk {
         // Only advisory: a failure makes the verification weaker, not wrong.
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap_or_default();
@@ -370,13 +373,13 @@ fn open_again(
 }
 
 /// Whether the path is on a tmpfs.
-pub(super) fn is_in_memory(path: &Path) -> bool {
+pub(super) fn is_tmpfs(path: &Path) -> bool {
     const TMPFS: i64 = 0x0102_1994;
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS)
 }
 
 /// Entries in the tree that the manifest lacks.
-fn surplus(
+fn find_extra_entries(
     root: &Path,
     entries: &[TreeEntry],
     skip: &(dyn Fn(&Path) -> bool + Sync),
@@ -385,7 +388,7 @@ fn surplus(
     match walk(root, &|path| skip(path)) {
         Ok(found) => found
             .into_iter()
-            .filter(|f| !known.contains(f.encoded().as_str()))
+            .filter(|f| !known.contains(f.encoded_path().as_str()))
             .map(|f| Difference {
                 path: root.join(&f.relative),
                 what: "was not there before".to_owned(),

@@ -16,12 +16,11 @@ use rustix::io::Errno;
 use crate::files::{
     Attributes, BIG, Content, Copier, Disk, Error, FileKind, FileStamp, TreeEntry, WalkEntry,
     WorkerBuffer,
-    copy::{ONE_BY_ONE_MAX, changed, make_each_durable, make_names_durable},
+    copy::{ONE_BY_ONE_MAX, source_changed_error, sync_each_path, sync_paths},
     encode_path,
-    folder::{parent, walk_alive},
-    in_parallel, in_parallel_with,
-    manifest::{is_in_memory, quick_again},
-    walk,
+    folder::{parent, walk_live},
+    manifest::{is_tmpfs, rehash_blake3},
+    parallel_for_each, parallel_for_each_init, walk,
 };
 
 /// The maximum number of passes while sources are being written. A site's watchdog writes to its log occasionally, even
@@ -114,7 +113,7 @@ pub fn mirror(
             let before = read.get(number).and_then(|tree| tree.get(&one.relative));
             before.map(|(_, content)| content.clone()).or_else(|| known(number, one, copy))
         };
-        let mut all = Mirror::begin(copier, trees, &known)?;
+        let mut all = Mirror::prepare(copier, trees, &known)?;
         if round == 1 {
             // What is copied is read back.
             let moved = |one: &FileJob| {
@@ -123,8 +122,10 @@ pub fn mirror(
             expect(all.files.iter().map(moved).sum());
         }
         match all.run(&read) {
-            Ok(()) => return Ok(all.copied()),
-            Err(Error::SourceChanged { .. }) if round < ROUNDS_MAX => read = all.read(),
+            Ok(()) => return Ok(all.into_copied_trees()),
+            Err(Error::SourceChanged { .. }) if round < ROUNDS_MAX => {
+                read = all.into_source_cache()
+            }
             Err(error) => return Err(error),
         }
         round += 1;
@@ -133,12 +134,12 @@ pub fn mirror(
 
 impl<'a> Mirror<'a> {
     /// Removes stale copies, and creates directories and symlinks.
-    fn begin(
+    fn prepare(
         copier: &'a Copier<'a>,
         trees: &'a [Tree<'a>],
         known: CopyCache<'_>,
     ) -> Result<Self, Error> {
-        let (sources, copies) = list(trees, copier.workers)?;
+        let (sources, copies) = walk_trees(trees, copier.workers)?;
         let mut touched = BTreeSet::new();
         let mut places = Vec::new();
         // Clear all trees before writing anything: there may be disk space for only one copy.
@@ -147,7 +148,7 @@ impl<'a> Mirror<'a> {
             let known = |one: &WalkEntry, copy: &Metadata| {
                 known(number, one, copy).map(DestinationState::File)
             };
-            places.push(clear(
+            places.push(prune_destination(
                 copier.disk,
                 tree,
                 (found.as_slice(), there.as_slice()),
@@ -158,19 +159,19 @@ impl<'a> Mirror<'a> {
         drop(copies);
         let (entries, files) = (Vec::new(), Vec::new());
         let mut all = Self { copier, trees, sources, entries, files, touched };
-        all.make_names(places)?;
+        all.create_entries(places)?;
         Ok(all)
     }
 
     /// Copies and verifies. If a source is written meanwhile, fails after the other files are done.
     fn run(&mut self, read: &SourceCache) -> Result<(), Error> {
-        let changed = self.copy(read)?;
-        self.settle()?;
-        self.prove()?;
+        let changed = self.copy_files(read)?;
+        self.make_durable()?;
+        self.verify()?;
         changed.map_or(Ok(()), Err)
     }
 
-    fn copied(self) -> Vec<Copied> {
+    fn into_copied_trees(self) -> Vec<Copied> {
         let bytes = |entry: &TreeEntry| entry.kind.bytes();
         let copied =
             |entries: Vec<TreeEntry>| Copied { bytes: entries.iter().map(bytes).sum(), entries };
@@ -178,7 +179,7 @@ impl<'a> Mirror<'a> {
     }
 
     /// Returns the sources that were read and have verified copies.
-    fn read(self) -> SourceCache {
+    fn into_source_cache(self) -> SourceCache {
         let mut read: SourceCache = self.trees.iter().map(|_| HashMap::new()).collect();
         for one in self.files {
             let found = self.sources.get(one.tree).and_then(|all| all.get(one.at));
@@ -199,20 +200,20 @@ impl<'a> Mirror<'a> {
     }
 
     /// Creates directories and symlinks, and queues the files.
-    fn make_names(&mut self, places: Vec<Vec<DestinationState>>) -> Result<(), Error> {
+    fn create_entries(&mut self, places: Vec<Vec<DestinationState>>) -> Result<(), Error> {
         let sides = self.trees.iter().zip(&self.sources).zip(places);
         for (number, ((tree, found), places)) in sides.enumerate() {
             let mut entries = Vec::with_capacity(found.len());
             for (at, (one, place)) in found.iter().zip(places).enumerate() {
                 if one.metadata.is_file() {
-                    let (from, to) = (one.below(&tree.from), one.below(&tree.to));
+                    let (from, to) = (one.path_under(&tree.from), one.path_under(&tree.to));
                     let copy = match &place {
                         DestinationState::File(content) => Some(content.clone()),
                         DestinationState::Free | DestinationState::Folder => None,
                     };
                     self.files.push(FileJob { tree: number, at, from, to, copy, is_new: false });
                 }
-                entries.push(make_name(self.copier, tree, one, place, &mut self.touched)?);
+                entries.push(create_entry(self.copier, tree, one, place, &mut self.touched)?);
             }
             self.entries.push(entries);
         }
@@ -224,15 +225,15 @@ impl<'a> Mirror<'a> {
 
     /// Reads every source file, and copies those without an up-to-date copy. Returns the first error about a file that
     /// was written meanwhile; the others are still copied.
-    fn copy(&mut self, read: &SourceCache) -> Result<Option<Error>, Error> {
+    fn copy_files(&mut self, read: &SourceCache) -> Result<Option<Error>, Error> {
         let (copier, done) = (self.copier, Mutex::new(HashMap::new()));
-        in_parallel_with(
+        parallel_for_each_init(
             &self.files,
             copier.workers,
             WorkerBuffer::default,
             |hand, number, one| {
-                copier.control.check()?;
-                let copied = match self.copy_one(hand, one, read) {
+                copier.control.check_cancelled()?;
+                let copied = match self.copy_if_changed(hand, one, read) {
                     Ok(None) => return Ok(()),
                     Ok(Some(content)) => Ok(content),
                     Err(error @ Error::SourceChanged { .. }) => Err(error),
@@ -268,7 +269,7 @@ impl<'a> Mirror<'a> {
 
     /// Reads a source file that has not been read yet, and copies it unless its copy matches. Returns the content of a
     /// new copy.
-    fn copy_one(
+    fn copy_if_changed(
         &self,
         hand: &mut WorkerBuffer,
         one: &FileJob,
@@ -278,12 +279,15 @@ impl<'a> Mirror<'a> {
         if let Some(copy) = &one.copy {
             let before = read.get(one.tree).and_then(|tree| tree.get(&found.relative));
             let is_read = before.is_some_and(|(stamp, _)| *stamp == found.stamp());
-            if is_read || self.copier.still_has(hand, &one.from, &found.metadata, copy)? {
+            if is_read || self.copier.matches_copy(hand, &one.from, &found.metadata, copy)? {
                 return Ok(None);
             }
-            self.copier.disk.remove_file(&one.to).map_err(Error::at("remove", &one.to))?;
+            self.copier
+                .disk
+                .remove_file(&one.to)
+                .map_err(Error::with_context("remove", &one.to))?;
         }
-        self.copier.copy_found(hand, &one.from, &one.to, &found.metadata).map(Some)
+        self.copier.copy_walked(hand, &one.from, &one.to, &found.metadata).map(Some)
     }
 
     /// Files copied in this pass, which need fsync and verification.
@@ -292,37 +296,38 @@ impl<'a> Mirror<'a> {
     }
 
     /// Sets directory attributes, and fsyncs what was created.
-    fn settle(&self) -> Result<(), Error> {
+    fn make_durable(&self) -> Result<(), Error> {
         let disk = self.copier.disk;
         for (tree, entries) in self.trees.iter().zip(&self.entries) {
             for entry in entries.iter().rev().filter(|entry| entry.kind == FileKind::Folder) {
-                let Some(relative) = entry.relative() else { continue };
-                let path = crate::files::below(&tree.to, &relative);
+                let Some(relative) = entry.relative_path() else { continue };
+                let path = crate::files::join_relative(&tree.to, &relative);
                 if self.touched.contains(&path) {
                     disk.set_attributes(&path, &entry.attributes, self.copier.owners)
-                        .map_err(Error::at("set owner, mode and time of", &path))?;
+                        .map_err(Error::with_context("set owner, mode and time of", &path))?;
                 }
             }
         }
         let files: Vec<PathBuf> = self.new_files().map(|one| one.to.clone()).collect();
-        make_names_durable(disk, &files, &self.touched)
+        sync_paths(disk, &files, &self.touched)
     }
 
     /// Reads back the copies, and concurrently checks that the sources are unchanged.
-    fn prove(&self) -> Result<(), Error> {
+    fn verify(&self) -> Result<(), Error> {
         std::thread::scope(|scope| {
-            let sources = scope.spawn(|| self.prove_sources());
-            let copies = self.prove_copies();
+            let sources = scope.spawn(|| self.verify_sources());
+            let copies = self.verify_copies();
             let sources = sources.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             copies.and(sources)
         })
     }
 
-    fn prove_copies(&self) -> Result<(), Error> {
+    fn verify_copies(&self) -> Result<(), Error> {
         let (copier, files) = (self.copier, self.new_files().collect::<Vec<_>>());
-        let from_disk = files.first().is_some_and(|one| !is_in_memory(&one.to));
-        in_parallel_with(&files, copier.workers, WorkerBuffer::default, |hand, _, one| {
-            let (quick, size) = quick_again(copier.disk, hand, &one.to, copier.control, from_disk)?;
+        let from_disk = files.first().is_some_and(|one| !is_tmpfs(&one.to));
+        parallel_for_each_init(&files, copier.workers, WorkerBuffer::default, |hand, _, one| {
+            let (quick, size) =
+                rehash_blake3(copier.disk, hand, &one.to, copier.control, from_disk)?;
             let is_same = |copy: &Content| (copy.size, &copy.quick) == (size, &quick);
             if one.copy.as_ref().is_some_and(is_same) {
                 Ok(())
@@ -332,8 +337,8 @@ impl<'a> Mirror<'a> {
         })
     }
 
-    fn prove_sources(&self) -> Result<(), Error> {
-        in_parallel(self.trees, self.copier.workers, |number, tree| {
+    fn verify_sources(&self) -> Result<(), Error> {
+        parallel_for_each(self.trees, self.copier.workers, |number, tree| {
             let before = self.sources.get(number).map(Vec::as_slice);
             confirm_unchanged(tree, before.unwrap_or_default())
         })
@@ -343,11 +348,11 @@ impl<'a> Mirror<'a> {
 type Lists = Vec<Vec<WalkEntry>>;
 
 /// Walks the sources and their destinations.
-fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
+fn walk_trees(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
     let sides: Vec<(&Tree<'_>, bool)> =
         trees.iter().flat_map(|tree| [(tree, true), (tree, false)]).collect();
     let lists: Vec<Mutex<Vec<WalkEntry>>> = sides.iter().map(|_| Mutex::default()).collect();
-    in_parallel(&sides, workers, |at, (tree, is_source)| {
+    parallel_for_each(&sides, workers, |at, (tree, is_source)| {
         let found = if *is_source {
             walk(&tree.from, tree.skip)?
         } else if tree.to.symlink_metadata().is_ok() {
@@ -369,7 +374,7 @@ fn list(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
 }
 
 /// Removes entries at the destination that are not reusable copies. Returns what is left, for each source entry.
-fn clear(
+fn prune_destination(
     disk: &dyn Disk,
     tree: &Tree<'_>,
     (found, there): (&[WalkEntry], &[WalkEntry]),
@@ -398,10 +403,10 @@ fn clear(
             }
             continue;
         }
-        let path = copy.below(&tree.to);
+        let path = copy.path_under(&tree.to);
         let is_dir = copy.metadata.is_dir();
         let gone = if is_dir { disk.remove_dir(&path) } else { disk.remove_file(&path) };
-        gone.map_err(Error::at("remove", &path))?;
+        gone.map_err(Error::with_context("remove", &path))?;
         touched.remove(&path);
         touched.insert(parent(&path).to_path_buf());
     }
@@ -410,14 +415,14 @@ fn clear(
 
 /// Creates a directory or symlink, and returns the manifest entry. A missing file gets its hash and attributes when it
 /// is copied.
-fn make_name(
+fn create_entry(
     copier: &Copier<'_>,
     tree: &Tree<'_>,
     one: &WalkEntry,
     place: DestinationState,
     touched: &mut BTreeSet<PathBuf>,
 ) -> Result<TreeEntry, Error> {
-    let entry = |kind, attributes| TreeEntry { path: one.encoded(), kind, attributes };
+    let entry = |kind, attributes| TreeEntry { path: one.encoded_path(), kind, attributes };
     if let DestinationState::File(content) = place {
         return Ok(entry(content.kind(), content.attributes));
     }
@@ -426,17 +431,17 @@ fn make_name(
         let kind = FileKind::File { size: one.metadata.len(), sha256: String::new() };
         return Ok(entry(kind, Attributes::default()));
     }
-    let (disk, from, to) = (copier.disk, one.below(&tree.from), one.below(&tree.to));
+    let (disk, from, to) = (copier.disk, one.path_under(&tree.from), one.path_under(&tree.to));
     let attributes = Attributes::read(&from, &one.metadata)
-        .map_err(Error::at("read the attributes of", &from))?;
+        .map_err(Error::with_context("read the attributes of", &from))?;
     if file_type.is_dir() {
         if matches!(place, DestinationState::Free) {
-            disk.create_dir(&to, 0o700).map_err(Error::at("create the folder", &to))?;
+            disk.create_dir(&to, 0o700).map_err(Error::with_context("create the folder", &to))?;
             touched.insert(parent(&to).to_path_buf());
             touched.insert(to);
         } else {
             let now = fs::symlink_metadata(&to).and_then(|found| Attributes::read(&to, &found));
-            if now.map_err(Error::at("read the attributes of", &to))? != attributes {
+            if now.map_err(Error::with_context("read the attributes of", &to))? != attributes {
                 touched.insert(to);
             }
         }
@@ -445,10 +450,10 @@ fn make_name(
     if !file_type.is_symlink() {
         return Ok(entry(FileKind::Special, attributes));
     }
-    let target = fs::read_link(&from).map_err(Error::at("read the link", &from))?;
-    disk.symlink(&target, &to).map_err(Error::at("create the link", &to))?;
+    let target = fs::read_link(&from).map_err(Error::with_context("read the link", &from))?;
+    disk.symlink(&target, &to).map_err(Error::with_context("create the link", &to))?;
     disk.set_attributes(&to, &attributes, copier.owners)
-        .map_err(Error::at("set owner and time of", &to))?;
+        .map_err(Error::with_context("set owner and time of", &to))?;
     touched.insert(parent(&to).to_path_buf());
     Ok(entry(FileKind::Link { target: encode_path(&target) }, attributes))
 }
@@ -458,14 +463,17 @@ fn confirm_unchanged(tree: &Tree<'_>, before: &[WalkEntry]) -> Result<(), Error>
     let after = walk(&tree.from, tree.skip)?;
     for (old, new) in before.iter().zip(&after) {
         if old.relative != new.relative {
-            return Err(changed(&old.below(&tree.from), "names appeared or vanished"));
+            return Err(source_changed_error(
+                &old.path_under(&tree.from),
+                "names appeared or vanished",
+            ));
         }
         if old.stamp() != new.stamp() {
-            return Err(changed(&old.below(&tree.from), "it was written"));
+            return Err(source_changed_error(&old.path_under(&tree.from), "it was written"));
         }
     }
     if before.len() != after.len() {
-        return Err(changed(&tree.from, "names appeared or vanished"));
+        return Err(source_changed_error(&tree.from, "names appeared or vanished"));
     }
     Ok(())
 }
@@ -501,7 +509,7 @@ struct PrecopyJob {
 /// unreadable or damaged file is an error: the backup would fail on it too, with the nodes down. `expect` receives the
 /// number of bytes that will be transferred. `go_on` is called before each batch with its bytes; when it returns false,
 /// the files copied so far are returned. After a failure the caller cleans up.
-pub fn copy_early(
+pub fn precopy_trees(
     copier: &Copier<'_>,
     trees: &[Tree<'_>],
     expect: &dyn Fn(u64),
@@ -510,14 +518,15 @@ pub fn copy_early(
     let disk = copier.disk;
     let (mut folders, mut files) = (Vec::new(), Vec::new());
     for (number, tree) in trees.iter().enumerate() {
-        let all = match walk_alive(&tree.from, tree.skip) {
-            Err(error) if is_lasting(&error) => return Err(error),
+        let all = match walk_live(&tree.from, tree.skip) {
+            Err(error) if is_permanent_error(&error) => return Err(error),
             all => all.unwrap_or_default(),
         };
         for found in all {
-            let (from, to) = (found.below(&tree.from), found.below(&tree.to));
+            let (from, to) = (found.path_under(&tree.from), found.path_under(&tree.to));
             if found.metadata.is_dir() {
-                disk.create_dir(&to, 0o700).map_err(Error::at("create the folder", &to))?;
+                disk.create_dir(&to, 0o700)
+                    .map_err(Error::with_context("create the folder", &to))?;
                 folders.push((from, to));
             } else if found.metadata.is_file() {
                 files.push(PrecopyJob { tree: number, found, from, to });
@@ -530,11 +539,11 @@ pub fn copy_early(
     let mut done = Vec::new();
     let mut rest = files.as_slice();
     while !rest.is_empty() {
-        let (now, later) = rest.split_at(at_once(rest));
+        let (now, later) = rest.split_at(batch_len(rest));
         if !go_on(bytes(now))? {
             break;
         }
-        done.extend(copy_some(copier, now)?);
+        done.extend(copy_batch(copier, now)?);
         rest = later;
     }
     let mut names: BTreeSet<PathBuf> =
@@ -545,16 +554,16 @@ pub fn copy_early(
             // The directory may still have to be written to.
             attributes.mode |= 0o700;
             disk.set_attributes(&to, &attributes, copier.owners)
-                .map_err(Error::at("set owner and mode of", &to))?;
+                .map_err(Error::with_context("set owner and mode of", &to))?;
         }
         names.insert(to);
     }
-    make_each_durable(disk, &[], &names)?;
+    sync_each_path(disk, &[], &names)?;
     Ok(done)
 }
 
 /// The number of jobs in the next batch; at least one.
-fn at_once(rest: &[PrecopyJob]) -> usize {
+fn batch_len(rest: &[PrecopyJob]) -> usize {
     let mut bytes = 0_u64;
     let fits = |one: &&PrecopyJob| {
         let before = bytes;
@@ -564,17 +573,19 @@ fn at_once(rest: &[PrecopyJob]) -> usize {
     rest.iter().take(ONE_BY_ONE_MAX).take_while(fits).count()
 }
 
-fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
+fn copy_batch(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, Error> {
     let disk = copier.disk;
     let copied = Mutex::new(Vec::new());
-    in_parallel_with(some, copier.workers, WorkerBuffer::default, |hand, at, one| {
-        copier.control.check()?;
-        match copier.copy_found(hand, &one.from, &one.to, &one.found.metadata) {
+    parallel_for_each_init(some, copier.workers, WorkerBuffer::default, |hand, at, one| {
+        copier.control.check_cancelled()?;
+        match copier.copy_walked(hand, &one.from, &one.to, &one.found.metadata) {
             Ok(file) => copied.lock().push((at, file)),
-            Err(error) if is_about(&error, &one.from) => match disk.remove_file(&one.to) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-                other => other.map_err(Error::at("remove", &one.to))?,
-            },
+            Err(error) if is_transient_source_error(&error, &one.from) => {
+                match disk.remove_file(&one.to) {
+                    Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+                    other => other.map_err(Error::with_context("remove", &one.to))?,
+                }
+            }
             Err(error) => return Err(error),
         }
         Ok(())
@@ -583,30 +594,36 @@ fn copy_some(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, E
     let copied: Vec<(&PrecopyJob, Content)> =
         copied.into_iter().filter_map(|(at, file)| Some((some.get(at)?, file))).collect();
     let names: Vec<PathBuf> = copied.iter().map(|(one, _)| one.to.clone()).collect();
-    make_each_durable(disk, &names, &BTreeSet::new())?;
+    sync_each_path(disk, &names, &BTreeSet::new())?;
     let proven = Mutex::new(Vec::new());
-    let from_disk = names.first().is_some_and(|name| !is_in_memory(name));
-    in_parallel_with(&copied, copier.workers, WorkerBuffer::default, |hand, _, (one, content)| {
-        let (quick, size) = quick_again(disk, hand, &one.to, copier.control, from_disk)?;
-        if (size, &quick) != (content.size, &content.quick) {
-            // The copy is a reflink, and its source was written before it was read. It is not recorded, so it is
-            // recreated later.
-            return Ok(());
-        }
-        let found = fs::symlink_metadata(&one.to).map_err(Error::at("look at", &one.to))?;
-        proven.lock().push(Precopy {
-            tree: one.tree,
-            path: one.found.encoded(),
-            copy: FileStamp::of(&found),
-            content: content.clone(),
-        });
-        Ok(())
-    })?;
+    let from_disk = names.first().is_some_and(|name| !is_tmpfs(name));
+    parallel_for_each_init(
+        &copied,
+        copier.workers,
+        WorkerBuffer::default,
+        |hand, _, (one, content)| {
+            let (quick, size) = rehash_blake3(disk, hand, &one.to, copier.control, from_disk)?;
+            if (size, &quick) != (content.size, &content.quick) {
+                // The copy is a reflink, and its source was written before it was read. It is not recorded, so it is
+                // recreated later.
+                return Ok(());
+            }
+            let found =
+                fs::symlink_metadata(&one.to).map_err(Error::with_context("look at", &one.to))?;
+            proven.lock().push(Precopy {
+                tree: one.tree,
+                path: one.found.encoded_path(),
+                copy: FileStamp::from_metadata(&found),
+                content: content.clone(),
+            });
+            Ok(())
+        },
+    )?;
     Ok(proven.into_inner())
 }
 
 /// Whether a later copy would hit the same error: missing permissions, a bad disk, or an oversized tree.
-fn is_lasting(error: &Error) -> bool {
+fn is_permanent_error(error: &Error) -> bool {
     match error {
         Error::Io { source, .. } => {
             source.kind() == io::ErrorKind::PermissionDenied
@@ -618,10 +635,10 @@ fn is_lasting(error: &Error) -> bool {
 }
 
 /// Whether an error is a transient one of the source, which may be written or removed at any time.
-fn is_about(error: &Error, source: &Path) -> bool {
+fn is_transient_source_error(error: &Error, source: &Path) -> bool {
     match error {
         Error::SourceChanged { .. } => true,
-        Error::Io { path, .. } => path == source && !is_lasting(error),
+        Error::Io { path, .. } => path == source && !is_permanent_error(error),
         Error::ReadBack { .. } | Error::Stopped | Error::TooMuch { .. } => false,
     }
 }
@@ -645,7 +662,7 @@ mod tests {
         let copy = |to: &str| {
             let (from, to) = (link.join("data"), dir.path().join(to));
             let tree = Tree { from, to, skip: &|_| false };
-            copy_early(&Copier::new(&RealDisk, &control), &[tree], &|_| (), &|_| Ok(true))
+            precopy_trees(&Copier::new(&RealDisk, &control), &[tree], &|_| (), &|_| Ok(true))
         };
         assert_eq!(copy("good").unwrap().len(), 1);
         if rustix::process::geteuid().is_root() {
@@ -655,6 +672,6 @@ mod tests {
             fs::set_permissions(&file, fs::Permissions::from_mode(0o0)).unwrap();
         }
         let error = copy("bad").unwrap_err();
-        assert!(is_lasting(&error), "{error}");
+        assert!(is_permanent_error(&error), "{error}");
     }
 }

@@ -36,25 +36,27 @@ use parking_lot::{Condvar, Mutex};
 
 use self::folder::parent;
 
-pub use copy::{Content, Copier, make_names_durable};
+pub use copy::{Content, Copier, sync_paths};
 pub use disk::{
-    Disk, NewEntry, RealDisk, create_dir_durably, create_dirs_durably, remove_tree, rename_durably,
-    replace_durably, shortages, sync_rename, temporary_name, write_durably,
+    Disk, NewEntry, RealDisk, create_dir_durably, create_dirs_durably, find_shortages, remove_tree,
+    rename_durably, replace_durably, sync_rename, temp_path, write_durably,
 };
 pub(crate) use folder::open_file;
 pub use folder::{
     Attributes, FileKind, FileStamp, Folder, OwnerPolicy, PathExt, TreeEntry, WalkEntry,
-    decode_path, encode_path, modified_ns, walk,
+    decode_path, encode_path, mtime_nanos, walk,
 };
 pub(crate) use manifest::BLOCK;
 pub use manifest::{
     Blake3BySha256, CompareOptions, ComparisonResult, Difference, Digests, Hasher, ManifestError,
-    hash_file, quick_hash_file, read_manifest, write_manifest,
+    blake3_file, hash_file, read_manifest, write_manifest,
 };
-pub use mirror::{Copied, CopyCache, Precopy, Tree, copy_early, mirror};
-pub use path_trust::{belongs_to, changeable, changeable_folder, read_own};
+pub use mirror::{Copied, CopyCache, Precopy, Tree, mirror, precopy_trees};
+pub use path_trust::{
+    find_untrusted_component, find_untrusted_dir, is_dir_owned_by, read_owned_file,
+};
 pub(crate) use volumes::HangGuard;
-pub use volumes::{DiskSpace, Shortage, SpaceRequirement, is_responsive, volume_root};
+pub use volumes::{DiskSpace, Shortage, SpaceRequirement, is_responsive, nearest_existing_dir};
 pub(crate) use write_watcher::WriteWatcher;
 
 /// Formats a path for a message.
@@ -103,7 +105,10 @@ pub enum Error {
 
 impl Error {
     /// Adds the operation and path to an I/O error, for `map_err`.
-    pub fn at(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+    pub fn with_context(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
@@ -129,7 +134,7 @@ impl From<Error> for io::Error {
 }
 
 /// `root/relative`, without a trailing slash where `relative` is empty.
-pub(crate) fn below(root: &Path, relative: &Path) -> PathBuf {
+pub(crate) fn join_relative(root: &Path, relative: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { root.to_path_buf() } else { root.join(relative) }
 }
 
@@ -142,21 +147,21 @@ pub const WORKERS: usize = 2;
 
 /// The number of workers while the nodes are down: the processors are idle, and this work is downtime. More than eight
 /// only wait for the disk.
-pub(crate) fn workers_while_down() -> usize {
+pub(crate) fn downtime_workers() -> usize {
     std::thread::available_parallelism().map_or(WORKERS, usize::from).clamp(WORKERS, 8)
 }
 
 /// Runs `work` for each item on a few threads; the first error ends it.
-pub(crate) fn in_parallel<T: Sync, E: Send>(
+pub(crate) fn parallel_for_each<T: Sync, E: Send>(
     items: &[T],
     workers: usize,
     work: impl Fn(usize, &T) -> Result<(), E> + Sync,
 ) -> Result<(), E> {
-    in_parallel_with(items, workers, || (), |(), at, item| work(at, item))
+    parallel_for_each_init(items, workers, || (), |(), at, item| work(at, item))
 }
 
 /// Runs `work` for each item on a few threads, each with its own state; the first error ends it.
-fn in_parallel_with<T: Sync, S, E: Send>(
+fn parallel_for_each_init<T: Sync, S, E: Send>(
     items: &[T],
     workers: usize,
     own: impl Fn() -> S + Sync,
@@ -198,12 +203,12 @@ pub struct CancelFlag(Arc<(Mutex<bool>, Condvar)>);
 
 impl CancelFlag {
     /// Requests cancellation. It cannot be undone.
-    pub fn request(&self) {
+    pub fn cancel(&self) {
         *self.0.0.lock() = true;
         self.0.1.notify_all();
     }
 
-    pub fn is_requested(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         *self.0.0.lock()
     }
 
@@ -236,7 +241,7 @@ struct Throttle {
 
 impl fmt::Debug for IoControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Control").field("stop", &self.stop).finish_non_exhaustive()
+        f.debug_struct("IoControl").field("stop", &self.stop).finish_non_exhaustive()
     }
 }
 
@@ -276,9 +281,9 @@ impl IoControl {
     }
 
     /// Fails if cancellation was requested.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn check_cancelled(&self) -> Result<(), Error> {
         let told = self.must_stop.as_ref().is_some_and(|must_stop| must_stop());
-        if told || self.stop.is_requested() { Err(Error::Stopped) } else { Ok(()) }
+        if told || self.stop.is_cancelled() { Err(Error::Stopped) } else { Ok(()) }
     }
 
     /// Counts transferred bytes, waits as the rate limit demands, and fails if cancelled.
@@ -288,22 +293,22 @@ impl IoControl {
             watcher(done);
         }
         if let Some(pace) = self.pace.as_ref().filter(|pace| done > pace.free_bytes) {
-            let mut wait = pace.wait_for(bytes);
+            let mut wait = pace.reserve(bytes);
             while !wait.is_zero() {
                 let piece = wait.min(PIECE);
                 if self.stop.wait(piece) {
                     return Err(Error::Stopped);
                 }
-                self.check()?;
+                self.check_cancelled()?;
                 wait -= piece;
             }
         }
-        self.check()
+        self.check_cancelled()
     }
 }
 
 impl Throttle {
-    fn wait_for(&self, bytes: u64) -> Duration {
+    fn reserve(&self, bytes: u64) -> Duration {
         let now = Instant::now();
         let mut paid = self.paid_until.lock();
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
@@ -335,13 +340,13 @@ impl Default for WorkerBuffer {
 
 impl WorkerBuffer {
     /// The open parent directory of a file that is read.
-    fn source(&mut self, path: &Path) -> io::Result<&Folder> {
-        self.source.above(path)
+    fn source_dir(&mut self, path: &Path) -> io::Result<&Folder> {
+        self.source.open_parent(path)
     }
 
     /// The open parent directory of a file that is written.
-    fn target(&mut self, path: &Path) -> io::Result<&Folder> {
-        self.target.above(path)
+    fn target_dir(&mut self, path: &Path) -> io::Result<&Folder> {
+        self.target.open_parent(path)
     }
 }
 
@@ -350,11 +355,11 @@ impl WorkerBuffer {
 struct Opened(Option<(PathBuf, Folder)>);
 
 impl Opened {
-    fn above(&mut self, path: &Path) -> io::Result<&Folder> {
+    fn open_parent(&mut self, path: &Path) -> io::Result<&Folder> {
         let folder = parent(path).as_os_str();
         let now = match self.0.take().filter(|(known, _)| known.as_os_str() == folder) {
             Some(now) => now,
-            None => (PathBuf::from(folder), Folder::above(path)?),
+            None => (PathBuf::from(folder), Folder::open_parent(path)?),
         };
         Ok(&self.0.insert(now).1)
     }

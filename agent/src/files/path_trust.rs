@@ -15,28 +15,28 @@ const SHARED: u32 = 0o022;
 
 /// Finds a component of a path that an account other than root or ours can modify. The target of each symlink is
 /// checked too.
-pub fn changeable(path: &Path) -> io::Result<Option<PathBuf>> {
-    changeable_but_by(path, rustix::process::geteuid().as_raw())
+pub fn find_untrusted_component(path: &Path) -> io::Result<Option<PathBuf>> {
+    find_untrusted_for(path, rustix::process::geteuid().as_raw())
 }
 
 /// Finds an untrusted component for a directory that we create files in, whether it exists yet or not.
-pub fn changeable_folder(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let there = folder.ancestors().find(|part| part.look().is_ok()).unwrap_or(folder);
-    let found = there.look_behind()?;
+pub fn find_untrusted_dir(folder: &Path) -> io::Result<Option<PathBuf>> {
+    let there = folder.ancestors().find(|part| part.lstat().is_ok()).unwrap_or(folder);
+    let found = there.stat()?;
     // A sticky directory only protects its existing entries.
     if found.mode() & SHARED != 0 {
         return Ok(Some(there.to_path_buf()));
     }
-    changeable_but_by(there, owner_of_ours(there, &found))
+    find_untrusted_for(there, effective_owner(there, &found))
 }
 
-fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
+fn find_untrusted_for(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
     // Fails on symlink loops.
-    path.real()?;
+    path.realpath()?;
     let (mut ways, mut seen) = (vec![path.to_path_buf()], BTreeSet::new());
     while let Some(way) = ways.pop() {
         for part in way.ancestors() {
-            let found = part.look()?;
+            let found = part.lstat()?;
             // In a sticky directory users cannot replace each other's entries.
             let shared =
                 found.mode() & SHARED != 0 && !(found.is_dir() && found.mode() & 0o1000 != 0);
@@ -45,7 +45,7 @@ fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
                 return Ok(Some(part.to_path_buf()));
             }
             if found.is_symlink() {
-                let mut next = part.with_file_name(part.points_to()?);
+                let mut next = part.with_file_name(part.link_target()?);
                 next.extend(way.strip_prefix(part).unwrap_or(part));
                 ways.extend(seen.insert(next.clone()).then_some(next));
             }
@@ -55,24 +55,24 @@ fn changeable_but_by(path: &Path, own: u32) -> io::Result<Option<PathBuf>> {
 }
 
 /// Whether a directory (or its parent, if it does not exist) belongs to `uid`, and is within `inside` if that is given.
-pub fn belongs_to(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
-    let there = if folder.look().is_ok() { folder } else { parent(folder) };
-    let real = there.real();
+pub fn is_dir_owned_by(folder: &Path, uid: u32, inside: Option<&Path>) -> bool {
+    let there = if folder.lstat().is_ok() { folder } else { parent(folder) };
+    let real = there.realpath();
     let is_inside = inside.is_none_or(|outer| {
-        outer.real().is_ok_and(|outer| real.as_ref().is_ok_and(|it| it.starts_with(outer)))
+        outer.realpath().is_ok_and(|outer| real.as_ref().is_ok_and(|it| it.starts_with(outer)))
     });
-    let found = there.look();
+    let found = there.lstat();
     is_inside && found.is_ok_and(|found| found.is_dir() && found.uid() == uid)
 }
 
 /// Reads a small file that only we write. `None` if it is missing, or if another user has put something in its place.
-pub fn read_own(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-    let found = match path.look() {
+pub fn read_owned_file(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    let found = match path.lstat() {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found?,
     };
     let folder = parent(path);
-    if found.uid() != owner_of_ours(folder, &found) {
+    if found.uid() != effective_owner(folder, &found) {
         tracing::warn!(
             file = %path.display(), user = found.uid(),
             "left aside: it belongs to somebody else, who can change that folder"
@@ -94,7 +94,7 @@ pub fn read_own(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
 
 /// Returns the owner that our new files get in a directory. On a network volume that may be `nobody`, even for root. A
 /// test file is created only if `found` is not obviously ours.
-fn owner_of_ours(folder: &Path, found: &Metadata) -> u32 {
+fn effective_owner(folder: &Path, found: &Metadata) -> u32 {
     let own = rustix::process::geteuid().as_raw();
     if [0, own].contains(&found.uid()) {
         return found.uid();
@@ -132,9 +132,9 @@ mod tests {
         symlink(theirs.join("link"), &near).unwrap();
         symlink(&real, theirs.join("link")).unwrap();
         let script = near.join("start.sh");
-        assert_eq!(changeable(&script).unwrap(), None);
+        assert_eq!(find_untrusted_component(&script).unwrap(), None);
         chown(&theirs, Some(4321), None).unwrap();
-        assert_eq!(changeable(&script).unwrap(), Some(theirs));
+        assert_eq!(find_untrusted_component(&script).unwrap(), Some(theirs));
     }
 
     #[test]
@@ -144,28 +144,28 @@ mod tests {
         fs::create_dir(&folder).unwrap();
         for (shared, found) in [(0o755, None), (0o775, Some(&folder)), (0o1777, Some(&folder))] {
             mode(&folder, shared);
-            assert_eq!(changeable_folder(&new).unwrap().as_ref(), found, "{shared:o}");
+            assert_eq!(find_untrusted_dir(&new).unwrap().as_ref(), found, "{shared:o}");
         }
         // There already, nobody else can replace it in a sticky one.
         fs::create_dir_all(&new).unwrap();
-        assert_eq!(changeable_folder(&new).unwrap(), None);
+        assert_eq!(find_untrusted_dir(&new).unwrap(), None);
         mode(&folder, 0o777);
-        assert_eq!(changeable_folder(&new).unwrap(), Some(folder));
+        assert_eq!(find_untrusted_dir(&new).unwrap(), Some(folder));
     }
 
     #[test]
     fn what_is_too_long_or_no_file_is_not_read() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mark");
-        assert_eq!(read_own(&path, 3).unwrap(), None);
+        assert_eq!(read_owned_file(&path, 3).unwrap(), None);
         fs::write(&path, "abc").unwrap();
-        assert_eq!(read_own(&path, 3).unwrap(), Some(b"abc".to_vec()));
-        assert_eq!(read_own(&path, 2).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(read_owned_file(&path, 3).unwrap(), Some(b"abc".to_vec()));
+        assert_eq!(read_owned_file(&path, 2).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
         fs::remove_file(&path).unwrap();
         symlink("/etc/passwd", &path).unwrap();
-        read_own(&path, 1 << 20).unwrap_err();
+        read_owned_file(&path, 1 << 20).unwrap_err();
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
-        read_own(&path, 3).unwrap_err();
+        read_owned_file(&path, 3).unwrap_err();
     }
 }

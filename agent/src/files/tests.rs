@@ -193,7 +193,7 @@ fn a_copy_fails_cleanly_at_every_operation_and_read() {
         for kept in fs::read_dir(scratch.path("trash")).unwrap() {
             fs::remove_file(kept.unwrap().path()).unwrap();
         }
-        (result, disk.operations())
+        (result, disk.operation_count())
     };
     let to = scratch.path("copy");
     let (whole, count) = attempt(Fault::None, &to);
@@ -294,7 +294,7 @@ fn a_pace_makes_bytes_cost_time_and_a_stop_ends_the_wait() {
 
     let control = IoControl::new(stop.clone()).with_rate_limit(1);
     let waiter = std::thread::spawn(move || control.advance(1_000_000));
-    stop.request();
+    stop.cancel();
     assert!(matches!(waiter.join().unwrap(), Err(Error::Stopped)));
 }
 

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_types::text::bytes;
+use grayfin_types::text::format_bytes;
 use procfs_core::process::MountInfo;
 
 pub(crate) use self::hangs::HangGuard;
@@ -29,7 +29,7 @@ pub(crate) struct Mount {
 }
 
 /// Returns the mounts at the mount point that contains a path, bottom first.
-pub(crate) fn above<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
+pub(crate) fn containing_mounts<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
     let place = place.canonicalize().unwrap_or_else(|_| place.to_path_buf());
     let longest = mounts.iter().map(|it| &it.place).filter(|it| place.starts_with(it)).max();
     mounts.iter().filter(|it| Some(&it.place) == longest).collect()
@@ -37,31 +37,31 @@ pub(crate) fn above<'a>(place: &Path, mounts: &'a [Mount]) -> Vec<&'a Mount> {
 
 /// Returns the id of the mount that contains a path, for kernels that do not report it per file (before 5.8).
 pub fn mount_id(place: &Path) -> Option<u64> {
-    above(place, &own_mounts()).last().map(|it| it.id)
+    containing_mounts(place, &read_mounts()).last().map(|it| it.id)
 }
 
 /// Lists the mount points under a directory, relative to it. A bind mount from the same file system can only be
 /// detected this way.
-pub fn mounts_below(folder: &Path) -> Vec<PathBuf> {
+pub fn nested_mounts(folder: &Path) -> Vec<PathBuf> {
     let real = folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf());
-    let mounts = own_mounts();
+    let mounts = read_mounts();
     let below = mounts.iter().filter_map(|it| it.place.strip_prefix(&real).ok());
     below.filter(|it| !it.as_os_str().is_empty()).map(Path::to_path_buf).collect()
 }
 
 /// Whether a path is itself a mount point, which cannot be renamed.
-pub fn is_mounted(place: &Path) -> bool {
+pub fn is_mount_point(place: &Path) -> bool {
     let Some((above, name)) = place.parent().zip(place.file_name()) else { return true };
-    mounts_below(above).iter().any(|mount| mount.as_os_str() == name)
+    nested_mounts(above).iter().any(|mount| mount.as_os_str() == name)
 }
 
 /// The mounts of this process. A mount point that is not UTF-8 does not hide the others.
-pub(crate) fn own_mounts() -> Vec<Mount> {
-    mounted(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()))
+pub(crate) fn read_mounts() -> Vec<Mount> {
+    parse_mountinfo(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()))
 }
 
 /// Parses `/proc/PID/mountinfo`, skipping lines that it cannot read.
-pub(crate) fn mounted(text: &str) -> Vec<Mount> {
+pub(crate) fn parse_mountinfo(text: &str) -> Vec<Mount> {
     let one = |line: &str| {
         let info = MountInfo::from_line(line).ok()?;
         let option = |(name, value): (String, Option<String>)| match value {
@@ -70,21 +70,21 @@ pub(crate) fn mounted(text: &str) -> Vec<Mount> {
         };
         let mut options: Vec<String> = info.super_options.into_iter().map(option).collect();
         options.sort();
-        let place = unescaped(&info.mount_point.to_string_lossy());
+        let place = unescape_mount_path(&info.mount_point.to_string_lossy());
         Some(Mount { id: info.mnt_id.try_into().ok()?, place, kind: info.fs_type, options })
     };
     text.lines().filter_map(one).collect()
 }
 
 /// Parses the mount points in `/etc/fstab`.
-pub(crate) fn mounted_at_boot(text: &str) -> Vec<PathBuf> {
+pub(crate) fn parse_fstab(text: &str) -> Vec<PathBuf> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let places = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
-    places.filter(|place| place.starts_with('/')).map(unescaped).collect()
+    places.filter(|place| place.starts_with('/')).map(unescape_mount_path).collect()
 }
 
 /// `mountinfo` and `fstab` escape spaces and the like as `\040`.
-fn unescaped(text: &str) -> PathBuf {
+fn unescape_mount_path(text: &str) -> PathBuf {
     let mut all = text.to_owned();
     for (code, letter) in [("\\040", " "), ("\\011", "\t"), ("\\134", "\\")] {
         all = all.replace(code, letter);
@@ -97,10 +97,10 @@ fn unescaped(text: &str) -> PathBuf {
 const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "fuse", "autofs", "ceph", "glusterfs"];
 
 /// The mount points of network file systems.
-pub(crate) fn remote() -> Vec<PathBuf> {
+pub(crate) fn remote_mount_points() -> Vec<PathBuf> {
     let is_remote =
         |it: &Mount| it.kind.split('.').next().is_some_and(|kind| REMOTE.contains(&kind));
-    own_mounts().into_iter().filter(is_remote).map(|it| it.place).collect()
+    read_mounts().into_iter().filter(is_remote).map(|it| it.place).collect()
 }
 
 /// Free and total bytes of one file system.
@@ -116,8 +116,8 @@ pub struct DiskSpace {
 
 impl DiskSpace {
     /// Queries the file system that holds a path.
-    pub fn of(path: &Path) -> io::Result<Self> {
-        let device = path.look_behind()?.dev();
+    pub fn for_path(path: &Path) -> io::Result<Self> {
+        let device = path.stat()?.dev();
         let all = rustix::fs::statvfs(path)?;
         let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
         Ok(Self {
@@ -163,23 +163,25 @@ impl std::fmt::Display for Shortage {
         let needs: Vec<String> = self
             .needs
             .iter()
-            .map(|(what, needed)| format!("{} for the {what}", bytes(*needed)))
+            .map(|(what, needed)| format!("{} for the {what}", format_bytes(*needed)))
             .collect();
         write!(
             f,
             "the volume of `{}` has {} free, but {} are needed and {} must stay free: {} are missing",
             self.path.display(),
-            bytes(self.free_bytes),
+            format_bytes(self.free_bytes),
             needs.join(" and "),
-            bytes(self.floor_bytes),
-            bytes(self.missing_bytes())
+            format_bytes(self.floor_bytes),
+            format_bytes(self.missing_bytes())
         )
     }
 }
 
 /// Returns the nearest existing directory at or above a path.
-pub fn volume_root(path: &Path) -> PathBuf {
-    path.ancestors().find(|p| p.is_folder()).map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
+pub fn nearest_existing_dir(path: &Path) -> PathBuf {
+    path.ancestors()
+        .find(|p| p.is_directory())
+        .map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
 }
 
 /// A requirement, with its nearest existing directory and the disk space there.
@@ -192,7 +194,7 @@ mod tests {
     use super::{hangs::with_timeout, *};
     use crate::files::{
         Disk, RealDisk,
-        disk::{shortages, too_small},
+        disk::{compute_shortages, find_shortages},
     };
 
     #[test]
@@ -205,7 +207,7 @@ mod tests {
             let quota = DiskSpace { device: 1, free_bytes: quota_free, total_bytes: 100 };
             let places =
                 [("/data".into(), whole, &first), ("/data/backups".into(), quota, &second)];
-            let short = too_small(&places, 0);
+            let short = compute_shortages(&places, 0);
             short.into_iter().map(|it| it.path.display().to_string()).collect::<Vec<_>>()
         };
         assert_eq!(short(110, 50), Vec::<String>::new());
@@ -223,9 +225,9 @@ mod tests {
             bytes,
         };
         let half = free / 2;
-        assert_eq!(shortages(&RealDisk, &[need("backup", half)], 0).unwrap(), []);
+        assert_eq!(find_shortages(&RealDisk, &[need("backup", half)], 0).unwrap(), []);
         let both = [need("backup", half), need("unpacked package", half + (1 << 32))];
-        let short = shortages(&RealDisk, &both, 7).unwrap();
+        let short = find_shortages(&RealDisk, &both, 7).unwrap();
         assert_eq!(short.len(), 1);
         assert_eq!(short[0].needs.len(), 2);
         assert!(short[0].to_string().contains("unpacked package"), "{}", short[0]);

@@ -15,8 +15,8 @@ pub(crate) struct WriteWatcher(Option<AsyncFd<OwnedFd>>);
 
 impl WriteWatcher {
     /// Starts watching the directories of these files.
-    pub(crate) fn to<'a>(files: impl IntoIterator<Item = &'a Path>) -> Self {
-        crate::threads::blocks();
+    pub(crate) fn for_files<'a>(files: impl IntoIterator<Item = &'a Path>) -> Self {
+        crate::threads::assert_can_block();
         let folders: BTreeSet<&Path> = files.into_iter().filter_map(Path::parent).collect();
         let Ok(all) = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK) else {
             return Self(None);
@@ -32,7 +32,7 @@ impl WriteWatcher {
     }
 
     /// Waits until something was written since the last call.
-    pub(crate) async fn next(&self) {
+    pub(crate) async fn changed(&self) {
         // One wakeup covers all pending events.
         let read = |all: &OwnedFd| Ok(rustix::io::read(all, &mut [0; 16 << 10])?);
         match &self.0 {
@@ -64,11 +64,13 @@ mod tests {
     async fn a_log_is_heard_that_was_not_there_and_each_line_once() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("node.log");
-        let writes = WriteWatcher::to([Path::new("/nowhere/other.log"), &log]);
+        let writes = WriteWatcher::for_files([Path::new("/nowhere/other.log"), &log]);
         for line in ["one", "two"] {
-            assert!(pin!(writes.next()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            assert!(
+                pin!(writes.changed()).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+            );
             std::fs::write(&log, line).unwrap();
-            writes.next().await;
+            writes.changed().await;
         }
     }
 }

@@ -40,7 +40,7 @@ const COARSE_S: i64 = 2;
 
 /// Whether a change time (Unix seconds) is old enough that any later change gets a different one. A file written just
 /// after it was read may keep the same timestamp.
-pub(crate) fn is_settled(changed_s: i64) -> bool {
+pub(crate) fn is_timestamp_stable(changed_s: i64) -> bool {
     let now_s = i64::try_from(grayfin_proto::clock::system_ms() / 1_000).unwrap_or(i64::MAX);
     changed_s.saturating_add(COARSE_S) < now_s
 }
@@ -60,12 +60,12 @@ pub struct ConfigPaths {
 
 impl ConfigPaths {
     /// The package's default paths.
-    pub fn below(work_dir: &Path) -> Self {
-        Self::within(&work_dir.join("config"))
+    pub fn for_work_dir(work_dir: &Path) -> Self {
+        Self::for_config_dir(&work_dir.join("config"))
     }
 
     /// All four files in one directory.
-    pub fn within(config: &Path) -> Self {
+    pub fn for_config_dir(config: &Path) -> Self {
         Self {
             nodes: config.join("cluster.nodes"),
             controller: config.join("controller.cfg"),
@@ -83,7 +83,7 @@ impl ConfigPaths {
     }
 
     /// Adopts the paths that a process was started with; the others stay.
-    pub(crate) fn follow(&mut self, process: &NodeProcess) {
+    pub(crate) fn update_from_process(&mut self, process: &NodeProcess) {
         let set = |place: &mut PathBuf, told: &Option<PathBuf>| {
             if let Some(told) = told {
                 place.clone_from(told);
@@ -133,25 +133,29 @@ pub struct DdbConfig {
 impl DdbConfig {
     /// Reads the files.
     pub fn load(places: &ConfigPaths) -> Self {
-        let (nodes, in_nodes) = nodes(&places.nodes);
-        let (controller_cfg, mut in_controller) = properties(&places.controller);
-        let (agent_cfg, mut in_agent) = properties(&places.ddb_agent);
-        let (cluster_cfg, in_cluster) = properties(&places.cluster);
+        let (nodes, in_nodes) = load_nodes(&places.nodes);
+        let (controller_cfg, mut in_controller) = load_properties(&places.controller);
+        let (agent_cfg, mut in_agent) = load_properties(&places.ddb_agent);
+        let (cluster_cfg, in_cluster) = load_properties(&places.cluster);
         for (path, cfg, bad) in [
             (&places.controller, &controller_cfg, &mut in_controller),
             (&places.ddb_agent, &agent_cfg, &mut in_agent),
         ] {
             if cfg.is_empty() && bad.is_empty() && path.exists() {
-                bad.push(BadLine::unread(path, "it is empty: its node would not start".to_owned()));
+                bad.push(BadLine::unreadable_file(
+                    path,
+                    "it is empty: its node would not start".to_owned(),
+                ));
             }
         }
         let own = |path: &Path, cfg: &Properties, bad: &mut Vec<BadLine>| {
-            let found = cfg.line("localSite").map(|(line, text)| (line, NodeAddress::parse(text)));
-            taken(path, found, bad)
+            let found =
+                cfg.get_with_line("localSite").map(|(line, text)| (line, NodeAddress::parse(text)));
+            accept_site(path, found, bad)
         };
         let controller = own(&places.controller, &controller_cfg, &mut in_controller);
         let ddb_agent = own(&places.ddb_agent, &agent_cfg, &mut in_agent);
-        let (first, known_controllers) = sites(&places.ddb_agent, &agent_cfg, &mut in_agent);
+        let (first, known_controllers) = parse_sites(&places.ddb_agent, &agent_cfg, &mut in_agent);
         let ddb_agent = ddb_agent.or(first);
         // If the file's own site was parsed, other bad lines do not affect which nodes are local.
         let unclear = in_nodes
@@ -174,12 +178,12 @@ impl DdbConfig {
             copied: None,
             is_certain: true,
         };
-        set_aside(&mut configured, places);
+        ignore_examples(&mut configured, places);
         configured
     }
 
     /// Every node that the files name.
-    pub fn named(&self) -> Vec<NodeSpec> {
+    pub fn all_nodes(&self) -> Vec<NodeSpec> {
         let mut all = match &self.nodes {
             Observed::Known(Some(nodes)) => nodes.nodes.clone(),
             Observed::Known(None) | Observed::Unknown(_) => Vec::new(),
@@ -188,7 +192,7 @@ impl DdbConfig {
         if let Some(site) = &self.ddb_agent
             && all.iter().all(|node| node.alias != site.alias)
         {
-            all.push(site.spec(NodeRole::DdbAgent));
+            all.push(site.to_spec(NodeRole::DdbAgent));
         }
         all
     }
@@ -198,16 +202,18 @@ impl DdbConfig {
         if let Some(site) = &self.controller
             && all.iter().all(|node| node.alias != site.alias)
         {
-            all.push(site.spec(NodeRole::Controller));
+            all.push(site.to_spec(NodeRole::Controller));
         }
         if !all.iter().any(|node| node.role == NodeRole::Controller) {
-            all.extend(self.known_controllers.iter().map(|site| site.spec(NodeRole::Controller)));
+            all.extend(
+                self.known_controllers.iter().map(|site| site.to_spec(NodeRole::Controller)),
+            );
         }
     }
 
     /// Whether a configured node belongs to this host: it has the address of this host's controller or DolphinDB agent,
     /// as the file writes it.
-    pub fn is_own(&self, all: &[NodeSpec], spec: &NodeSpec) -> bool {
+    pub fn is_local(&self, all: &[NodeSpec], spec: &NodeSpec) -> bool {
         [&self.controller, &self.ddb_agent].into_iter().flatten().any(|site| {
             let listed = all.iter().find(|node| node.alias == site.alias);
             spec.address == site.address || listed.is_some_and(|node| node.address == spec.address)
@@ -217,7 +223,7 @@ impl DdbConfig {
 
 /// A message if the configured nodes show a cluster without high availability. In an HA cluster, `cluster.nodes` and
 /// `sites` of `agent.cfg` name every controller.
-pub fn one_controller(nodes: &[NodeSpec]) -> Option<&'static str> {
+pub fn single_controller_warning(nodes: &[NodeSpec]) -> Option<&'static str> {
     let controllers = nodes.iter().filter(|node| node.role == NodeRole::Controller).count();
     (controllers <= 1 && nodes.len() > controllers).then_some(
         "by these files the cluster has one DolphinDB controller, and stands still while that is down: Grayfin upgrades clusters with three or more",
@@ -226,7 +232,7 @@ pub fn one_controller(nodes: &[NodeSpec]) -> Option<&'static str> {
 
 /// A problem if this host has several controllers of one cluster. Each would have its own server directory, and a host
 /// agent manages one directory per cluster.
-pub fn shared_host(own: &[NodeSpec]) -> Option<Problem> {
+pub fn shared_host_problem(own: &[NodeSpec]) -> Option<Problem> {
     let controllers: Vec<&NodeSpec> =
         own.iter().filter(|node| node.role == NodeRole::Controller).collect();
     let aliases: Vec<String> = controllers.iter().map(|it| format!("`{}`", it.alias)).collect();
@@ -249,11 +255,11 @@ pub fn shared_host(own: &[NodeSpec]) -> Option<Problem> {
 }
 
 /// Reads `cluster.nodes`.
-fn nodes(path: &Path) -> (Observed<Option<ConfiguredNodes>>, Vec<BadLine>) {
-    match read(path) {
+fn load_nodes(path: &Path) -> (Observed<Option<ConfiguredNodes>>, Vec<BadLine>) {
+    match read_config_file(path) {
         Ok(None) => (Observed::Known(None), Vec::new()),
         Ok(Some(text)) => {
-            let (nodes, bad) = ConfiguredNodes::read(&path.display().to_string(), &text);
+            let (nodes, bad) = ConfiguredNodes::parse_lenient(&path.display().to_string(), &text);
             (Observed::Known(Some(nodes)), bad)
         }
         Err(unread) => (Observed::Unknown(unread.to_string()), vec![unread]),
@@ -261,16 +267,16 @@ fn nodes(path: &Path) -> (Observed<Option<ConfiguredNodes>>, Vec<BadLine>) {
 }
 
 /// Reads a `.cfg` file; a missing one is empty.
-fn properties(path: &Path) -> (Properties, Vec<BadLine>) {
-    match read(path) {
+fn load_properties(path: &Path) -> (Properties, Vec<BadLine>) {
+    match read_config_file(path) {
         Ok(None) => (Properties::default(), Vec::new()),
-        Ok(Some(text)) => Properties::read(&path.display().to_string(), &text),
+        Ok(Some(text)) => Properties::parse_lenient(&path.display().to_string(), &text),
         Err(unread) => (Properties::default(), vec![unread]),
     }
 }
 
 /// Returns a parsed site, or records its line as bad.
-fn taken(
+fn accept_site(
     path: &Path,
     found: Option<(usize, Result<NodeAddress, String>)>,
     bad: &mut Vec<BadLine>,
@@ -281,19 +287,21 @@ fn taken(
 
 /// Reads `controllerSite` and `sites` of `agent.cfg`: the DolphinDB agent itself, if `sites` begins
 /// with it, and the controllers that it knows.
-fn sites(
+fn parse_sites(
     path: &Path,
     cfg: &Properties,
     bad: &mut Vec<BadLine>,
 ) -> (Option<NodeAddress>, Vec<NodeAddress>) {
-    let listed = cfg.line("sites").into_iter().flat_map(|(line, sites)| {
+    let listed = cfg.get_with_line("sites").into_iter().flat_map(|(line, sites)| {
         let items = sites.split(',').filter(|item| !item.trim().is_empty());
         items.map(move |item| (line, item, is_controller(item)))
     });
-    let single = cfg.line("controllerSite").map(|(line, item)| (line, item, true));
+    let single = cfg.get_with_line("controllerSite").map(|(line, item)| (line, item, true));
     let (mut own, mut controllers) = (None, Vec::new());
     for (line, item, controller) in single.into_iter().chain(listed) {
-        let Some(site) = taken(path, Some((line, NodeAddress::parse(item))), bad) else { continue };
+        let Some(site) = accept_site(path, Some((line, NodeAddress::parse(item))), bad) else {
+            continue;
+        };
         if !controller {
             own = own.or(Some(site));
         } else if !controllers.contains(&site) {
@@ -305,13 +313,13 @@ fn sites(
 
 /// `host:port:alias:controller[:voter]`.
 fn is_controller(item: &str) -> bool {
-    item.split(':').nth(3).and_then(role) == Some(NodeRole::Controller)
+    item.split(':').nth(3).and_then(parse_role) == Some(NodeRole::Controller)
 }
 
 /// Reads a text file; `None` if it does not exist.
-fn read(path: &Path) -> Result<Option<DecodedText>, BadLine> {
+fn read_config_file(path: &Path) -> Result<Option<DecodedText>, BadLine> {
     files::read_text(path, FILE_MAX)
-        .map_err(|error| BadLine::unread(path, format!("it cannot be read: {error}")))
+        .map_err(|error| BadLine::unreadable_file(path, format!("it cannot be read: {error}")))
 }
 
 /// The nodes that `cluster.nodes` lists.
@@ -326,12 +334,12 @@ pub struct ConfiguredNodes {
 
 impl ConfiguredNodes {
     /// Parses the valid lines of the file, and returns the bad ones too.
-    pub fn read(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
+    pub fn parse_lenient(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
         let blank_first = text.text.lines().next().is_none_or(|line| line.trim().is_empty());
         let lines = text.text.lines();
-        let (mut read, mut bad) = Self::understand(file, lines, text.guessed);
+        let (mut read, mut bad) = Self::parse_lines(file, lines, text.guessed);
         if blank_first {
-            bad.insert(0, BadLine::blank_first(file));
+            bad.insert(0, BadLine::blank_first_line(file));
         }
         if let Some(first) = bad.first() {
             read.digest = Observed::Unknown(first.to_string());
@@ -341,7 +349,8 @@ impl ConfiguredNodes {
 
     /// Parses a file in which every line must be valid.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) = Self::read(file, &DecodedText { text: text.to_owned(), guessed: false });
+        let (read, bad) =
+            Self::parse_lenient(file, &DecodedText { text: text.to_owned(), guessed: false });
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
@@ -350,11 +359,11 @@ impl ConfiguredNodes {
         file: &str,
         lines: impl Iterator<Item = &'a str>,
     ) -> Result<Self, BadLine> {
-        let (read, bad) = Self::understand(file, lines, false);
+        let (read, bad) = Self::parse_lines(file, lines, false);
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
-    fn understand<'a>(
+    fn parse_lines<'a>(
         file: &str,
         lines: impl Iterator<Item = &'a str>,
         guessed: bool,
@@ -362,7 +371,7 @@ impl ConfiguredNodes {
         let (mut nodes, mut bad): (Vec<NodeSpec>, Vec<BadLine>) = (Vec::new(), Vec::new());
         let (mut normal, mut first) = (BTreeSet::new(), true);
         for (at, line) in lines.enumerate() {
-            let line = cell_text(line);
+            let line = strip_node_comment(line);
             if line.is_empty() {
                 continue;
             }
@@ -372,7 +381,7 @@ impl ConfiguredNodes {
             if header {
                 continue;
             }
-            match node(&fields, &nodes) {
+            match parse_node(&fields, &nodes) {
                 Ok(_) if guessed && !line.is_ascii() => bad.push(BadLine::not_utf8(file, at + 1)),
                 Ok(node) => {
                     nodes.push(node);
@@ -394,19 +403,20 @@ impl ConfiguredNodes {
 }
 
 /// A line without its comment. No field can hold `//`, so that here it always begins one.
-fn cell_text(line: &str) -> &str {
-    let line = without_comment(line);
+fn strip_node_comment(line: &str) -> &str {
+    let line = strip_comment(line);
     line.split_once("//").map_or(line, |(said, _)| said).trim_end()
 }
 
-fn node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
+fn parse_node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
     let field = |at: usize| fields.get(at).copied().unwrap_or_default();
     let site = NodeAddress::parse(field(0))?;
-    let role = role(field(1)).ok_or_else(|| format!("{} is not a mode", quoted(field(1))))?;
+    let role = parse_role(field(1))
+        .ok_or_else(|| format!("{} is not a mode", quote_unless_secret(field(1))))?;
     if before.iter().any(|node| node.alias == site.alias) {
         return Err(format!("the alias `{}` is there twice", site.alias));
     }
-    Ok(NodeSpec { compute_group: field(2).to_owned(), ..site.spec(role) })
+    Ok(NodeSpec { compute_group: field(2).to_owned(), ..site.to_spec(role) })
 }
 
 // The example files of the vendor's package.
@@ -417,16 +427,16 @@ fn node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
 // agent runs. What they name is no node of the cluster.
 
 /// Whether this is the address of the package's example files. No node on another machine can have it.
-fn is_example(address: &str) -> bool {
+fn is_example_address(address: &str) -> bool {
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
 /// Ignores the example files if other files describe a cluster of several machines.
-fn set_aside(configured: &mut DdbConfig, places: &ConfigPaths) {
-    let real = |site: &NodeAddress| !is_example(&site.address);
+fn ignore_examples(configured: &mut DdbConfig, places: &ConfigPaths) {
+    let real = |site: &NodeAddress| !is_example_address(&site.address);
     let listed = match &configured.nodes {
         Observed::Known(Some(nodes)) => {
-            let real = nodes.nodes.iter().any(|node| !is_example(&node.address));
+            let real = nodes.nodes.iter().any(|node| !is_example_address(&node.address));
             // The examples have no bad line, and a bad line might name a real node.
             (real || nodes.digest.known().is_some()).then_some(real)
         }
@@ -478,29 +488,35 @@ impl NodeAddress {
     /// Parses `host:port:alias`; more parts after them are ignored. So is the node's role where a site has copied its whole
     /// line of `cluster.nodes`: `localSite=10.0.0.1:8901:agent1,agent`.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let copied = text.rsplit_once(',').filter(|(_, word)| role(word).is_some());
+        let copied = text.rsplit_once(',').filter(|(_, word)| parse_role(word).is_some());
         let site = copied.map_or(text, |(site, _)| site);
         let mut parts = site.trim().split(':').map(str::trim);
         let (Some(address), Some(port), Some(alias)) = (parts.next(), parts.next(), parts.next())
         else {
-            return Err(format!("{} is not host:port:alias", quoted(text)));
+            return Err(format!("{} is not host:port:alias", quote_unless_secret(text)));
         };
         if address.is_empty() {
-            return Err(format!("{} has no host", quoted(text)));
+            return Err(format!("{} has no host", quote_unless_secret(text)));
         }
         if !address.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')) {
-            return Err(format!("{} is not the name or address of a host", quoted(address)));
+            return Err(format!(
+                "{} is not the name or address of a host",
+                quote_unless_secret(address)
+            ));
         }
         let port = port.parse().ok().filter(|port| *port != 0);
-        let port = port.ok_or_else(|| format!("{} has no port", quoted(text)))?;
+        let port = port.ok_or_else(|| format!("{} has no port", quote_unless_secret(text)))?;
         let alias = NodeAlias::new(alias).map_err(|_| {
-            format!("{} is not an alias: use letters, digits, `.`, `_` and `-`", quoted(alias))
+            format!(
+                "{} is not an alias: use letters, digits, `.`, `_` and `-`",
+                quote_unless_secret(alias)
+            )
         })?;
         Ok(Self { address: address.to_owned(), port, alias })
     }
 
     /// The node at this address, with the given role.
-    pub fn spec(&self, role: NodeRole) -> NodeSpec {
+    pub fn to_spec(&self, role: NodeRole) -> NodeSpec {
         NodeSpec {
             alias: self.alias.clone(),
             role,
@@ -512,7 +528,7 @@ impl NodeAddress {
 }
 
 /// Parses a role as DolphinDB writes it.
-pub fn role(word: &str) -> Option<NodeRole> {
+pub fn parse_role(word: &str) -> Option<NodeRole> {
     match word.trim().to_ascii_lowercase().as_str() {
         "controller" => Some(NodeRole::Controller),
         "agent" => Some(NodeRole::DdbAgent),
@@ -542,11 +558,11 @@ impl BadLine {
         Self { file: file.to_owned(), line: Some(line), why: why.into() }
     }
 
-    fn unread(file: &Path, why: String) -> Self {
+    fn unreadable_file(file: &Path, why: String) -> Self {
         Self { file: file.display().to_string(), line: None, why }
     }
 
-    fn blank_first(file: &str) -> Self {
+    fn blank_first_line(file: &str) -> Self {
         Self::new(
             file,
             1,
@@ -560,7 +576,7 @@ impl BadLine {
     }
 
     /// Converts it into a problem for an operator to fix.
-    pub fn problem(&self) -> Problem {
+    pub fn to_problem(&self) -> Problem {
         Problem {
             code: Code::ConfigUnreadable,
             subject: match self.line {
@@ -579,7 +595,7 @@ pub fn is_secret(key: &str) -> bool {
 }
 
 /// Quotes a part of a line, unless it may hold a secret.
-fn quoted(text: &str) -> String {
+fn quote_unless_secret(text: &str) -> String {
     if text.split([' ', '=', ':']).any(is_secret) {
         return "what stands there".to_owned();
     }
@@ -593,7 +609,7 @@ fn quoted(text: &str) -> String {
 ///
 /// `//` or `#` starts a comment at the start of a line or after whitespace. After a number or a site it also does
 /// without whitespace; elsewhere it belongs to the value: `file:///disk1`, `/disk1//data`.
-fn without_comment(line: &str) -> &str {
+fn strip_comment(line: &str) -> &str {
     let line = line.trim();
     let begins = |at: usize| {
         let before = line.get(..at).unwrap_or_default();
@@ -618,21 +634,21 @@ pub struct Properties {
 
 impl Properties {
     /// Parses the valid lines, and returns the bad ones too.
-    pub fn read(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
+    pub fn parse_lenient(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
         let (mut lines, mut bad) = (Vec::new(), Vec::new());
         if text.text.starts_with("site,mode") {
             let why = "this is a list of nodes, of a DolphinDB that is older than any that Grayfin upgrades";
             return (Self { lines }, vec![BadLine::new(file, 1, why.to_owned())]);
         }
         if text.text.lines().next().is_some_and(|line| line.trim().is_empty()) {
-            bad.push(BadLine::blank_first(file));
+            bad.push(BadLine::blank_first_line(file));
         }
         for (at, line) in text.text.lines().enumerate() {
-            let said = without_comment(line);
+            let said = strip_comment(line);
             if said.is_empty() {
                 continue;
             }
-            match pair(said) {
+            match parse_pair(said) {
                 Ok((_, value)) if text.guessed && !value.is_ascii() => {
                     bad.push(BadLine::not_utf8(file, at + 1));
                 }
@@ -645,23 +661,24 @@ impl Properties {
 
     /// Parses a text in which every line must be valid.
     pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) = Self::read(file, &DecodedText { text: text.to_owned(), guessed: false });
+        let (read, bad) =
+            Self::parse_lenient(file, &DecodedText { text: text.to_owned(), guessed: false });
         bad.into_iter().next().map_or(Ok(read), Err)
     }
 
     /// Returns the last value of a key (case-insensitive), with its line number.
-    pub fn line(&self, key: &str) -> Option<(usize, &str)> {
+    pub fn get_with_line(&self, key: &str) -> Option<(usize, &str)> {
         let found = self.lines.iter().rev().find(|(_, name, _)| name.eq_ignore_ascii_case(key));
         found.map(|(line, _, value)| (*line, value.as_str()))
     }
 
     /// Returns the last value of a key.
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.line(key).map(|(_, value)| value)
+        self.get_with_line(key).map(|(_, value)| value)
     }
 
     /// Returns every value of a key, case-insensitively and with any prefix (`alias.key`, `%.key`).
-    pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+    pub fn get_all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.lines
             .iter()
             .filter(move |(_, name, _)| {
@@ -681,12 +698,13 @@ impl Properties {
     }
 }
 
-fn pair(line: &str) -> Result<(&str, &str), String> {
-    let (key, value) =
-        line.split_once('=').ok_or_else(|| format!("{} is not `key=value`", quoted(line)))?;
+fn parse_pair(line: &str) -> Result<(&str, &str), String> {
+    let (key, value) = line
+        .split_once('=')
+        .ok_or_else(|| format!("{} is not `key=value`", quote_unless_secret(line)))?;
     let key = key.trim();
     if key.is_empty() || key.contains(char::is_whitespace) {
-        return Err(format!("{} is not a key", quoted(key)));
+        return Err(format!("{} is not a key", quote_unless_secret(key)));
     }
     Ok((key, value.trim()))
 }
@@ -698,30 +716,32 @@ fn pair(line: &str) -> Result<(&str, &str), String> {
 
 /// Resolves a node's settings: `alias.key` overrides a wildcard (`%`, `?`), which overrides the plain key. A later line
 /// overrides an earlier one, and `<ALIAS>` is expanded in values.
-pub fn effective(lines: &[(String, String)], alias: &str) -> BTreeMap<String, String> {
+pub fn effective_settings(lines: &[(String, String)], alias: &str) -> BTreeMap<String, String> {
     let mut best: BTreeMap<String, (u8, String)> = BTreeMap::new();
     for (left, value) in lines {
         let (rank, key) = match left.rsplit_once('.') {
             Some((whose, key)) if whose == alias => (2, key),
-            Some((whose, key)) if whose.contains(['%', '?']) && matches(whose, alias) => (1, key),
+            Some((whose, key)) if whose.contains(['%', '?']) && matches_wildcard(whose, alias) => {
+                (1, key)
+            }
             Some(_) => continue,
             None => (0, left.as_str()),
         };
         let entry = best.entry(key.to_owned()).or_default();
         if rank >= entry.0 {
-            *entry = (rank, expand(value, alias));
+            *entry = (rank, expand_alias(value, alias));
         }
     }
     best.into_iter().map(|(key, (_, value))| (key, value)).collect()
 }
 
 /// Replaces the macro for the node's alias.
-pub fn expand(value: &str, alias: &str) -> String {
+pub fn expand_alias(value: &str, alias: &str) -> String {
     value.replace("<ALIAS>", alias)
 }
 
 /// `%` stands for any characters, `?` for one.
-fn matches(pattern: &str, text: &str) -> bool {
+fn matches_wildcard(pattern: &str, text: &str) -> bool {
     let (pattern, text): (Vec<char>, Vec<char>) =
         (pattern.chars().collect(), text.chars().collect());
     // Two-pointer matching: on a mismatch the last `%` takes one more character.
@@ -774,7 +794,7 @@ impl fmt::Display for ForeignConfig {
 }
 
 /// Whether an address belongs to this machine; `None` if that cannot be determined now.
-pub(crate) fn is_here(address: &str) -> Option<bool> {
+pub(crate) fn is_local_address(address: &str) -> Option<bool> {
     // Only an address of this machine can be bound. Nothing is sent.
     let bound = |place| match UdpSocket::bind(place) {
         Ok(_) => Some(true),
@@ -792,7 +812,7 @@ impl DdbConfig {
     /// Trusts the processes that were seen. Ignores a file whose node was not seen, if its address is another machine's
     /// and the other file belongs to this one. In doubt the file counts: nodes of this host that are currently down
     /// still belong to it.
-    pub(crate) fn believe(
+    pub(crate) fn reconcile_with_processes(
         &mut self,
         places: &ConfigPaths,
         seen: &SeenSites,

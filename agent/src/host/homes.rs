@@ -7,30 +7,30 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     files::PathExt,
-    host::state_folders::{NodeSource, required_folders},
+    host::state_folders::{NodeSource, required_dirs},
 };
 
 /// Returns the node with the home that holds its metadata. If no candidate does, the reported home stays, and the
 /// checks name what is missing. `started_in` is the `-home` of its process. Blocks.
-pub(crate) fn locate(told: NodeSource, started_in: Option<PathBuf>) -> NodeSource {
+pub(crate) fn resolve_home(told: NodeSource, started_in: Option<PathBuf>) -> NodeSource {
     let has_metadata =
-        |node: &NodeSource| required_folders(node).iter().all(|folder| folder.is_folder());
+        |node: &NodeSource| required_dirs(node).iter().all(|folder| folder.is_directory());
     if has_metadata(&told) {
         return told;
     }
     let alias = told.spec.alias.as_str();
     let above = told.home.parent().filter(|_| told.home.ends_with(alias)).map(Path::to_owned);
     let candidates = [above, Some(told.home.join(alias)), started_in].into_iter().flatten();
-    let found = candidates.map(|home| moved(&told, home)).find(has_metadata);
+    let found = candidates.map(|home| with_home(&told, home)).find(has_metadata);
     found.unwrap_or(told)
 }
 
 /// Gives a node another home. Configured directories that exist under the old one stay there.
-fn moved(told: &NodeSource, home: PathBuf) -> NodeSource {
+fn with_home(told: &NodeSource, home: PathBuf) -> NodeSource {
     let mut config = told.config.clone();
     for (_, value) in config.iter_mut().filter(|(key, _)| key.ends_with("Dir")) {
         let folder = told.home.join(&*value);
-        if folder.is_folder() {
+        if folder.is_directory() {
             *value = folder.display().to_string();
         }
     }
@@ -53,10 +53,10 @@ mod tests {
         fs::create_dir_all(data.join("c1/raft")).unwrap();
         fs::create_dir_all(data.join("n1/storage/CHUNK_METADATA")).unwrap();
         let home = |alias: &str, role, told: &str, started_in: Option<&PathBuf>| {
-            let spec = NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(role);
+            let spec = NodeAddress::parse(&format!("h:1:{alias}")).unwrap().to_spec(role);
             let config = [("dfsHAMode".to_owned(), "Raft".to_owned())].into();
             let told = NodeSource { spec, home: dir.path().join(told), config };
-            locate(told, started_in.cloned()).home
+            resolve_home(told, started_in.cloned()).home
         };
         for told in ["data", "data/c1"] {
             assert_eq!(home("c1", NodeRole::Controller, told, None), data, "{told}");

@@ -61,58 +61,58 @@ impl fmt::Display for LogLine {
 /// Returns the last error that a node logged since `since_ms` (Unix milliseconds). Without a start time, the last lines
 /// before it fell silent count. After a clean shutdown, returns the shutdown line.
 pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
-    let text = tail(log)?;
-    let lines = lines(&text);
-    let since_ms = since_ms.map(|at| as_written(log, at));
-    let since_ms = since_ms.or_else(|| Some(time_of(&lines)? - NEAR_END_MS));
+    let text = read_tail(log)?;
+    let lines = non_blank_lines(&text);
+    let since_ms = since_ms.map(|at| to_log_time(log, at));
+    let since_ms = since_ms.or_else(|| Some(last_timestamp(&lines)? - NEAR_END_MS));
     let ended = lines.last().filter(|line| line.contains(IN_ORDER));
     let (at, line) = match ended {
-        Some(line) => (time_of(&lines), *line),
-        None => error_in(&lines)?,
+        Some(line) => (last_timestamp(&lines), *line),
+        None => find_last_error(&lines)?,
     };
-    is_since(at, since_ms).then(|| said(log, line))
+    is_since(at, since_ms).then(|| quote_line(log, line))
 }
 
 /// Whether a node logged an error that is certainly later than `moment_ms`.
 pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
     // The file system's clock may be a few milliseconds behind.
-    let surely = as_written(log, moment_ms).saturating_add(FILE_SLACK_MS + 10);
-    let text = tail(log).unwrap_or_default();
-    let found = error_in(&lines(&text));
+    let surely = to_log_time(log, moment_ms).saturating_add(FILE_SLACK_MS + 10);
+    let text = read_tail(log).unwrap_or_default();
+    let found = find_last_error(&non_blank_lines(&text));
     found.is_some_and(|(at, _)| at.is_some() && is_since(at, Some(surely)))
 }
 
 /// Returns the last line that a node logged since `since_ms`: what it is doing.
 pub fn last_line(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
-    let text = tail(log)?;
-    let lines = lines(&text);
+    let text = read_tail(log)?;
+    let lines = non_blank_lines(&text);
     let line = lines.last()?;
-    let since_ms = since_ms.map(|at| as_written(log, at));
-    is_since(time_of(&lines), since_ms).then(|| said(log, line))
+    let since_ms = since_ms.map(|at| to_log_time(log, at));
+    is_since(last_timestamp(&lines), since_ms).then(|| quote_line(log, line))
 }
 
 /// A file's mtime in Unix milliseconds.
-pub fn written_ms(file: &Path) -> Option<i64> {
+pub fn mtime_ms(file: &Path) -> Option<i64> {
     let written = std::fs::metadata(file).ok()?.modified().ok()?;
     i64::try_from(written.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
 /// Converts a time to the log's clock: the node may have its own time zone.
-pub fn as_written(log: &Path, moment_ms: i64) -> i64 {
-    let last = tail(log).and_then(|text| time_of(&lines(&text)));
-    let behind = written_ms(log).zip(last).map(|(at, last)| behind_ms(at, last));
+pub fn to_log_time(log: &Path, moment_ms: i64) -> i64 {
+    let last = read_tail(log).and_then(|text| last_timestamp(&non_blank_lines(&text)));
+    let behind = mtime_ms(log).zip(last).map(|(at, last)| zone_offset_ms(at, last));
     moment_ms.saturating_sub(behind.unwrap_or_default())
 }
 
 /// The last error, with its time.
-fn error_in<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
+fn find_last_error<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
     let at = lines.iter().rposition(|line| ERRORS.iter().any(|mark| line.contains(mark)))?;
-    Some((time_of(lines.get(..=at)?), lines.get(at).copied()?))
+    Some((last_timestamp(lines.get(..=at)?), lines.get(at).copied()?))
 }
 
 /// The last timestamp in these lines: a stack trace has that of the line above it.
-fn time_of(lines: &[&str]) -> Option<i64> {
-    lines.iter().rev().find_map(|line| time_ms(line))
+fn last_timestamp(lines: &[&str]) -> Option<i64> {
+    lines.iter().rev().find_map(|line| parse_timestamp_ms(line))
 }
 
 /// Lines without a time are judged by the file as a whole.
@@ -122,7 +122,7 @@ fn is_since(at: Option<i64>, since_ms: Option<i64>) -> bool {
 }
 
 /// Reads the end of a log, starting at a line boundary.
-fn tail(log: &Path) -> Option<String> {
+fn read_tail(log: &Path) -> Option<String> {
     let mut file = open_file(log).ok()?;
     let metadata = file.metadata().ok().filter(std::fs::Metadata::is_file)?;
     let from = metadata.len().saturating_sub(TAIL_BYTES);
@@ -136,13 +136,13 @@ fn tail(log: &Path) -> Option<String> {
     text.split_once('\n').map(|(_, rest)| rest.to_owned())
 }
 
-fn lines(text: &str) -> Vec<&str> {
+fn non_blank_lines(text: &str) -> Vec<&str> {
     text.lines().filter(|line| !line.trim().is_empty()).collect()
 }
 
-fn said(log: &Path, line: &str) -> LogLine {
+fn quote_line(log: &Path, line: &str) -> LogLine {
     let plain: String = line.chars().filter(|letter| !letter.is_control()).collect();
-    let masked = masked(plain.trim());
+    let masked = redact_secrets(plain.trim());
     let mut line: String = masked.chars().take(SHOWN_MAX).collect();
     if line.len() < masked.len() {
         line.push('…');
@@ -151,7 +151,7 @@ fn said(log: &Path, line: &str) -> LogLine {
 }
 
 /// Truncates a line where a secret may begin. The rest may be useful, but the end of a secret cannot be detected.
-pub fn masked(line: &str) -> String {
+pub fn redact_secrets(line: &str) -> String {
     // The same length in bytes as the line.
     let lower = line.to_ascii_lowercase();
     let words = SECRETS.iter().chain(&CALLS);
@@ -210,7 +210,7 @@ pub struct LogPosition {
 
 impl LogPosition {
     /// The current end of a log; `None` if it does not exist.
-    pub fn of(log: &Path) -> std::io::Result<Option<Self>> {
+    pub fn end_of(log: &Path) -> std::io::Result<Option<Self>> {
         match std::fs::metadata(log) {
             Ok(m) => Ok(Some(Self { file: (m.dev(), m.ino()), bytes: m.size() })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -235,7 +235,7 @@ struct LogCursor {
 }
 
 impl LogCursor {
-    fn is_of(&self, process: &ProcessIdentity) -> bool {
+    fn is_for_process(&self, process: &ProcessIdentity) -> bool {
         (self.pid, self.start_ticks) == (process.pid, process.start_ticks)
     }
 }
@@ -257,16 +257,16 @@ impl LogFollower {
             return Observed::Unknown("the start time of its process cannot be told".to_owned());
         };
         let now_ms = i64::try_from(grayfin_proto::clock::wall_ms()).unwrap_or(i64::MAX);
-        self.look_at(now_ms, alias, process, started_ms, log)
+        self.scan_at(now_ms, alias, process, started_ms, log)
     }
 
     fn is_found(&self, alias: &NodeAlias, process: &ProcessIdentity) -> bool {
         let logs = self.logs.lock();
-        logs.get(alias).is_some_and(|(_, follow)| follow.found && follow.is_of(process))
+        logs.get(alias).is_some_and(|(_, follow)| follow.found && follow.is_for_process(process))
     }
 
     /// `started_ms` is when the process started, in milliseconds since 1970.
-    fn look_at(
+    fn scan_at(
         &self,
         now_ms: i64,
         alias: &NodeAlias,
@@ -277,10 +277,10 @@ impl LogFollower {
         if now_ms.saturating_sub(started_ms) >= LONG_UP_MS {
             return Observed::Known(true);
         }
-        let started_ms = as_written(log, started_ms);
+        let started_ms = to_log_time(log, started_ms);
         let mut logs = self.logs.lock();
         let before = logs.remove(alias).filter(|(path, _)| path == log).map(|(_, follow)| follow);
-        match advance(before, process, started_ms, log) {
+        match advance_cursor(before, process, started_ms, log) {
             Ok(follow) => {
                 let answer = if follow.found {
                     Observed::Known(true)
@@ -304,7 +304,7 @@ impl LogFollower {
 
 /// Whether a marker was written to a log after a position, for the step that starts a node. A file that was rotated or
 /// truncated since is read from its beginning.
-pub fn marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
+pub fn has_marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let mut found = false;
     let rest = read_since(log, since, &mut |line| {
         found = is_marker(line);
@@ -315,7 +315,7 @@ pub fn marker_since(log: &Path, since: Option<LogPosition>) -> std::io::Result<b
 
 /// Whether a responsive node logs somewhere other than this file: to standard output, or to `/dev/null`. Every node
 /// logs when it starts.
-pub fn is_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
+pub fn is_logging_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
     if std::fs::metadata(log).is_ok_and(|found| !found.is_file()) {
         return true;
     }
@@ -325,26 +325,26 @@ pub fn is_elsewhere(log: &Path, process: &ProcessIdentity) -> bool {
     if now.saturating_sub(started) <= SILENT_MS {
         return false;
     }
-    match written_ms(log) {
+    match mtime_ms(log) {
         None => !log.exists(),
         Some(at) if at + TICK_SLACK_MS < started => true,
         // The previous process may have written until the very end.
-        Some(at) => at <= started + TICK_SLACK_MS && !has_open(process.pid, log),
+        Some(at) => at <= started + TICK_SLACK_MS && !has_file_open(process.pid, log),
     }
 }
 
 /// Whether a process has a file open; also true if that cannot be determined.
-fn has_open(pid: u32, file: &Path) -> bool {
-    let Ok(wanted) = LogPosition::of(file) else { return true };
-    let Ok(open) = std::fs::read_dir(process::path_of(pid, "fd")) else { return true };
-    let is_it = |path: &Path| LogPosition::of(path).ok().flatten().map(|it| it.file);
+fn has_file_open(pid: u32, file: &Path) -> bool {
+    let Ok(wanted) = LogPosition::end_of(file) else { return true };
+    let Ok(open) = std::fs::read_dir(process::proc_path(pid, "fd")) else { return true };
+    let is_it = |path: &Path| LogPosition::end_of(path).ok().flatten().map(|it| it.file);
     let wanted = wanted.map(|it| it.file);
     wanted.is_some() && open.flatten().any(|one| is_it(&one.path()) == wanted)
 }
 
 /// Whether anything was written to a log after a position. An empty rotated log does not count.
 pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
-    let Some(now) = LogPosition::of(log)? else { return Ok(false) };
+    let Some(now) = LogPosition::end_of(log)? else { return Ok(false) };
     Ok(match since {
         Some(then) if then.file == now.file => now.bytes != then.bytes,
         Some(_) | None => now.bytes > 0,
@@ -353,7 +353,7 @@ pub fn has_grown(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool
 
 /// Whether a node is still running a startup script, judged by its log after a position. A failed script logs an error;
 /// if that does not mention a script, the next stage of the start shows that it is over.
-pub fn runs_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
+pub fn is_running_script(log: &Path, since: Option<LogPosition>) -> std::io::Result<bool> {
     let mut runs = false;
     let has_failed = |line: &str| line.contains("<ERROR>") && line.contains(" script");
     read_since(log, since, &mut |line| {
@@ -373,7 +373,7 @@ fn read_since(
     since: Option<LogPosition>,
     each: &mut dyn FnMut(&str) -> bool,
 ) -> std::io::Result<String> {
-    let Some(now) = LogPosition::of(log)? else { return Ok(String::new()) };
+    let Some(now) = LogPosition::end_of(log)? else { return Ok(String::new()) };
     let from = since.filter(|p| p.file == now.file && p.bytes <= now.bytes).map_or(0, |p| p.bytes);
     let mut rest = Vec::new();
     read_lines(&mut open_file(log)?, from, now.bytes, &mut rest, each)?;
@@ -381,16 +381,16 @@ fn read_since(
 }
 
 /// Reads the new part of the log.
-fn advance(
+fn advance_cursor(
     before: Option<LogCursor>,
     process: &ProcessIdentity,
     started_ms: i64,
     log: &Path,
 ) -> std::io::Result<LogCursor> {
-    let now = LogPosition::of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
+    let now = LogPosition::end_of(log)?.ok_or(std::io::ErrorKind::NotFound)?;
     let same_file =
         |follow: &LogCursor| follow.position.file == now.file && follow.position.bytes <= now.bytes;
-    let same_process = |follow: &LogCursor| follow.is_of(process);
+    let same_process = |follow: &LogCursor| follow.is_for_process(process);
     let followed = before.as_ref().is_some_and(|follow| same_process(follow) || same_file(follow));
     let its_own = before.as_ref().is_some_and(|follow| same_process(follow) && !follow.behind);
     let mut file = open_file(log)?;
@@ -401,19 +401,19 @@ fn advance(
         Some(follow) if same_process(&follow) => LogCursor {
             position: LogPosition { file: now.file, bytes: 0 },
             rest: Vec::new(),
-            found: follow.found || search(log, started_ms, LOOK_BYTES)?.found,
+            found: follow.found || search_archives(log, started_ms, LOOK_BYTES)?.found,
             ..follow
         },
         // A new process, and the log was followed before it started: all new lines may be its own.
         Some(follow) if same_file(&follow) => {
-            start(process, LogPosition { file: now.file, bytes: follow.position.bytes }, true)
+            new_cursor(process, LogPosition { file: now.file, bytes: follow.position.bytes }, true)
         }
         Some(_) | None => {
-            let archived = search(log, started_ms, LOOK_BYTES)?;
-            let (from, reaches_back) = begin(&mut file, now.bytes, started_ms)?;
+            let archived = search_archives(log, started_ms, LOOK_BYTES)?;
+            let (from, reaches_back) = find_start_offset(&mut file, now.bytes, started_ms)?;
             let position = LogPosition { file: now.file, bytes: from };
             let complete = archived.reach_back || reaches_back;
-            LogCursor { found: archived.found, ..start(process, position, complete) }
+            LogCursor { found: archived.found, ..new_cursor(process, position, complete) }
         }
     };
     if follow.found {
@@ -424,7 +424,8 @@ fn advance(
     let to = now.bytes.min(from.saturating_add(LOOK_BYTES));
     let mut rest = std::mem::take(&mut follow.rest);
     read_lines(&mut file, from, to, &mut rest, &mut |line| {
-        follow.found = if its_own { is_marker(line) } else { counts(line, started_ms, followed) };
+        follow.found =
+            if its_own { is_marker(line) } else { is_current_marker(line, started_ms, followed) };
         follow.found
     })?;
     follow.rest = rest;
@@ -435,11 +436,12 @@ fn advance(
 
 /// Whether a line is the marker of a process that started at `started_ms`. A line without a timestamp counts if it was
 /// appended while the process was followed.
-fn counts(line: &str, started_ms: i64, followed: bool) -> bool {
-    is_marker(line) && time_ms(line).map_or(followed, |at| at + TICK_SLACK_MS >= started_ms)
+fn is_current_marker(line: &str, started_ms: i64, followed: bool) -> bool {
+    is_marker(line)
+        && parse_timestamp_ms(line).map_or(followed, |at| at + TICK_SLACK_MS >= started_ms)
 }
 
-fn start(process: &ProcessIdentity, position: LogPosition, complete: bool) -> LogCursor {
+fn new_cursor(process: &ProcessIdentity, position: LogPosition, complete: bool) -> LogCursor {
     LogCursor {
         pid: process.pid,
         start_ticks: process.start_ticks,
@@ -473,7 +475,7 @@ fn is_marker(line: &str) -> bool {
 
 /// Reads the local time that a line begins with, in milliseconds since 1970: `2023-10-13 09:52:30.007743`,
 /// from newer servers with nanoseconds and a thread behind them (`….108123000,cef1`).
-fn time_ms(line: &str) -> Option<i64> {
+fn parse_timestamp_ms(line: &str) -> Option<i64> {
     let date = line.get(..DATE)?.replace('.', "-");
     let clock = line.get(DATE..)?.trim_start_matches([' ', 'T']);
     let end = clock.find(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
@@ -484,7 +486,7 @@ fn time_ms(line: &str) -> Option<i64> {
 
 /// How far a log's timestamps are behind ours, if its node has its own time zone. `written_ms` is the file's mtime,
 /// `last_ms` the timestamp of its last line. A difference that is no time zone offset counts as 0.
-fn behind_ms(written_ms: i64, last_ms: i64) -> i64 {
+fn zone_offset_ms(written_ms: i64, last_ms: i64) -> i64 {
     // The file system's clock may be a few milliseconds behind.
     let apart = written_ms.saturating_sub(last_ms).saturating_add(TICK_SLACK_MS);
     let zones = apart.div_euclid(QUARTER_MS).saturating_mul(QUARTER_MS);
@@ -529,7 +531,7 @@ fn read_lines(
 
 /// Finds an offset before which no line is from a process that started at `started_ms`, and whether the log reaches
 /// back to that start. Lines are in time order, so a binary search reads only a few blocks.
-fn begin(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, bool)> {
+fn find_start_offset(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, bool)> {
     let block = u64::try_from(BLOCK).unwrap_or(u64::MAX);
     let mut first_time = |from: u64| {
         let mut found = None;
@@ -537,7 +539,7 @@ fn begin(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Result<(u64, b
         read_lines(log, from, bytes.min(from.saturating_add(block)), &mut rest, &mut |line| {
             // A partial first line has no timestamp of its own.
             if std::mem::replace(&mut whole, true) {
-                found = time_ms(line);
+                found = parse_timestamp_ms(line);
             }
             found.is_some()
         })?;
@@ -566,16 +568,16 @@ struct Archived {
 }
 
 /// Searches the archives that were written since a process started, oldest first.
-fn search(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archived> {
+fn search_archives(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archived> {
     let mut seen = Archived::default();
-    for path in archives(log, started_ms)? {
+    for path in list_archives(log, started_ms)? {
         let mut file = open_file(&path)?;
         let bytes = file.metadata()?.len();
-        let (from, reaches_back) = begin(&mut file, bytes, started_ms)?;
+        let (from, reaches_back) = find_start_offset(&mut file, bytes, started_ms)?;
         seen.reach_back |= reaches_back;
         let to = bytes.min(from.saturating_add(bytes_max));
         read_lines(&mut file, from, to, &mut Vec::new(), &mut |line| {
-            seen.found = counts(line, started_ms, false);
+            seen.found = is_current_marker(line, started_ms, false);
             seen.found
         })?;
         if seen.found {
@@ -587,7 +589,7 @@ fn search(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archiv
     Ok(seen)
 }
 
-fn archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
+fn list_archives(log: &Path, started_ms: i64) -> std::io::Result<Vec<PathBuf>> {
     let (Some(folder), Some(name)) = (log.parent(), log.file_name().and_then(|n| n.to_str()))
     else {
         return Ok(Vec::new());

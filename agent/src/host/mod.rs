@@ -20,14 +20,14 @@ use grayfin_types::{
 };
 
 use self::{
-    config_files::{FILE_MAX, NodeAddress, Properties, role},
+    config_files::{FILE_MAX, NodeAddress, Properties, parse_role},
     state_folders::{BackupSource, NodeSource},
 };
 use crate::{
     config::Installation,
     files,
     process::{
-        installation::{InstallationProcess, members},
+        installation::{InstallationProcess, server_processes},
         permissions::readable_by,
         units::UnitDefinition,
     },
@@ -58,14 +58,14 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Identifies a process. Never fails: what cannot be determined is left out.
-    pub(crate) fn of(member: InstallationProcess) -> Self {
+    pub(crate) fn from_process(member: InstallationProcess) -> Self {
         let folder = PathBuf::from(&member.identity.working_directory);
         let path = |option: &str| member.argument(option).map(|text| folder.join(text));
         // Anybody may start a process that names a file of root's.
         let may_read = readable_by(member.identity.pid);
         let its_own = |file: &PathBuf| may_read(file);
         let file = |option: &str| path(option).filter(its_own);
-        let role = member.argument("-mode").and_then(role);
+        let role = member.argument("-mode").and_then(parse_role);
         let config = path("-config").or_else(|| default_config(&folder, role)).filter(its_own);
         let works_on_data = matches!(role, Some(NodeRole::DataNode | NodeRole::ComputeNode));
         let site = member
@@ -113,7 +113,7 @@ fn default_config(folder: &Path, role: Option<NodeRole>) -> Option<PathBuf> {
 /// controller, so it is not used.
 fn local_site(config: &Path, works_on_data: bool) -> Option<String> {
     let text = files::read_text(config, FILE_MAX).ok()??;
-    let (properties, _) = Properties::read("", &text);
+    let (properties, _) = Properties::parse_lenient("", &text);
     let first = || properties.get("sites").filter(|_| !works_on_data)?.split(',').next();
     properties.get("localSite").or_else(first).map(str::to_owned)
 }
@@ -128,26 +128,27 @@ pub struct Processes {
 impl Processes {
     /// Scans `/proc`. Blocks for about a millisecond per hundred processes of the machine.
     pub fn probe(installation: &Installation) -> Self {
-        let all = members(&installation.server_dir, &installation.executable);
+        let all = server_processes(&installation.server_dir, &installation.executable);
         let all = all.map_err(|error| error_chain(&error));
-        Self { all: all.map(|list| list.into_iter().map(NodeProcess::of).collect()) }
+        Self { all: all.map(|list| list.into_iter().map(NodeProcess::from_process).collect()) }
     }
 
     /// Matches processes that do not name their site to this host's nodes: by the listening port or, before they
     /// listen, by the name of the log. Blocks.
-    pub(crate) fn recognise(&mut self, own: &[NodeSpec]) {
+    pub(crate) fn resolve_aliases(&mut self, own: &[NodeSpec]) {
         let all = self.all.as_deref_mut().unwrap_or_default();
         for process in all.iter_mut().filter(|process| process.site.is_none()) {
-            if own.iter().any(|spec| process.is(spec)) {
+            if own.iter().any(|spec| process.is_node(spec)) {
                 continue;
             }
-            let ports = ports::listening(process.identity.pid);
+            let ports = ports::listening_ports(process.identity.pid);
             let log = process.log.as_deref().and_then(Path::file_stem);
             let is_it = |spec: &&NodeSpec| match ports.as_slice() {
                 [] => log.is_some_and(|name| name == spec.alias.as_str()),
                 ports => ports.contains(&spec.port),
             };
-            let mut found = own.iter().filter(|spec| process.may_be(spec.role)).filter(is_it);
+            let mut found =
+                own.iter().filter(|spec| process.may_have_role(spec.role)).filter(is_it);
             if let (Some(spec), None) = (found.next(), found.next()) {
                 process.alias = Some(spec.alias.clone());
             }
@@ -155,13 +156,13 @@ impl Processes {
     }
 
     /// The processes that were found.
-    pub fn found(&self) -> &[NodeProcess] {
+    pub fn as_slice(&self) -> &[NodeProcess] {
         self.all.as_deref().unwrap_or_default()
     }
 
     /// Finds the process of a node.
-    pub fn of(&self, spec: &NodeSpec) -> Option<&NodeProcess> {
-        self.found().iter().find(|p| p.is(spec))
+    pub fn for_node(&self, spec: &NodeSpec) -> Option<&NodeProcess> {
+        self.as_slice().iter().find(|p| p.is_node(spec))
     }
 
     /// Returns whether the process of a node is running.
@@ -170,7 +171,7 @@ impl Processes {
             Ok(all) => all,
             Err(why) => return ProcessState::Unknown(why.clone()),
         };
-        let mut matching = all.iter().filter(|process| process.is(spec));
+        let mut matching = all.iter().filter(|process| process.is_node(spec));
         match (matching.next(), matching.next()) {
             (Some(process), None) => ProcessState::Running(process.identity.clone()),
             (Some(first), Some(second)) => ProcessState::Unknown(format!(
@@ -178,7 +179,8 @@ impl Processes {
                 first.identity.pid, second.identity.pid, spec.alias
             )),
             // An unidentified process may be this node.
-            (None, _) => match all.iter().find(|p| p.alias.is_none() && p.may_be(spec.role)) {
+            (None, _) => match all.iter().find(|p| p.alias.is_none() && p.may_have_role(spec.role))
+            {
                 Some(other) => ProcessState::Unknown(format!(
                     "{} does not say which node it is",
                     other.describe()
@@ -190,22 +192,22 @@ impl Processes {
 }
 
 impl NodeProcess {
-    fn is(&self, spec: &NodeSpec) -> bool {
-        self.alias.as_ref() == Some(&spec.alias) && self.may_be(spec.role)
+    fn is_node(&self, spec: &NodeSpec) -> bool {
+        self.alias.as_ref() == Some(&spec.alias) && self.may_have_role(spec.role)
     }
 
-    fn may_be(&self, role: NodeRole) -> bool {
+    fn may_have_role(&self, role: NodeRole) -> bool {
         self.role.is_none_or(|own| own == role)
     }
 }
 
 /// When a process started, in milliseconds since 1970, from the kernel's boot time and its ticks.
 pub(crate) fn started_ms(identity: &ProcessIdentity) -> Option<i64> {
-    ms_since_1970(identity.start_ticks)
+    ticks_to_unix_ms(identity.start_ticks)
 }
 
 /// Converts clock ticks since boot to Unix milliseconds.
-fn ms_since_1970(ticks: u64) -> Option<i64> {
+fn ticks_to_unix_ms(ticks: u64) -> Option<i64> {
     /// Clock ticks per second that the kernel shows to programs; it has been 100 on every
     /// architecture for decades.
     const TICKS_PER_SECOND: u64 = 100;
@@ -227,9 +229,9 @@ pub struct RunningNode {
 impl RunningNode {
     /// The test's own process, as a controller of this installation.
     #[cfg(test)]
-    pub(crate) fn of_test(installation: &Installation) -> Self {
+    pub(crate) fn for_test(installation: &Installation) -> Self {
         let spec = NodeAddress::parse("h:1:c1").unwrap();
-        let spec = spec.spec(NodeRole::Controller);
+        let spec = spec.to_spec(NodeRole::Controller);
         let (home, config) = (installation.work_dir.clone(), std::collections::BTreeMap::new());
         let process = crate::process::identify(std::process::id()).unwrap().unwrap();
         Self { source: NodeSource { spec, home, config }, process, unit: None }
@@ -240,7 +242,7 @@ impl RunningNode {
     }
 
     /// The backup parts that hold this node's state.
-    pub(crate) fn parts<'a>(
+    pub(crate) fn backup_parts<'a>(
         &self,
         parts: &'a [BackupSource],
     ) -> impl Iterator<Item = &'a BackupSource> {
@@ -273,7 +275,7 @@ mod tests {
     }
 
     fn spec(alias: &str, role: NodeRole) -> NodeSpec {
-        NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(role)
+        NodeAddress::parse(&format!("h:1:{alias}")).unwrap().to_spec(role)
     }
 
     #[test]
@@ -298,20 +300,20 @@ mod tests {
                 "log/c.log",
             ],
         );
-        let controller = NodeProcess::of(controller);
+        let controller = NodeProcess::from_process(controller);
         assert_eq!(controller.role, Some(NodeRole::Controller));
         assert_eq!(controller.alias.as_ref().unwrap().as_str(), "agentX");
         assert_eq!(controller.log, Some(dir.path().join("log/c.log")));
-        let agent = NodeProcess::of(member(dir.path(), &["x", "-mode", "agent"]));
+        let agent = NodeProcess::from_process(member(dir.path(), &["x", "-mode", "agent"]));
         assert_eq!(agent.alias.as_ref().unwrap().as_str(), "controllerX");
         write("node.cfg", "sites=h:8920:agentX:controller\n");
         let anonymous = ["x", "-mode", "datanode", "-config", "config/node.cfg"];
-        assert_eq!(NodeProcess::of(member(dir.path(), &anonymous)).alias, None);
+        assert_eq!(NodeProcess::from_process(member(dir.path(), &anonymous)).alias, None);
         let arguments = ["x", "-mode", "datanode", "-home", "data/controller1"];
-        let data = NodeProcess::of(member(dir.path(), &arguments));
+        let data = NodeProcess::from_process(member(dir.path(), &arguments));
         assert_eq!(data.alias.as_ref().unwrap().as_str(), "controller1");
         let arguments = ["x", "-mode", "computenode", "-home", "data/x", "-localSite", "h:1:cn1"];
-        let compute = NodeProcess::of(member(dir.path(), &arguments));
+        let compute = NodeProcess::from_process(member(dir.path(), &arguments));
         assert_eq!(compute.alias.as_ref().unwrap().as_str(), "cn1");
         assert_eq!(compute.site.as_ref().unwrap().port, 1);
 
@@ -326,9 +328,10 @@ mod tests {
 
     #[test]
     fn what_cannot_be_told_is_unknown() {
-        let nameless = NodeProcess::of(member(Path::new("/nowhere"), &["x", "-mode", "agent"]));
+        let nameless =
+            NodeProcess::from_process(member(Path::new("/nowhere"), &["x", "-mode", "agent"]));
         let arguments = ["x", "-mode", "datanode", "-home", "data/n1"];
-        let twin = NodeProcess::of(member(Path::new("/nowhere"), &arguments));
+        let twin = NodeProcess::from_process(member(Path::new("/nowhere"), &arguments));
         let processes = Processes { all: Ok(vec![nameless, twin.clone(), twin]) };
         let state = |alias, role| processes.state(&spec(alias, role));
         assert!(matches!(state("a1", NodeRole::DdbAgent), ProcessState::Unknown(_)));
@@ -345,11 +348,12 @@ mod tests {
         let own =
             [NodeSpec { port, ..spec("n1", NodeRole::DataNode) }, spec("n2", NodeRole::DataNode)];
         let alias = |pid: u32, log: &str| {
-            let mut process = NodeProcess::of(member(Path::new("/"), &["x", "-mode", "datanode"]));
+            let mut process =
+                NodeProcess::from_process(member(Path::new("/"), &["x", "-mode", "datanode"]));
             (process.identity.pid, process.log) = (pid, Some(log.into()));
             let mut processes = Processes { all: Ok(vec![process]) };
-            processes.recognise(&own);
-            processes.found()[0].alias.as_ref().map(ToString::to_string)
+            processes.resolve_aliases(&own);
+            processes.as_slice()[0].alias.as_ref().map(ToString::to_string)
         };
         assert_eq!(alias(std::process::id(), "log/n2.log").as_deref(), Some("n1"));
         // No process has this number, so it listens nowhere.

@@ -5,10 +5,10 @@ use std::{
     path::Path,
 };
 
-use grayfin_types::{Code, host::Problem, text::duration};
+use grayfin_types::{Code, host::Problem, text::format_duration};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-use crate::{files::modified_ns, host::ms_since_1970, process};
+use crate::{files::mtime_nanos, host::ticks_to_unix_ms, process};
 
 /// Where systemd records a scheduled `shutdown`.
 const SCHEDULED: &str = "run/systemd/shutdown/scheduled";
@@ -29,31 +29,34 @@ const START_SLACK_MS: i64 = 2_000;
 
 /// Detects such tools under the directory `root`. `now_ms` is the wall clock.
 pub(crate) fn running_tools(root: &Path, now_ms: u64) -> Vec<Problem> {
-    let found = [("shutdown", planned(root, now_ms)), ("package manager", package_manager(root))];
+    let found = [
+        ("shutdown", scheduled_shutdown(root, now_ms)),
+        ("package manager", active_package_manager(root)),
+    ];
     let problem = |(subject, detail): (&str, Option<String>)| {
         Some(Problem { code: Code::OtherTool, subject: subject.to_owned(), detail: detail? })
     };
     found.into_iter().filter_map(problem).collect()
 }
 
-fn planned(root: &Path, now_ms: u64) -> Option<String> {
+fn scheduled_shutdown(root: &Path, now_ms: u64) -> Option<String> {
     let text = fs::read_to_string(root.join(SCHEDULED)).ok()?;
     let value = |key| text.lines().find_map(|line: &str| line.strip_prefix(key));
     // `shutdown -k` only warns. Not every version of systemd records that.
     let is_dry_run = value("DRY_RUN=") == Some("1");
     let mode = value("MODE=").filter(|mode| !is_dry_run && !mode.starts_with("dry-"))?;
     let at_ms = value("USEC=")?.parse::<u64>().ok()? / 1_000;
-    Some(format!("a {mode} is planned, in {}", duration(at_ms.saturating_sub(now_ms))))
+    Some(format!("a {mode} is planned, in {}", format_duration(at_ms.saturating_sub(now_ms))))
 }
 
-fn package_manager(root: &Path) -> Option<String> {
+fn active_package_manager(root: &Path) -> Option<String> {
     // Queries the lock holder without taking the lock. A holder without a process here belongs to another container.
     let locks = LOCKS.iter().filter_map(|lock| {
         let held =
             fcntl_getlk(File::open(root.join(lock)).ok()?, &Flock::from(FlockType::WriteLock));
         Some(held.ok()??.pid?.as_raw_nonzero().to_string())
     });
-    let notes = PID_FILES.iter().filter_map(|file| writer_of(&root.join(file)));
+    let notes = PID_FILES.iter().filter_map(|file| read_pid_file(&root.join(file)));
     let name = |pid: &str| {
         Some(
             fs::read_to_string(format!("/proc/{}/comm", pid.trim().parse::<u32>().ok()?))
@@ -70,11 +73,11 @@ fn package_manager(root: &Path) -> Option<String> {
 
 /// Reads a PID file, unless it is stale. One outside `/run` outlasts a reboot, and its number then belongs to a process
 /// that is younger than the file.
-fn writer_of(file: &Path) -> Option<String> {
+fn read_pid_file(file: &Path) -> Option<String> {
     let pid: u32 = fs::read_to_string(file).ok()?.trim().parse().ok()?;
-    let written_ms = modified_ns(&fs::metadata(file).ok()?) / 1_000_000;
+    let written_ms = mtime_nanos(&fs::metadata(file).ok()?) / 1_000_000;
     let is_younger = process::start_ticks(pid)
-        .and_then(ms_since_1970)
+        .and_then(ticks_to_unix_ms)
         .is_some_and(|started| started > written_ms.saturating_add(START_SLACK_MS));
     (!is_younger).then(|| pid.to_string())
 }

@@ -30,8 +30,8 @@ pub(crate) fn tcp_sockets(table: impl BufRead) -> impl Iterator<Item = TcpNetEnt
 }
 
 /// The inodes of a process's open sockets; `None` if they cannot be listed.
-pub(crate) fn sockets_of(pid: u32) -> Option<Vec<u64>> {
-    let entries = fs::read_dir(process::path_of(pid, "fd")).ok()?;
+pub(crate) fn socket_inodes(pid: u32) -> Option<Vec<u64>> {
+    let entries = fs::read_dir(process::proc_path(pid, "fd")).ok()?;
     let links = entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
     let inode = |link: std::path::PathBuf| {
         link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
@@ -40,9 +40,9 @@ pub(crate) fn sockets_of(pid: u32) -> Option<Vec<u64>> {
 }
 
 /// The TCP ports on which a process listens.
-pub(super) fn listening(pid: u32) -> Vec<u16> {
-    let own = sockets_of(pid).unwrap_or_default();
-    let tables = ["net/tcp", "net/tcp6"].map(|table| File::open(process::path_of(pid, table)));
+pub(super) fn listening_ports(pid: u32) -> Vec<u16> {
+    let own = socket_inodes(pid).unwrap_or_default();
+    let tables = ["net/tcp", "net/tcp6"].map(|table| File::open(process::proc_path(pid, table)));
     let sockets = tables.into_iter().flatten().map(BufReader::new).flat_map(tcp_sockets);
     let listening = sockets.filter(|it| it.state == TcpState::Listen && own.contains(&it.inode));
     listening.map(|it| it.local_address.port()).collect()

@@ -25,8 +25,8 @@ use serde::{Deserialize, Serialize};
 use walkdir::{DirEntry, WalkDir};
 
 use crate::{
-    files::{PathExt, decode_path, encode_path, open_file, volumes::remote},
-    host::config_files::expand,
+    files::{PathExt, decode_path, encode_path, open_file, volumes::remote_mount_points},
+    host::config_files::expand_alias,
     process::installation::OWN_PREFIX,
 };
 
@@ -37,13 +37,13 @@ pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
         .iter()
         .map(|part| {
             let path = part.path();
-            let bytes = match path.look() {
+            let bytes = match path.lstat() {
                 Ok(_) if part.class == Optional => {
                     Observed::Unknown("it is not backed up".to_owned())
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Observed::Known(None),
                 Err(e) => Observed::Unknown(e.to_string()),
-                Ok(_) => match bytes_in(&path, &*part.left_out()) {
+                Ok(_) => match tree_size(&path, &*part.exclusions()) {
                     Ok(bytes) => Observed::Known(Some(bytes)),
                     Err(why) => Observed::Unknown(why),
                 },
@@ -60,7 +60,7 @@ pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
 }
 
 /// Sums the file sizes of a part. Nodes modify it meanwhile: a file that disappears is skipped.
-pub(crate) fn bytes_in(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
+pub(crate) fn tree_size(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
     let kept = |entry: &DirEntry| {
         let path = entry.path();
         let relative = path.strip_prefix(root).unwrap_or(path);
@@ -156,23 +156,23 @@ const PASSING: [(&str, &str); 3] = [
     ("resourceSamplingLogDir", "resource"),
 ];
 
-fn add(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_node_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     match node.spec.role {
-        NodeRole::Controller => controller(node, parts),
-        NodeRole::DdbAgent => ddb_agent(node, parts),
-        NodeRole::DataNode => data_node(node, parts),
-        NodeRole::ComputeNode => working_node(node, parts),
+        NodeRole::Controller => add_controller_parts(node, parts),
+        NodeRole::DdbAgent => add_agent_parts(node, parts),
+        NodeRole::DataNode => add_data_parts(node, parts),
+        NodeRole::ComputeNode => add_worker_parts(node, parts),
     }
 }
 
 /// The directories that must exist for a node that has run.
-pub(super) fn required_folders(node: &NodeSource) -> Vec<PathBuf> {
+pub(super) fn required_dirs(node: &NodeSource) -> Vec<PathBuf> {
     let mut parts = Vec::new();
-    add(node, &mut parts);
+    add_node_parts(node, &mut parts);
     parts.iter().filter(|part| part.required).map(BackupSource::path).collect()
 }
 
-fn controller(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let own = node.home.join(alias);
     let ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
@@ -185,7 +185,7 @@ fn controller(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     add("home-sysmgmt", false, "users, rights and jobs", &node.home.join("sysmgmt"));
     add("home-keys", false, "keys of users and scheduled jobs", &node.home.join("keys"));
     let default = if ha { own.join("dfsMeta") } else { node.home.clone() };
-    let meta = dir(node, "dfsMetaDir").unwrap_or(default);
+    let meta = dir_setting(node, "dfsMetaDir").unwrap_or(default);
     if ha && meta != own.join("dfsMeta") {
         add("dfsMeta-default", false, "DFS metadata", &own.join("dfsMeta"));
     }
@@ -195,24 +195,24 @@ fn controller(node: &NodeSource, parts: &mut Vec<BackupSource>) {
         part.scope = Scope::FilesOnly;
     }
     parts.push(part);
-    settings(node, parts);
+    add_keys_and_scripts(node, parts);
 }
 
-fn ddb_agent(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_agent_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let mut add = |id: &str, what: &str, path: PathBuf| {
         parts.push(BackupSource::new(alias, id, Should, false, what, &path));
     };
     add("sysmgmt", "jobs", node.home.join(alias).join("sysmgmt"));
     add("keys", "keys", node.home.join(alias).join("keys"));
-    settings(node, parts);
+    add_keys_and_scripts(node, parts);
 }
 
-fn data_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_data_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let volumes = volumes(node);
     let first = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
-    let chunk_meta = dir(node, "chunkMetaDir").unwrap_or(first);
+    let chunk_meta = dir_setting(node, "chunkMetaDir").unwrap_or(first);
     let mut add = |id: &str, class, required, what: &str, path: PathBuf| {
         parts.push(BackupSource::new(alias, id, class, required, what, &path));
     };
@@ -225,16 +225,17 @@ fn data_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
         add(&format!("volume{at}-chunkMeta"), Must, false, "chunk metadata", meta);
         add(&format!("volume{at}-chunkLog"), Must, false, "transaction log of chunks", log);
     }
-    let tsdb = dir(node, "TSDBRedoLogDir").unwrap_or_else(|| node.home.join("log/TSDBRedo"));
+    let tsdb =
+        dir_setting(node, "TSDBRedoLogDir").unwrap_or_else(|| node.home.join("log/TSDBRedo"));
     let tsdb_meta = tsdb.parent().unwrap_or(&node.home).join("TSDBMeta");
     add("tsdbMeta", Must, false, "metadata of TSDB level files", tsdb_meta);
-    kept(node, &DATA_NODES, parts);
-    oltp(node, parts);
-    working_node(node, parts);
+    add_state_dirs(node, &DATA_NODES, parts);
+    add_oltp_parts(node, parts);
+    add_worker_parts(node, parts);
 }
 
 /// The OLTP engine keeps its tables in memory: these files are all that is left of them after a stop.
-fn oltp(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_oltp_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let folder = node.home.join("IMOLTP");
     parts.push(BackupSource::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
@@ -250,7 +251,7 @@ fn oltp(node: &NodeSource, parts: &mut Vec<BackupSource>) {
 }
 
 /// Jobs, streams and in-memory tables, of data and compute nodes.
-fn working_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_worker_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     let mut add = |id: &str, class, what: &str, name: &str| {
         parts.push(BackupSource::new(alias, id, class, false, what, &node.home.join(name)));
@@ -260,14 +261,14 @@ fn working_node(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     // These take precedence over those next to the executable, and no upgrade touches them.
     add("modules", Optional, "modules of this node", "modules");
     add("plugins", Optional, "plugins of this node", "plugins");
-    kept(node, &WORKING_NODES, parts);
-    settings(node, parts);
+    add_state_dirs(node, &WORKING_NODES, parts);
+    add_keys_and_scripts(node, parts);
 }
 
-fn kept(node: &NodeSource, all: &[StateFolderSpec], parts: &mut Vec<BackupSource>) {
+fn add_state_dirs(node: &NodeSource, all: &[StateFolderSpec], parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
     for (id, class, key, defaults, what) in all {
-        let mut places = dirs(node, key);
+        let mut places = dir_list_setting(node, key);
         if places.is_empty() {
             places.extend(defaults.iter().map(|default| node.home.join(default)));
         }
@@ -288,9 +289,9 @@ fn kept(node: &NodeSource, all: &[StateFolderSpec], parts: &mut Vec<BackupSource
 }
 
 /// Keys and scripts that the configuration names.
-fn settings(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     let alias = node.spec.alias.as_str();
-    if let Some(path) = dir(node, "TDEKeyDir").or_else(|| dir(node, "TDEKeyPath")) {
+    if let Some(path) = dir_setting(node, "TDEKeyDir").or_else(|| dir_setting(node, "TDEKeyPath")) {
         parts.push(BackupSource::new(
             alias,
             "tdeKeys",
@@ -305,30 +306,31 @@ fn settings(node: &NodeSource, parts: &mut Vec<BackupSource>) {
     {
         // A relative script may also be in the work directory or next to the executable, which are parts of the
         // installation.
-        let script = dir(node, key).unwrap_or_else(|| node.home.join(default));
+        let script = dir_setting(node, key).unwrap_or_else(|| node.home.join(default));
         parts.push(BackupSource::new(alias, key, Should, false, "script run at start", &script));
     }
 }
 
 /// Directories that the configuration names for data and state, with their settings.
-fn configured_folders(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)> {
+fn configured_dirs(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)> {
     let keys = node.config.keys().map(String::as_str);
     let folders = keys.filter(|key| {
         !NO_STATE.contains(key) && (key.ends_with("Dir") || key.ends_with("FilePath"))
     });
-    folders.flat_map(|key| dirs(node, key).into_iter().map(move |folder| (key, folder)))
+    folders.flat_map(|key| dir_list_setting(node, key).into_iter().map(move |folder| (key, folder)))
 }
 
 /// Directories of a node that need no backup.
-fn passing(node: &NodeSource) -> impl Iterator<Item = PathBuf> {
-    let place =
-        |(key, default): &(&str, &str)| dir(node, key).unwrap_or_else(|| node.home.join(default));
+fn transient_dirs(node: &NodeSource) -> impl Iterator<Item = PathBuf> {
+    let place = |(key, default): &(&str, &str)| {
+        dir_setting(node, key).unwrap_or_else(|| node.home.join(default))
+    };
     PASSING.iter().map(place).chain(cold_volumes(node))
 }
 
 /// Where a data node's chunks are stored; at least one.
 pub(crate) fn volumes(node: &NodeSource) -> Vec<PathBuf> {
-    let all = dirs(node, "volumes");
+    let all = dir_list_setting(node, "volumes");
     if all.is_empty() { vec![node.home.join("storage")] } else { all }
 }
 
@@ -342,16 +344,16 @@ fn cold_volumes(node: &NodeSource) -> Vec<PathBuf> {
 /// The value of a setting for this node.
 fn setting(node: &NodeSource, key: &str) -> Option<String> {
     let value = node.config.get(key).map(|v| v.trim()).filter(|v| !v.is_empty())?;
-    Some(expand(value, node.spec.alias.as_str()))
+    Some(expand_alias(value, node.spec.alias.as_str()))
 }
 
 /// The directory that a key names; a relative one is relative to the node's home.
-fn dir(node: &NodeSource, key: &str) -> Option<PathBuf> {
+fn dir_setting(node: &NodeSource, key: &str) -> Option<PathBuf> {
     Some(node.home.join(setting(node, key)?))
 }
 
 /// The comma-separated directories that a key names.
-fn dirs(node: &NodeSource, key: &str) -> Vec<PathBuf> {
+fn dir_list_setting(node: &NodeSource, key: &str) -> Vec<PathBuf> {
     let value = setting(node, key).unwrap_or_default();
     let all = value.split(',').map(str::trim).filter(|folder| !folder.is_empty());
     all.map(|folder| node.home.join(folder)).collect()
@@ -463,19 +465,19 @@ impl BackupSource {
     }
 
     /// Returns the filter for excluded paths under this part.
-    pub fn left_out(&self) -> Exclusions {
+    pub fn exclusions(&self) -> Exclusions {
         let (path, is_software) = (self.path(), !self.is_metadata());
         // In a node's state directory, a file named like a log may be one that the node needs.
         let is_for_people = move |relative: &Path| {
-            let is_output = OUTPUT.iter().any(|ending| is_named(relative, ending));
-            is_output || (is_software && is_named(relative, LOG))
+            let is_output = OUTPUT.iter().any(|ending| has_log_suffix(relative, ending));
+            is_output || (is_software && has_log_suffix(relative, LOG))
         };
         match &self.scope {
             Scope::Whole => Box::new(|_| false),
             // Only the caller sees the disk; entries under a skipped directory are skipped with it.
             Scope::FilesOnly => Box::new(move |relative| {
                 let file = path.join(relative);
-                is_for_people(relative) || is_dump(&file) || file.is_folder()
+                is_for_people(relative) || is_core_dump(&file) || file.is_directory()
             }),
             Scope::Without(left_out) => {
                 let left_out: Vec<PathBuf> =
@@ -487,14 +489,14 @@ impl BackupSource {
                     name.starts_with(OWN_PREFIX.as_bytes())
                         || left_out.iter().any(|path| path == relative)
                         || (is_software && is_for_people(relative))
-                        || (is_beside_it && is_dump(&path.join(relative)))
+                        || (is_beside_it && is_core_dump(&path.join(relative)))
                 })
             }
         }
     }
 
     /// Excludes user data from a state directory that contains it: a site may use one directory for everything.
-    fn leave_out_data(&mut self, volumes: &[PathBuf]) {
+    fn exclude_user_data(&mut self, volumes: &[PathBuf]) {
         let path = self.path();
         let below = |volume: &PathBuf| {
             let volume = volume.strip_prefix(&path).ok()?;
@@ -508,8 +510,8 @@ impl BackupSource {
     }
 
     /// Excludes the given directories that are inside this part, comparing canonical paths.
-    fn leave_out(&mut self, folders: &[PathBuf]) {
-        let Ok(own) = self.path().real() else { return };
+    fn exclude_dirs(&mut self, folders: &[PathBuf]) {
+        let Ok(own) = self.path().realpath() else { return };
         if let Scope::Without(left_out) = &mut self.scope {
             let inside = folders.iter().filter_map(|folder| folder.strip_prefix(&own).ok());
             left_out.extend(inside.filter(|it| !it.as_os_str().is_empty()).map(encode_path));
@@ -533,7 +535,7 @@ impl BackupSource {
     }
 
     /// Whether this part fully contains another that is no more important. Each comes with its path.
-    fn holds(&self, own: &Path, other: &Self, its: &Path) -> bool {
+    fn subsumes(&self, own: &Path, other: &Self, its: &Path) -> bool {
         self.scope == Scope::Whole
             && self.class <= other.class
             && self.node == other.node
@@ -542,11 +544,11 @@ impl BackupSource {
     }
 
     /// Resolves the part's path if it is a symlink: links are copied as links, but the target is what matters.
-    fn resolved(mut self) -> Self {
+    fn resolve_symlink(mut self) -> Self {
         let path = self.path();
         if self.id != EXECUTABLE
-            && path.look().is_ok_and(|found| found.is_symlink())
-            && let Ok(real) = path.real()
+            && path.lstat().is_ok_and(|found| found.is_symlink())
+            && let Ok(real) = path.realpath()
         {
             self.path = encode_path(&real);
         }
@@ -571,7 +573,7 @@ impl BackupSource {
 }
 
 /// Whether a file's name has this suffix, or had it before rotation: `n1.log`, `n1.log.1`, `n1.log-20250101.gz`.
-fn is_named(file: &Path, ending: &str) -> bool {
+fn has_log_suffix(file: &Path, ending: &str) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let is_number = |c: char| c.is_ascii_digit() || ['.', '-', '_'].contains(&c);
     name.rsplit_once(ending)
@@ -580,7 +582,7 @@ fn is_named(file: &Path, ending: &str) -> bool {
 
 /// Whether a file is a core dump: as large as the process's memory, and in its working directory. Sites choose the
 /// name, but it contains `core`.
-fn is_dump(file: &Path) -> bool {
+fn is_core_dump(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().as_encoded_bytes();
     let mut head = [0_u8; 18];
     name.windows(4).any(|part| part == b"core")
@@ -591,22 +593,22 @@ fn is_dump(file: &Path) -> bool {
 
 /// Selects the parts of this host's backup. Parts that do not exist are skipped when it is taken, unless they are
 /// required.
-pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
+pub fn select_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts = Vec::new();
     for node in nodes {
-        add(node, &mut parts);
+        add_node_parts(node, &mut parts);
         if node.spec.role == NodeRole::Controller {
             // A controller may write large metadata to its working directory, whatever its home is.
-            let (alias, folder) = (node.spec.alias.as_str(), dfs_meta(installation));
+            let (alias, folder) = (node.spec.alias.as_str(), dfs_meta_dir(installation));
             let what = "checkpoint of DFS metadata";
             parts.push(BackupSource::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
         }
     }
     let volumes: Vec<PathBuf> = nodes.iter().flat_map(volumes).collect();
     for part in &mut parts {
-        part.leave_out_data(&volumes);
+        part.exclude_user_data(&volumes);
     }
-    software(installation, nodes, &mut parts);
+    add_software_parts(installation, nodes, &mut parts);
     // Nodes may share a directory (keys of controller and agent, several volumes on one path).
     let mut unique: Vec<BackupSource> = Vec::new();
     for part in parts {
@@ -621,7 +623,7 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Ba
     let paths: Vec<PathBuf> = unique.iter().map(BackupSource::path).collect();
     let all = || unique.iter().zip(&paths);
     let inner = |part: &BackupSource, path: &Path| {
-        !part.required && all().any(|(outer, own)| outer.holds(own, part, path))
+        !part.required && all().any(|(outer, own)| outer.subsumes(own, part, path))
     };
     all().filter(|(part, path)| !inner(part, path)).map(|(part, _)| part.clone()).collect()
 }
@@ -630,26 +632,26 @@ pub fn select(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<Ba
 /// hold state but belong to no part are added. Those are never copied. Blocks for a few dozen path lookups.
 pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
     let mut parts: Vec<BackupSource> =
-        select(installation, nodes).into_iter().map(BackupSource::resolved).collect();
+        select_parts(installation, nodes).into_iter().map(BackupSource::resolve_symlink).collect();
     // A node may reach its directories by a different path than the one to the software.
     let own = nodes.iter().flat_map(|node| {
-        let configured = configured_folders(node).map(|(_, folder)| folder);
+        let configured = configured_dirs(node).map(|(_, folder)| folder);
         volumes(node).into_iter().chain([node.home.clone()]).chain(configured)
     });
-    let own: Vec<PathBuf> = own.filter_map(|folder| folder.real().ok()).collect();
+    let own: Vec<PathBuf> = own.filter_map(|folder| folder.realpath().ok()).collect();
     for part in parts.iter_mut().filter(|part| !part.is_metadata()) {
-        part.leave_out(&own);
+        part.exclude_dirs(&own);
     }
     parts.extend(find_strays(installation, nodes, &parts));
     parts
 }
 
 /// Where a controller may store metadata in its working directory.
-fn dfs_meta(installation: &InstallationSource) -> PathBuf {
+fn dfs_meta_dir(installation: &InstallationSource) -> PathBuf {
     installation.work_dir.join("dfsMeta")
 }
 
-fn software(
+fn add_software_parts(
     installation: &InstallationSource,
     nodes: &[NodeSource],
     parts: &mut Vec<BackupSource>,
@@ -679,13 +681,13 @@ fn software(
     }
     let executable = server.join(&installation.executable);
     parts.push(BackupSource::new("", EXECUTABLE, Must, true, "the executable", &executable));
-    let mut left_out = vec![installation.work_dir.clone(), dfs_meta(installation), executable];
+    let mut left_out = vec![installation.work_dir.clone(), dfs_meta_dir(installation), executable];
     left_out.extend(installation.apart.iter().cloned());
     for node in nodes {
         left_out.push(node.home.clone());
         left_out.extend(volumes(node));
         left_out.extend(cold_volumes(node));
-        left_out.extend(configured_folders(node).map(|(_, folder)| folder));
+        left_out.extend(configured_dirs(node).map(|(_, folder)| folder));
     }
     let mut left_out: Vec<String> = left_out
         .iter()
@@ -740,7 +742,7 @@ fn find_strays(
     let mut roots: Vec<(&str, PathBuf)> = Vec::new();
     for node in nodes {
         let alias = node.spec.alias.as_str();
-        known.extend(passing(node));
+        known.extend(transient_dirs(node));
         if node.spec.role == NodeRole::DataNode {
             let volumes = volumes(node);
             known.extend(volumes.iter().map(|volume| volume.join(CHUNKS)));
@@ -755,16 +757,20 @@ fn find_strays(
     }
     let places: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
     let paths = parts.iter().map(BackupSource::path).collect();
-    let mut far = remote();
+    let mut far = remote_mount_points();
     far.retain(|mount| !places.iter().any(|root| root.starts_with(mount)));
     let mut search =
         SearchRoots { parts, paths, roots: places, known, far, found: Vec::new(), more: 0 };
     for (alias, root) in &roots {
-        search.look_through(alias, root, 0);
+        search.search_dir(alias, root, 0);
     }
     for node in nodes {
-        for (key, folder) in configured_folders(node) {
-            search.look_at(node.spec.alias.as_str(), &folder, &format!("folder of `{key}`"));
+        for (key, folder) in configured_dirs(node) {
+            search.record_if_stray(
+                node.spec.alias.as_str(),
+                &folder,
+                &format!("folder of `{key}`"),
+            );
         }
     }
     if let Some(last) = search.found.last_mut().filter(|_| search.more > 0) {
@@ -774,38 +780,38 @@ fn find_strays(
 }
 
 impl SearchRoots<'_> {
-    fn look_through(&mut self, alias: &str, folder: &Path, level: usize) {
-        for path in folders(folder, &self.far) {
-            if self.leads_on(&path) && level < LEVELS_MAX {
+    fn search_dir(&mut self, alias: &str, folder: &Path, level: usize) {
+        for path in list_subdirs(folder, &self.far) {
+            if self.has_known_descendant(&path) && level < LEVELS_MAX {
                 if !self.roots.contains(&path) {
-                    self.look_through(alias, &path, level + 1);
+                    self.search_dir(alias, &path, level + 1);
                 }
             } else {
-                self.look_at(alias, &path, "folder");
+                self.record_if_stray(alias, &path, "folder");
             }
         }
     }
 
     /// Whether something under this path is accounted for.
-    fn leads_on(&self, path: &Path) -> bool {
+    fn has_known_descendant(&self, path: &Path) -> bool {
         let below = |it: &Path| it.starts_with(path) && it != path;
         self.paths.iter().chain(&self.known).any(|known| below(known))
             || self.roots.iter().any(|root| root.starts_with(path))
     }
 
     /// Records a directory as a stray unless it is accounted for, or empty.
-    fn look_at(&mut self, alias: &str, path: &Path, what: &str) {
+    fn record_if_stray(&mut self, alias: &str, path: &Path, what: &str) {
         let ours = path
             .file_name()
             .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
         // A part's path is the target of the symlink.
-        let real = path.real().unwrap_or_else(|_| path.to_owned());
+        let real = path.realpath().unwrap_or_else(|_| path.to_owned());
         let accounted = ours
             || self.parts.iter().any(|part| part.covers(path) || part.covers(&real))
             || self.known.iter().any(|known| path.starts_with(known))
-            || self.leads_on(path)
+            || self.has_known_descendant(path)
             || self.found.iter().any(|stray| path.starts_with(stray.path()));
-        let is_empty = || path.names().map_or(true, |mut entries| entries.next().is_none());
+        let is_empty = || path.list_dir().map_or(true, |mut entries| entries.next().is_none());
         if accounted || is_empty() {
             return;
         }
@@ -820,16 +826,16 @@ impl SearchRoots<'_> {
 }
 
 /// Lists the subdirectories, except those that are on, or link to, the mounts in `far`.
-fn folders(folder: &Path, far: &[PathBuf]) -> Vec<PathBuf> {
+fn list_subdirs(folder: &Path, far: &[PathBuf]) -> Vec<PathBuf> {
     let is_far = |path: &Path| far.iter().any(|mount| path.starts_with(mount));
     let leads_away = |entry: &fs::DirEntry| {
         let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-        is_link && entry.path().points_to().is_ok_and(|target| is_far(&folder.join(target)))
+        is_link && entry.path().link_target().is_ok_and(|target| is_far(&folder.join(target)))
     };
-    let entries = folder.names().into_iter().flatten().flatten();
+    let entries = folder.list_dir().into_iter().flatten().flatten();
     let near = entries.filter(|entry| !is_far(&entry.path()) && !leads_away(entry));
     let mut found: Vec<PathBuf> =
-        near.map(|entry| entry.path()).filter(|path| path.is_folder()).collect();
+        near.map(|entry| entry.path()).filter(|path| path.is_directory()).collect();
     found.sort();
     found
 }
@@ -851,7 +857,7 @@ mod tests {
         symlink("own", home.join("other")).unwrap();
         let own = [home.join("own"), home.join("other")];
         let far = [nas, home.join("mounted")];
-        let found = folders(&home, &far);
+        let found = list_subdirs(&home, &far);
         assert!(found.len() == 2 && own.iter().all(|it| found.contains(it)), "{found:?}");
     }
 }

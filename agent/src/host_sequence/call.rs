@@ -14,7 +14,7 @@ use crate::{
     io_tracker::{IoTracker, PendingIo},
     ledger::Ledger,
     step_context::{CancelReason, Canceller, Context, StepError},
-    threads::may_block_in,
+    threads::allow_blocking,
 };
 
 /// How long a cancelled step may take to notice. It checks often; the longest gap is a system call on a slow disk, or
@@ -29,7 +29,7 @@ struct IoCancelGuard(IoTracker);
 
 impl Drop for IoCancelGuard {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.close();
     }
 }
 
@@ -45,29 +45,29 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, StepError>> + Send + 'static,
 {
-    let ctx = ctx.for_call(ctx.files());
-    let ending = IoCancelGuard(ctx.files().clone());
+    let ctx = ctx.for_call(ctx.io_tracker());
+    let ending = IoCancelGuard(ctx.io_tracker().clone());
     let call = call(ctx.clone());
     let whole = async {
-        let done = within_limit(ledger, &ctx, stop, turned, call).await;
-        let hangs = ctx.files().oldest_pending();
+        let done = run_with_deadline(ledger, &ctx, stop, turned, call).await;
+        let hangs = ctx.io_tracker().oldest_pending();
         if done.is_some() {
             // Blocking work started by a dropped future notices soon.
             timeout(GRACE, ctx.wait_for_blocking()).await.ok();
         }
         drop(ending);
-        ctx.files().writes_finished().await;
-        done.unwrap_or_else(|| Err(given_up(&ctx, hangs)))
+        ctx.io_tracker().wait_for_writes().await;
+        done.unwrap_or_else(|| Err(abandoned_error(&ctx, hangs)))
     };
     tokio::select! {
         biased;
         done = whole => done,
-        never = tell_what_hangs(&ctx) => match never {},
+        never = report_hung_io(&ctx) => match never {},
     }
 }
 
 /// Returns `None` if the call was abandoned.
-async fn within_limit<T: Send + 'static>(
+async fn run_with_deadline<T: Send + 'static>(
     ledger: &Ledger,
     ctx: &Context,
     stop: &Canceller,
@@ -78,18 +78,18 @@ async fn within_limit<T: Send + 'static>(
     // A separate task, so that a panic fails the step and not the host agent. A `JoinSet`, so that the task is aborted
     // at its next await when we return or are dropped.
     let mut tasks = JoinSet::new();
-    let span = tracing::error_span!("step", step = %ctx.step(), undo = ctx.undoes());
-    tasks.spawn(may_block_in(call.instrument(span)));
+    let span = tracing::error_span!("step", step = %ctx.step(), undo = ctx.is_undo());
+    tasks.spawn(allow_blocking(call.instrument(span)));
     let mut give_up = ctx.deadline() + GRACE;
     let ended = loop {
         // An undo is not aborted.
-        if !ctx.undoes() && ledger.state(&turned) && stop.asked().is_none() {
-            stop.ask(CancelReason::Aborted);
+        if !ctx.is_undo() && ledger.state(&turned) && stop.reason().is_none() {
+            stop.cancel(CancelReason::Aborted);
             give_up = give_up.min(Instant::now() + GRACE);
         }
         tokio::select! {
             Some(ended) = tasks.join_next() => break ended,
-            () = sleep_until(ctx.deadline()), if stop.asked().is_none() => stop.ask(CancelReason::Deadline),
+            () = sleep_until(ctx.deadline()), if stop.reason().is_none() => stop.cancel(CancelReason::Deadline),
             () = sleep_until(give_up) => return None,
             Ok(()) = changed.changed() => {}
         }
@@ -106,11 +106,11 @@ async fn within_limit<T: Send + 'static>(
     }
 }
 
-async fn tell_what_hangs(ctx: &Context) -> std::convert::Infallible {
+async fn report_hung_io(ctx: &Context) -> std::convert::Infallible {
     let mut pause = HANGS;
     loop {
         sleep(pause).await;
-        pause = match ctx.files().oldest_pending() {
+        pause = match ctx.io_tracker().oldest_pending() {
             Some(access) if access.elapsed() < HANGS => HANGS.saturating_sub(access.elapsed()),
             Some(access) => {
                 ctx.report_hang(&access);
@@ -121,7 +121,7 @@ async fn tell_what_hangs(ctx: &Context) -> std::convert::Infallible {
     }
 }
 
-fn given_up(ctx: &Context, hangs: Option<PendingIo>) -> StepError {
+fn abandoned_error(ctx: &Context, hangs: Option<PendingIo>) -> StepError {
     let why = hangs.map_or_else(
         || "see whether every volume of this host answers".to_owned(),
         |access| format!("the volume of `{}` did not answer", access.path.display()),
@@ -143,19 +143,19 @@ mod tests {
     use super::*;
     use crate::{
         step_context::StepSummary,
-        testing::{FakeEnvironment, LossyFile, work},
+        testing::{FakeEnvironment, LossyFile, step_input},
     };
 
     const LIMIT: Duration = Duration::from_secs(100);
 
     fn ledger() -> Ledger {
         let file = Box::new(LossyFile::default());
-        Ledger::open_on(file, Path::new("/s/ledger"), &"h".parse().unwrap()).unwrap()
+        Ledger::open_with_storage(file, Path::new("/s/ledger"), &"h".parse().unwrap()).unwrap()
     }
 
     fn context() -> (Context, Canceller) {
         let stop = Canceller::default();
-        let whole = Arc::new(FakeEnvironment::default()).context(work(), Step::Stop);
+        let whole = Arc::new(FakeEnvironment::default()).context(step_input(), Step::Stop);
         (whole.for_step(Step::Stop, false, LIMIT, stop.clone()), stop)
     }
 
@@ -215,7 +215,7 @@ mod tests {
         // The step leaves its work behind, as a dropped future does.
         let leaves = |mine: Context| async move {
             let working = tokio::spawn(async move {
-                let work = mine.blocking(move |_| {
+                let work = mine.run_blocking(move |_| {
                     begun.send(()).unwrap();
                     let Err(_) = ended.recv() else { return Ok(()) };
                     Ok(())
@@ -277,14 +277,17 @@ mod tests {
         let ((end, ended), (say, said)) = (mpsc::channel::<()>(), mpsc::channel());
         let call = move |ctx: Context| {
             let path = Path::new("/nfs/server/lib.so");
-            let access =
-                if changes { ctx.files().begin_write(path) } else { ctx.files().begin_read(path) };
+            let access = if changes {
+                ctx.io_tracker().begin_write(path)
+            } else {
+                ctx.io_tracker().begin_read(path)
+            };
             std::thread::spawn(move || {
                 ended.recv().unwrap_err();
                 drop(access);
                 say.send(
-                    ctx.files().begin_write(path).is_ok()
-                        || ctx.journal(&crate::step_context::Key::new("late"), &1).is_ok(),
+                    ctx.io_tracker().begin_write(path).is_ok()
+                        || ctx.append_journal(&crate::step_context::Key::new("late"), &1).is_ok(),
                 )
             });
             std::future::pending()
@@ -308,11 +311,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nothing_follows_a_change_that_hangs_until_it_has_returned() {
         let (double, stop) = (Arc::new(FakeEnvironment::default()), Canceller::default());
-        let ctx = double.context(work(), Step::Upgrade);
+        let ctx = double.context(step_input(), Step::Upgrade);
         let (call, end, goes_on) = hanging(true);
         let mut acting = Box::pin(act(&ctx, &stop, false, call));
         assert!(timeout(Duration::from_hours(2), &mut acting).await.is_err());
-        let Some((_, _, ReportKind::Failed { code, message })) = double.passing().pop() else {
+        let Some((_, _, ReportKind::Failed { code, message })) = double.transient_reports().pop()
+        else {
             panic!("nobody was told");
         };
         assert_eq!(code, Code::VolumeSilent);
@@ -329,7 +333,7 @@ mod tests {
     async fn a_step_that_blocks_between_its_waits_is_given_up_too() {
         let (ctx, stop) = context();
         let late = Instant::now().checked_sub(GRACE).unwrap();
-        let ctx = ctx.ending_at(late + Duration::from_millis(50));
+        let ctx = ctx.expiring_at(late + Duration::from_millis(50));
         let (end, ended) = mpsc::channel::<()>();
         let blocks = |_| async move {
             ended.recv().unwrap_err();

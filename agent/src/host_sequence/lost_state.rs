@@ -14,7 +14,7 @@ use crate::{
     host_sequence::{FatalError, Runner},
     ledger,
     steps::Executor,
-    threads::may_block_in,
+    threads::allow_blocking,
 };
 
 /// The backoff before a failed readmission is retried.
@@ -33,11 +33,12 @@ pub struct ReadmissionRequest {
 
 impl<E: Executor> Runner<E> {
     /// Waits for a readmission that can be recorded now.
-    pub(super) async fn wished(&self) {
+    pub(super) async fn wait_for_readmission(&self) {
         let mut wish = self.parts.wish.clone();
         let can_be = |wish: &Option<ReadmissionRequest>| {
-            wish.as_ref()
-                .is_some_and(|wish| matches!(self.evaluate(wish), ReadmissionVerdict::Record(_)))
+            wish.as_ref().is_some_and(|wish| {
+                matches!(self.evaluate_readmission(wish), ReadmissionVerdict::Record(_))
+            })
         };
         if wish.wait_for(can_be).await.is_err() {
             // The link has shut down, and this process is about to exit.
@@ -45,19 +46,29 @@ impl<E: Executor> Runner<E> {
         }
     }
 
-    fn evaluate(&self, wish: &ReadmissionRequest) -> ReadmissionVerdict {
-        self.parts.ledger.state(|state| self.evaluate_in(state, wish))
+    fn evaluate_readmission(&self, wish: &ReadmissionRequest) -> ReadmissionVerdict {
+        self.parts.ledger.state(|state| self.evaluate_readmission_in(state, wish))
     }
 
-    fn evaluate_in(&self, state: &State, wish: &ReadmissionRequest) -> ReadmissionVerdict {
-        fence::readmission(state, &wish.by, &wish.readmit, wish.stale_ledger, &self.parts.boot_id)
+    fn evaluate_readmission_in(
+        &self,
+        state: &State,
+        wish: &ReadmissionRequest,
+    ) -> ReadmissionVerdict {
+        fence::check_readmission(
+            state,
+            &wish.by,
+            &wish.readmit,
+            wish.stale_ledger,
+            &self.parts.boot_id,
+        )
     }
 
     /// Records a pending readmission, if any. No step runs or begins meanwhile, and leftovers of earlier steps' helpers
     /// are terminated first.
     pub(super) async fn readmit(&self) -> Result<(), FatalError> {
         let Some(wish) = self.parts.wish.borrow().clone() else { return Ok(()) };
-        if !matches!(self.evaluate(&wish), ReadmissionVerdict::Record(_)) {
+        if !matches!(self.evaluate_readmission(&wish), ReadmissionVerdict::Record(_)) {
             return Ok(());
         }
         let mut turns = Vec::new();
@@ -66,16 +77,18 @@ impl<E: Executor> Runner<E> {
         }
         for installation in &self.parts.settings.installations {
             let state_dir = &self.parts.settings.state_dir;
-            let settled = may_block_in(self.parts.executor.settle(state_dir, installation));
+            let settled = allow_blocking(self.parts.executor.settle(state_dir, installation));
             if let Err(error) = settled.await {
                 tracing::error!(%error, "the host is not readmitted: something that was begun here still runs");
                 tokio::time::sleep(AGAIN).await;
                 return Ok(());
             }
         }
-        let taken = self.parts.ledger.decide(|state| match self.evaluate_in(state, &wish) {
-            ReadmissionVerdict::Record(body) => (Some(*body), true),
-            ReadmissionVerdict::Already | ReadmissionVerdict::Refuse(_) => (None, false),
+        let taken = self.parts.ledger.decide_and_append(|state| {
+            match self.evaluate_readmission_in(state, &wish) {
+                ReadmissionVerdict::Record(body) => (Some(*body), true),
+                ReadmissionVerdict::Already | ReadmissionVerdict::Refuse(_) => (None, false),
+            }
         });
         match taken {
             Ok((position, true)) => {
@@ -110,7 +123,7 @@ pub enum LedgerTrust {
 }
 
 /// Gives the coordinators a moment to report that this ledger is stale.
-pub(crate) async fn settled(trust: &watch::Receiver<LedgerTrust>) {
+pub(crate) async fn wait_for_trust_verdict(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
     let known = trust.wait_for(|trust| *trust != LedgerTrust::Unknown);
     if tokio::time::timeout(RESUME_WAIT, known).await.is_err() {
@@ -119,7 +132,7 @@ pub(crate) async fn settled(trust: &watch::Receiver<LedgerTrust>) {
 }
 
 /// Waits as long as the ledger is known to be stale.
-pub(crate) async fn trusted(trust: &watch::Receiver<LedgerTrust>) {
+pub(crate) async fn wait_while_stale(trust: &watch::Receiver<LedgerTrust>) {
     let mut trust = trust.clone();
     if *trust.borrow() != LedgerTrust::StaleLedger {
         return;
@@ -144,19 +157,19 @@ mod tests {
     async fn nobody_is_waited_for_for_long_and_an_answer_not_at_all() {
         let (sender, receiver) = watch::channel(LedgerTrust::Unknown);
         let begun = Instant::now();
-        settled(&receiver).await;
+        wait_for_trust_verdict(&receiver).await;
         assert_eq!(begun.elapsed().as_secs(), RESUME_WAIT.as_secs());
         sender.send_replace(LedgerTrust::Confirmed);
         let begun = Instant::now();
-        settled(&receiver).await;
-        trusted(&receiver).await;
+        wait_for_trust_verdict(&receiver).await;
+        wait_while_stale(&receiver).await;
         assert!(begun.elapsed().is_zero());
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_old_copy_waits_until_it_is_readmitted() {
         let (sender, receiver) = watch::channel(LedgerTrust::StaleLedger);
-        let waiting = trusted(&receiver);
+        let waiting = wait_while_stale(&receiver);
         tokio::pin!(waiting);
         let day = Duration::from_secs(86_400);
         assert!(tokio::time::timeout(day, &mut waiting).await.is_err());

@@ -118,7 +118,7 @@ enum LoopOutcome {
 impl<E> RunnerContext<E> {
     /// Builds the step context of a lock, or of a staging, which has token 0. `None` if the plan has no part for this
     /// host.
-    fn context(
+    fn build_context(
         &self,
         coordination: &Arc<dyn Coordination>,
         installation: &Arc<Installation>,
@@ -131,7 +131,7 @@ impl<E> RunnerContext<E> {
         let staged = (token == Token(0)).then(|| installation.cluster.clone());
         let folder = match &staged {
             Some(cluster) => format!("stage-{cluster}"),
-            None => staging::folder_of_lock(token),
+            None => staging::lock_dir_name(token),
         };
         let others = settings.installations.iter().filter(|it| it.cluster != installation.cluster);
         let work = StepInput {
@@ -143,14 +143,14 @@ impl<E> RunnerContext<E> {
             plan: Arc::clone(plan),
             host_plan,
             state_dir: settings.state_dir.clone(),
-            work_dir: staging::make_folder(settings, &folder)?,
+            work_dir: staging::create_work_dir(settings, &folder)?,
         };
         let records = LockRecords { ledger: Arc::clone(&self.ledger), token };
         let passing =
             ProgressReporter::new(settings.host.clone(), token, staged, self.passing.clone());
         let coordination = Arc::clone(coordination);
         let ctx = Context::new(Arc::new(work), Arc::new(records), coordination, Arc::new(passing));
-        Ok(Some(ctx.for_call(&IoTracker::under(&self.locks))))
+        Ok(Some(ctx.for_call(&IoTracker::with_locks(&self.locks))))
     }
 }
 
@@ -179,11 +179,11 @@ impl<E: Executor> Runner<E> {
                 parts: Arc::clone(&self.parts),
                 coordination: Arc::clone(&self.coordination),
                 installation: Arc::clone(installation),
-                turn: self.turn_of(&installation.cluster),
+                turn: self.installation_mutex(&installation.cluster),
             };
             loops.spawn(staging.run());
         }
-        loops.spawn(self.sequence());
+        loops.spawn(self.run_sequence());
         match loops.join_next().await {
             Some(Ok(ended)) => ended,
             Some(Err(e)) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
@@ -191,52 +191,52 @@ impl<E: Executor> Runner<E> {
         }
     }
 
-    fn turn_of(&self, cluster: &ClusterId) -> Arc<Mutex<()>> {
+    fn installation_mutex(&self, cluster: &ClusterId) -> Arc<Mutex<()>> {
         self.turns.get(cluster).map(Arc::clone).unwrap_or_default()
     }
 
-    async fn sequence(self) -> Result<(), FatalError> {
+    async fn run_sequence(self) -> Result<(), FatalError> {
         let mut changed = self.parts.ledger.watch();
         let mut running: Option<Context> = None;
         let mut outcome = None;
         let mut swept = false;
         if self.parts.ledger.state(|state| state.lock.is_some()) {
-            lost_state::settled(&self.parts.trust).await;
+            lost_state::wait_for_trust_verdict(&self.parts.trust).await;
         }
         loop {
             changed.borrow_and_update();
             self.readmit().await?;
             tokio::select! {
-                () = lost_state::trusted(&self.parts.trust) => {}
-                () = self.wished() => continue,
+                () = lost_state::wait_while_stale(&self.parts.trust) => {}
+                () = self.wait_for_readmission() => continue,
             }
-            if let Some(closed) = self.close_ended(&mut running) {
-                staging::remove_folder(closed.work_dir());
+            if let Some(closed) = self.take_closed_context(&mut running) {
+                staging::remove_work_dir(closed.work_dir());
             }
-            let Some(now) = self.open(&mut running)? else {
+            let Some(now) = self.ensure_context(&mut running)? else {
                 if !std::mem::replace(&mut swept, true) {
                     // An earlier process may have exited just after closing a lock.
-                    staging::sweep_folders(&self.parts.settings, &self.parts.ledger);
+                    staging::sweep_work_dirs(&self.parts.settings, &self.parts.ledger);
                 }
-                self.wait(&mut changed).await;
+                self.wait_for_change(&mut changed).await;
                 continue;
             };
-            let turn = self.turn_of(&now.installation().cluster);
+            let turn = self.installation_mutex(&now.installation().cluster);
             let taken = turn.lock_owned().await;
-            match self.turn(now, outcome.take()).instrument(now.span()).await? {
+            match self.run_next_action(now, outcome.take()).instrument(now.span()).await? {
                 LoopOutcome::Went(next) => outcome = next,
                 LoopOutcome::Rests => {
                     drop(taken);
-                    self.wait(&mut changed).await;
+                    self.wait_for_change(&mut changed).await;
                 }
             }
         }
     }
 
-    async fn wait(&self, changed: &mut watch::Receiver<u64>) {
+    async fn wait_for_change(&self, changed: &mut watch::Receiver<u64>) {
         let more = tokio::select! {
             more = changed.changed() => more,
-            () = self.wished() => return,
+            () = self.wait_for_readmission() => return,
         };
         if more.is_err() {
             // Unreachable: our ledger holds the sender.
@@ -245,12 +245,12 @@ impl<E: Executor> Runner<E> {
     }
 
     /// Takes the context out of `running` if its lock is no longer the open one.
-    fn close_ended(&self, running: &mut Option<Context>) -> Option<Context> {
-        let open = self.parts.ledger.state(State::open_lock);
+    fn take_closed_context(&self, running: &mut Option<Context>) -> Option<Context> {
+        let open = self.parts.ledger.state(State::open_token);
         running.take_if(|now| Some(now.token()) != open)
     }
 
-    fn open<'a>(
+    fn ensure_context<'a>(
         &self,
         running: &'a mut Option<Context>,
     ) -> Result<Option<&'a Context>, FatalError> {
@@ -258,23 +258,28 @@ impl<E: Executor> Runner<E> {
             let Some(lock) = self.parts.ledger.state(|state| state.lock.clone()) else {
                 return Ok(None);
             };
-            *running = Some(self.begin(&lock)?);
+            *running = Some(self.context_for_lock(&lock)?);
         }
         Ok(running.as_ref())
     }
 
-    fn begin(&self, lock: &HostLock) -> Result<Context, FatalError> {
+    fn context_for_lock(&self, lock: &HostLock) -> Result<Context, FatalError> {
         let unconfigured =
             || FatalError::Unconfigured { token: lock.token, cluster: lock.cluster.clone() };
         let installation = self.parts.settings.installation(&lock.cluster);
         let installation = installation.ok_or_else(unconfigured)?;
         let (rollout, coordination) = (&lock.rollout, &self.coordination);
-        let begun =
-            self.parts.context(coordination, installation, rollout, lock.token, &lock.plan)?;
+        let begun = self.parts.build_context(
+            coordination,
+            installation,
+            rollout,
+            lock.token,
+            &lock.plan,
+        )?;
         begun.ok_or_else(unconfigured)
     }
 
-    async fn turn(
+    async fn run_next_action(
         &self,
         now: &Context,
         outcome: Option<ActionOutcome>,
@@ -282,28 +287,28 @@ impl<E: Executor> Runner<E> {
         let seen = Circumstances { boot_id: &self.parts.boot_id, outcome };
         let action = self.parts.ledger.state(|state| {
             let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
-            lock.map_or(NextAction::Rest, |lock| host_sequence::next(lock, &seen))
+            lock.map_or(NextAction::Rest, |lock| host_sequence::next_action(lock, &seen))
         });
         let outcome = match action {
             NextAction::Rest => return Ok(LoopOutcome::Rests),
             NextAction::Write(event) => {
-                self.write(now, event)?;
+                self.append_event(now, event)?;
                 None
             }
             NextAction::Check(step) => {
-                let checked = self.check(now, step).await;
+                let checked = self.run_precheck(now, step).await;
                 Some(ActionOutcome::Checked(step, checked))
             }
             NextAction::Run { intents, step, already, attempt } => {
                 for intent in intents {
-                    if !self.write(now, intent)? {
+                    if !self.append_event(now, intent)? {
                         return Ok(LoopOutcome::Went(None));
                     }
                 }
                 Some(ActionOutcome::Ran(step, self.run_step(now, step, already, attempt).await))
             }
             NextAction::Undo { intent, step, attempt } => {
-                if !self.write(now, intent)? {
+                if !self.append_event(now, intent)? {
                     return Ok(LoopOutcome::Went(None));
                 }
                 Some(ActionOutcome::Undid(step, self.undo_step(now, step, attempt).await))
@@ -314,8 +319,8 @@ impl<E: Executor> Runner<E> {
 
     /// Appends a ledger entry. Returns false if it is no longer valid because an order changed the state meanwhile; the
     /// core then decides again.
-    fn write(&self, now: &Context, event: Event) -> Result<bool, FatalError> {
-        log_change(now.token(), &event);
+    fn append_event(&self, now: &Context, event: Event) -> Result<bool, FatalError> {
+        log_event(now.token(), &event);
         match self.parts.ledger.append(EntryBody::Sequence { token: now.token(), event }) {
             Ok(_) => Ok(true),
             Err(ledger::Error::Illegal(why)) => {
@@ -326,18 +331,18 @@ impl<E: Executor> Runner<E> {
         }
     }
 
-    async fn check(&self, now: &Context, step: Step) -> PrecheckResult {
+    async fn run_precheck(&self, now: &Context, step: Step) -> PrecheckResult {
         let (ctx, stop) = step_context(now, step, false, 1);
-        if let Err(e) = self.settle(&ctx, &stop).await {
-            return PrecheckResult::Refused(failure(step, e));
+        if let Err(e) = self.settle_leftovers(&ctx, &stop).await {
+            return PrecheckResult::Refused(step_failure(step, e));
         }
-        let found = self.act("check", &ctx, &stop, move |executor, ctx| async move {
+        let found = self.call_executor("check", &ctx, &stop, move |executor, ctx| async move {
             Ok(executor.precheck(step, &ctx).await)
         });
         match found.await {
             Ok(Precheck::AlreadyDone) => PrecheckResult::AlreadyDone,
             Ok(Precheck::Ready) => PrecheckResult::Ready,
-            Ok(Precheck::Refused(e)) | Err(e) => PrecheckResult::Refused(failure(step, e)),
+            Ok(Precheck::Refused(e)) | Err(e) => PrecheckResult::Refused(step_failure(step, e)),
         }
     }
 
@@ -352,22 +357,23 @@ impl<E: Executor> Runner<E> {
         let (ctx, stop) = step_context(now, step, false, attempt);
         let mut words = Words::default();
         if !already {
-            let done = self.act("execute", &ctx, &stop, move |executor, ctx| async move {
-                if step == Step::Start && mutant_active("no-leave-to-start") {
-                    ctx.ask_permit(&[]).await?;
-                }
-                executor.execute(step, &ctx).await
-            });
-            words = done.await.map_err(|e| failure(step, e))?;
+            let done =
+                self.call_executor("execute", &ctx, &stop, move |executor, ctx| async move {
+                    if step == Step::Start && mutant_active("no-leave-to-start") {
+                        ctx.request_permit(&[]).await?;
+                    }
+                    executor.execute(step, &ctx).await
+                });
+            words = done.await.map_err(|e| step_failure(step, e))?;
         }
-        let proven = self.act("verify", &ctx, &stop, move |executor, ctx| async move {
+        let proven = self.call_executor("verify", &ctx, &stop, move |executor, ctx| async move {
             executor.verify(step, &ctx).await
         });
-        let proof = proven.await.map_err(|e| failure(step, e))?;
+        let proof = proven.await.map_err(|e| step_failure(step, e))?;
         if step == Step::Join && now.plan().turn.is_none() {
-            self.tidy(now).await;
+            self.clean_up(now).await;
         }
-        Ok(success(&[&words.0, &proof.0], begun))
+        Ok(step_success(&[&words.0, &proof.0], begun))
     }
 
     async fn undo_step(
@@ -378,23 +384,26 @@ impl<E: Executor> Runner<E> {
     ) -> Result<Success, StepFailure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, true, attempt);
-        self.settle(&ctx, &stop).await.map_err(|e| failure(step, e))?;
-        let undone = self.act("undo", &ctx, &stop, move |executor, ctx| async move {
+        self.settle_leftovers(&ctx, &stop).await.map_err(|e| step_failure(step, e))?;
+        let undone = self.call_executor("undo", &ctx, &stop, move |executor, ctx| async move {
             executor.undo(step, &ctx).await
         });
-        let seen = undone.await.map_err(|e| failure(step, e))?;
-        Ok(success(&[&seen.0], begun))
+        let seen = undone.await.map_err(|e| step_failure(step, e))?;
+        Ok(step_success(&[&seen.0], begun))
     }
 
-    async fn settle(&self, ctx: &Context, stop: &Canceller) -> Result<(), StepError> {
-        let settled = self.act("settle", ctx, stop, |executor, ctx| async move {
+    async fn settle_leftovers(&self, ctx: &Context, stop: &Canceller) -> Result<(), StepError> {
+        let settled = self.call_executor("settle", ctx, stop, |executor, ctx| async move {
             executor.settle(&ctx.input().state_dir, ctx.installation()).await
         });
         settled.await
     }
 
     /// Runs one call of the executor, within its deadline. An operator's rollback request ends it early.
-    async fn act<T: Send + 'static, F: Future<Output = Result<T, StepError>> + Send + 'static>(
+    async fn call_executor<
+        T: Send + 'static,
+        F: Future<Output = Result<T, StepError>> + Send + 'static,
+    >(
         &self,
         what: &str,
         ctx: &Context,
@@ -403,41 +412,42 @@ impl<E: Executor> Runner<E> {
     ) -> Result<T, StepError> {
         let wanted = |state: &State| state.lock.as_ref().is_some_and(HostLock::must_roll_back);
         let call = |ctx| call(Arc::clone(&self.parts.executor), ctx);
-        failpoint::pass_fail_point(&["act", what, ctx.step().name(), "before"]);
+        failpoint::hit_fail_point(&["act", what, ctx.step().name(), "before"]);
         let done = call::run(&self.parts.ledger, ctx, stop, wanted, call).await;
-        failpoint::pass_fail_point(&["act", what, ctx.step().name(), "after"]);
+        failpoint::hit_fail_point(&["act", what, ctx.step().name(), "after"]);
         done
     }
 
     /// Runs while the lock is open, so that no other host is down: a service that watches the installation's directory
     /// may restart nodes because of it. If nothing was upgraded, the next upgrade cleans up.
-    async fn tidy(&self, now: &Context) {
-        failpoint::pass_fail_point(&["act.tidy.before"]);
-        staging::tidy(&self.parts, now).await;
-        failpoint::pass_fail_point(&["act.tidy.after"]);
+    async fn clean_up(&self, now: &Context) {
+        failpoint::hit_fail_point(&["act.tidy.before"]);
+        staging::clean_up(&self.parts, now).await;
+        failpoint::hit_fail_point(&["act.tidy.after"]);
     }
 }
 
 /// Derives the context and the canceller for one call of a step.
 fn step_context(now: &Context, step: Step, undo: bool, attempt: u32) -> (Context, Canceller) {
-    let (limit, stop) = (Duration::from_millis(limit_ms(now, step, undo)), Canceller::default());
+    let (limit, stop) =
+        (Duration::from_millis(step_timeout_ms(now, step, undo)), Canceller::default());
     (now.for_step(step, undo, limit, stop.clone()).with_attempt(attempt), stop)
 }
 
 /// The total timeout of a step. After a failed undo, `upgrade` first backs up what has changed since: with the upgrade
 /// timeout alone, large metadata would never finish, however often it is retried.
-fn limit_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
+fn step_timeout_ms(ctx: &Context, step: Step, undo: bool) -> u64 {
     let policy = &ctx.plan().policy;
-    let own_ms = ctx.plan().step_limit_ms(step, undo, ctx.host_plan().nodes.len());
-    let backs_up = step == Step::Upgrade && !undo && ctx.backup_may_be_old();
+    let own_ms = ctx.plan().step_timeout_ms(step, undo, ctx.host_plan().nodes.len());
+    let backs_up = step == Step::Upgrade && !undo && ctx.is_backup_suspect();
     if backs_up { own_ms.saturating_add(policy.backup_timeout_ms) } else { own_ms }
 }
 
-fn failure(step: Step, error: StepError) -> StepFailure {
+fn step_failure(step: Step, error: StepError) -> StepFailure {
     StepFailure { step, code: error.code, message: error.message }
 }
 
-fn success(words: &[&str], begun: std::time::Instant) -> Success {
+fn step_success(words: &[&str], begun: std::time::Instant) -> Success {
     let mut words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
     // The execute and verify messages may be the same.
     words.dedup();
@@ -446,7 +456,7 @@ fn success(words: &[&str], begun: std::time::Instant) -> Success {
 }
 
 /// Builds a transient report for a host and token.
-fn passing_report(
+fn transient_report(
     host: &HostId,
     token: Token,
     step: Step,
@@ -477,7 +487,7 @@ struct LockRecords {
 }
 
 impl LockRecords {
-    fn lock<T>(&self, read: impl FnOnce(&HostLock) -> T) -> Option<T> {
+    fn with_lock<T>(&self, read: impl FnOnce(&HostLock) -> T) -> Option<T> {
         self.ledger.state(|state: &State| {
             state.lock.as_ref().filter(|lock| lock.token == self.token).map(read)
         })
@@ -487,7 +497,7 @@ impl LockRecords {
 impl Records for LockRecords {
     fn append(&self, event: Event) -> Result<(), StepError> {
         let turned = matches!(event, Event::GoingDown { .. })
-            && self.lock(HostLock::must_roll_back).unwrap_or(true);
+            && self.with_lock(HostLock::must_roll_back).unwrap_or(true);
         match self.ledger.append(EntryBody::Sequence { token: self.token, event }) {
             Ok(_) => Ok(()),
             Err(ledger::Error::Illegal(_)) if turned => {
@@ -500,27 +510,27 @@ impl Records for LockRecords {
     }
 
     fn captured(&self, key: &str) -> Option<Value> {
-        self.lock(|lock| lock.captured(key).cloned()).flatten()
+        self.with_lock(|lock| lock.captured(key).cloned()).flatten()
     }
 
     fn journal(&self, step: Step, key: &str) -> Vec<Value> {
-        self.lock(|lock| lock.journal(step, key).cloned().collect()).unwrap_or_default()
+        self.with_lock(|lock| lock.journal(step, key).cloned().collect()).unwrap_or_default()
     }
 
-    fn first_start(&self) -> bool {
-        self.lock(|lock| lock.first_start).unwrap_or(false)
+    fn has_first_start(&self) -> bool {
+        self.with_lock(|lock| lock.first_start).unwrap_or(false)
     }
 
-    fn left_down(&self) -> Option<Vec<NodeAlias>> {
-        self.lock(|lock| lock.left_down().map(<[NodeAlias]>::to_vec)).flatten()
+    fn nodes_left_down(&self) -> Option<Vec<NodeAlias>> {
+        self.with_lock(|lock| lock.nodes_left_down().map(<[NodeAlias]>::to_vec)).flatten()
     }
 
-    fn repeats(&self) -> bool {
-        self.lock(|lock| lock.start_failures > 0).unwrap_or(false)
+    fn is_auto_retry(&self) -> bool {
+        self.with_lock(|lock| lock.start_failures > 0).unwrap_or(false)
     }
 
-    fn backup_may_be_old(&self) -> bool {
-        self.lock(|lock| lock.backup_may_be_old).unwrap_or(false)
+    fn is_backup_suspect(&self) -> bool {
+        self.with_lock(|lock| lock.backup_may_be_old).unwrap_or(false)
     }
 }
 
@@ -545,7 +555,7 @@ impl ProgressReporter {
         Self { host, token, cluster, to, last: parking_lot::Mutex::new(None) }
     }
 
-    fn too_soon(&self, step: Step, happened: &ReportKind) -> bool {
+    fn should_throttle(&self, step: Step, happened: &ReportKind) -> bool {
         let ReportKind::Progress { done, total, .. } = happened else { return false };
         let mut last = self.last.lock();
         let soon = last.is_some_and(|(of, at)| of == step && at.elapsed() < PROGRESS_INTERVAL);
@@ -558,17 +568,17 @@ impl ProgressReporter {
 }
 
 impl Reporting for ProgressReporter {
-    fn passing(&self, step: Step, undo: bool, happened: ReportKind) {
-        if !self.too_soon(step, &happened) {
+    fn send_transient(&self, step: Step, undo: bool, happened: ReportKind) {
+        if !self.should_throttle(step, &happened) {
             // A full queue means a slow or missing link; transient reports may be lost.
-            let report = passing_report(&self.host, self.token, step, undo, happened);
+            let report = transient_report(&self.host, self.token, step, undo, happened);
             drop(self.to.try_send(Report { cluster: self.cluster.clone(), ..report }));
         }
     }
 }
 
 /// Logs an event of the sequence.
-fn log_change(token: Token, event: &Event) {
+fn log_event(token: Token, event: &Event) {
     match event {
         Event::Started { step, attempt } => {
             tracing::info!(%token, %step, attempt, "step started");
@@ -607,13 +617,18 @@ fn log_change(token: Token, event: &Event) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{FakeEnvironment, work};
+    use crate::testing::{FakeEnvironment, step_input};
 
     #[tokio::test]
     async fn an_upgrade_that_backs_up_first_has_the_time_for_both() {
         let double = Arc::new(FakeEnvironment::default());
-        let ctx = double.context(work(), Step::Upgrade);
-        let both = || (limit_ms(&ctx, Step::Upgrade, false), limit_ms(&ctx, Step::Upgrade, true));
+        let ctx = double.context(step_input(), Step::Upgrade);
+        let both = || {
+            (
+                step_timeout_ms(&ctx, Step::Upgrade, false),
+                step_timeout_ms(&ctx, Step::Upgrade, true),
+            )
+        };
         let (there, back) = both();
         double.set_backup_may_be_old(true);
         assert_eq!(both(), (there + ctx.plan().policy.backup_timeout_ms, back));
@@ -625,12 +640,12 @@ mod tests {
         let passing = ProgressReporter::new("h".parse().unwrap(), Token(5), None, to);
         let progress = |done| ReportKind::Progress { done, total: 3, unit: "files".to_owned() };
         for done in 1..=3 {
-            passing.passing(Step::Backup, false, progress(done));
+            passing.send_transient(Step::Backup, false, progress(done));
         }
         let node = ReportKind::Node { alias: "n".parse().unwrap(), state: "stopped".to_owned() };
-        passing.passing(Step::Stop, false, node.clone());
+        passing.send_transient(Step::Stop, false, node.clone());
         tokio::time::advance(PROGRESS_INTERVAL).await;
-        passing.passing(Step::Backup, false, progress(1));
+        passing.send_transient(Step::Backup, false, progress(1));
         let mut seen = Vec::new();
         while let Ok(report) = from.try_recv() {
             assert_eq!((report.position, report.token), (0, Token(5)));

@@ -18,14 +18,14 @@ use tokio::sync::{Mutex, watch};
 use tracing::Instrument;
 
 use crate::{
-    backup::remove_early,
+    backup::remove_precopies,
     config::{AgentConfig, Installation},
     files::{RealDisk, create_dirs_durably},
-    host_sequence::{FatalError, RunnerContext, call, failure, lost_state, success},
+    host_sequence::{FatalError, RunnerContext, call, lost_state, step_failure, step_success},
     ledger::{self, Ledger},
     step_context::{Canceller, Context, Coordination, StepError, StepSummary as Words},
     steps::{Executor, Precheck},
-    threads::may_block,
+    threads::run_blocking,
 };
 
 /// Stages packages for one installation.
@@ -43,24 +43,24 @@ impl<E: Executor> StagingLoop<E> {
     pub(super) async fn run(self) -> Result<(), FatalError> {
         let mut changed = self.parts.ledger.watch();
         let mut done: Option<StagingResult> = None;
-        if self.next(None).is_some_and(|(_, action)| action != StagingAction::Rest) {
-            lost_state::settled(&self.parts.trust).await;
+        if self.next_action(None).is_some_and(|(_, action)| action != StagingAction::Rest) {
+            lost_state::wait_for_trust_verdict(&self.parts.trust).await;
         }
         loop {
             changed.borrow_and_update();
-            lost_state::trusted(&self.parts.trust).await;
-            let Some((now, action)) = self.next(done.take()) else {
-                wait(&mut changed).await;
+            lost_state::wait_while_stale(&self.parts.trust).await;
+            let Some((now, action)) = self.next_action(done.take()) else {
+                wait_for_change(&mut changed).await;
                 continue;
             };
             match action {
-                StagingAction::Rest => wait(&mut changed).await,
+                StagingAction::Rest => wait_for_change(&mut changed).await,
                 StagingAction::Write(event) => {
-                    self.write(&now, event)?;
+                    self.append_event(&now, event)?;
                 }
                 StagingAction::Run { intent, attempt } => {
                     let _turn = self.turn.lock().await;
-                    if self.write(&now, intent)? {
+                    if self.append_event(&now, intent)? {
                         done = Some((now.number, self.stage(&now, attempt).await?));
                     }
                 }
@@ -68,16 +68,16 @@ impl<E: Executor> StagingLoop<E> {
         }
     }
 
-    fn next(&self, done: Option<StagingResult>) -> Option<(state::Staging, StagingAction)> {
+    fn next_action(&self, done: Option<StagingResult>) -> Option<(state::Staging, StagingAction)> {
         let cluster = &self.installation.cluster;
         let now = self.parts.ledger.state(|s| s.cluster(cluster)?.staging.clone())?;
         // Ignore the outcome of an order that was replaced meanwhile.
         let outcome = done.filter(|(number, _)| *number == now.number).map(|(_, outcome)| outcome);
-        let action = staging::next(&now, outcome.as_ref());
+        let action = staging::next_action(&now, outcome.as_ref());
         Some((now, action))
     }
 
-    fn write(
+    fn append_event(
         &self,
         staging: &state::Staging,
         event: grayfin_agent_core::entries::StagingEvent,
@@ -100,14 +100,19 @@ impl<E: Executor> StagingLoop<E> {
     ) -> Result<Result<Success, StepFailure>, FatalError> {
         let begun = Instant::now();
         let (parts, installation) = (&self.parts, &self.installation);
-        let whole =
-            parts.context(&self.coordination, installation, &now.rollout, Token(0), &now.plan)?;
+        let whole = parts.build_context(
+            &self.coordination,
+            installation,
+            &now.rollout,
+            Token(0),
+            &now.plan,
+        )?;
         let Some(whole) = whole else {
             let text = format!("host `{}` has no part in the plan", parts.settings.host);
-            return Ok(Err(failure(Step::Stage, StepError::new(Code::BadRequest, text))));
+            return Ok(Err(step_failure(Step::Stage, StepError::new(Code::BadRequest, text))));
         };
         let nodes = whole.host_plan().nodes.len();
-        let limit = plan::step_limit_ms(Step::Stage, false, &whole.plan().policy, nodes);
+        let limit = plan::step_timeout_ms(Step::Stage, false, &whole.plan().policy, nodes);
         let stop = Canceller::default();
         let limit = Duration::from_millis(limit);
         let ctx = whole.for_step(Step::Stage, false, limit, stop.clone()).with_attempt(attempt);
@@ -118,23 +123,23 @@ impl<E: Executor> StagingLoop<E> {
             newest.is_none_or(|newest| newest.number != number)
         };
         let executor = Arc::clone(&self.parts.executor);
-        let all = |ctx| async move { stage_all(&*executor, &ctx).await };
-        failpoint::pass_fail_point(&["act.execute.stage.before"]);
+        let all = |ctx| async move { run_stage_step(&*executor, &ctx).await };
+        failpoint::hit_fail_point(&["act.execute.stage.before"]);
         let ended =
             call::run(&self.parts.ledger, &ctx, &stop, replaced, all).instrument(ctx.span()).await;
-        failpoint::pass_fail_point(&["act.execute.stage.after"]);
+        failpoint::hit_fail_point(&["act.execute.stage.after"]);
         Ok(match ended {
-            Ok(words) => Ok(success(&[&words.0], begun)),
+            Ok(words) => Ok(step_success(&[&words.0], begun)),
             Err(e) => {
-                tidy(&self.parts, &ctx).await;
-                remove_folder(ctx.work_dir());
-                Err(failure(Step::Stage, e))
+                clean_up(&self.parts, &ctx).await;
+                remove_work_dir(ctx.work_dir());
+                Err(step_failure(Step::Stage, e))
             }
         })
     }
 }
 
-async fn stage_all<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, StepError> {
+async fn run_stage_step<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, StepError> {
     executor.settle(&ctx.input().state_dir, ctx.installation()).await?;
     match executor.precheck(Step::Stage, ctx).await {
         Precheck::Refused(e) => return Err(e),
@@ -144,7 +149,7 @@ async fn stage_all<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, St
     executor.verify(Step::Stage, ctx).await
 }
 
-async fn wait(changed: &mut watch::Receiver<u64>) {
+async fn wait_for_change(changed: &mut watch::Receiver<u64>) {
     if changed.changed().await.is_err() {
         // Unreachable: the shared ledger holds the sender.
         std::future::pending::<()>().await;
@@ -161,29 +166,29 @@ const LOCK_FOLDER: &str = "hold-";
 const TIDY_MAX: Duration = Duration::from_secs(120);
 
 /// Cleans up after an upgrade or a failed staging. Errors are only logged.
-pub(super) async fn tidy<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) {
+pub(super) async fn clean_up<E: Executor>(parts: &RunnerContext<E>, ctx: &Context) {
     let (executor, stop) = (Arc::clone(&parts.executor), Canceller::default());
     let ctx = ctx.for_step(Step::Join, false, TIDY_MAX, stop.clone());
-    let tidy = |ctx| async move { executor.tidy(&ctx).await };
+    let tidy = |ctx| async move { executor.clean_up(&ctx).await };
     if let Err(error) = call::run(&parts.ledger, &ctx, &stop, |_| false, tidy).await {
         tracing::warn!(%error, "cannot tidy up");
     }
 }
 
-pub(super) fn remove_folder(folder: &Path) {
-    if let Err(error) = may_block(|| std::fs::remove_dir_all(folder)) {
+pub(super) fn remove_work_dir(folder: &Path) {
+    if let Err(error) = run_blocking(|| std::fs::remove_dir_all(folder)) {
         tracing::warn!(%error, folder = %folder.display(), "cannot remove a work folder");
     }
 }
 
-pub(super) fn folder_of_lock(token: Token) -> String {
+pub(super) fn lock_dir_name(token: Token) -> String {
     format!("{LOCK_FOLDER}{token}")
 }
 
 /// Creates a work directory durably: it holds what is needed to restart the nodes.
-pub(super) fn make_folder(settings: &AgentConfig, name: &str) -> Result<PathBuf, FatalError> {
+pub(super) fn create_work_dir(settings: &AgentConfig, name: &str) -> Result<PathBuf, FatalError> {
     let folder = settings.state_dir.join(WORK).join(name);
-    match may_block(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
+    match run_blocking(|| create_dirs_durably(&RealDisk, &folder, 0o755)) {
         Ok(()) => Ok(folder),
         Err(e) => Err(FatalError::Folder { folder, source: e.into() }),
     }
@@ -191,24 +196,24 @@ pub(super) fn make_folder(settings: &AgentConfig, name: &str) -> Result<PathBuf,
 
 /// Removes the leftovers of locks that were closed just before an earlier process exited: their work directories and
 /// their backup precopies.
-pub(super) fn sweep_folders(settings: &AgentConfig, ledger: &Ledger) {
-    let open = ledger.state(State::open_lock);
+pub(super) fn sweep_work_dirs(settings: &AgentConfig, ledger: &Ledger) {
+    let open = ledger.state(State::open_token);
     for installation in &settings.installations {
         let (host, installation) = (settings.host.clone(), Arc::clone(installation));
         tokio::task::spawn_blocking(move || {
             let owner = (&host, &installation.cluster);
-            if let Err(error) = remove_early(&RealDisk, &installation.backup_dir, owner, open) {
+            if let Err(error) = remove_precopies(&RealDisk, &installation.backup_dir, owner, open) {
                 tracing::warn!(%error, "cannot remove what was copied for a backup");
             }
         });
     }
-    let keep = open.map(|token| folder_of_lock(token).into());
+    let keep = open.map(|token| lock_dir_name(token).into());
     let list = || std::fs::read_dir(settings.state_dir.join(WORK)).map(Vec::from_iter);
-    for entry in may_block(list).unwrap_or_default().into_iter().flatten() {
+    for entry in run_blocking(list).unwrap_or_default().into_iter().flatten() {
         let name = entry.file_name();
         let of_a_lock = name.to_string_lossy().starts_with(LOCK_FOLDER);
         if of_a_lock && Some(&name) != keep.as_ref() {
-            remove_folder(&entry.path());
+            remove_work_dir(&entry.path());
         }
     }
 }

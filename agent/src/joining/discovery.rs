@@ -19,15 +19,15 @@ use grayfin_types::{
 
 use crate::{
     checks::start_command,
-    files::{self, volumes::remote},
+    files::{self, volumes::remote_mount_points},
     host::{
         EXECUTABLE, INIT_SCRIPT, NodeProcess,
-        config_files::{ConfigPaths, DdbConfig, is_here},
+        config_files::{ConfigPaths, DdbConfig, is_local_address},
     },
     process::{
         installation::{InstallationProcess, OWN_PREFIX},
         launch_spec::user_name,
-        service_of,
+        service_name,
         units::UNITS,
     },
     shell::{self, ShellCommand, Word},
@@ -46,11 +46,11 @@ pub struct Machine {
 
 impl Machine {
     /// This machine.
-    pub fn own() -> Self {
+    pub fn local() -> Self {
         Self {
             proc: PathBuf::from("/proc"),
             units: UNITS.map(PathBuf::from).to_vec(),
-            disk: places(),
+            disk: default_search_roots(),
         }
     }
 }
@@ -110,17 +110,19 @@ pub struct Discovery {
 
 /// Searches a machine. `named` are server directories that the user specified.
 pub fn discover(machine: &Machine, named: &[PathBuf]) -> Discovery {
-    let (processes, mut notes) = nodes(&machine.proc);
+    let (processes, mut notes) = scan_processes(&machine.proc);
     let mut by_folder: BTreeMap<PathBuf, Vec<Process>> = BTreeMap::new();
     for process in processes {
         by_folder.entry(process.server_dir.clone()).or_default().push(process);
     }
-    for folder in named.iter().cloned().chain(servers(&machine.disk)) {
+    for folder in named.iter().cloned().chain(find_server_dirs(&machine.disk)) {
         let real = folder.canonicalize().unwrap_or(folder);
         by_folder.entry(real).or_default();
     }
     let units = read_units(&machine.units);
-    let found = by_folder.into_iter().map(|(folder, running)| one(&folder, &running, &units));
+    let found = by_folder
+        .into_iter()
+        .map(|(folder, running)| inspect_installation(&folder, &running, &units));
     let mut installations: Vec<DiscoveredInstallation> = found.collect();
     // Running ones are the site's; others may be old copies.
     installations.sort_by_key(|it| (it.running.is_empty(), it.server_dir.clone()));
@@ -129,33 +131,37 @@ pub fn discover(machine: &Machine, named: &[PathBuf]) -> Discovery {
     Discovery { installations, notes }
 }
 
-fn one(folder: &Path, processes: &[Process], units: &[Unit]) -> DiscoveredInstallation {
+fn inspect_installation(
+    folder: &Path,
+    processes: &[Process],
+    units: &[Unit],
+) -> DiscoveredInstallation {
     let of_role = |role| processes.iter().find(|it| it.node.role == Some(role));
     let leading = of_role(NodeRole::Controller).or_else(|| of_role(NodeRole::DdbAgent));
     let first = leading.or_else(|| processes.first());
     let work_dir = first.map_or_else(|| folder.join("clusterDemo"), |it| it.work_dir.clone());
     let executable = first.map_or_else(|| EXECUTABLE.to_owned(), |it| it.executable.clone());
-    let mut places = ConfigPaths::below(&work_dir);
-    processes.iter().for_each(|it| places.follow(&it.node));
+    let mut places = ConfigPaths::for_work_dir(&work_dir);
+    processes.iter().for_each(|it| places.update_from_process(&it.node));
     let mut configured = DdbConfig::load(&places);
     let roles = processes.iter().filter_map(|it| Some((it.node.role?, it.node.site.clone())));
-    configured.believe(&places, &roles.collect(), &is_here);
-    let nodes = configured.named();
+    configured.reconcile_with_processes(&places, &roles.collect(), &is_local_address);
+    let nodes = configured.all_nodes();
     let runs =
         |node: &NodeSpec| processes.iter().any(|it| it.node.alias.as_ref() == Some(&node.alias));
     let own: Vec<NodeSpec> = nodes
         .iter()
-        .filter(|node| configured.is_own(&nodes, node) || runs(node))
+        .filter(|node| configured.is_local(&nodes, node) || runs(node))
         .cloned()
         .collect();
-    let running: Vec<DiscoveredNode> = processes.iter().map(Process::running).collect();
-    let of_units = units_of(units, folder, &running);
+    let running: Vec<DiscoveredNode> = processes.iter().map(Process::to_discovered_node).collect();
+    let of_units = find_start_units(units, folder, &running);
     let started = |role, key: &str, script: &str| {
-        let by_script = start_of(role, script, &work_dir);
+        let by_script = find_start_command(role, script, &work_dir);
         let has_way = of_units.contains_key(key) || work_dir.join(script).is_file();
         by_script.or_else(|| {
             let typed = of_role(role).filter(|_| !has_way)?;
-            start_command::typed_command(
+            start_command::reconstruct_command(
                 &typed.arguments,
                 &folder.join(&typed.executable),
                 &work_dir,
@@ -174,7 +180,7 @@ fn one(folder: &Path, processes: &[Process], units: &[Unit]) -> DiscoveredInstal
     DiscoveredInstallation {
         server_dir: folder.to_owned(),
         executable: executable.clone(),
-        owner: owner(&running, &folder.join(&executable)),
+        owner: installation_owner(&running, &folder.join(&executable)),
         start_controller: started(NodeRole::Controller, "controller", "startController.sh"),
         start_ddb_agent: started(NodeRole::DdbAgent, "ddb_agent", "startAgent.sh"),
         units: of_units,
@@ -188,7 +194,7 @@ fn one(folder: &Path, processes: &[Process], units: &[Unit]) -> DiscoveredInstal
 }
 
 /// The account of the processes; where none runs, that of the executable.
-fn owner(running: &[DiscoveredNode], executable: &Path) -> String {
+fn installation_owner(running: &[DiscoveredNode], executable: &Path) -> String {
     use std::os::unix::fs::MetadataExt;
     let of_file = || fs::metadata(executable).map(|it| it.uid()).ok();
     let uid = running.first().map(|it| it.uid).or_else(of_file);
@@ -197,14 +203,14 @@ fn owner(running: &[DiscoveredNode], executable: &Path) -> String {
 
 impl DiscoveredInstallation {
     /// The addresses of the other machines that its files name.
-    pub fn others(&self) -> BTreeSet<&str> {
+    pub fn peer_addresses(&self) -> BTreeSet<&str> {
         let own: BTreeSet<&str> = self.own.iter().map(|node| node.address.as_str()).collect();
         let all = self.nodes.iter().map(|node| node.address.as_str());
         all.filter(|address| !own.contains(address)).collect()
     }
 
     /// `host:port:alias` of each controller, which identifies the cluster.
-    pub fn controllers(&self) -> BTreeSet<String> {
+    pub fn controller_sites(&self) -> BTreeSet<String> {
         let all = self.nodes.iter().filter(|node| node.role == NodeRole::Controller);
         all.map(|node| format!("{}:{}:{}", node.address, node.port, node.alias)).collect()
     }
@@ -232,7 +238,7 @@ struct Process {
 }
 
 impl Process {
-    fn running(&self) -> DiscoveredNode {
+    fn to_discovered_node(&self) -> DiscoveredNode {
         DiscoveredNode {
             pid: self.node.identity.pid,
             role: self.node.role,
@@ -244,7 +250,7 @@ impl Process {
 }
 
 /// Lists the running nodes, with notes on what could not be inspected.
-fn nodes(proc: &Path) -> (Vec<Process>, Vec<String>) {
+fn scan_processes(proc: &Path) -> (Vec<Process>, Vec<String>) {
     let (mut found, mut notes) = (Vec::new(), Vec::new());
     let entries = match fs::read_dir(proc) {
         Ok(entries) => entries,
@@ -254,8 +260,8 @@ fn nodes(proc: &Path) -> (Vec<Process>, Vec<String>) {
     };
     let own = CallerOwned {
         namespace: fs::read_link(proc.join("self/ns/mnt")).ok(),
-        root: root(&proc.join("self")),
-        unit: unit(&proc.join("self")),
+        root: root_inode(&proc.join("self")),
+        unit: read_service_unit(&proc.join("self")),
     };
     for entry in entries.flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
@@ -278,18 +284,18 @@ struct CallerOwned {
 }
 
 /// The service that a process runs in; a user's login session does not count.
-fn unit(place: &Path) -> String {
+fn read_service_unit(place: &Path) -> String {
     let groups = fs::read_to_string(place.join("cgroup")).unwrap_or_default();
-    let service = service_of(&groups).filter(|unit| !unit.starts_with("user@"));
+    let service = service_name(&groups).filter(|unit| !unit.starts_with("user@"));
     service.unwrap_or_default().to_owned()
 }
 
 /// Reads a process; `None` if it is not a node. An error explains why a possible node is skipped.
 fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<Process>, String> {
-    let arguments = arguments(place);
+    let arguments = read_cmdline(place);
     let named = arguments.first().map(Path::new).and_then(Path::file_name);
     let looks_so = named.is_some_and(|name| name == EXECUTABLE);
-    let (executable, replaced) = match executable(place) {
+    let (executable, replaced) = match read_executable(place) {
         Ok(found) => found,
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied && looks_so => {
             return Err(format!(
@@ -302,7 +308,7 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
     let theirs = fs::read_link(place.join("ns/mnt")).ok();
     let apart = looker.namespace.is_some() && theirs.is_some() && theirs != looker.namespace;
     // A service with a private `/tmp` has its own mount namespace too. A container also has a different root directory.
-    let elsewhere = apart && (looker.root.is_none() || root(place) != looker.root);
+    let elsewhere = apart && (looker.root.is_none() || root_inode(place) != looker.root);
     if elsewhere {
         let container =
             format!("process {pid} is a node in a container, which Grayfin does not upgrade");
@@ -326,9 +332,9 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
     };
     let member = InstallationProcess { identity, arguments: arguments.clone() };
     let mode = member.argument("-mode").map(str::to_owned);
-    let node = NodeProcess::of(member);
+    let node = NodeProcess::from_process(member);
     // An earlier host agent process may have started it: that unit is not DolphinDB's.
-    let mut unit = unit(place);
+    let mut unit = read_service_unit(place);
     if unit == OWN_UNIT || unit == looker.unit {
         unit.clear();
     }
@@ -344,16 +350,16 @@ fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<P
     let server_dir = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let executable = name.to_string_lossy().into_owned();
     // It has exited meanwhile.
-    let Some(uid) = uid(place) else { return Ok(None) };
+    let Some(uid) = read_uid(place) else { return Ok(None) };
     Ok(Some(Process { server_dir, executable, work_dir, node, arguments, unit, uid, note }))
 }
 
 /// Device and inode of a process's root directory.
-fn root(place: &Path) -> Option<(u64, u64)> {
+fn root_inode(place: &Path) -> Option<(u64, u64)> {
     fs::metadata(place.join("root")).ok().map(|found| (found.dev(), found.ino()))
 }
 
-fn executable(place: &Path) -> io::Result<(PathBuf, bool)> {
+fn read_executable(place: &Path) -> io::Result<(PathBuf, bool)> {
     let target = fs::read_link(place.join("exe"))?;
     let stripped = target.as_os_str().as_bytes().strip_suffix(DELETED);
     Ok(match stripped {
@@ -362,12 +368,12 @@ fn executable(place: &Path) -> io::Result<(PathBuf, bool)> {
     })
 }
 
-fn arguments(place: &Path) -> Vec<String> {
+fn read_cmdline(place: &Path) -> Vec<String> {
     let bytes = fs::read(place.join("cmdline")).unwrap_or_default();
     crate::process::split_nul(&bytes).into_iter().filter(|part| !part.is_empty()).collect()
 }
 
-fn uid(place: &Path) -> Option<u32> {
+fn read_uid(place: &Path) -> Option<u32> {
     Some(crate::process::read_status(place).ok()?.ruid)
 }
 
@@ -388,7 +394,7 @@ struct Unit {
 fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
     let mut units: Vec<Unit> = Vec::new();
     for folder in folders {
-        for file in files(folder, "service") {
+        for file in files_with_extension(folder, "service") {
             let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let Ok(Some(found)) = files::read_text(&file, SCRIPT_MAX) else { continue };
             let starts = found.text.lines().any(|line| line.trim_start().starts_with("ExecStart="));
@@ -404,7 +410,7 @@ fn read_units(folders: &[PathBuf]) -> Vec<Unit> {
 /// Finds the units that start an installation's controller and DolphinDB agent. The service that a node runs in counts
 /// only if it names the node or its directory: otherwise it is `crond.service`, `sshd.service` or another one that an
 /// upgrade must never stop.
-fn units_of(
+fn find_start_units(
     units: &[Unit],
     server_dir: &Path,
     running: &[DiscoveredNode],
@@ -415,11 +421,11 @@ fn units_of(
         let process = running.iter().find(|it| it.role == Some(role));
         let is_its_own = |unit: &&Unit| {
             let names_folder = unit.text.contains(&folder);
-            let names_node = unit.text.lines().any(|line| starts(line, role));
+            let names_node = unit.text.lines().any(|line| is_start_line(line, role));
             match process {
                 Some(process) => {
-                    is_file_of(&unit.name, &process.unit)
-                        && (names_folder || names_node || leads_to(&unit.text, server_dir))
+                    is_unit_file_for(&unit.name, &process.unit)
+                        && (names_folder || names_node || has_path_into(&unit.text, server_dir))
                 }
                 None => names_folder && names_node,
             }
@@ -432,13 +438,13 @@ fn units_of(
 }
 
 /// Whether a file defines a unit. `ddb@.service` also defines `ddb@trade.service`.
-fn is_file_of(file: &str, unit: &str) -> bool {
+fn is_unit_file_for(file: &str, unit: &str) -> bool {
     let template = unit.split_once('@').map(|(name, _)| format!("{name}@.service"));
     file == unit || template.is_some_and(|template| file == template)
 }
 
 /// Whether a unit names a path that resolves into a directory through symlinks.
-fn leads_to(text: &str, folder: &Path) -> bool {
+fn has_path_into(text: &str, folder: &Path) -> bool {
     let words = text.split(|c: char| c.is_whitespace() || ['=', ':', ';', '"', '\''].contains(&c));
     // `WorkingDirectory=-/srv` may be missing.
     let mut paths = words.map(|word| word.trim_start_matches('-')).filter(|it| it.starts_with('/'));
@@ -446,28 +452,31 @@ fn leads_to(text: &str, folder: &Path) -> bool {
 }
 
 /// Finds the command that starts a controller or a DolphinDB agent, where it is not the vendor's script.
-fn start_of(role: NodeRole, vendors: &str, work_dir: &Path) -> Option<Vec<String>> {
+fn find_start_command(role: NodeRole, vendors: &str, work_dir: &Path) -> Option<Vec<String>> {
     if work_dir.join(vendors).is_file() {
         return None;
     }
     let starts = |file: &PathBuf| {
         let found = files::read_text(file, SCRIPT_MAX).ok().flatten().unwrap_or_default();
-        shell::read(&found.text).commands.iter().any(|command| is_start(command, role))
+        shell::parse_script(&found.text)
+            .commands
+            .iter()
+            .any(|command| is_start_command(command, role))
     };
-    let script = files(work_dir, "sh").into_iter().take(SCRIPTS_MAX).find(starts)?;
+    let script = files_with_extension(work_dir, "sh").into_iter().take(SCRIPTS_MAX).find(starts)?;
     Some(vec!["bash".to_owned(), script.file_name()?.to_str()?.to_owned()])
 }
 
 /// Whether a script's command starts a node of this role. Some only mention it, or search for it.
-fn is_start(command: &ShellCommand, role: NodeRole) -> bool {
+fn is_start_command(command: &ShellCommand, role: NodeRole) -> bool {
     let only_speaks = ["echo", "printf", "grep", "egrep", "logger"];
-    let words: Vec<String> = command.words.iter().map(Word::shown).collect();
+    let words: Vec<String> = command.words.iter().map(Word::render).collect();
     !command.name().is_some_and(|name| only_speaks.contains(&&*name))
-        && starts(&words.join(" "), role)
+        && is_start_line(&words.join(" "), role)
 }
 
 /// Whether a line starts a node of this role, and is not a comment.
-fn starts(line: &str, role: NodeRole) -> bool {
+fn is_start_line(line: &str, role: NodeRole) -> bool {
     let (mode, script) = match role {
         NodeRole::Controller => ("controller", "startController"),
         NodeRole::DdbAgent => ("agent", "startAgent"),
@@ -479,7 +488,7 @@ fn starts(line: &str, role: NodeRole) -> bool {
     !line.starts_with('#') && (by_mode || line.contains(script))
 }
 
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+fn files_with_extension(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
     let mut files: Vec<PathBuf> =
         entries.filter(|it| it.extension().is_some_and(|found| found == extension)).collect();
@@ -518,7 +527,7 @@ const FOLDERS_MAX: usize = 5_000;
 
 /// The directories directly under the root, and `/usr/local`. None of them is accessed yet: a network file system may
 /// hang.
-fn places() -> Vec<PathBuf> {
+fn default_search_roots() -> Vec<PathBuf> {
     let entries = fs::read_dir("/").into_iter().flatten().flatten();
     let named = |name: &str| !SYSTEM.contains(&name) && !name.starts_with('.');
     let found = entries.filter(|it| it.file_name().to_str().is_some_and(named)).map(|it| it.path());
@@ -526,8 +535,8 @@ fn places() -> Vec<PathBuf> {
 }
 
 /// Finds directories with a server's executable.
-fn servers(places: &[PathBuf]) -> Vec<PathBuf> {
-    let remote = remote();
+fn find_server_dirs(places: &[PathBuf]) -> Vec<PathBuf> {
+    let remote = remote_mount_points();
     let mut queue: VecDeque<(PathBuf, usize)> = places.iter().cloned().map(|it| (it, 1)).collect();
     let (mut found, mut seen) = (Vec::new(), 0);
     while let Some((folder, depth)) = queue.pop_front() {
@@ -543,13 +552,13 @@ fn servers(places: &[PathBuf]) -> Vec<PathBuf> {
             continue;
         }
         if depth < DEPTH_MAX {
-            queue.extend(below(&folder).into_iter().map(|it| (it, depth + 1)));
+            queue.extend(searchable_subdirs(&folder).into_iter().map(|it| (it, depth + 1)));
         }
     }
     found
 }
 
-fn below(folder: &Path) -> Vec<PathBuf> {
+fn searchable_subdirs(folder: &Path) -> Vec<PathBuf> {
     let wanted = |entry: &fs::DirEntry| {
         // Symlinks lead to what is found elsewhere, or into loops.
         let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());

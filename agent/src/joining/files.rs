@@ -14,7 +14,8 @@ use toml::Value;
 use crate::{
     config::{AgentConfig, Installation},
     files::{
-        DiskSpace, RealDisk, changeable_folder, create_dirs_durably, volume_root, write_durably,
+        DiskSpace, RealDisk, create_dirs_durably, find_untrusted_dir, nearest_existing_dir,
+        write_durably,
     },
     joining::SelectedInstallation,
     terminal::{AgentFolders, CliError},
@@ -27,7 +28,7 @@ pub(super) const MADE_BY: &str = "# Made by `grayfin-agent join`";
 pub(super) const BACKUPS: &str = "grayfin-backups";
 
 /// The coordinators that a host connects to: the one that was given by hand, and all others.
-pub(super) fn first_and(first: Option<&str>, all: &[String]) -> Vec<String> {
+pub(super) fn merge_coordinators(first: Option<&str>, all: &[String]) -> Vec<String> {
     let first = first.map(str::to_owned).filter(|first| !all.contains(first));
     first.into_iter().chain(all.iter().cloned()).collect()
 }
@@ -41,7 +42,7 @@ pub(super) struct Storage {
 }
 
 /// Makes a path absolute: the host agent does not run in the directory where it was typed.
-pub(crate) fn anywhere(path: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
+pub(crate) fn absolute_path(path: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
     let path = path.map(std::path::absolute).transpose();
     path.map_err(|e| CliError::usage(None, e.to_string()))
 }
@@ -51,13 +52,13 @@ const ROOM_BYTES: usize = 128 << 10;
 
 /// Reserves disk space for what the coordinators will issue, until the result is dropped. They issue it only once, so a
 /// full disk has to be detected first.
-pub(super) fn take_room(settings: &AgentConfig) -> Result<FileTransaction, CliError> {
+pub(super) fn reserve_space(settings: &AgentConfig) -> Result<FileTransaction, CliError> {
     let mut room = FileTransaction::default();
     for file in [&settings.tls.cert, &settings.tls.key] {
         let file = file.with_extension("room");
         // An earlier process may have left it behind.
         fs::remove_file(&file).ok();
-        room.secret(&file, &"-".repeat(ROOM_BYTES))?;
+        room.write_secret(&file, &"-".repeat(ROOM_BYTES))?;
     }
     Ok(room)
 }
@@ -73,12 +74,12 @@ type OriginalFile = (Vec<u8>, fs::Metadata);
 
 impl FileTransaction {
     /// Writes a file that nobody else can read.
-    pub(crate) fn secret(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
+    pub(crate) fn write_secret(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
         self.write(file, text, 0o600)
     }
 
     /// Writes a world-readable file, unless it already has this content.
-    pub(super) fn public(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
+    pub(super) fn write_public(&mut self, file: &Path, text: &str) -> Result<(), CliError> {
         if fs::read_to_string(file).is_ok_and(|known| known == text) {
             return Ok(());
         }
@@ -96,13 +97,13 @@ impl FileTransaction {
             self.files.push((file.to_owned(), fs::read(file).ok().zip(before.clone())));
         }
         write_durably(&RealDisk, file, text.as_bytes(), mode).map_err(failed)?;
-        let given = before.map_or(Ok(()), |before| give_back(file, &before));
+        let given = before.map_or(Ok(()), |before| restore_owner(file, &before));
         given
             .map_err(|e| CliError::internal(format!("give `{}` to its owner: {e}", file.display())))
     }
 
     /// Keeps the written files.
-    pub(crate) fn keep(mut self) {
+    pub(crate) fn commit(mut self) {
         self.files.clear();
     }
 }
@@ -114,7 +115,7 @@ impl Drop for FileTransaction {
             match before {
                 Some((bytes, before)) => {
                     drop(write_durably(&RealDisk, file, bytes, before.mode() & 0o777));
-                    drop(give_back(file, before));
+                    drop(restore_owner(file, before));
                 }
                 None => drop(fs::remove_file(file)),
             }
@@ -124,7 +125,7 @@ impl Drop for FileTransaction {
 
 /// Restores the owner of a replaced file: the host agent, or a coordinator that reads the same CA, may run under its
 /// own account.
-fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
+fn restore_owner(file: &Path, before: &fs::Metadata) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
@@ -132,7 +133,7 @@ fn give_back(file: &Path, before: &fs::Metadata) -> io::Result<()> {
 }
 
 /// Renders `agent.toml`.
-pub(super) fn configuration(
+pub(super) fn render_config(
     places: &AgentFolders,
     host: &HostId,
     coordinators: &[String],
@@ -144,11 +145,11 @@ pub(super) fn configuration(
     let mut text = format!("{MADE_BY}; `grayfin-agent check-config` tries what is said here.\n");
     let mut line = |key: &str, value: Value| text.push_str(&format!("{key} = {value}\n"));
     line("host", Value::from(host.as_str()));
-    line("state_dir", path(&places.state()));
+    line("state_dir", path(&places.state_dir()));
     line("coordinators", list(coordinators));
     text.push_str("\n[tls]\n");
     for (key, name) in [("ca", "ca.pem"), ("cert", "agent.pem"), ("key", "agent.key")] {
-        text.push_str(&format!("{key} = {}\n", path(&places.certificate(name))));
+        text.push_str(&format!("{key} = {}\n", path(&places.certificate_file(name))));
     }
     for SelectedInstallation { found, cluster } in chosen {
         text.push_str("\n[[installation]]\n");
@@ -159,8 +160,8 @@ pub(super) fn configuration(
         line("work_dir", path(&found.work_dir));
         let packages = storage.packages.clone();
         line("package_dir", path(&packages.unwrap_or_else(|| places.data.join("packages"))));
-        line("backup_dir", path(&backups(places, chosen.len(), found, cluster, storage)));
-        line("credentials_file", path(&places.credentials(cluster)));
+        line("backup_dir", path(&choose_backup_dir(places, chosen.len(), found, cluster, storage)));
+        line("credentials_file", path(&places.credentials_file(cluster)));
         // Running every node as root is deliberate; without this setting its scripts would be refused.
         if !found.running.is_empty() && found.running.iter().all(|node| node.uid == 0) {
             line("user", Value::from("root"));
@@ -187,7 +188,7 @@ pub(super) fn configuration(
 }
 
 /// Where backups go: our volume or the installation's, whichever has more free space.
-fn backups(
+fn choose_backup_dir(
     places: &AgentFolders,
     installations: usize,
     found: &crate::joining::discovery::DiscoveredInstallation,
@@ -197,39 +198,41 @@ fn backups(
     if let Some(named) = &storage.backups {
         return if installations == 1 { named.clone() } else { named.join(cluster.as_str()) };
     }
-    roomiest(&places.data, &found.server_dir).join(cluster.as_str())
+    default_backup_dir(&places.data, &found.server_dir).join(cluster.as_str())
 }
 
 /// Returns a directory for backups: in our own data directory, or on the installation's volume if that has more free
 /// space and is writable.
-pub(crate) fn roomiest(data: &Path, server_dir: &Path) -> PathBuf {
+pub(crate) fn default_backup_dir(data: &Path, server_dir: &Path) -> PathBuf {
     let ours = data.join("backups");
-    let beside = beside(server_dir).filter(|beside| room(beside) > room(&ours));
+    let beside = adjacent_backup_dir(server_dir)
+        .filter(|beside| writable_bytes(beside) > writable_bytes(&ours));
     beside.unwrap_or(ours)
 }
 
-fn room(path: &Path) -> u64 {
-    let above = volume_root(path);
-    let space = access(&above, Access::WRITE_OK).ok().and_then(|()| DiskSpace::of(&above).ok());
+fn writable_bytes(path: &Path) -> u64 {
+    let above = nearest_existing_dir(path);
+    let space =
+        access(&above, Access::WRITE_OK).ok().and_then(|()| DiskSpace::for_path(&above).ok());
     space.map_or(0, |space| space.free_bytes)
 }
 
 /// The backup directory next to an installation. It is further up, but on the same volume, if others can modify that
 /// location: it mostly belongs to DolphinDB's account, which could replace a backup with its own files.
-fn beside(server_dir: &Path) -> Option<PathBuf> {
+fn adjacent_backup_dir(server_dir: &Path) -> Option<PathBuf> {
     let device = |folder: &Path| fs::metadata(folder).ok().map(|found| found.dev());
     let volume = device(server_dir)?;
     let same = |folder: &&Path| device(folder) == Some(volume) && folder.parent().is_some();
     let mut places = server_dir.ancestors().skip(1).take_while(same).map(|it| it.join(BACKUPS));
-    places.find(|place| matches!(changeable_folder(place), Ok(None)))
+    places.find(|place| matches!(find_untrusted_dir(place), Ok(None)))
 }
 
 /// A hint that DolphinDB's volume has more space for backups, but no location there that only root can modify.
-pub(super) fn more_room(places: &AgentFolders, one: &Installation) -> Option<String> {
+pub(super) fn backup_space_hint(places: &AgentFolders, one: &Installation) -> Option<String> {
     // Otherwise the user has chosen the directory.
     let is_ours = one.backup_dir.starts_with(&places.data);
-    let is_less = || room(&one.server_dir) > room(&one.backup_dir);
-    (is_ours && beside(&one.server_dir).is_none() && is_less()).then(|| {
+    let is_less = || writable_bytes(&one.server_dir) > writable_bytes(&one.backup_dir);
+    (is_ours && adjacent_backup_dir(&one.server_dir).is_none() && is_less()).then(|| {
         format!(
             "there is more room on the volume of {}, but accounts other than root can change what is there",
             one.server_dir.display()
@@ -238,7 +241,7 @@ pub(super) fn more_room(places: &AgentFolders, one: &Installation) -> Option<Str
 }
 
 /// Creates the directories for packages and backups.
-pub(super) fn make_folders(settings: &AgentConfig) -> Result<(), CliError> {
+pub(super) fn create_storage_dirs(settings: &AgentConfig) -> Result<(), CliError> {
     let failed = |e: crate::files::Error| CliError::usage(None, error_chain(&e));
     for one in &settings.installations {
         create_dirs_durably(&RealDisk, &one.package_dir, 0o755).map_err(failed)?;
@@ -259,18 +262,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (data, server) = (dir.path().join("data"), dir.path().join("data/ddb/server"));
         fs::create_dir_all(&server).unwrap();
-        assert_eq!(beside(&server), Some(data.join("ddb").join(BACKUPS)));
+        assert_eq!(adjacent_backup_dir(&server), Some(data.join("ddb").join(BACKUPS)));
         let open = |folder: &Path, mode| {
             fs::set_permissions(folder, fs::Permissions::from_mode(mode)).unwrap();
         };
         open(&data.join("ddb"), 0o777);
-        assert_eq!(beside(&server), Some(data.join(BACKUPS)));
+        assert_eq!(adjacent_backup_dir(&server), Some(data.join(BACKUPS)));
         // What is there already may be somebody else's, too.
         fs::create_dir(data.join(BACKUPS)).unwrap();
         open(&data.join(BACKUPS), 0o777);
-        assert_eq!(beside(&server), Some(dir.path().join(BACKUPS)));
+        assert_eq!(adjacent_backup_dir(&server), Some(dir.path().join(BACKUPS)));
         open(dir.path(), 0o777);
         // Further up it depends on where temporary files go.
-        assert_eq!(beside(&server).filter(|place| place.starts_with(dir.path())), None);
+        assert_eq!(
+            adjacent_backup_dir(&server).filter(|place| place.starts_with(dir.path())),
+            None
+        );
     }
 }

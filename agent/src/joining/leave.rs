@@ -17,10 +17,13 @@ use crate::{
     joining::{
         BACKUPS, MADE_BY,
         request::{self, AgentClient},
-        start_again,
+        restart_after_failure,
     },
-    packages::is_stage,
-    terminal::{CliError, ConfigArg, Prompter, SERVICE, Terminal, confirm, load, print, runtime},
+    packages::is_staging_dir_name,
+    terminal::{
+        CliError, ConfigArg, Prompter, SERVICE, Terminal, command_runtime, confirm, load_config,
+        print,
+    },
 };
 
 /// How a host leaves.
@@ -44,15 +47,15 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
             writeln!(out, "No host agent is set up here: there is no {}", file.display())
         });
     }
-    let settings = load(file)?;
+    let settings = load_config(file)?;
     request::ensure_nothing_open(&settings)?;
-    let running = Some(SERVICE).filter(|service| is_standard(file) && service.is_active());
+    let running = Some(SERVICE).filter(|service| is_default_config(file) && service.is_active());
     if running.is_none() {
         request::ensure_not_running(&settings)?;
     }
-    let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
+    let mut person = Terminal { asks: !asked.yes && command_line::is_interactive() };
     if !asked.yes {
-        if !person.is_there() {
+        if !person.is_interactive() {
             let words = "nobody can be asked here: add `--yes` if you mean it".to_owned();
             return Err(CliError::usage(None, words));
         }
@@ -65,32 +68,34 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     let failed = |e: grayfin_proto::service::Error| CliError::internal(error_chain(&e));
     // Stop before the coordinators are notified: otherwise the host agent would reconnect, and be refused.
     if let Some(service) = running {
-        service.stop().map_err(|e| start_again(running, failed(e)))?;
+        service.stop().map_err(|e| restart_after_failure(running, failed(e)))?;
     }
     if !asked.alone {
-        tell_coordinators(&settings).map_err(|refusal| start_again(running, refusal))?;
+        notify_coordinators(&settings)
+            .map_err(|refusal| restart_after_failure(running, refusal))?;
     }
-    if is_standard(file) {
+    if is_default_config(file) {
         // A service that was stopped earlier would start at the next boot, and find no configuration.
-        let rests = SERVICE.here().filter(|it| running.is_none() && it.file().is_some());
+        let rests =
+            SERVICE.if_supported().filter(|it| running.is_none() && it.unit_file().is_some());
         rests.map_or(Ok(()), |service| service.stop()).map_err(failed)?;
         SERVICE.remove().map_err(failed)?;
     }
     request::ensure_not_running(&settings)?;
-    let kept = remove(&settings)?;
+    let kept = remove_files(&settings)?;
     print(|out| {
         writeln!(out, "`{}` has left. DolphinDB is as it was, and goes on.", settings.host)?;
-        farewell(out, &settings, &kept, asked.alone)
+        print_leftovers(out, &settings, &kept, asked.alone)
     })
 }
 
 /// Whether this is the service's own configuration file.
-fn is_standard(file: &Path) -> bool {
+fn is_default_config(file: &Path) -> bool {
     file == Path::new(crate::terminal::CONFIG)
 }
 
-fn tell_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
-    let runtime = runtime()?;
+fn notify_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
+    let runtime = command_runtime()?;
     let unreachable = |why: String| {
         let words = format!(
             "cannot reach the leading coordinator: {why}. `--alone` leaves without telling it"
@@ -98,7 +103,7 @@ fn tell_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
         CliError { exit: 1, code: Some(Code::Unreachable), words }
     };
     let caller = AgentClient::new(settings);
-    let leader = runtime.block_on(caller.leader(&settings.coordinators));
+    let leader = runtime.block_on(caller.find_leader(&settings.coordinators));
     let leader = leader.map_err(|troubles| unreachable(troubles.join("; ")))?;
     let answer = runtime.block_on(caller.leave(&leader));
     let answer = answer.map_err(|unheard| unreachable(unheard.why))?;
@@ -111,24 +116,24 @@ fn tell_coordinators(settings: &AgentConfig) -> Result<(), CliError> {
 }
 
 /// Removes the files that are no longer useful, and returns those that the operator may want to keep.
-fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
+fn remove_files(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
     for one in &settings.installations {
-        for stage in stages(one) {
+        for stage in staged_packages(one) {
             remove_tree(&RealDisk, &stage).map_err(failed)?;
         }
     }
     let text = fs::read_to_string(&settings.file).unwrap_or_default();
     if !text.starts_with(MADE_BY) {
         // A hand-written configuration may still be needed.
-        let aside = request::set_aside(settings)?;
+        let aside = request::archive_ledger(settings)?;
         return Ok([Some(settings.file.clone()), aside].into_iter().flatten().collect());
     }
     let tls = &settings.tls;
     let accounts = settings.installations.iter().map(|one| &one.credentials_file);
     let secrets = [&tls.ca, &tls.cert, &tls.key].into_iter().chain(accounts);
     let secrets: Vec<&PathBuf> = secrets.collect();
-    request::forget(settings)?;
+    request::remove_ledger(settings)?;
     for file in secrets.iter().copied().chain([&settings.file]) {
         remove_tree(&RealDisk, file).map_err(failed)?;
     }
@@ -140,23 +145,23 @@ fn remove(settings: &AgentConfig) -> Result<Vec<PathBuf>, CliError> {
     for folder in folders.chain(packages).chain(backups).chain(beside) {
         fs::remove_dir(folder).ok();
     }
-    Ok(request::set_aside_before(settings))
+    Ok(request::archived_ledgers(settings))
 }
 
 /// Unpacked packages next to an installation, which were never used.
-fn stages(one: &Installation) -> Vec<PathBuf> {
+fn staged_packages(one: &Installation) -> Vec<PathBuf> {
     let around = [one.server_dir.parent(), Some(one.server_dir.as_path())];
     let entries = around.into_iter().flatten().filter_map(|folder| fs::read_dir(folder).ok());
     let found = entries.flatten().flatten().filter(|entry| {
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        name.starts_with('.') && is_stage(&one.server_dir, one.cluster.as_str(), &name)
+        name.starts_with('.') && is_staging_dir_name(&one.server_dir, one.cluster.as_str(), &name)
     });
     found.map(|entry| entry.path()).collect()
 }
 
 /// Prints what is left, and who may remove it. `alone` means that the coordinators were not notified.
-fn farewell(
+fn print_leftovers(
     out: &mut impl Write,
     settings: &AgentConfig,
     kept: &[PathBuf],
@@ -226,10 +231,10 @@ mod tests {
     fn what_joining_made_goes_and_the_database_and_packages_stay() {
         let folder = tempfile::tempdir().unwrap();
         let settings = settings(folder.path(), MADE_BY);
-        assert_eq!(remove(&settings).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(remove_files(&settings).unwrap(), Vec::<PathBuf>::new());
         assert_eq!(files(folder.path()), ["ddb/server/dolphindb", "packages/a.zip"]);
         let mut out = Vec::new();
-        farewell(&mut out, &settings, &[], true).unwrap();
+        print_leftovers(&mut out, &settings, &[], true).unwrap();
         let said = String::from_utf8(out).unwrap();
         assert!(said.contains("Do not type that if this server is a copy of `db1`"), "{said}");
         assert!(said.contains("/packages\n") && !said.contains("/backups"), "{said}");
@@ -243,7 +248,7 @@ mod tests {
     fn what_somebody_wrote_by_hand_stays() {
         let folder = tempfile::tempdir().unwrap();
         let settings = settings(folder.path(), "# ours");
-        let kept = remove(&settings).unwrap();
+        let kept = remove_files(&settings).unwrap();
         assert_eq!(kept, [folder.path().join("agent.toml"), folder.path().join("state-before-1")]);
         let left = files(folder.path());
         assert!(left.contains(&"secrets/agent.key".to_owned()), "{left:?}");

@@ -39,13 +39,13 @@ use self::{
 use crate::{
     config::{AgentConfig, Error, PsIdentity},
     terminal::{
-        AgentFolders, CONFIG, CliError, Prompter, Terminal, cert_mismatch, insists, load, print,
-        prober,
+        AgentFolders, CONFIG, CliError, Prompter, Terminal, build_prober, cert_mismatch,
+        confirm_default_no, load_config, print,
     },
 };
 
 use files::{BACKUPS, MADE_BY};
-pub(crate) use files::{FileTransaction, anywhere, roomiest};
+pub(crate) use files::{FileTransaction, absolute_path, default_backup_dir};
 
 /// An installation chosen to join, with its cluster name.
 #[derive(Debug, Clone)]
@@ -99,7 +99,7 @@ pub(crate) struct JoinArgs {
 
 impl JoinArgs {
     /// Lists the given options that only apply to a host that is not configured yet.
-    fn about_a_new_host(&self) -> Vec<&'static str> {
+    fn new_host_options(&self) -> Vec<&'static str> {
         let given = [
             ("`--host`", self.host.is_some()),
             ("`--cluster`", !self.cluster.is_empty()),
@@ -126,71 +126,79 @@ struct JoinPlan {
 pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
     let bad = |e: Error| CliError::usage(Some(e.code()), error_chain(&e));
     // The long-running process has other arguments.
-    PsIdentity { arguments: Vec::new(), ..PsIdentity::own() }.check().map_err(bad)?;
-    let first = asked.coordinator.as_deref().map(address).transpose()?;
+    PsIdentity { arguments: Vec::new(), ..PsIdentity::current() }.check().map_err(bad)?;
+    let first = asked.coordinator.as_deref().map(parse_address).transpose()?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let places = AgentFolders::of(asked.dir.as_deref())?;
+    let places = AgentFolders::resolve(asked.dir.as_deref())?;
     if places.config.exists() && !asked.replace {
-        return report(&places);
+        return report_status(&places);
     }
     let is_root = rustix::process::geteuid().is_root();
     if !is_root && asked.dir.is_none() && !places.config.exists() {
-        ensure_first(Path::new(CONFIG))?;
+        ensure_no_root_agent(Path::new(CONFIG))?;
     }
-    let mut person = Terminal { asks: !asked.yes && command_line::is_somebody_there() };
-    without_root(is_root, &mut person)?;
+    let mut person = Terminal { asks: !asked.yes && command_line::is_interactive() };
+    confirm_non_root(is_root, &mut person)?;
     let token = command_line::read_token(token_file);
     let token = token.map_err(|e| CliError::usage(None, e.to_string()))?;
-    let runtime = crate::terminal::runtime()?;
+    let runtime = crate::terminal::command_runtime()?;
     let asker = JoinClient { runtime: &runtime, token: &token, first: first.as_deref() };
     if places.config.exists() {
-        let without_effect = asked.about_a_new_host();
+        let without_effect = asked.new_host_options();
         if !without_effect.is_empty() {
             let (config, options) = (places.config.display(), without_effect.join(", "));
-            person.tell(&format!(
+            person.print(&format!(
                 "Note: {config} stays as it is, so these change nothing: {options}."
             ));
         }
-        return request::renew(&places, &asker, &mut person);
+        return request::renew_certificate(&places, &asker, &mut person);
     }
     // Before any prompt.
-    let known = asker.try_token_and_wait(asked.host.as_ref(), &mut person)?;
+    let known = asker.check_token_and_wait(asked.host.as_ref(), &mut person)?;
     if asked.host.is_none() && !known.host.is_empty() {
-        person.tell(&format!("This host will be called `{}`, as its token says.", known.host));
+        person.print(&format!("This host will be called `{}`, as its token says.", known.host));
     }
     let named = asked.server_dir.as_slice();
-    let discovered = discovery::discover(&Machine::own(), named);
+    let discovered = discovery::discover(&Machine::local(), named);
     let wanted = NamedOnCommandLine { clusters: &asked.cluster, folders: named };
-    let chosen = prompts::installations(discovered, &wanted, &known.clusters, &mut person)?;
-    let host = prompts::host(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
-    asker.ensure_welcome(&host, asked.replace)?;
-    let coordinators = files::first_and(first.as_deref(), &known.coordinators);
-    let site = site(asked, &places, &host, &coordinators, chosen)?;
+    let chosen = prompts::select_installations(discovered, &wanted, &known.clusters, &mut person)?;
+    let host =
+        prompts::resolve_host_name(asked.host.as_ref(), &known.host, &machine_name(), &mut person)?;
+    asker.ensure_can_join(&host, asked.replace)?;
+    let coordinators = files::merge_coordinators(first.as_deref(), &known.coordinators);
+    let site = build_join_plan(asked, &places, &host, &coordinators, chosen)?;
     request::ensure_not_running(&site.settings)?;
     request::ensure_nothing_open(&site.settings)
-        .map_err(|refusal| request::with_way_out(&site.settings, refusal))?;
+        .map_err(|refusal| request::with_recovery_hint(&site.settings, refusal))?;
     let mut written = FileTransaction::default();
-    prompts::settle(&site.settings, &asked.credentials, &runtime, &mut written, &mut person)?;
-    files::make_folders(&site.settings)?;
+    prompts::set_up_credentials(
+        &site.settings,
+        &asked.credentials,
+        &runtime,
+        &mut written,
+        &mut person,
+    )?;
+    files::create_storage_dirs(&site.settings)?;
 
-    let asking = certificates::ask().map_err(|e| CliError::internal(error_chain(&e)))?;
-    let room = files::take_room(&site.settings)?;
-    let answer = asker.join(&site.settings, own_addresses(&site.chosen), asked.replace, &asking)?;
+    let asking = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
+    let room = files::reserve_space(&site.settings)?;
+    let answer =
+        asker.join(&site.settings, local_addresses(&site.chosen), asked.replace, &asking)?;
     drop(room);
     let given = (&answer, asking.key.as_str());
-    take_in(&site.settings, written, given, Some(&site.text), &mut person)?;
+    store_enrollment(&site.settings, written, given, Some(&site.text), &mut person)?;
     start_service(&places, &site.settings, &runtime)?;
-    let found = may_not_restart(&site.settings, &runtime)?;
+    let found = find_restart_problems(&site.settings, &runtime)?;
     print(|out| {
-        welcome(out, &places, &site, &answer.clusters, first.as_deref())?;
-        before_an_upgrade(out, &found)
+        print_summary(out, &places, &site, &answer.clusters, first.as_deref())?;
+        print_restart_problems(out, &found)
     })
 }
 
 /// Stores the issued certificate with its key, and starts a new ledger. The certificate cannot be requested again, so
 /// it stays whatever comes next. The configuration is written last: it marks the host as joined.
-fn take_in(
+fn store_enrollment(
     settings: &AgentConfig,
     mut written: FileTransaction,
     (answer, key): (&JoinAnswer, &str),
@@ -198,29 +206,29 @@ fn take_in(
     person: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let tls = &settings.tls;
-    written.public(&tls.ca, &answer.ca)?;
-    written.secret(&tls.cert, &answer.certificate)?;
-    written.secret(&tls.key, key)?;
+    written.write_public(&tls.ca, &answer.ca)?;
+    written.write_secret(&tls.cert, &answer.certificate)?;
+    written.write_secret(&tls.key, key)?;
     if let Some(text) = config {
-        written.secret(&settings.file, text)?;
+        written.write_secret(&settings.file, text)?;
     }
-    written.keep();
-    let aside = request::set_aside(settings).map_err(|mut failure| {
+    written.commit();
+    let aside = request::archive_ledger(settings).map_err(|mut failure| {
         failure.words.push_str(
             ". This host has its certificate. Stop its agent, move that folder away, and start the agent",
         );
         failure
     })?;
     if let Some(aside) = aside {
-        person.tell(&format!("The ledger of an earlier life is in `{}` now.", aside.display()));
+        person.print(&format!("The ledger of an earlier life is in `{}` now.", aside.display()));
     }
     Ok(())
 }
 
 /// Parses a coordinator's address.
-fn address(typed: &str) -> Result<String, CliError> {
+fn parse_address(typed: &str) -> Result<String, CliError> {
     ensure_no_token(typed)?;
-    grayfin_proto::client::read_address(typed).map_err(|e| CliError::usage(None, e.to_string()))
+    grayfin_proto::client::parse_address(typed).map_err(|e| CliError::usage(None, e.to_string()))
 }
 
 /// Fails if the token itself was typed on the command line, where it is no longer secret.
@@ -235,7 +243,7 @@ fn ensure_no_token(typed: &str) -> Result<(), CliError> {
 }
 
 /// Refuses a second host agent next to root's, whose configuration is `of_root`: the user has only forgotten `sudo`.
-fn ensure_first(of_root: &Path) -> Result<(), CliError> {
+fn ensure_no_root_agent(of_root: &Path) -> Result<(), CliError> {
     if !of_root.exists() {
         return Ok(());
     }
@@ -247,12 +255,12 @@ fn ensure_first(of_root: &Path) -> Result<(), CliError> {
 }
 
 /// Explains the limitations of running without root, and asks for confirmation.
-fn without_root(is_root: bool, person: &mut impl Prompter) -> Result<(), CliError> {
+fn confirm_non_root(is_root: bool, person: &mut impl Prompter) -> Result<(), CliError> {
     if is_root {
         return Ok(());
     }
-    person.tell(REDUCED);
-    if person.is_there() && !insists(person, "Go on without root?")? {
+    person.print(REDUCED);
+    if person.is_interactive() && !confirm_default_no(person, "Go on without root?")? {
         let words = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
         return Err(CliError { exit: 1, code: None, words });
     }
@@ -265,7 +273,7 @@ const REDUCED: &str = "This is not root: the host agent will run as your account
     that it starts. There is no service either: you start it yourself.";
 
 /// Renders the configuration, and parses it as the host agent will.
-fn site(
+fn build_join_plan(
     asked: &JoinArgs,
     places: &AgentFolders,
     host: &HostId,
@@ -273,18 +281,18 @@ fn site(
     chosen: Vec<SelectedInstallation>,
 ) -> Result<JoinPlan, CliError> {
     let storage = Storage {
-        packages: anywhere(asked.package_dir.as_deref())?,
-        backups: anywhere(asked.backup_dir.as_deref())?,
-        database_ca: anywhere(asked.database_ca.as_deref())?,
+        packages: absolute_path(asked.package_dir.as_deref())?,
+        backups: absolute_path(asked.backup_dir.as_deref())?,
+        database_ca: absolute_path(asked.database_ca.as_deref())?,
     };
-    let text = files::configuration(places, host, coordinators, &chosen, &storage);
+    let text = files::render_config(places, host, coordinators, &chosen, &storage);
     let settings = AgentConfig::parse(&places.config, &text);
     let settings = settings.map_err(|e| CliError::usage(Some(e.code()), error_chain(&e)))?;
     Ok(JoinPlan { settings, text, chosen })
 }
 
 /// The addresses of this host's nodes, as in `cluster.nodes`.
-fn own_addresses(chosen: &[SelectedInstallation]) -> BTreeSet<String> {
+fn local_addresses(chosen: &[SelectedInstallation]) -> BTreeSet<String> {
     let own = chosen.iter().flat_map(|it| &it.found.own);
     own.map(|node| node.address.clone()).collect()
 }
@@ -301,25 +309,25 @@ fn machine_id(places: &[&str]) -> String {
         let id = text.trim();
         // `uninitialized`, in an image that has not booted yet.
         (id.len() >= 32)
-            .then(|| grayfin_proto::joining::hash_of(format!("grayfin {id}").as_bytes()))
+            .then(|| grayfin_proto::joining::hash_secret(format!("grayfin {id}").as_bytes()))
     };
     places.iter().find_map(read).unwrap_or_default()
 }
 
 /// Other machines of the clusters, which have not joined.
-fn missing(chosen: &[SelectedInstallation], known: &[KnownCluster]) -> BTreeSet<String> {
+fn unjoined_hosts(chosen: &[SelectedInstallation], known: &[KnownCluster]) -> BTreeSet<String> {
     let joined = |cluster: &str, address: &str| {
         let known = known.iter().find(|it| it.name == cluster);
         known.is_some_and(|it| it.joined.iter().any(|one| one == address))
     };
     let all = chosen.iter().flat_map(|it| {
         let cluster = it.cluster.as_str();
-        it.found.others().into_iter().filter(move |address| !joined(cluster, address))
+        it.found.peer_addresses().into_iter().filter(move |address| !joined(cluster, address))
     });
     all.map(str::to_owned).collect()
 }
 
-fn refused(code: &str, why: String) -> CliError {
+fn refusal_error(code: &str, why: String) -> CliError {
     let code = Code::from_text(code).unwrap_or(Code::JoinRefused);
     CliError { exit: 1, code: Some(code), words: why }
 }
@@ -349,20 +357,20 @@ fn start_service(
     runtime: &Runtime,
 ) -> Result<(), CliError> {
     let Some(service) = places.service else { return Ok(()) };
-    install(service)?;
+    install_service(service)?;
     // The coordinators remember for some minutes that an earlier certificate was refused.
-    let before = standing(settings, runtime);
+    let before = query_membership(settings, runtime);
     service.start().map_err(|e| {
         let words = format!(
             "this host has joined, and its agent could not be started: {}. Once that is fixed: `{}`",
             error_chain(&e),
-            service.how_to_start()
+            service.start_command()
         );
         CliError { exit: 1, code: None, words }
     })?;
     let end = Instant::now() + CONNECTED_WITHIN;
     loop {
-        let now = standing(settings, runtime);
+        let now = query_membership(settings, runtime);
         let is_refused = matches!(now, Membership::Refused(_)) && now != before;
         let why = match now {
             Membership::Connected => return Ok(()),
@@ -371,7 +379,7 @@ fn start_service(
                 continue;
             }
             Membership::Refused(why) => why,
-            Membership::Away(why) => format!("{why}; {} says more", service.log()),
+            Membership::Away(why) => format!("{why}; {} says more", service.log_location()),
         };
         let words = format!("this host has joined, and its agent does not get through: {why}");
         return Err(CliError { exit: 1, code: Some(Code::Unreachable), words });
@@ -379,7 +387,7 @@ fn start_service(
 }
 
 /// Installs the service, unless it exists. Returns whether it was installed.
-fn install(service: Service) -> Result<bool, CliError> {
+fn install_service(service: Service) -> Result<bool, CliError> {
     let failed = |why: String| {
         let words = format!(
             "this host has joined, and its service could not be made: {why}. Once that is fixed, type \
@@ -387,30 +395,30 @@ fn install(service: Service) -> Result<bool, CliError> {
         );
         CliError { exit: 1, code: None, words }
     };
-    let before = service.file();
+    let before = service.unit_file();
     let program = env::current_exe().map_err(|e| failed(e.to_string()))?;
     service.install(&program).map_err(|e| failed(error_chain(&e)))?;
-    Ok(service.file() != before)
+    Ok(service.unit_file() != before)
 }
 
 /// Restarts a service that was stopped for an operation that then failed. If it stays down, that is added to the error.
-pub(crate) fn start_again(stopped: Option<Service>, mut failure: CliError) -> CliError {
+pub(crate) fn restart_after_failure(stopped: Option<Service>, mut failure: CliError) -> CliError {
     if let Some(service) = stopped
         && let Err(error) = service.start()
     {
         failure.words.push_str(&format!(
             ". The host agent was stopped, and could not be started again: {}. Once that is fixed: `{}`",
             error_chain(&error),
-            service.how_to_start()
+            service.start_command()
         ));
     }
     failure
 }
 
 /// Queries the coordinators about this host's agent.
-fn standing(settings: &AgentConfig, runtime: &Runtime) -> Membership {
+fn query_membership(settings: &AgentConfig, runtime: &Runtime) -> Membership {
     let caller = AgentClient::new(settings);
-    let leader = runtime.block_on(caller.leader(&settings.coordinators));
+    let leader = runtime.block_on(caller.find_leader(&settings.coordinators));
     let leader = match leader {
         Ok(leader) => leader,
         Err(troubles) => return Membership::Away(troubles.join("; ")),
@@ -425,37 +433,37 @@ fn standing(settings: &AgentConfig, runtime: &Runtime) -> Membership {
 
 /// Reports the status of a host that has joined. Changes nothing, except that it installs the service if an earlier
 /// `join` exited before it could.
-fn report(places: &AgentFolders) -> Result<(), CliError> {
-    let settings = load(&places.config)?;
+fn report_status(places: &AgentFolders) -> Result<(), CliError> {
+    let settings = load_config(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
     print(|out| writeln!(out, "This host has joined as `{host}`: {config}"))?;
     settings.tls.check().map_err(|e| cert_mismatch(&settings.file, &e))?;
     let mut changed = "Nothing was changed";
-    let why = match standing(&settings, &crate::terminal::runtime()?) {
+    let why = match query_membership(&settings, &crate::terminal::command_runtime()?) {
         Membership::Connected => {
             return print(|out| writeln!(out, "Its agent is connected. Nothing was changed."));
         }
         Membership::Refused(why) => format!("its agent is refused: {why}"),
         Membership::Away(why) => match places.service {
             Some(service) if !service.is_active() => {
-                if install(service)? {
+                if install_service(service)? {
                     changed = "Its service was missing, and was made";
                 }
                 format!(
                     "its agent does not run: `{}`. If it does not stay up, {} says why",
-                    service.how_to_start(),
-                    service.log()
+                    service.start_command(),
+                    service.log_location()
                 )
             }
             Some(_) => why,
-            None => format!("{why}; its agent is started with: {}", places.by_hand()),
+            None => format!("{why}; its agent is started with: {}", places.run_command_line()),
         },
     };
     Err(CliError { exit: 1, code: None, words: format!("{why}. {changed}") })
 }
 
 /// Prints the result of the join, and the next steps.
-fn welcome(
+fn print_summary(
     out: &mut impl Write,
     places: &AgentFolders,
     site: &JoinPlan,
@@ -473,7 +481,7 @@ fn welcome(
     writeln!(out, "Its configuration is {}", settings.file.display())?;
     for one in &settings.installations {
         writeln!(out, "Backups of `{}` go to {}", one.cluster, one.backup_dir.display())?;
-        if let Some(note) = files::more_room(places, one) {
+        if let Some(note) = files::backup_space_hint(places, one) {
             writeln!(out, "  ({note})")?;
         }
     }
@@ -481,21 +489,21 @@ fn welcome(
         writeln!(
             out,
             "\nNo service was made. Start the host agent, now and at each boot:\n\n    {}",
-            places.by_hand()
+            places.run_command_line()
         )?;
     }
     for one in &site.chosen {
-        if let Some(why) = crate::host::config_files::one_controller(&one.found.nodes) {
+        if let Some(why) = crate::host::config_files::single_controller_warning(&one.found.nodes) {
             writeln!(out, "\n`{}`: {why}.", one.cluster)?;
         }
     }
-    let missing = missing(&site.chosen, known);
+    let missing = unjoined_hosts(&site.chosen, known);
     if !missing.is_empty() {
         let all: Vec<&str> = missing.iter().map(String::as_str).collect();
         let configured = settings.coordinators.iter().map(String::as_str);
         let called: Vec<&str> = coordinator.into_iter().chain(configured).collect();
         // A user who joins on the coordinator's machine may have typed `localhost`.
-        let elsewhere = called.iter().find(|address| !is_only_here(address));
+        let elsewhere = called.iter().find(|address| !is_loopback_address(address));
         let address = elsewhere.or_else(|| called.first()).copied().unwrap_or_default();
         writeln!(
             out,
@@ -519,18 +527,21 @@ fn welcome(
 }
 
 /// Finds problems that would keep nodes from restarting. The host still joins: nothing is stopped until they are fixed.
-fn may_not_restart(settings: &AgentConfig, runtime: &Runtime) -> Result<Vec<Problem>, CliError> {
+fn find_restart_problems(
+    settings: &AgentConfig,
+    runtime: &Runtime,
+) -> Result<Vec<Problem>, CliError> {
     let mut found = Vec::new();
     for installation in &settings.installations {
-        let prober = prober(settings, installation)?;
-        let looked = async { tokio::time::timeout(LOOKED_WITHIN, prober.may_not_restart()).await };
+        let prober = build_prober(settings, installation)?;
+        let looked = async { tokio::time::timeout(LOOKED_WITHIN, prober.restart_problems()).await };
         found.extend(runtime.block_on(looked).unwrap_or_default());
     }
     Ok(found)
 }
 
 /// Prints what has to be fixed before the first upgrade.
-fn before_an_upgrade(out: &mut impl Write, found: &[Problem]) -> io::Result<()> {
+fn print_restart_problems(out: &mut impl Write, found: &[Problem]) -> io::Result<()> {
     if found.is_empty() {
         return Ok(());
     }
@@ -542,7 +553,7 @@ fn before_an_upgrade(out: &mut impl Write, found: &[Problem]) -> io::Result<()> 
 }
 
 /// Whether an address is `localhost` or a loopback address.
-fn is_only_here(address: &str) -> bool {
+fn is_loopback_address(address: &str) -> bool {
     let host = host_of(address);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
 }

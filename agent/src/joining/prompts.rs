@@ -23,7 +23,7 @@ use crate::{
         files::FileTransaction,
     },
     probe::Accounts,
-    terminal::{CliError, Prompter, confirm, prober},
+    terminal::{CliError, Prompter, build_prober, confirm},
 };
 
 /// The clusters and server directories given on the command line.
@@ -36,46 +36,46 @@ pub(super) struct NamedOnCommandLine<'a> {
 }
 
 /// Chooses installations and their clusters.
-pub(super) fn installations(
+pub(super) fn select_installations(
     discovered: Discovery,
     wanted: &NamedOnCommandLine<'_>,
     known: &[KnownCluster],
     person: &mut impl Prompter,
 ) -> Result<Vec<SelectedInstallation>, CliError> {
     for note in &discovered.notes {
-        person.tell(&format!("Note: {note}."));
+        person.print(&format!("Note: {note}."));
     }
     let all = discovered.installations;
-    let named: Vec<PathBuf> = wanted.folders.iter().map(|it| real(it)).collect();
+    let named: Vec<PathBuf> = wanted.folders.iter().map(|it| canonical_or_given(it)).collect();
     let taken = |found: &DiscoveredInstallation| {
         if named.is_empty() { !found.running.is_empty() } else { named.contains(&found.server_dir) }
     };
     let (mut chosen, others): (Vec<DiscoveredInstallation>, Vec<DiscoveredInstallation>) =
         all.into_iter().partition(taken);
     if chosen.is_empty() {
-        chosen = one_that_rests(others, person)?;
+        chosen = select_stopped_installation(others, person)?;
     } else if named.is_empty() {
         for other in &others {
             let folder = other.server_dir.display();
-            person.tell(&format!(
+            person.print(&format!(
                 "Left out, for nothing runs there: {folder} (`--server-dir` takes it)."
             ));
         }
     }
     for found in &chosen {
         let program = found.server_dir.join(&found.executable);
-        if found.running.is_empty() && !program.is_plain_file() {
+        if found.running.is_empty() && !program.is_regular_file() {
             let words = format!(
                 "there is no `{}`: `--server-dir` names the folder with DolphinDB's executable. If yours has another name, start DolphinDB first",
                 program.display()
             );
             return Err(CliError::usage(None, words));
         }
-        person.tell(&shown(found));
+        person.print(&describe_installation(found));
     }
     let single = chosen.len() == 1;
     let name = |found: DiscoveredInstallation| {
-        let cluster = cluster(&found, single, wanted.clusters, known, person)?;
+        let cluster = resolve_cluster_name(&found, single, wanted.clusters, known, person)?;
         Ok(SelectedInstallation { found, cluster })
     };
     let chosen = chosen.into_iter().map(name).collect::<Result<Vec<_>, CliError>>()?;
@@ -94,7 +94,7 @@ pub(super) fn installations(
 }
 
 /// Prompts for an installation when none is running: DolphinDB may be down just now, or was never started.
-fn one_that_rests(
+fn select_stopped_installation(
     others: Vec<DiscoveredInstallation>,
     person: &mut impl Prompter,
 ) -> Result<Vec<DiscoveredInstallation>, CliError> {
@@ -106,17 +106,19 @@ fn one_that_rests(
             "no DolphinDB was found on this machine: `--server-dir FOLDER` names the folder with its executable".to_owned(),
         ));
     };
-    if !person.is_there() {
+    if !person.is_interactive() {
         let folders = folders.join(", ");
         let words = format!(
             "no DolphinDB runs on this machine; `--server-dir` takes one of these all the same: {folders}"
         );
         return Err(CliError::usage(None, words));
     }
-    person.tell(&format!("No DolphinDB runs here. On the disk: {}", folders.join(", ")));
-    let answer = person.ask("Which folder joins?", &first)?;
-    let chosen: Vec<DiscoveredInstallation> =
-        others.into_iter().filter(|it| it.server_dir == real(Path::new(&answer))).collect();
+    person.print(&format!("No DolphinDB runs here. On the disk: {}", folders.join(", ")));
+    let answer = person.prompt("Which folder joins?", &first)?;
+    let chosen: Vec<DiscoveredInstallation> = others
+        .into_iter()
+        .filter(|it| it.server_dir == canonical_or_given(Path::new(&answer)))
+        .collect();
     if chosen.is_empty() {
         let words = format!("`{answer}` is none of them: answer with one of these folders");
         return Err(CliError::usage(None, words));
@@ -124,12 +126,12 @@ fn one_that_rests(
     Ok(chosen)
 }
 
-fn real(folder: &Path) -> PathBuf {
-    folder.real().unwrap_or_else(|_| folder.to_owned())
+fn canonical_or_given(folder: &Path) -> PathBuf {
+    folder.realpath().unwrap_or_else(|_| folder.to_owned())
 }
 
 /// Determines the name of an installation's cluster.
-fn cluster(
+fn resolve_cluster_name(
     found: &DiscoveredInstallation,
     single: bool,
     said: &[String],
@@ -139,13 +141,16 @@ fn cluster(
     let read =
         |name: &str| ClusterId::new(name.trim()).map_err(|e| CliError::usage(None, e.to_string()));
     // Another host of the cluster has joined: it has the same controllers.
-    let controllers = found.controllers();
-    let is_ours =
-        |one: &String| !is_example(one) && controllers.iter().any(|own| is_same(own, one));
+    let controllers = found.controller_sites();
+    let is_ours = |one: &String| {
+        !is_example_controller(one) && controllers.iter().any(|own| is_same_controller(own, one))
+    };
     let same = known.iter().find(|it| it.controllers.iter().any(is_ours));
     for entry in said {
         let name = match entry.split_once('=') {
-            Some((folder, name)) if real(Path::new(folder)) == found.server_dir => name,
+            Some((folder, name)) if canonical_or_given(Path::new(folder)) == found.server_dir => {
+                name
+            }
             None if single => entry.as_str(),
             Some(_) | None => continue,
         };
@@ -161,7 +166,7 @@ fn cluster(
         return Ok(cluster);
     }
     if let Some(same) = same {
-        person.tell(&format!(
+        person.print(&format!(
             "It is part of cluster `{}`, of which other hosts have joined.",
             same.name
         ));
@@ -170,12 +175,12 @@ fn cluster(
     let own = found.cluster.clone().filter(|name| ClusterId::new(name.as_str()).is_ok());
     let offered = own.unwrap_or_else(|| "main".to_owned());
     let taken = |name: &str| known.iter().any(|it| it.name == name && !it.controllers.is_empty());
-    if !person.is_there() {
+    if !person.is_interactive() {
         // The first cluster of a site needs no name. A second one must not be mistaken for it, nor one that was named
         // together with a different directory.
         let seen = known.iter().all(|it| !it.controllers.is_empty());
         if single && said.is_empty() && seen && !taken(&offered) {
-            person.tell(&format!(
+            person.print(&format!(
                 "The cluster is called `{offered}`: `--cluster` gives another name."
             ));
             return read(&offered);
@@ -190,43 +195,44 @@ fn cluster(
     loop {
         let offered = if taken(&offered) { "" } else { &offered };
         let answer = person
-            .ask("What do you call this cluster? All its hosts need the same name", offered)?;
+            .prompt("What do you call this cluster? All its hosts need the same name", offered)?;
         match read(&answer) {
-            Ok(cluster) if taken(cluster.as_str()) => person.tell(&format!(
+            Ok(cluster) if taken(cluster.as_str()) => person.print(&format!(
                 "`{cluster}` is another cluster: its DolphinDB controllers are others. If it is the same one, add `--cluster {cluster}` to the command."
             )),
             Ok(cluster) => return Ok(cluster),
-            Err(failure) => person.tell(&failure.words),
+            Err(failure) => person.print(&failure.words),
         }
     }
 }
 
 /// Whether a controller, as `host:port:alias`, is that of the vendor's example files. Any machine may have one, so it
 /// does not identify a cluster.
-fn is_example(controller: &str) -> bool {
+fn is_example_controller(controller: &str) -> bool {
     let address = controller.split(':').next().unwrap_or_default();
     address.eq_ignore_ascii_case("localhost") || address == "127.0.0.1"
 }
 
 /// Whether two controllers, as `host:port:alias`, are the same. `agent.cfg` may have a host name where `cluster.nodes`
 /// has an IP address.
-fn is_same(one: &str, other: &str) -> bool {
+fn is_same_controller(one: &str, other: &str) -> bool {
     let split = one.rsplit_once(':').zip(other.rsplit_once(':'));
     one == other
         || split.is_some_and(|((at, alias), (other_at, other_alias))| {
-            alias == other_alias && !places(at).is_disjoint(&places(other_at))
+            alias == other_alias
+                && !resolve_non_loopback(at).is_disjoint(&resolve_non_loopback(other_at))
         })
 }
 
 /// Resolves `host:port`, without loopback addresses: a machine may resolve its own name to one, which means a different
 /// machine elsewhere.
-fn places(address: &str) -> BTreeSet<SocketAddr> {
+fn resolve_non_loopback(address: &str) -> BTreeSet<SocketAddr> {
     let found = address.to_socket_addrs().into_iter().flatten();
     found.filter(|place| !place.ip().is_loopback()).collect()
 }
 
 /// Determines this host's name. `of_token` is the name that the token gives it, or empty.
-pub(super) fn host(
+pub(super) fn resolve_host_name(
     given: Option<&HostId>,
     of_token: &str,
     machine: &str,
@@ -247,25 +253,25 @@ pub(super) fn host(
     }
     let short = machine.split('.').next().unwrap_or_default();
     let offered = if short == "localhost" { "" } else { short };
-    if !person.is_there() {
+    if !person.is_interactive() {
         let words = || "this machine has no name of its own: `--host NAME` gives it one".to_owned();
         return read(offered).map_err(|_| CliError::usage(None, words()));
     }
     loop {
-        let answer = person.ask("What do you call this host?", offered)?;
+        let answer = person.prompt("What do you call this host?", offered)?;
         if answer.parse::<JoinToken>().is_ok() {
-            person.tell("This is a token. Type a name, such as `db1`.");
+            person.print("This is a token. Type a name, such as `db1`.");
             continue;
         }
         match read(&answer) {
             Ok(host) => return Ok(host),
-            Err(failure) => person.tell(&failure.words),
+            Err(failure) => person.print(&failure.words),
         }
     }
 }
 
 /// Describes an installation for the user to review before anything is written.
-fn shown(found: &DiscoveredInstallation) -> String {
+fn describe_installation(found: &DiscoveredInstallation) -> String {
     let mut text =
         format!("DolphinDB in {}, account `{}`:", found.server_dir.display(), found.owner);
     for node in &found.running {
@@ -277,7 +283,7 @@ fn shown(found: &DiscoveredInstallation) -> String {
     if found.running.is_empty() {
         text.push_str("\n  nothing runs");
     }
-    let others = found.others();
+    let others = found.peer_addresses();
     if !found.nodes.is_empty() {
         let (nodes, machines) = (found.nodes.len(), others.len() + 1);
         text.push_str(&format!("\n  its cluster has {nodes} nodes on {machines} machines"));
@@ -296,7 +302,7 @@ const USER: &str = "grayfin";
 
 /// Obtains and verifies credentials for each installation. `given` has credentials files, each for all clusters or, as
 /// `CLUSTER=FILE`, for one.
-pub(super) fn settle(
+pub(super) fn set_up_credentials(
     settings: &AgentConfig,
     given: &[PathBuf],
     runtime: &Runtime,
@@ -304,24 +310,26 @@ pub(super) fn settle(
     person: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let clusters: Vec<&ClusterId> = settings.installations.iter().map(|one| &one.cluster).collect();
-    let given = clusters.iter().map(|cluster| file_of(cluster, &clusters, given).map(read));
+    let given = clusters
+        .iter()
+        .map(|cluster| credentials_file_for(cluster, &clusters, given).map(read_credentials));
     let given = given.map(Option::transpose).collect::<Result<Vec<_>, _>>()?;
     for (installation, given) in settings.installations.iter().zip(&given) {
         let file = &installation.credentials_file;
         if let Some(text) = given {
-            written.secret(file, text)?;
+            written.write_secret(file, text)?;
         }
         let mut known = file.exists();
         for left in (0..TRIES_MAX).rev() {
             if !known {
-                ask(installation, written, person)?;
+                prompt_credentials(installation, written, person)?;
             }
-            let tried = runtime.block_on(prober(settings, installation)?.try_accounts());
-            let Some(trouble) = evaluate(installation, &tried, person) else { break };
-            if !person.is_there() {
+            let tried = runtime.block_on(build_prober(settings, installation)?.check_accounts());
+            let Some(trouble) = evaluate_credentials(installation, &tried, person) else { break };
+            if !person.is_interactive() {
                 return Err(trouble);
             }
-            person.tell(&trouble.words);
+            person.print(&trouble.words);
             if left > 0 && confirm(person, "Try another one?")? {
                 known = false;
                 continue;
@@ -332,7 +340,7 @@ pub(super) fn settle(
                 return Err(CliError { words: "nothing was changed".to_owned(), ..trouble });
             }
             let file = file.display();
-            person.tell(&format!("Put an account that works into `{file}`: it is read again."));
+            person.print(&format!("Put an account that works into `{file}`: it is read again."));
             break;
         }
     }
@@ -340,7 +348,11 @@ pub(super) fn settle(
 }
 
 /// Finds the file that was given for a cluster, or else for all of them.
-fn file_of<'a>(cluster: &ClusterId, all: &[&ClusterId], given: &'a [PathBuf]) -> Option<&'a Path> {
+fn credentials_file_for<'a>(
+    cluster: &ClusterId,
+    all: &[&ClusterId],
+    given: &'a [PathBuf],
+) -> Option<&'a Path> {
     let named = |file: &'a PathBuf| {
         let (name, file) = file.to_str()?.split_once('=')?;
         all.iter().any(|it| it.as_str() == name).then_some((name, Path::new(file)))
@@ -351,10 +363,10 @@ fn file_of<'a>(cluster: &ClusterId, all: &[&ClusterId], given: &'a [PathBuf]) ->
 }
 
 /// Reads and validates a credentials file.
-fn read(file: &Path) -> Result<String, CliError> {
+fn read_credentials(file: &Path) -> Result<String, CliError> {
     let credentials = Credentials::new(file.to_owned());
     credentials.refresh();
-    if let Some(complaint) = credentials.complaint() {
+    if let Some(complaint) = credentials.load_error() {
         return Err(CliError::usage(Some(Code::ConfigUnreadable), complaint));
     }
     let failed = |e: std::io::Error| {
@@ -365,34 +377,34 @@ fn read(file: &Path) -> Result<String, CliError> {
 }
 
 /// Prompts for one account, which serves for both `probe` and `operate`.
-fn ask(
+fn prompt_credentials(
     installation: &Installation,
     written: &mut FileTransaction,
     person: &mut impl Prompter,
 ) -> Result<(), CliError> {
     let cluster = &installation.cluster;
-    if !person.is_there() {
+    if !person.is_interactive() {
         let words = format!(
             "Grayfin needs an account of DolphinDB for `{cluster}`: `--credentials FILE` names a file with `[probe]` and `[operate]`, each with `user` and `password`, that only you can read.\n{}",
-            statements(&[])
+            create_user_instructions(&[])
         );
         return Err(CliError::usage(Some(Code::CredentialsRefused), words));
     }
-    person.tell(&format!(
+    person.print(&format!(
         "Grayfin needs an administrator's account in DolphinDB, best one of its own. {}",
-        statements(&[])
+        create_user_instructions(&[])
     ));
-    let user = person.ask(&format!("Account for `{cluster}`"), USER)?;
-    let password = person.secret("Its password (it is not shown): ")?;
+    let user = person.prompt(&format!("Account for `{cluster}`"), USER)?;
+    let password = person.prompt_password("Its password (it is not shown): ")?;
     let (user, password) = (Value::from(user), Value::from(password));
     let one = |name: &str| format!("[{name}]\nuser = {user}\npassword = {password}\n");
     let text = format!("{}\n{}", one("probe"), one("operate"));
-    written.secret(&installation.credentials_file, &text)
+    written.write_secret(&installation.credentials_file, &text)
 }
 
 /// The statements that an administrator types into DolphinDB, as in its documentation. `users` are those of the
 /// credentials file: the last one operates, and another one before it only probes.
-fn statements(users: &[String]) -> String {
+fn create_user_instructions(users: &[String]) -> String {
     let quoted = |user: &str| user.replace('\\', "\\\\").replace('"', "\\\"");
     let acts = users.last().map_or(USER, String::as_str);
     let looks = users.first().filter(|looks| *looks != acts);
@@ -400,27 +412,27 @@ fn statements(users: &[String]) -> String {
     format!(
         "If there is none yet, type this into DolphinDB as an administrator, with a password of your own:\n\n{}{}",
         looks.unwrap_or_default(),
-        administrator(&quoted(acts))
+        create_admin_statements(&quoted(acts))
     )
 }
 
 /// The statements that create an administrator.
-fn administrator(name: &str) -> String {
+fn create_admin_statements(name: &str) -> String {
     format!("    createUser(\"{name}\", \"PASSWORD\", , true)\n    grant(\"{name}\", DB_OWNER)\n")
 }
 
 /// The remedy if the operate account exists but is not an administrator: only a new account can be one. Only Grayfin's
 /// default account is deleted, as people may use any other.
-fn anew(user: &str) -> String {
+fn recreate_admin_instructions(user: &str) -> String {
     let gone = if user == USER { format!("    deleteUser(\"{USER}\")\n") } else { String::new() };
     format!(
         "DolphinDB makes nobody an administrator later. Give Grayfin an account of its own: type this into DolphinDB as an administrator, with a password of your own:\n\n{gone}{}",
-        administrator(USER)
+        create_admin_statements(USER)
     )
 }
 
 /// Reports the result of the credentials check; returns what has to be fixed.
-fn evaluate(
+fn evaluate_credentials(
     installation: &Arc<Installation>,
     tried: &Accounts,
     person: &mut impl Prompter,
@@ -434,15 +446,16 @@ fn evaluate(
     let Some(first) = tried.problems.iter().find(|problem| problem.code != Code::FactUnknown)
     else {
         if tried.asked.is_empty() {
-            person.tell(&format!(
+            person.print(&format!(
                 "No controller of `{cluster}` answers, so the account was not tried: {}. `grayfin-agent doctor` tries it later.",
                 passing.join("; ")
             ));
         } else {
-            person
-                .tell(&format!("The account of `{cluster}` works, and may do what Grayfin needs."));
+            person.print(&format!(
+                "The account of `{cluster}` works, and may do what Grayfin needs."
+            ));
             for unknown in passing {
-                person.tell(&format!("Note: {unknown}"));
+                person.print(&format!("Note: {unknown}"));
             }
         }
         return None;
@@ -453,9 +466,9 @@ fn evaluate(
     let no_administrator =
         |it: &Problem| it.code == Code::RightMissing && it.subject == START_DATA_NODE.name;
     let remedy = if tried.problems.iter().any(no_administrator) {
-        anew(users.last().map_or(USER, String::as_str))
+        recreate_admin_instructions(users.last().map_or(USER, String::as_str))
     } else {
-        statements(&users)
+        create_user_instructions(&users)
     };
     let words = format!("{}\n{remedy}", serious.join("\n"));
     Some(CliError { exit: 1, code: Some(first.code), words })
@@ -475,7 +488,7 @@ pub(crate) mod tests {
     };
 
     /// An installation with one controller, `ctl1`.
-    pub(crate) fn found(folder: &str, runs: bool) -> DiscoveredInstallation {
+    pub(crate) fn discovered_installation(folder: &str, runs: bool) -> DiscoveredInstallation {
         let controller = NodeSpec {
             alias: "ctl1".parse().unwrap(),
             role: NodeRole::Controller,
@@ -506,7 +519,7 @@ pub(crate) mod tests {
         }
     }
 
-    fn all(installations: Vec<DiscoveredInstallation>) -> Discovery {
+    fn discovery_with(installations: Vec<DiscoveredInstallation>) -> Discovery {
         Discovery { installations, notes: Vec::new() }
     }
 
@@ -518,7 +531,8 @@ pub(crate) mod tests {
     ) -> Result<Vec<(String, String)>, String> {
         let clusters: Vec<String> = clusters.iter().map(|it| (*it).to_owned()).collect();
         let wanted = NamedOnCommandLine { clusters: &clusters, folders: &[] };
-        let chosen = installations(all(found), &wanted, known, person).map_err(|e| e.words)?;
+        let chosen = select_installations(discovery_with(found), &wanted, known, person)
+            .map_err(|e| e.words)?;
         let pair = |it: SelectedInstallation| {
             (it.found.server_dir.display().to_string(), it.cluster.to_string())
         };
@@ -527,8 +541,11 @@ pub(crate) mod tests {
 
     #[test]
     fn what_runs_joins_and_its_name_is_asked_for() {
-        let mut person = ScriptedPrompter::with(&["no name", "trade"]);
-        let both = vec![found("/a/server", true), found("/b/server", false)];
+        let mut person = ScriptedPrompter::with_answers(&["no name", "trade"]);
+        let both = vec![
+            discovered_installation("/a/server", true),
+            discovered_installation("/b/server", false),
+        ];
         let chosen = choose(both, &[], &[], &mut person).unwrap();
         assert_eq!(chosen, [("/a/server".to_owned(), "trade".to_owned())]);
         let heard = person.heard.join("\n");
@@ -544,7 +561,7 @@ pub(crate) mod tests {
             controllers: vec!["10.0.0.1:8900:ctl1".to_owned()],
             joined: Vec::new(),
         };
-        let one = found("/a/server", true);
+        let one = discovered_installation("/a/server", true);
         // The same address, as a name would be: written in another way.
         let mut other = one.clone();
         other.nodes[0].address = "10.1".to_owned();
@@ -563,13 +580,16 @@ pub(crate) mod tests {
             joined: Vec::new(),
         };
         let name = |name: &str| {
-            let one = vec![found("/a/server", true)];
+            let one = vec![discovered_installation("/a/server", true)];
             choose(one, &[name], std::slice::from_ref(&known), &mut ScriptedPrompter::default())
         };
         assert_eq!(name("trade").unwrap()[0].1, "trade");
         let refused = name("tarde").unwrap_err();
         assert!(refused.contains("`--cluster tarde`") && refused.contains("`trade`"), "{refused}");
-        let two = vec![found("/a/server", true), found("/b/server", true)];
+        let two = vec![
+            discovered_installation("/a/server", true),
+            discovered_installation("/b/server", true),
+        ];
         let known = std::slice::from_ref(&known);
         let refused = choose(two, &[], known, &mut ScriptedPrompter::default()).unwrap_err();
         assert!(refused.contains("both belong to cluster `trade`"), "{refused}");
@@ -583,7 +603,7 @@ pub(crate) mod tests {
             controllers: vec!["localhost:8900:ctl1".to_owned()],
             joined: vec!["localhost".to_owned()],
         };
-        let mut one = found("/a/server", true);
+        let mut one = discovered_installation("/a/server", true);
         one.nodes[0].address = "localhost".to_owned();
         let known = std::slice::from_ref(&known);
         let refused =
@@ -596,10 +616,10 @@ pub(crate) mod tests {
     #[test]
     fn without_a_terminal_what_is_missing_is_named() {
         let mut nobody = ScriptedPrompter::default();
-        let one = || found("/a/server", true);
+        let one = || discovered_installation("/a/server", true);
         assert_eq!(choose(vec![one()], &[], &[], &mut nobody).unwrap()[0].1, "main");
         assert_eq!(choose(vec![one()], &["trade"], &[], &mut nobody).unwrap()[0].1, "trade");
-        let two = || vec![one(), found("/b/server", true)];
+        let two = || vec![one(), discovered_installation("/b/server", true)];
         let refused = choose(two(), &["trade"], &[], &mut nobody).unwrap_err();
         assert!(refused.contains("`--cluster /a/server=NAME`"), "{refused}");
         let said = ["/a/server=trade", "/b/server=risk"];
@@ -607,7 +627,9 @@ pub(crate) mod tests {
         assert_eq!((chosen[0].1.as_str(), chosen[1].1.as_str()), ("trade", "risk"));
         let refused = choose(vec![one()], &["/a=trade"], &[], &mut nobody).unwrap_err();
         assert!(refused.contains("`--cluster NAME`"), "another folder was named: {refused}");
-        let refused = choose(vec![found("/b/server", false)], &[], &[], &mut nobody).unwrap_err();
+        let refused =
+            choose(vec![discovered_installation("/b/server", false)], &[], &[], &mut nobody)
+                .unwrap_err();
         assert!(
             refused.contains("no DolphinDB runs") && refused.contains("/b/server"),
             "{refused}"
@@ -620,9 +642,9 @@ pub(crate) mod tests {
     fn a_folder_without_an_executable_does_not_join() {
         let folders = [PathBuf::from("/no/such/server")];
         let wanted = NamedOnCommandLine { clusters: &[], folders: &folders };
-        let found = all(vec![found("/no/such/server", false)]);
-        let refused =
-            installations(found, &wanted, &[], &mut ScriptedPrompter::default()).unwrap_err();
+        let found = discovery_with(vec![discovered_installation("/no/such/server", false)]);
+        let refused = select_installations(found, &wanted, &[], &mut ScriptedPrompter::default())
+            .unwrap_err();
         assert!(refused.words.contains("no `/no/such/server/dolphindb`"), "{}", refused.words);
     }
 
@@ -633,14 +655,14 @@ pub(crate) mod tests {
             controllers: controllers.iter().map(|it| (*it).to_owned()).collect(),
             joined: vec!["10.0.0.9".to_owned()],
         };
-        let one = || vec![found("/a/server", true)];
+        let one = || vec![discovered_installation("/a/server", true)];
         // With other controllers, and with some that nobody has seen yet.
         for known in [known(&["10.0.0.9:8900:ctl9"]), known(&[])] {
             let refused =
                 choose(one(), &[], &[known], &mut ScriptedPrompter::default()).unwrap_err();
             assert!(refused.contains("`--cluster NAME`"), "{refused}");
         }
-        let mut person = ScriptedPrompter::with(&["main", "risk"]);
+        let mut person = ScriptedPrompter::with_answers(&["main", "risk"]);
         let chosen = choose(one(), &[], &[known(&["10.0.0.9:8900:ctl9"])], &mut person);
         assert_eq!(chosen.unwrap()[0].1, "risk");
         assert!(person.heard.concat().contains("`main` is another cluster"), "{:?}", person.heard);
@@ -651,7 +673,9 @@ pub(crate) mod tests {
         let mut nobody = ScriptedPrompter::default();
         let given: HostId = "db7".parse().unwrap();
         let name = |given, token: &str, machine: &str, person: &mut ScriptedPrompter| {
-            host(given, token, machine, person).map(|it| it.to_string()).map_err(|e| e.words)
+            resolve_host_name(given, token, machine, person)
+                .map(|it| it.to_string())
+                .map_err(|e| e.words)
         };
         assert_eq!(name(None, "db1", "x", &mut nobody).unwrap(), "db1");
         assert!(
@@ -663,12 +687,12 @@ pub(crate) mod tests {
             name(None, "", "localhost.localdomain", &mut nobody).unwrap_err().contains("--host")
         );
         assert_eq!(
-            name(None, "", "db3.example", &mut ScriptedPrompter::with(&[""])).unwrap(),
+            name(None, "", "db3.example", &mut ScriptedPrompter::with_answers(&[""])).unwrap(),
             "db3"
         );
-        let ca = Fingerprint::of(&vec![1_u8].into());
-        let token = JoinToken::make(ca, vec!["db1:7430".to_owned()], None).unwrap().text();
-        let mut mistaken = ScriptedPrompter::with(&[token.leak(), "db4"]);
+        let ca = Fingerprint::from_certificate(&vec![1_u8].into());
+        let token = JoinToken::generate(ca, vec!["db1:7430".to_owned()], None).unwrap().encode();
+        let mut mistaken = ScriptedPrompter::with_answers(&[token.leak(), "db4"]);
         assert_eq!(name(None, "", "db3.example", &mut mistaken).unwrap(), "db4");
     }
 
@@ -682,17 +706,21 @@ pub(crate) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let one = installation(folder.path());
         let mut written = FileTransaction::default();
-        let mut person = ScriptedPrompter::with(&["", "a \"b\" \\ c"]);
-        ask(&one, &mut written, &mut person).unwrap();
+        let mut person = ScriptedPrompter::with_answers(&["", "a \"b\" \\ c"]);
+        prompt_credentials(&one, &mut written, &mut person).unwrap();
         let credentials = Credentials::new(one.credentials_file.clone());
         credentials.refresh();
-        assert_eq!(credentials.complaint(), None);
+        assert_eq!(credentials.load_error(), None);
         assert_eq!(credentials.users(), [USER, USER]);
         assert!(person.heard.concat().contains("createUser(\"grayfin\", \"PASSWORD\", , true)"));
         drop(written);
         assert!(!one.credentials_file.exists(), "what nobody kept is gone");
-        let refused = ask(&one, &mut FileTransaction::default(), &mut ScriptedPrompter::default())
-            .unwrap_err();
+        let refused = prompt_credentials(
+            &one,
+            &mut FileTransaction::default(),
+            &mut ScriptedPrompter::default(),
+        )
+        .unwrap_err();
         assert!(refused.words.contains("`--credentials FILE`"), "{}", refused.words);
     }
 
@@ -711,23 +739,27 @@ pub(crate) mod tests {
             silent: Vec::new(),
             problems: problems.to_vec(),
         };
-        assert!(evaluate(&one, &tried(&["ctl1"], &[]), &mut person).is_none());
-        assert!(evaluate(&one, &tried(&[], &[]), &mut person).is_none());
+        assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[]), &mut person).is_none());
+        assert!(evaluate_credentials(&one, &tried(&[], &[]), &mut person).is_none());
         let unknown = problem(Code::FactUnknown, "hm");
-        assert!(evaluate(&one, &tried(&["ctl1"], &[unknown]), &mut person).is_none());
+        assert!(evaluate_credentials(&one, &tried(&["ctl1"], &[unknown]), &mut person).is_none());
         assert!(person.heard[0].contains("works") && person.heard[1].contains("was not tried"));
         let refused = problem(Code::CredentialsRefused, "wrong password");
-        let failure = evaluate(&one, &tried(&["ctl1"], &[refused]), &mut person).unwrap();
+        let failure =
+            evaluate_credentials(&one, &tried(&["ctl1"], &[refused]), &mut person).unwrap();
         assert_eq!((failure.exit, failure.code), (1, Some(Code::CredentialsRefused)));
         assert!(failure.words.contains("wrong password") && failure.words.contains("createUser("));
         let plain = Problem {
             subject: START_DATA_NODE.name.to_owned(),
             ..problem(Code::RightMissing, "it is no administrator")
         };
-        let failure = evaluate(&one, &tried(&["ctl1"], &[plain]), &mut person).unwrap();
+        let failure = evaluate_credentials(&one, &tried(&["ctl1"], &[plain]), &mut person).unwrap();
         assert!(failure.words.contains("deleteUser(\"grayfin\")"), "{}", failure.words);
-        assert!(!anew("ann").contains("deleteUser"), "others may use that account");
-        let both = statements(&["watch".to_owned(), "act".to_owned()]);
+        assert!(
+            !recreate_admin_instructions("ann").contains("deleteUser"),
+            "others may use that account"
+        );
+        let both = create_user_instructions(&["watch".to_owned(), "act".to_owned()]);
         assert!(both.contains("createUser(\"watch\", \"PASSWORD\")\n"), "{both}");
         assert!(both.contains("grant(\"act\", DB_OWNER)"), "{both}");
     }
@@ -738,7 +770,8 @@ pub(crate) mod tests {
             ("trade".parse().unwrap(), "risk".parse().unwrap());
         let of = |cluster: &ClusterId, given: &[&str]| {
             let given: Vec<PathBuf> = given.iter().map(PathBuf::from).collect();
-            file_of(cluster, &[&trade, &risk], &given).map(|file| file.display().to_string())
+            credentials_file_for(cluster, &[&trade, &risk], &given)
+                .map(|file| file.display().to_string())
         };
         assert_eq!(of(&trade, &["all.toml"]).as_deref(), Some("all.toml"));
         assert_eq!(of(&trade, &["all.toml", "trade=own.toml"]).as_deref(), Some("own.toml"));

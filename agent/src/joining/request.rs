@@ -34,12 +34,12 @@ use crate::{
     joining::{
         FileTransaction, Membership,
         discovery::{self, Machine},
-        files::{first_and, take_room},
-        machine_id, refused, start_again, take_in,
+        files::{merge_coordinators, reserve_space},
+        machine_id, refusal_error, restart_after_failure, store_enrollment,
     },
     ledger::{self, Locks},
     process::installation::HELD,
-    terminal::{AgentFolders, CliError, Prompter, load, print},
+    terminal::{AgentFolders, CliError, Prompter, load_config, print},
 };
 
 /// Where the machine id is stored.
@@ -61,27 +61,27 @@ pub(crate) struct JoinClient<'a> {
 
 impl JoinClient<'_> {
     /// Checks the token with a dry run, and returns what the coordinators know. The token is not consumed.
-    fn try_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, CliError> {
+    fn check_token(&self, host: Option<&HostId>) -> Result<JoinAnswer, CliError> {
         let name = host.map(ToString::to_string).unwrap_or_default();
         self.send(true, HostJoins { name, ..HostJoins::default() })
     }
 
     /// Checks the token, and waits for hosts that have just joined to report their cluster's DolphinDB controllers,
     /// which takes seconds. The next host recognizes its cluster by those.
-    pub(super) fn try_token_and_wait(
+    pub(super) fn check_token_and_wait(
         &self,
         host: Option<&HostId>,
         person: &mut impl Prompter,
     ) -> Result<JoinAnswer, CliError> {
         let (end, mut told) = (Instant::now() + SEEN_WITHIN, false);
         loop {
-            let answer = self.try_token(host)?;
+            let answer = self.check_token(host)?;
             let seen = answer.clusters.iter().all(|it| !it.controllers.is_empty());
             if seen || Instant::now() >= end {
                 return Ok(answer);
             }
             if !std::mem::replace(&mut told, true) {
-                person.tell(
+                person.print(
                     "Waiting a few seconds for other hosts to say which cluster they are part of.",
                 );
             }
@@ -90,7 +90,7 @@ impl JoinClient<'_> {
     }
 
     /// Checks that this machine can join under a name, before anybody types a password. The token is not consumed.
-    pub(super) fn ensure_welcome(&self, host: &HostId, replace: bool) -> Result<(), CliError> {
+    pub(super) fn ensure_can_join(&self, host: &HostId, replace: bool) -> Result<(), CliError> {
         let (name, machine) = (host.to_string(), machine_id(&MACHINE_IDS));
         self.send(true, HostJoins { name, machine, replace, ..HostJoins::default() }).map(drop)
     }
@@ -125,19 +125,19 @@ impl JoinClient<'_> {
             trial,
             who: Some(Who::Host(host)),
         };
-        let answer = self.runtime.block_on(joining::ask(self.token, self.first, &request));
+        let answer = self.runtime.block_on(joining::request_join(self.token, self.first, &request));
         let answer = answer.map_err(|e| {
-            let way = hidden_port(&e.0).map(firewall).unwrap_or_default();
+            let way = firewalled_port(&e.0).map(firewall_hint).unwrap_or_default();
             let words = format!("cannot reach the leading coordinator: {e}{way}");
             CliError { exit: 1, code: Some(Code::Unreachable), words }
         })?;
-        if answer.accepted { Ok(answer) } else { Err(refused(&answer.code, answer.why)) }
+        if answer.accepted { Ok(answer) } else { Err(refusal_error(&answer.code, answer.why)) }
     }
 }
 
 /// Returns the port of a coordinator that a firewall may block: a rejected connection looks like a missing route, a
 /// dropped one like a timeout.
-fn hidden_port(troubles: &[String]) -> Option<&str> {
+fn firewalled_port(troubles: &[String]) -> Option<&str> {
     troubles.iter().find_map(|trouble| {
         let (address, why) = trouble.split_once("` does not answer: ")?;
         let hides = why.starts_with("No route to host") || why.starts_with("no answer in ");
@@ -147,7 +147,7 @@ fn hidden_port(troubles: &[String]) -> Option<&str> {
 }
 
 /// Explains how to open a port on a coordinator's machine.
-fn firewall(port: &str) -> String {
+fn firewall_hint(port: &str) -> String {
     format!(
         "\nIf it runs, the firewall of its machine may be closed. Type there:\n\n    \
          sudo firewall-cmd --permanent --add-port={port}/tcp\n    sudo firewall-cmd --reload\n"
@@ -157,63 +157,63 @@ fn firewall(port: &str) -> String {
 // A configured host whose certificate is no longer usable gets a new one, and keeps its configuration.
 
 /// Gets a certificate for the host that the configuration names.
-pub(super) fn renew(
+pub(super) fn renew_certificate(
     places: &AgentFolders,
     asker: &JoinClient<'_>,
     person: &mut impl Prompter,
 ) -> Result<(), CliError> {
-    let settings = load(&places.config)?;
+    let settings = load_config(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
-    let known = asker.try_token(Some(host))?;
+    let known = asker.check_token(Some(host))?;
     if known.host != host.as_str() {
         let words = format!("the token is for host `{}`, and `{config}` says `{host}`", known.host);
         return Err(CliError::usage(None, words));
     }
-    ensure_nothing_open(&settings).map_err(|refusal| with_way_out(&settings, refusal))?;
+    ensure_nothing_open(&settings).map_err(|refusal| with_recovery_hint(&settings, refusal))?;
     let running = places.service.filter(grayfin_proto::service::Service::is_active);
     if running.is_none() {
         ensure_not_running(&settings)?;
-    } else if crate::joining::standing(&settings, asker.runtime) == Membership::Connected {
+    } else if crate::joining::query_membership(&settings, asker.runtime) == Membership::Connected {
         let words = format!(
             "the agent of `{host}` is connected, so its certificate is good: nothing was changed. To replace it all the same, stop that agent first"
         );
         return Err(CliError { exit: 1, code: None, words });
     }
-    let asking = certificates::ask().map_err(|e| CliError::internal(error_chain(&e)))?;
-    let addresses = own_addresses(&settings);
-    let room = take_room(&settings)?;
+    let asking = certificates::generate_csr().map_err(|e| CliError::internal(error_chain(&e)))?;
+    let addresses = local_addresses(&settings);
+    let room = reserve_space(&settings)?;
     // Stop first, because a token works once: a certificate that could not be used after all would be lost.
     let stopped = running.map_or(Ok(()), |service| service.stop());
     let answer = stopped
         .map_err(|e| CliError::internal(error_chain(&e)))
         .and_then(|()| asker.join(&settings, addresses, true, &asking))
-        .map_err(|failure| start_again(running, failure))?;
+        .map_err(|failure| restart_after_failure(running, failure))?;
     drop(room);
-    let coordinators = first_and(asker.first, &answer.coordinators);
+    let coordinators = merge_coordinators(asker.first, &answer.coordinators);
     let text = fs::read(&places.config).ok().map(|bytes| documents::decode(&bytes).text);
-    let text = text.and_then(|text| with_coordinators(&text, &coordinators));
+    let text = text.and_then(|text| replace_coordinators(&text, &coordinators));
     let given = (&answer, asking.key.as_str());
-    take_in(&settings, FileTransaction::default(), given, text.as_deref(), person)
-        .map_err(|failure| start_again(running, failure))?;
-    crate::joining::start_service(places, &load(&places.config)?, asker.runtime)?;
+    store_enrollment(&settings, FileTransaction::default(), given, text.as_deref(), person)
+        .map_err(|failure| restart_after_failure(running, failure))?;
+    crate::joining::start_service(places, &load_config(&places.config)?, asker.runtime)?;
     print(|out| {
         writeln!(out, "`{host}` has a new certificate. No DolphinDB node was restarted.")?;
         if text.is_some() {
             writeln!(out, "{config} names other coordinators now: {}", coordinators.join(", "))?;
         }
         if places.service.is_none() {
-            writeln!(out, "Start its agent again: {}", places.by_hand())?;
+            writeln!(out, "Start its agent again: {}", places.run_command_line())?;
         }
         Ok(())
     })
 }
 
 /// The addresses of this host's nodes, from the files of its installations.
-fn own_addresses(settings: &AgentConfig) -> BTreeSet<String> {
+fn local_addresses(settings: &AgentConfig) -> BTreeSet<String> {
     let folders: Vec<PathBuf> =
         settings.installations.iter().map(|one| one.server_dir.clone()).collect();
-    let found = discovery::discover(&Machine { disk: Vec::new(), ..Machine::own() }, &folders);
-    let real = |folder: &PathBuf| folder.real().unwrap_or_else(|_| folder.clone());
+    let found = discovery::discover(&Machine { disk: Vec::new(), ..Machine::local() }, &folders);
+    let real = |folder: &PathBuf| folder.realpath().unwrap_or_else(|_| folder.clone());
     let ours = |it: &discovery::DiscoveredInstallation| {
         folders.iter().any(|folder| real(folder) == it.server_dir)
     };
@@ -229,7 +229,7 @@ struct CoordinatorList {
 
 /// Replaces the coordinators in a configuration, and preserves the rest of the text. `None` if it already names one of
 /// them.
-fn with_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
+fn replace_coordinators(text: &str, coordinators: &[String]) -> Option<String> {
     let named: CoordinatorList = toml::from_str(text).ok()?;
     if named.coordinators.get_ref().iter().any(|known| coordinators.contains(known)) {
         return None;
@@ -255,17 +255,17 @@ pub(crate) struct GreetingError {
 }
 
 impl GreetingError {
-    fn passing(why: String) -> Self {
+    fn transient(why: String) -> Self {
         Self { why, refusal: false }
     }
 
-    fn of(address: &str, status: &Status) -> Self {
-        let Some(trouble) = ConnectError::find(status) else {
-            return Self::passing(format!("`{address}`: {}", status.message()));
+    fn from_status(address: &str, status: &Status) -> Self {
+        let Some(trouble) = ConnectError::find_in_chain(status) else {
+            return Self::transient(format!("`{address}`: {}", status.message()));
         };
         let mut why = trouble.to_string();
-        if is_for_the_certificate(trouble) {
-            why.push_str(&format!("; {} gets one that they accept", new_certificate()));
+        if needs_new_certificate(trouble) {
+            why.push_str(&format!("; {} gets one that they accept", renew_command()));
         }
         Self { why, refusal: trouble.is_refusal() }
     }
@@ -273,7 +273,7 @@ impl GreetingError {
 
 /// The command that gets this host a new certificate. Only the host agent's account can read the current one, so the
 /// command is for this account: as root, `join` would set up a second host agent next to that of another account.
-pub(crate) fn new_certificate() -> &'static str {
+pub(crate) fn renew_command() -> &'static str {
     if rustix::process::geteuid().is_root() {
         "`sudo grayfin-agent join --replace`"
     } else {
@@ -282,7 +282,7 @@ pub(crate) fn new_certificate() -> &'static str {
 }
 
 /// Whether a new certificate fixes the error.
-const fn is_for_the_certificate(trouble: &ConnectError) -> bool {
+const fn needs_new_certificate(trouble: &ConnectError) -> bool {
     matches!(
         trouble,
         ConnectError::OtherCa { .. }
@@ -304,13 +304,17 @@ pub(crate) struct AgentClient<'a> {
 
 impl<'a> AgentClient<'a> {
     pub(crate) fn new(settings: &'a AgentConfig) -> Self {
-        Self { files: &settings.tls, revoked: coordinator_client::revoked(&settings.state_dir) }
+        Self {
+            files: &settings.tls,
+            revoked: coordinator_client::revocation_file(&settings.state_dir),
+        }
     }
 
     fn client(&self, address: &str) -> Result<AdmissionClient<Channel>, GreetingError> {
-        let revoked = self.revoked.names().map_err(|e| GreetingError::passing(e.to_string()))?;
-        let channel = self.files.channel_without(address, revoked);
-        channel.map(AdmissionClient::new).map_err(|e| GreetingError::passing(e.to_string()))
+        let revoked =
+            self.revoked.revoked_names().map_err(|e| GreetingError::transient(e.to_string()))?;
+        let channel = self.files.channel_with_revoked(address, revoked);
+        channel.map(AdmissionClient::new).map_err(|e| GreetingError::transient(e.to_string()))
     }
 
     /// Queries one coordinator for this host's status.
@@ -322,13 +326,13 @@ impl<'a> AgentClient<'a> {
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 Ok(Greeting::default())
             }
-            Ok(Err(status)) => Err(GreetingError::of(address, &status)),
-            Err(_) => Err(GreetingError::passing(format!("`{address}` does not answer"))),
+            Ok(Err(status)) => Err(GreetingError::from_status(address, &status)),
+            Err(_) => Err(GreetingError::transient(format!("`{address}` does not answer"))),
         }
     }
 
     /// Finds the leader among these coordinators and those that they redirect to; otherwise returns the errors.
-    pub(super) async fn leader(&self, addresses: &[String]) -> Result<String, Vec<String>> {
+    pub(super) async fn find_leader(&self, addresses: &[String]) -> Result<String, Vec<String>> {
         let (mut queue, mut asked, mut troubles) = (addresses.to_vec(), Vec::new(), Vec::new());
         while !queue.is_empty() {
             let address = queue.remove(0);
@@ -356,8 +360,8 @@ impl<'a> AgentClient<'a> {
         match timeout(CHANGE_MAX, client.leave(Empty {})).await {
             Ok(answer) => answer
                 .map(Response::into_inner)
-                .map_err(|status| GreetingError::of(leader, &status)),
-            Err(_) => Err(GreetingError::passing(format!("`{leader}` does not answer"))),
+                .map_err(|status| GreetingError::from_status(leader, &status)),
+            Err(_) => Err(GreetingError::transient(format!("`{leader}` does not answer"))),
         }
     }
 }
@@ -369,7 +373,7 @@ pub(super) fn ensure_not_running(settings: &AgentConfig) -> Result<(), CliError>
     if !settings.state_dir.is_dir() {
         return Ok(());
     }
-    let taken = Locks::take(&settings.state_dir, []);
+    let taken = Locks::acquire(&settings.state_dir, []);
     taken.map(drop).map_err(|e| {
         let words = format!("{}: stop that host agent first", error_chain(&e));
         CliError { exit: 1, code: Some(e.code()), words }
@@ -384,7 +388,7 @@ pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError
     let known = ledger::peek(&settings.state_dir).unwrap_or_default();
     let mut held = settings.installations.iter().map(|one| one.server_dir.join(HELD));
     let held = held.find(|held| held.exists());
-    let (code, words) = match (&known.lock, held, known.unrestored()) {
+    let (code, words) = match (&known.lock, held, known.unrestored_cluster()) {
         (Some(lock), _, _) => (
             Code::LockOpen,
             format!(
@@ -416,13 +420,14 @@ pub(crate) fn ensure_nothing_open(settings: &AgentConfig) -> Result<(), CliError
 
 /// Adds recovery instructions for a host that joins because all coordinators were lost: the new ones know nothing of
 /// the open work here, and would never finish it.
-pub(super) fn with_way_out(settings: &AgentConfig, mut refusal: CliError) -> CliError {
+pub(super) fn with_recovery_hint(settings: &AgentConfig, mut refusal: CliError) -> CliError {
     let known = ledger::peek(&settings.state_dir).unwrap_or_default();
-    let changed = known.unrestored().map(|cluster| known.temporary(cluster).changed);
+    let changed =
+        known.unrestored_cluster().map(|cluster| known.recorded_settings(cluster).changed);
     let undone = changed.unwrap_or_default();
     let undone: Vec<String> = undone
         .iter()
-        .map(|it| format!(", type `{}` on its controller", it.undone_by_hand()))
+        .map(|it| format!(", type `{}` on its controller", it.undo_script()))
         .collect();
     refusal.words.push_str(&format!(
         ". If the coordinators of that time are gone for good: put this host in order (`grayfin help when-it-waits.md`, \
@@ -438,7 +443,7 @@ pub(crate) fn ensure_idle(config: &Path) -> Result<(), CliError> {
     if !config.exists() {
         return Ok(());
     }
-    let settings = load(config).map_err(|mut bad| {
+    let settings = load_config(config).map_err(|mut bad| {
         bad.words.push_str(". Correct it, or move the file away if this host has left");
         bad
     })?;
@@ -448,16 +453,16 @@ pub(crate) fn ensure_idle(config: &Path) -> Result<(), CliError> {
 }
 
 /// Renames the ledger of an earlier enrollment, if there is one: its promises are void. Returns its new path.
-pub(super) fn set_aside(settings: &AgentConfig) -> Result<Option<PathBuf>, CliError> {
+pub(super) fn archive_ledger(settings: &AgentConfig) -> Result<Option<PathBuf>, CliError> {
     let failed = |e: std::io::Error| {
         CliError::internal(format!("rename `{}`: {e}", settings.state_dir.display()))
     };
     let folders = settings.installations.iter().map(|one| one.backup_dir.as_path());
-    ledger::set_marks_aside(&settings.host, folders).map_err(failed)?;
+    ledger::archive_marks(&settings.host, folders).map_err(failed)?;
     if !settings.state_dir.join(ledger::FILE).exists() {
         return Ok(None);
     }
-    let prefix = prefix(settings);
+    let prefix = archive_prefix(settings);
     let beside = |number: u32| settings.state_dir.with_file_name(format!("{prefix}{number}"));
     let free = (1..=u32::MAX).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0));
     fs::rename(&settings.state_dir, &free).map_err(failed)?;
@@ -465,13 +470,13 @@ pub(super) fn set_aside(settings: &AgentConfig) -> Result<Option<PathBuf>, CliEr
 }
 
 /// The name prefix of archived ledgers.
-fn prefix(settings: &AgentConfig) -> String {
+fn archive_prefix(settings: &AgentConfig) -> String {
     let name = settings.state_dir.file_name().unwrap_or_default();
     format!("{}-before-", name.to_string_lossy())
 }
 
-pub(super) fn set_aside_before(settings: &AgentConfig) -> Vec<PathBuf> {
-    let (prefix, folder) = (prefix(settings), settings.state_dir.parent());
+pub(super) fn archived_ledgers(settings: &AgentConfig) -> Vec<PathBuf> {
+    let (prefix, folder) = (archive_prefix(settings), settings.state_dir.parent());
     let entries =
         folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
     let ours = entries.filter(|it| it.file_name().to_string_lossy().starts_with(&prefix));
@@ -479,10 +484,10 @@ pub(super) fn set_aside_before(settings: &AgentConfig) -> Vec<PathBuf> {
 }
 
 /// Removes the ledger and its marks: the host has left.
-pub(super) fn forget(settings: &AgentConfig) -> Result<(), CliError> {
+pub(super) fn remove_ledger(settings: &AgentConfig) -> Result<(), CliError> {
     let failed = |e: crate::files::Error| CliError::internal(error_chain(&e));
     for one in &settings.installations {
-        for mark in ledger::marks_of(&settings.host, &one.backup_dir) {
+        for mark in ledger::mark_paths(&settings.host, &one.backup_dir) {
             remove_tree(&RealDisk, &mark).map_err(failed)?;
         }
     }
@@ -507,10 +512,10 @@ mod tests {
         };
         let system = |number| io::Error::from_raw_os_error(number).to_string();
         // EHOSTUNREACH and ECONNREFUSED.
-        assert_eq!(hidden_port(&silent(&system(113))), Some("7431"));
-        assert_eq!(hidden_port(&silent("no answer in 2 s")), Some("7431"));
-        assert_eq!(hidden_port(&silent(&system(111))), None);
-        assert!(firewall("7431").contains("--add-port=7431/tcp"));
+        assert_eq!(firewalled_port(&silent(&system(113))), Some("7431"));
+        assert_eq!(firewalled_port(&silent("no answer in 2 s")), Some("7431"));
+        assert_eq!(firewalled_port(&silent(&system(111))), None);
+        assert!(firewall_hint("7431").contains("--add-port=7431/tcp"));
     }
 
     #[test]
@@ -518,12 +523,12 @@ mod tests {
         let text =
             "# ours\nhost = \"db1\" # yes\ncoordinators = [\n  \"old:1\", # gone\n]\n[tls]\n";
         let new = ["c1:7430".to_owned(), "c2:7430".to_owned()];
-        let changed = with_coordinators(text, &new).unwrap();
+        let changed = replace_coordinators(text, &new).unwrap();
         let expected =
             "# ours\nhost = \"db1\" # yes\ncoordinators = [\"c1:7430\", \"c2:7430\"]\n[tls]\n";
         assert_eq!(changed, expected);
-        assert_eq!(with_coordinators(&changed, &new), None);
-        assert_eq!(with_coordinators(&changed, &new[1..]), None, "one of them is enough");
+        assert_eq!(replace_coordinators(&changed, &new), None);
+        assert_eq!(replace_coordinators(&changed, &new[1..]), None, "one of them is enough");
     }
 
     /// Their successors have never heard of the rollout that is open here.
@@ -542,7 +547,7 @@ mod tests {
         drop(ledger);
         let refusal = ensure_nothing_open(&settings).unwrap_err();
         assert_eq!(refusal.code, Some(Code::DebtOpen));
-        let words = with_way_out(&settings, refusal).words;
+        let words = with_recovery_hint(&settings, refusal).words;
         assert!(words.contains("`resumeRecovery()`") && words.contains("/state`"), "{words}");
         // An executable that is held back, or a masked unit, would stand in the way again.
         assert!(words.contains("`grayfin help when-it-waits.md`"), "{words}");

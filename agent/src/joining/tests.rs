@@ -11,7 +11,7 @@ use crate::{
     cli::Cli,
     joining::{
         discovery::DiscoveredNode,
-        files::{configuration, first_and, take_room},
+        files::{merge_coordinators, render_config, reserve_space},
     },
     terminal::scripted::ScriptedPrompter,
 };
@@ -69,14 +69,14 @@ fn found(folder: &str) -> DiscoveredInstallation {
         work_dir: format!("{folder}/run \"x\"").into(),
         start_controller: Some(vec!["bash".to_owned(), "up.sh".to_owned()]),
         units: [("controller".to_owned(), "ctl.service".to_owned())].into(),
-        ..prompts::tests::found(folder, false)
+        ..prompts::tests::discovered_installation(folder, false)
     }
 }
 
 #[test]
 fn what_is_written_is_a_configuration_that_says_what_was_found() {
     let folder = tempfile::tempdir().unwrap();
-    let places = AgentFolders::of(Some(folder.path())).unwrap();
+    let places = AgentFolders::resolve(Some(folder.path())).unwrap();
     let one = |cluster: &str, folder: &str| SelectedInstallation {
         found: found(folder),
         cluster: cluster.parse().unwrap(),
@@ -85,7 +85,7 @@ fn what_is_written_is_a_configuration_that_says_what_was_found() {
     let coordinators = ["c1:7430".to_owned(), "c2:7430".to_owned()];
     let host = "db1".parse().unwrap();
     let read = |storage: &Storage, chosen: &[SelectedInstallation]| {
-        let text = configuration(&places, &host, &coordinators, chosen, storage);
+        let text = render_config(&places, &host, &coordinators, chosen, storage);
         AgentConfig::parse(Path::new("agent.toml"), &text).unwrap()
     };
     let settings = read(&Storage::default(), &chosen);
@@ -126,8 +126,8 @@ fn what_is_written_is_a_configuration_that_says_what_was_found() {
 #[test]
 fn paths_from_the_command_line_mean_the_same_everywhere() {
     let here = env::current_dir().unwrap();
-    assert_eq!(anywhere(Some(Path::new("ca.pem"))).unwrap(), Some(here.join("ca.pem")));
-    assert_eq!(anywhere(None).unwrap(), None);
+    assert_eq!(absolute_path(Some(Path::new("ca.pem"))).unwrap(), Some(here.join("ca.pem")));
+    assert_eq!(absolute_path(None).unwrap(), None);
 }
 
 /// A coordinator on this machine may read the same CA, as an account of its own.
@@ -138,8 +138,8 @@ fn files_that_are_not_kept_are_as_before() {
     fs::write(&ca, "old").unwrap();
     fs::set_permissions(&ca, fs::Permissions::from_mode(0o644)).unwrap();
     let mut written = FileTransaction::default();
-    written.public(&ca, "new").unwrap();
-    written.secret(&key, "secret").unwrap();
+    written.write_public(&ca, "new").unwrap();
+    written.write_secret(&key, "secret").unwrap();
     drop(written);
     assert_eq!(fs::read_to_string(&ca).unwrap(), "old");
     assert_eq!(fs::metadata(&ca).unwrap().permissions().mode() & 0o777, 0o644);
@@ -161,20 +161,20 @@ fn a_strict_umask_does_not_close_them_either() {
 #[test]
 fn nobody_is_asked_for_what_could_not_be_written() {
     let folder = tempfile::tempdir().unwrap();
-    let places = AgentFolders::of(Some(folder.path())).unwrap();
+    let places = AgentFolders::resolve(Some(folder.path())).unwrap();
     let chosen =
         [SelectedInstallation { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
     let (host, coordinators) = ("db1".parse().unwrap(), ["c1:7430".to_owned()]);
-    let text = configuration(&places, &host, &coordinators, &chosen, &Storage::default());
+    let text = render_config(&places, &host, &coordinators, &chosen, &Storage::default());
     let settings = AgentConfig::parse(&places.config, &text).unwrap();
     let files = || fs::read_dir(&places.secrets).unwrap().count();
-    let room = take_room(&settings).unwrap();
+    let room = reserve_space(&settings).unwrap();
     assert_eq!(files(), 1);
     drop(room);
     assert_eq!(files(), 0);
     fs::remove_dir(&places.secrets).unwrap();
     fs::write(&places.secrets, "no folder").unwrap();
-    take_room(&settings).unwrap_err();
+    reserve_space(&settings).unwrap_err();
 }
 
 #[test]
@@ -195,9 +195,9 @@ fn a_machine_is_told_from_others_without_its_id() {
 #[test]
 fn the_coordinator_that_was_typed_is_called_as_it_was_typed() {
     let all = ["c1:1".to_owned(), "c2:1".to_owned()];
-    assert_eq!(first_and(Some("10.0.0.1:1"), &all), ["10.0.0.1:1", "c1:1", "c2:1"]);
-    assert_eq!(first_and(Some("c2:1"), &all), all);
-    assert_eq!(first_and(None, &all), all);
+    assert_eq!(merge_coordinators(Some("10.0.0.1:1"), &all), ["10.0.0.1:1", "c1:1", "c2:1"]);
+    assert_eq!(merge_coordinators(Some("c2:1"), &all), all);
+    assert_eq!(merge_coordinators(None, &all), all);
 }
 
 /// The command lines in the code of a page. A command that is only mentioned may lack what it needs.
@@ -259,14 +259,14 @@ fn the_units_delegate_no_controller() {
 
 #[test]
 fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
-    let ca = Fingerprint::of(&vec![1_u8, 2, 3].into());
-    let token = JoinToken::make(ca, vec!["db1:7430".to_owned()], None).unwrap();
-    let refused = address(&token.text()).unwrap_err().words;
+    let ca = Fingerprint::from_certificate(&vec![1_u8, 2, 3].into());
+    let token = JoinToken::generate(ca, vec!["db1:7430".to_owned()], None).unwrap();
+    let refused = parse_address(&token.encode()).unwrap_err().words;
     assert!(refused.contains(&format!("`grayfin token revoke {}`", token.id)), "{refused}");
-    assert!(!refused.contains(&token.text()), "{refused}");
-    assert_eq!(address("db1").unwrap(), "db1:7430");
+    assert!(!refused.contains(&token.encode()), "{refused}");
+    assert_eq!(parse_address("db1").unwrap(), "db1:7430");
     // The same behind `--token-file`.
-    assert!(!ensure_no_token(&token.text()).unwrap_err().words.contains(&token.text()));
+    assert!(!ensure_no_token(&token.encode()).unwrap_err().words.contains(&token.encode()));
     ensure_no_token("/root/token").unwrap();
 }
 
@@ -274,9 +274,9 @@ fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
 fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
     let folder = tempfile::tempdir().unwrap();
     let of_root = folder.path().join("agent.toml");
-    ensure_first(&of_root).unwrap();
+    ensure_no_root_agent(&of_root).unwrap();
     fs::write(&of_root, "").unwrap();
-    let refused = ensure_first(&of_root).unwrap_err();
+    let refused = ensure_no_root_agent(&of_root).unwrap_err();
     assert!(refused.words.contains("`sudo grayfin-agent join`"), "{}", refused.words);
 }
 
@@ -284,17 +284,17 @@ fn whoever_forgets_sudo_on_a_host_that_has_joined_makes_no_second_host_agent() {
 fn without_root_one_reads_what_is_reduced_and_may_say_no() {
     // An empty answer means no: most of the time `sudo` was only forgotten.
     for answer in ["no", ""] {
-        let mut person = ScriptedPrompter::with(&[answer]);
-        let refused = without_root(false, &mut person).unwrap_err();
+        let mut person = ScriptedPrompter::with_answers(&[answer]);
+        let refused = confirm_non_root(false, &mut person).unwrap_err();
         assert!(refused.words.contains("nothing was changed"), "{}", refused.words);
         assert_eq!(person.heard[0], REDUCED);
     }
-    without_root(false, &mut ScriptedPrompter::with(&["yes"])).unwrap();
+    confirm_non_root(false, &mut ScriptedPrompter::with_answers(&["yes"])).unwrap();
     // Without a terminal it goes on, and has said so.
     let mut nobody = ScriptedPrompter::default();
-    without_root(false, &mut nobody).unwrap();
+    confirm_non_root(false, &mut nobody).unwrap();
     assert_eq!(nobody.heard, [REDUCED]);
-    without_root(true, &mut nobody).unwrap();
+    confirm_non_root(true, &mut nobody).unwrap();
     assert_eq!(nobody.heard.len(), 1);
 }
 
@@ -311,19 +311,19 @@ fn node(alias: &str, address: &str) -> NodeSpec {
 #[test]
 fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     let folder = tempfile::tempdir().unwrap();
-    let places = AgentFolders::of(Some(folder.path())).unwrap();
+    let places = AgentFolders::resolve(Some(folder.path())).unwrap();
     let (one, two, three) = (node("a", "10.0.0.1"), node("b", "10.0.0.2"), node("c", "10.0.0.3"));
     let nodes = vec![one.clone(), two, three];
     let found = DiscoveredInstallation {
         nodes,
         own: vec![one],
-        ..prompts::tests::found("/opt/ddb/server", false)
+        ..prompts::tests::discovered_installation("/opt/ddb/server", false)
     };
     let chosen = vec![SelectedInstallation { found, cluster: "trade".parse().unwrap() }];
     let coordinators = ["c1:7430".to_owned()];
     let host = "db1".parse().unwrap();
     let storage = Storage::default();
-    let text = configuration(&places, &host, &coordinators, &chosen, &storage);
+    let text = render_config(&places, &host, &coordinators, &chosen, &storage);
     let settings = AgentConfig::parse(Path::new("agent.toml"), &text).unwrap();
     let site = JoinPlan { settings, text, chosen };
     let joined = |address: &str| KnownCluster {
@@ -333,7 +333,7 @@ fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     };
     let said = |known: &[KnownCluster], typed: Option<&str>| {
         let mut out = Vec::new();
-        welcome(&mut out, &places, &site, known, typed).unwrap();
+        print_summary(&mut out, &places, &site, known, typed).unwrap();
         String::from_utf8(out).unwrap()
     };
     let text = said(&[joined("10.0.0.2")], Some("localhost:7430"));

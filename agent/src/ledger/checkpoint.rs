@@ -61,7 +61,7 @@ impl Contents {
     /// Lists the reports, oldest first.
     pub(super) fn reports(&self, host: &HostId, chain: &HashChain) -> impl Iterator<Item = Report> {
         let positions = self.checkpoint.state.position.saturating_add(1)..;
-        let report = |(at, entry)| entries::report_of(host, at, &chain.at(at), entry);
+        let report = |(at, entry)| entries::entry_report(host, at, &chain.at(at), entry);
         self.checkpoint
             .reports
             .iter()
@@ -70,7 +70,12 @@ impl Contents {
     }
 
     /// Builds a checkpoint of all contents. `state` and `chain` are those after the last entry.
-    pub(super) fn compacted(&self, host: &HostId, state: &State, chain: &HashChain) -> Checkpoint {
+    pub(super) fn to_checkpoint(
+        &self,
+        host: &HostId,
+        state: &State,
+        chain: &HashChain,
+    ) -> Checkpoint {
         let mut reports: Vec<Report> = self.reports(host, chain).collect();
         reports.drain(..reports.len().saturating_sub(REPORTS_KEPT));
         let digests = self.digests().map(str::to_owned).collect();

@@ -17,7 +17,7 @@ use grayfin_types::{
 const ACTS: [&str; 4] = ["settle", "check", "execute", "verify"];
 
 /// Names the kind of a ledger entry.
-pub fn name_of(body: &EntryBody) -> String {
+pub fn entry_name(body: &EntryBody) -> String {
     match body {
         EntryBody::Made { .. } => "made".to_owned(),
         EntryBody::Raised { .. } => "raised".to_owned(),
@@ -65,11 +65,11 @@ fn event_name(event: &Event) -> String {
         Event::Journal { step, .. } => format!("journal.{step}"),
         Event::GoingDown { .. } => "going_down".to_owned(),
         Event::HostRestarted { .. } => "host_restarted".to_owned(),
-        Event::Ended { state } => format!("ended.{}", end_name(state)),
+        Event::Ended { state } => format!("ended.{}", end_state_name(state)),
     }
 }
 
-const fn end_name(state: &SequenceState) -> &'static str {
+const fn end_state_name(state: &SequenceState) -> &'static str {
     match state {
         SequenceState::Running { .. } => "running",
         SequenceState::Lent => "lent",

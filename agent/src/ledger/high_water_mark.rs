@@ -24,7 +24,7 @@ use std::{
 use grayfin_agent_core::{EntryBody, entries::Event};
 use grayfin_types::{Generation, HostId};
 
-use crate::files::{Disk, HangGuard, RealDisk, read_own, replace_durably};
+use crate::files::{Disk, HangGuard, RealDisk, read_owned_file, replace_durably};
 
 /// First word of the file.
 const MAGIC: &str = "GFMARK1";
@@ -53,24 +53,24 @@ struct HighWaterMark {
 }
 
 /// Returns the path of a host's mark in a directory.
-fn of(host: &HostId, folder: &Path) -> PathBuf {
+fn mark_path(host: &HostId, folder: &Path) -> PathBuf {
     folder.join(format!("ledger-{host}.mark"))
 }
 
 /// Returns the paths of a host's marks in a directory: the current one, and the archived one.
-pub fn marks_of(host: &HostId, folder: &Path) -> [PathBuf; 2] {
-    let mark = of(host, folder);
+pub fn mark_paths(host: &HostId, folder: &Path) -> [PathBuf; 2] {
+    let mark = mark_path(host, folder);
     let before = folder.join(format!("ledger-{host}.mark-before"));
     [mark, before]
 }
 
 /// Renames the marks of a ledger that is archived for good, so that the next ledger begins without them.
-pub fn set_marks_aside<'a>(
+pub fn archive_marks<'a>(
     host: &HostId,
     folders: impl IntoIterator<Item = &'a Path>,
 ) -> io::Result<()> {
     for folder in folders {
-        let [mark, before] = marks_of(host, folder);
+        let [mark, before] = mark_paths(host, folder);
         match RealDisk.rename_over(&mark, &before) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
             Ok(()) | Err(_) => {}
@@ -121,10 +121,10 @@ impl HighWaterMarks {
         let mut lost = None;
         let mut places = Vec::new();
         for folder in folders {
-            let path = of(host, &folder);
+            let path = mark_path(host, &folder);
             let mut place = MarkFile::new(path.clone());
             let mark = path.clone();
-            let seen = place.patient.with_timeout(PATIENCE, move || read(&mark));
+            let seen = place.patient.with_timeout(PATIENCE, move || read_mark(&mark));
             place.is_unread = seen.is_none();
             if place.is_unread {
                 tracing::warn!(file = %path.display(), "its folder does not answer: no mark is compared");
@@ -154,18 +154,18 @@ impl HighWaterMarks {
 
     /// Records that an entry is durable. The marks of a stale ledger stay as they are until an operator readmits the
     /// host.
-    pub(super) fn reached(&mut self, ledger: &str, position: u64, chain: &str, body: &EntryBody) {
-        if matches!(body, EntryBody::Readmitted { readmit, .. } if readmit.proven()) {
+    pub(super) fn advance(&mut self, ledger: &str, position: u64, chain: &str, body: &EntryBody) {
+        if matches!(body, EntryBody::Readmitted { readmit, .. } if readmit.is_proven()) {
             self.lost = None;
         }
         if self.lost.is_some() {
             return;
         }
         let (ledger, chain, generation) = (ledger.to_owned(), chain.to_owned(), self.generation);
-        let text = written(&HighWaterMark { ledger, position, chain, generation });
+        let text = encode_mark(&HighWaterMark { ledger, position, chain, generation });
         for place in &mut self.places {
             // A mark that was not updated only detects less, which is no reason to stop.
-            match place.write(&text, matters(body)) {
+            match place.write(&text, needs_sync(body)) {
                 Ok(()) => {}
                 // The directory is created by the first staging.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -183,7 +183,8 @@ impl MarkFile {
             return Ok(());
         }
         let (path, file, text) = (self.path.clone(), self.file.take(), text.to_vec());
-        let done = self.patient.with_timeout(PATIENCE, move || write(&path, file, &text, sync));
+        let done =
+            self.patient.with_timeout(PATIENCE, move || write_mark(&path, file, &text, sync));
         let Some((file, written)) = done else {
             self.rests_until = Some(Instant::now() + REST);
             return Err(io::Error::new(ErrorKind::TimedOut, "its folder does not answer"));
@@ -194,7 +195,7 @@ impl MarkFile {
 }
 
 /// Writes a mark, and returns its open file.
-fn write(
+fn write_mark(
     path: &Path,
     file: Option<File>,
     text: &[u8],
@@ -214,7 +215,7 @@ fn write(
 }
 
 /// Whether an entry promises something or takes something down, so that its mark must be fsynced.
-const fn matters(body: &EntryBody) -> bool {
+const fn needs_sync(body: &EntryBody) -> bool {
     match body {
         EntryBody::Promised { .. }
         | EntryBody::Readmitted { .. }
@@ -232,7 +233,7 @@ const fn matters(body: &EntryBody) -> bool {
     }
 }
 
-fn written(mark: &HighWaterMark) -> Vec<u8> {
+fn encode_mark(mark: &HighWaterMark) -> Vec<u8> {
     let HighWaterMark { ledger, position, chain, generation } = mark;
     let words = format!("{MAGIC} {ledger} {position} {chain} {generation}");
     let mut bytes = format!("{words} {:08x}\n", crc32fast::hash(words.as_bytes())).into_bytes();
@@ -241,8 +242,8 @@ fn written(mark: &HighWaterMark) -> Vec<u8> {
 }
 
 /// Reads a mark; `None` if there is none, or if its first write was lost in a power loss.
-fn read(path: &Path) -> Result<Option<HighWaterMark>, String> {
-    let Some(bytes) = read_own(path, LENGTH as u64).map_err(|e| e.to_string())? else {
+fn read_mark(path: &Path) -> Result<Option<HighWaterMark>, String> {
+    let Some(bytes) = read_owned_file(path, LENGTH as u64).map_err(|e| e.to_string())? else {
         return Ok(None);
     };
     if bytes.iter().all(|byte| *byte == 0) {
@@ -276,22 +277,22 @@ mod tests {
     fn a_mark_is_read_as_it_was_written_and_damage_is_told() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ledger-db1.mark");
-        assert_eq!(read(&path), Ok(None));
+        assert_eq!(read_mark(&path), Ok(None));
         let mark = HighWaterMark {
             ledger: "l1".to_owned(),
             position: 7,
             chain: "ab".to_owned(),
             generation: Generation(3),
         };
-        let mut bytes = written(&mark);
+        let mut bytes = encode_mark(&mark);
         assert_eq!(bytes.len(), LENGTH);
         fs::write(&path, &bytes).unwrap();
-        assert_eq!(read(&path), Ok(Some(mark)));
+        assert_eq!(read_mark(&path), Ok(Some(mark)));
         bytes[12] ^= 1;
         fs::write(&path, &bytes).unwrap();
-        assert!(read(&path).is_err());
+        assert!(read_mark(&path).is_err());
         fs::write(&path, [0; LENGTH]).unwrap();
-        assert_eq!(read(&path), Ok(None));
+        assert_eq!(read_mark(&path), Ok(None));
     }
 
     fn marks(folder: &Path, generation: u64, ledger: &str, entries: &[&str]) -> HighWaterMarks {
@@ -319,7 +320,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut first = marks(folder.path(), 1, "l1", &["a"]);
         assert_eq!(first.lost, None);
-        first.reached("l1", 2, "b", &promised(1));
+        first.advance("l1", 2, "b", &promised(1));
         // The newest one, also when an entry came that the mark was not told of.
         assert_eq!(marks(folder.path(), 1, "l1", &["a", "b"]).lost, None);
         assert_eq!(marks(folder.path(), 1, "l1", &["a", "b", "c"]).lost, None);
@@ -328,21 +329,21 @@ mod tests {
             let mut old = marks(folder.path(), 1, ledger, entries);
             assert!(old.lost.as_ref().unwrap().contains("position 2"), "{:?}", old.lost);
             // It stays told, whatever it grows by.
-            old.reached(ledger, 3, "d", &promised(2));
+            old.advance(ledger, 3, "d", &promised(2));
             assert!(marks(folder.path(), 1, ledger, entries).lost.is_some());
         }
         // A certificate of the next generation begins a new ledger.
         assert_eq!(marks(folder.path(), 2, "l2", &["y"]).lost, None);
         // So does one whose mark was set aside with the old ledger.
         let folders = [folder.path(), Path::new("/not/there")];
-        set_marks_aside(&"db1".parse().unwrap(), folders).unwrap();
+        archive_marks(&"db1".parse().unwrap(), folders).unwrap();
         assert_eq!(marks(folder.path(), 1, "l2", &["y"]).lost, None);
     }
 
     #[test]
     fn a_readmission_makes_an_old_ledger_the_newest_one_and_an_enrolment_does_not() {
         let folder = tempfile::tempdir().unwrap();
-        marks(folder.path(), 1, "l1", &["a"]).reached("l1", 2, "b", &promised(1));
+        marks(folder.path(), 1, "l1", &["a"]).advance("l1", 2, "b", &promised(1));
         let mut old = marks(folder.path(), 1, "l1", &["a"]);
         let EntryBody::Promised { authority, .. } = promised(1) else { unreachable!() };
         let readmit = |forget| grayfin_types::lost_state::Readmit {
@@ -356,9 +357,9 @@ mod tests {
             readmit: readmit(forget),
             authority: authority.clone(),
         };
-        old.reached("l1", 2, "c", &body(false));
+        old.advance("l1", 2, "c", &body(false));
         assert!(old.lost.is_some());
-        old.reached("l1", 3, "d", &body(true));
+        old.advance("l1", 3, "d", &body(true));
         assert_eq!(old.lost, None);
         assert_eq!(marks(folder.path(), 1, "l1", &["a", "c", "d"]).lost, None);
     }
@@ -406,13 +407,13 @@ mod tests {
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
     fn a_mark_that_somebody_else_made_is_left_aside() {
         let folder = tempfile::tempdir().unwrap();
-        marks(folder.path(), 1, "l1", &["a"]).reached("l1", 2, "b", &promised(1));
+        marks(folder.path(), 1, "l1", &["a"]).advance("l1", 2, "b", &promised(1));
         let path = folder.path().join("ledger-db1.mark");
         assert!(marks(folder.path(), 1, "l2", &["y"]).lost.is_some());
         std::os::unix::fs::chown(&path, Some(4321), None).unwrap();
         let mut ours = marks(folder.path(), 1, "l2", &["y"]);
         assert_eq!(ours.lost, None);
-        ours.reached("l2", 2, "z", &promised(1));
+        ours.advance("l2", 2, "z", &promised(1));
         assert!(marks(folder.path(), 1, "l1", &["a"]).lost.is_some(), "ours took its place");
     }
 }

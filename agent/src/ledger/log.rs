@@ -127,12 +127,12 @@ impl Log {
     pub(super) fn open(mut storage: Box<dyn Storage>, file: &Path) -> Result<OpenedLog, Error> {
         let io = |what| move |source| Error::Io { what, file: file.to_owned(), source };
         let bytes = storage.read().map_err(io("read"))?;
-        if all_zero(&bytes) {
+        if is_all_zero(&bytes) {
             // New, or its creator died before the first entry: nothing was acknowledged.
             storage.truncate(0).map_err(io("truncate"))?;
             storage.write_at(0, &file_header(FORMAT)).map_err(io("write"))?;
             storage.sync().map_err(io("sync"))?;
-            return Ok(Self::opened(storage, file, ScanResult::default(), ALIGN as u64));
+            return Ok(Self::from_scan(storage, file, ScanResult::default(), ALIGN as u64));
         }
         let read = scan(file, &bytes)?;
         if read.torn {
@@ -144,10 +144,10 @@ impl Log {
         storage.write_at(read.last as u64, last).map_err(io("write"))?;
         storage.sync().map_err(io("sync"))?;
         let allocated = storage.length().map_err(io("read"))?;
-        Ok(Self::opened(storage, file, read, allocated))
+        Ok(Self::from_scan(storage, file, read, allocated))
     }
 
-    fn opened(
+    fn from_scan(
         storage: Box<dyn Storage>,
         file: &Path,
         read: ScanResult,
@@ -165,8 +165,8 @@ impl Log {
     }
 
     /// Rereads the whole file, for entries that are no longer in memory.
-    pub(super) fn read_again(&mut self) -> Result<Contents, Error> {
-        let bytes = self.storage.read().map_err(|source| self.io("read", source))?;
+    pub(super) fn reread(&mut self) -> Result<Contents, Error> {
+        let bytes = self.storage.read().map_err(|source| self.io_error("read", source))?;
         let mut contents = scan(&self.file, &bytes)?.contents;
         // A record whose fsync failed is present, but not committed.
         let counted = self.position().saturating_sub(contents.checkpoint.state.position);
@@ -175,7 +175,7 @@ impl Log {
     }
 
     /// Whether the log has grown enough to be compacted.
-    pub(super) const fn is_long(&self) -> bool {
+    pub(super) const fn needs_compaction(&self) -> bool {
         self.end.saturating_sub(self.compacted_at) >= COMPACT_AFTER
     }
 
@@ -190,20 +190,22 @@ impl Log {
         }
         // Do not retry a failed compaction with each entry.
         self.compacted_at = self.end;
-        let checkpoint = make(&self.read_again()?, &self.chain);
-        let (record, _) = encode(entries::VERSION, &checkpoint, self.position(), None)
+        let checkpoint = make(&self.reread()?, &self.chain);
+        let (record, _) = encode_record(entries::VERSION, &checkpoint, self.position(), None)
             .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let bytes = [file_header(FORMAT_COMPACTED), record].concat();
         // If the checkpoint does not round-trip, as with an open lock, the entries stay in place.
         if !scan(&self.file, &bytes).is_ok_and(|read| read.contents.checkpoint == checkpoint) {
-            return Err(self.io("compact", io::Error::other("the checkpoint would lose something")));
+            return Err(
+                self.io_error("compact", io::Error::other("the checkpoint would lose something"))
+            );
         }
         let room = self.allocated.saturating_sub(self.end);
-        self.storage.replace(&bytes, room).map_err(|source| self.io("compact", source))?;
+        self.storage.replace(&bytes, room).map_err(|source| self.io_error("compact", source))?;
         self.end = bytes.len() as u64;
         (self.compacted_at, self.allocated) = (self.end, self.end.saturating_add(room));
         self.poisoned = true;
-        self.storage.sync().map_err(|source| self.io("sync", source))?;
+        self.storage.sync().map_err(|source| self.io_error("sync", source))?;
         self.poisoned = false;
         Ok(())
     }
@@ -215,7 +217,7 @@ impl Log {
             let more = wanted - self.allocated;
             self.storage
                 .allocate(self.allocated, more)
-                .map_err(|source| self.io("allocate room in", source))?;
+                .map_err(|source| self.io_error("allocate room in", source))?;
             self.allocated = wanted;
         }
         Ok(())
@@ -228,15 +230,18 @@ impl Log {
             return Err(Error::Poisoned { file: self.file.clone() });
         }
         let position = self.position().saturating_add(1);
-        let (record, sum) = encode(entry.body.version(), entry, position, self.chain.0.last())
-            .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
+        let (record, sum) =
+            encode_record(entry.body.version(), entry, position, self.chain.0.last())
+                .ok_or_else(|| Error::TooLong { file: self.file.clone(), max: PAYLOAD_MAX })?;
         let length = record.len() as u64;
         if self.end.saturating_add(length) > self.allocated {
             self.reserve(length.max(AHEAD))?;
         }
         self.poisoned = true;
-        self.storage.write_at(self.end, &record).map_err(|source| self.io("write", source))?;
-        self.storage.sync().map_err(|source| self.io("sync", source))?;
+        self.storage
+            .write_at(self.end, &record)
+            .map_err(|source| self.io_error("write", source))?;
+        self.storage.sync().map_err(|source| self.io_error("sync", source))?;
         self.poisoned = false;
         self.end = self.end.saturating_add(length);
         self.chain.0.push(sum);
@@ -246,7 +251,7 @@ impl Log {
     /// Writes half of a record and does not sync it, as a power loss may: for fail points.
     pub(super) fn append_torn(&mut self, entry: &LedgerEntry) {
         let position = self.position().saturating_add(1);
-        if let Some((record, _)) = encode(entry.body.version(), entry, position, None) {
+        if let Some((record, _)) = encode_record(entry.body.version(), entry, position, None) {
             let half = record.get(..record.len() / 2).unwrap_or_default();
             // Whether the write reaches the disk is deliberately left open.
             drop(self.storage.write_at(self.end, half));
@@ -254,14 +259,14 @@ impl Log {
         }
     }
 
-    fn io(&self, what: &'static str, source: io::Error) -> Error {
+    fn io_error(&self, what: &'static str, source: io::Error) -> Error {
         Error::Io { what, file: self.file.clone(), source }
     }
 }
 
 /// Parses a ledger file's bytes; a torn last entry is skipped.
-pub(super) fn read(file: &Path, bytes: &[u8]) -> Result<Contents, Error> {
-    if all_zero(bytes) {
+pub(super) fn parse(file: &Path, bytes: &[u8]) -> Result<Contents, Error> {
+    if is_all_zero(bytes) {
         return Ok(Contents::default());
     }
     Ok(scan(file, bytes)?.contents)
@@ -275,7 +280,7 @@ fn file_header(format: u32) -> Vec<u8> {
 }
 
 /// Encodes a record, and computes its running hash from the previous one.
-fn encode(
+fn encode_record(
     version: u8,
     content: &impl Serialize,
     position: u64,
@@ -290,14 +295,14 @@ fn encode(
     record.extend(crc32fast::hash(&payload).to_le_bytes());
     record.extend(u32::try_from(position).ok()?.to_le_bytes());
     record.extend(crc32fast::hash(&record).to_le_bytes());
-    let sum = follow(before, &payload);
+    let sum = next_hash(before, &payload);
     record.append(&mut payload);
     record.resize(record.len().next_multiple_of(ALIGN), 0);
     Some((record, sum))
 }
 
 /// Returns the running hash after one more payload.
-fn follow(before: Option<&ChainHash>, payload: &[u8]) -> ChainHash {
+fn next_hash(before: Option<&ChainHash>, payload: &[u8]) -> ChainHash {
     let mut hash = Sha256::new();
     hash.update(before.copied().unwrap_or_default());
     hash.update(payload);
@@ -345,7 +350,7 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
     if bytes.get(..8) != Some(MAGIC) {
         return Err(damaged(0, 0, "it does not begin as a ledger does"));
     }
-    let mut read = match number(bytes, 8) {
+    let mut read = match read_u32(bytes, 8) {
         Some(FORMAT) => ScanResult::default(),
         Some(FORMAT_COMPACTED) => read_checkpoint(file, bytes)
             .map_err(|e| e.unwrap_or_else(|| damaged(ALIGN, 0, "its checkpoint is damaged")))?,
@@ -358,15 +363,15 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
     loop {
         let (end, at) = (read.end, read.chain.len() + 1);
         let rest = bytes.get(end..).unwrap_or_default();
-        if all_zero(rest) {
+        if is_all_zero(rest) {
             return Ok(read);
         }
         if rest.len() < ALIGN {
             // The file was extended by less than a header.
             return torn(read);
         }
-        let Some(header) = header(rest) else {
-            if first_sector_missing(rest, end) && !any_record(rest, at) {
+        let Some(header) = parse_header(rest) else {
+            if is_first_sector_missing(rest, end) && !has_later_record(rest, at) {
                 return torn(read);
             }
             return Err(damaged(end, at, "its header is damaged"));
@@ -379,16 +384,16 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
         };
         let next = (end + ALIGN + header.length).next_multiple_of(ALIGN);
         if crc32fast::hash(payload) != header.crc {
-            let last = all_zero(bytes.get(next..).unwrap_or_default());
+            let last = is_all_zero(bytes.get(next..).unwrap_or_default());
             if last && has_hole(payload, end + ALIGN) {
                 return torn(read);
             }
             return Err(damaged(end, at, "its content does not match its checksum"));
         }
-        let entry = decode(file, payload)
+        let entry = decode_payload(file, payload)
             .map_err(|e| e.unwrap_or_else(|| damaged(end, at, "its content is not an entry")))?;
         read.contents.entries.push(entry);
-        read.chain.push(follow(read.chain.last(), payload));
+        read.chain.push(next_hash(read.chain.last(), payload));
         (read.last, read.end) = (end, next);
     }
 }
@@ -396,10 +401,10 @@ fn scan(file: &Path, bytes: &[u8]) -> Result<ScanResult, Error> {
 /// Reads the checkpoint of a compacted file. `Err(None)` means corruption.
 fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error>> {
     let rest = bytes.get(ALIGN..).ok_or(None)?;
-    let header = header(rest).ok_or(None)?;
+    let header = parse_header(rest).ok_or(None)?;
     let payload = rest.get(ALIGN..ALIGN.saturating_add(header.length));
     let payload = payload.filter(|it| crc32fast::hash(it) == header.crc).ok_or(None)?;
-    let checkpoint: Checkpoint = decode(file, payload)?;
+    let checkpoint: Checkpoint = decode_payload(file, payload)?;
     let (chain, position) = (checkpoint.chain.0.clone(), u64::from(header.position));
     if position == 0 || chain.len() as u64 != position || checkpoint.state.position != position {
         return Err(None);
@@ -411,18 +416,18 @@ fn read_checkpoint(file: &Path, bytes: &[u8]) -> Result<ScanResult, Option<Error
 }
 
 /// Compares in blocks, not byte by byte: the space after the last record is a mebibyte or more.
-pub(super) fn all_zero(bytes: &[u8]) -> bool {
+pub(super) fn is_all_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<u32> {
+fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
-fn header(rest: &[u8]) -> Option<RecordHeader> {
-    let (length, crc) = (number(rest, 0)?, number(rest, 4)?);
-    let (position, own) = (number(rest, 8)?, number(rest, 12)?);
+fn parse_header(rest: &[u8]) -> Option<RecordHeader> {
+    let (length, crc) = (read_u32(rest, 0)?, read_u32(rest, 4)?);
+    let (position, own) = (read_u32(rest, 8)?, read_u32(rest, 12)?);
     let length = usize::try_from(length).ok()?;
     let whole = crc32fast::hash(rest.get(..12)?) == own && (1..=PAYLOAD_MAX).contains(&length);
     whole.then_some(RecordHeader { length, crc, position })
@@ -430,15 +435,15 @@ fn header(rest: &[u8]) -> Option<RecordHeader> {
 
 /// Whether the sector with the record's header, which begins at file offset `start`, was not written although later
 /// ones of the same record were.
-fn first_sector_missing(rest: &[u8], start: usize) -> bool {
+fn is_first_sector_missing(rest: &[u8], start: usize) -> bool {
     let upto = SECTOR - start % SECTOR;
     rest.iter().take(upto).all(|byte| *byte == 0)
 }
 
 /// Whether a later record than `at` follows: then `at` was synced and is not torn.
-fn any_record(rest: &[u8], at: usize) -> bool {
+fn has_later_record(rest: &[u8], at: usize) -> bool {
     let mut places = rest.chunks(ALIGN);
-    places.any(|place| header(place).is_some_and(|found| found.position as usize > at))
+    places.any(|place| parse_header(place).is_some_and(|found| found.position as usize > at))
 }
 
 /// Whether the end of the payload, or some sector's part of it, is zero and so was never written. The payload begins at
@@ -451,7 +456,7 @@ fn has_hole(payload: &[u8], start: usize) -> bool {
 }
 
 /// `Err(None)` means corruption.
-fn decode<T: DeserializeOwned>(file: &Path, payload: &[u8]) -> Result<T, Option<Error>> {
+fn decode_payload<T: DeserializeOwned>(file: &Path, payload: &[u8]) -> Result<T, Option<Error>> {
     let (version, json) = payload.split_first().ok_or(None)?;
     if *version > entries::VERSION {
         return Err(Some(Error::Newer {

@@ -36,10 +36,10 @@ use self::{
     high_water_mark::HighWaterMarks,
     log::{HashChain, Log},
 };
-use crate::threads::may_block;
+use crate::threads::run_blocking;
 
-pub use self::fail_points::{fail_points, name_of};
-pub use high_water_mark::{marks_of, set_marks_aside};
+pub use self::fail_points::{entry_name, fail_points};
+pub use high_water_mark::{archive_marks, mark_paths};
 pub use storage::{RealFile, Storage};
 
 /// File name of the ledger in the state directory.
@@ -194,11 +194,15 @@ impl Ledger {
             file: file.clone(),
             source,
         })?;
-        Self::open_on(Box::new(storage), &file, host)
+        Self::open_with_storage(Box::new(storage), &file, host)
     }
 
     /// Opens a ledger on any storage; `file` is only named in errors.
-    pub fn open_on(storage: Box<dyn Storage>, file: &Path, host: &HostId) -> Result<Self, Error> {
+    pub fn open_with_storage(
+        storage: Box<dyn Storage>,
+        file: &Path,
+        host: &HostId,
+    ) -> Result<Self, Error> {
         let mut opened = Log::open(storage, file)?;
         if let Some(at) = opened.healed_at {
             tracing::warn!(
@@ -211,7 +215,7 @@ impl Ledger {
                 .expect("a UUID has only letters, digits and dashes");
             let body = EntryBody::Made { ledger: id, host: host.clone() };
             let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
-            append(&mut opened.log, &entry)?;
+            append_with_fail_points(&mut opened.log, &entry)?;
             opened.contents.entries.push(entry);
         }
         let contradicts = |source| Error::Contradicts { file: file.to_owned(), source };
@@ -231,7 +235,7 @@ impl Ledger {
             recent: VecDeque::new(),
             forgotten: 0,
         };
-        opened.contents.reports(host, &opened.log.chain).for_each(|it| written.remember(it));
+        opened.contents.reports(host, &opened.log.chain).for_each(|it| written.cache_report(it));
         Ok(Self {
             position: watch::Sender::new(state.position),
             writer: Mutex::new(Writer { log: opened.log, marks: HighWaterMarks::default(), state }),
@@ -243,22 +247,22 @@ impl Ledger {
 
     /// Maintains high-water marks in these directories, and compares the ledger with the existing ones (S8).
     #[must_use]
-    pub fn marked(
+    pub fn with_high_water_marks(
         self,
         folders: impl IntoIterator<Item = PathBuf>,
         generation: Generation,
     ) -> Self {
-        let chain_at = |position| self.written().chain.at(position);
+        let chain_at = |position| self.lock_durable().chain.at(position);
         let marks =
             HighWaterMarks::open(&self.host, folders, generation, self.id.as_str(), chain_at);
-        self.written().lost.clone_from(&marks.lost);
-        self.writer().marks = marks;
+        self.lock_durable().lost.clone_from(&marks.lost);
+        self.lock_writer().marks = marks;
         self
     }
 
     /// Why this ledger is stale, if a high-water mark outside its directory shows that.
-    pub fn lost(&self) -> Option<String> {
-        self.written().lost.clone()
+    pub fn stale_reason(&self) -> Option<String> {
+        self.lock_durable().lost.clone()
     }
 
     /// Returns the random id (S8).
@@ -277,7 +281,7 @@ impl Ledger {
 
     /// Returns the position and running hash, now or at an earlier position (S8).
     pub fn mark(&self, position: Option<u64>) -> LedgerMark {
-        let written = self.written();
+        let written = self.lock_durable();
         let position = position.unwrap_or(written.state.position);
         LedgerMark { position, chain: written.chain.at(position) }
     }
@@ -289,47 +293,47 @@ impl Ledger {
 
     /// Reads the state. `read` must be quick: it keeps writers waiting.
     pub fn state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
-        read(&self.written().state)
+        read(&self.lock_durable().state)
     }
 
     /// Appends durably and returns the position. Blocks for the time of an fsync.
     pub fn append(&self, body: EntryBody) -> Result<u64, Error> {
-        self.decide(|_| (Some(body), ())).map(|(position, ())| position)
+        self.decide_and_append(|_| (Some(body), ())).map(|(position, ())| position)
     }
 
     /// Atomically decides from the state what to append, and appends it. Returns the position of the last entry
     /// afterwards, whether or not there is a new one.
-    pub fn decide<T>(
+    pub fn decide_and_append<T>(
         &self,
         decide: impl FnOnce(&State) -> (Option<EntryBody>, T),
     ) -> Result<(u64, T), Error> {
-        may_block(|| self.decide_and_write(decide))
+        run_blocking(|| self.decide_and_append_blocking(decide))
     }
 
-    fn decide_and_write<T>(
+    fn decide_and_append_blocking<T>(
         &self,
         decide: impl FnOnce(&State) -> (Option<EntryBody>, T),
     ) -> Result<(u64, T), Error> {
-        let mut writer = self.writer();
+        let mut writer = self.lock_writer();
         let (body, result) = decide(&writer.state);
         let Some(body) = body else { return Ok((writer.state.position, result)) };
         let entry = LedgerEntry { at_ms: clock::wall_ms(), body };
         writer.state.apply(&entry)?;
         // Copying the state before each write instead would make long journals slow.
-        let position = append(&mut writer.log, &entry)
+        let position = append_with_fail_points(&mut writer.log, &entry)
             .inspect_err(|_| writer.state = self.state(State::clone))?;
         let chain = writer.log.chain.at(position);
-        writer.marks.reached(self.id.as_str(), position, &chain, &entry.body);
-        let mut written = self.written();
+        writer.marks.advance(self.id.as_str(), position, &chain, &entry.body);
+        let mut written = self.lock_durable();
         written.state.apply(&entry)?;
         written.chain.catch_up(&writer.log.chain);
         written.lost.clone_from(&writer.marks.lost);
-        if let Some(report) = entries::report_of(&self.host, position, &chain, &entry) {
-            written.remember(report);
+        if let Some(report) = entries::entry_report(&self.host, position, &chain, &entry) {
+            written.cache_report(report);
         }
         drop(written);
         self.position.send_replace(position);
-        if writer.state.lock.is_none() && writer.log.is_long() {
+        if writer.state.lock.is_none() && writer.log.needs_compaction() {
             // The entry is durable either way, and a long ledger works as well.
             match writer.compact(&self.host) {
                 Ok(()) => tracing::info!(position, "compacted the ledger"),
@@ -344,16 +348,16 @@ impl Ledger {
 
     /// Preallocates disk space for this many more bytes (S5).
     pub fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        may_block(|| self.writer().log.reserve(bytes))
+        run_blocking(|| self.lock_writer().log.reserve(bytes))
     }
 
     /// Returns at most `max` reports for entries after `position`, and the position up to which there is nothing more
     /// to report. `None` if they are no longer in memory.
     pub fn recent_reports(&self, position: u64, max: usize) -> Option<Reports> {
-        let written = self.written();
+        let written = self.lock_durable();
         let newer = written.recent.iter().filter(|report| report.position > position);
         (position >= written.forgotten)
-            .then(|| at_most(newer.cloned(), max, written.state.position))
+            .then(|| take_batch(newer.cloned(), max, written.state.position))
     }
 
     /// Returns at most `max` reports after `position`, from the file if necessary. Blocks in that case.
@@ -361,17 +365,17 @@ impl Ledger {
         if let Some(found) = self.recent_reports(position, max) {
             return Ok(found);
         }
-        let mut writer = self.writer();
-        let (contents, last) = (writer.log.read_again()?, writer.log.position());
+        let mut writer = self.lock_writer();
+        let (contents, last) = (writer.log.reread()?, writer.log.position());
         let all = contents.reports(&self.host, &writer.log.chain);
-        Ok(at_most(all.filter(|report| report.position > position), max, last))
+        Ok(take_batch(all.filter(|report| report.position > position), max, last))
     }
 
-    fn writer(&self) -> MutexGuard<'_, Writer> {
+    fn lock_writer(&self) -> MutexGuard<'_, Writer> {
         self.writer.lock()
     }
 
-    fn written(&self) -> MutexGuard<'_, DurableState> {
+    fn lock_durable(&self) -> MutexGuard<'_, DurableState> {
         // Nothing panics while it is held; if something does, the state is still that of the disk.
         self.written.lock()
     }
@@ -380,7 +384,7 @@ impl Ledger {
 /// Reports, and the position up to which there are no others.
 pub type Reports = (Vec<Report>, u64);
 
-fn at_most(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> Reports {
+fn take_batch(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> Reports {
     let found: Vec<Report> = reports.take(max).collect();
     let upto = found.last().filter(|_| found.len() == max).map_or(last, |it| it.position);
     (found, upto)
@@ -388,12 +392,12 @@ fn at_most(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> Repo
 
 impl Writer {
     fn compact(&mut self, host: &HostId) -> Result<(), Error> {
-        self.log.compact(|contents, chain| contents.compacted(host, &self.state, chain))
+        self.log.compact(|contents, chain| contents.to_checkpoint(host, &self.state, chain))
     }
 }
 
 impl DurableState {
-    fn remember(&mut self, report: Report) {
+    fn cache_report(&mut self, report: Report) {
         self.recent.push_back(report);
         if self.recent.len() > RECENT
             && let Some(oldest) = self.recent.pop_front()
@@ -403,15 +407,15 @@ impl DurableState {
     }
 }
 
-fn append(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
-    let name = name_of(&entry.body);
-    failpoint::pass_fail_point(&["ledger", &name, "before"]);
-    if failpoint::is_fail_point(&["ledger", &name, "torn"]) {
+fn append_with_fail_points(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
+    let name = entry_name(&entry.body);
+    failpoint::hit_fail_point(&["ledger", &name, "before"]);
+    if failpoint::should_fail_at(&["ledger", &name, "torn"]) {
         log.append_torn(entry);
-        failpoint::end_at_fail_point(&format!("ledger.{name}.torn"));
+        failpoint::exit_at_fail_point(&format!("ledger.{name}.torn"));
     }
     let position = log.append(entry)?;
-    failpoint::pass_fail_point(&["ledger", &name, "after"]);
+    failpoint::hit_fail_point(&["ledger", &name, "after"]);
     Ok(position)
 }
 
@@ -419,22 +423,22 @@ fn append(log: &mut Log, entry: &LedgerEntry) -> Result<u64, Error> {
 /// while a host agent is running.
 pub fn peek(state_dir: &Path) -> Result<State, Error> {
     let contradicts = |source| Error::Contradicts { file: state_dir.join(FILE), source };
-    contents(state_dir)?.state().map_err(contradicts)
+    read_contents(state_dir)?.state().map_err(contradicts)
 }
 
 /// Whether this host agent took the backup whose manifest has this digest.
-pub fn has_taken(state_dir: &Path, digest: &str) -> Result<bool, Error> {
-    Ok(contents(state_dir)?.digests().any(|known| known == digest))
+pub fn has_taken_backup(state_dir: &Path, digest: &str) -> Result<bool, Error> {
+    Ok(read_contents(state_dir)?.digests().any(|known| known == digest))
 }
 
-fn contents(state_dir: &Path) -> Result<Contents, Error> {
+fn read_contents(state_dir: &Path) -> Result<Contents, Error> {
     let file = state_dir.join(FILE);
     let bytes = match std::fs::read(&file) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Contents::default()),
         Err(source) => return Err(Error::Io { what: "read", file, source }),
     };
-    log::read(&file, &bytes)
+    log::parse(&file, &bytes)
 }
 
 /// Locks that last as long as this value, or until the process dies.
@@ -444,18 +448,18 @@ pub struct Locks(Vec<File>);
 impl Locks {
     /// Locks the state directory and the directories of all installations. An installation whose directory does not
     /// exist is skipped: there is nothing to work on.
-    pub fn take<'a>(
+    pub fn acquire<'a>(
         state_dir: &Path,
         installations: impl IntoIterator<Item = &'a Path>,
     ) -> Result<Self, Error> {
-        let mut held = vec![lock(state_dir).map_err(|e| refused(state_dir, e))?];
+        let mut held = vec![lock_dir(state_dir).map_err(|e| lock_error(state_dir, e))?];
         for folder in installations {
-            match lock(folder) {
+            match lock_dir(folder) {
                 Ok(file) => held.push(file),
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
                     tracing::warn!(folder = %folder.display(), "the installation is not there");
                 }
-                Err(e) => return Err(refused(folder, e)),
+                Err(e) => return Err(lock_error(folder, e)),
             }
         }
         Ok(Self(held))
@@ -474,7 +478,7 @@ impl Drop for Locks {
 
 /// Locks the directory itself, so that no lock file has to be put into an installation. The descriptor is
 /// close-on-exec, so that no helper keeps the lock.
-fn lock(folder: &Path) -> io::Result<File> {
+fn lock_dir(folder: &Path) -> io::Result<File> {
     let file = File::open(folder)?;
     if !mutant_active("one-host-agent") {
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
@@ -482,7 +486,7 @@ fn lock(folder: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn refused(folder: &Path, source: io::Error) -> Error {
+fn lock_error(folder: &Path, source: io::Error) -> Error {
     if source.kind() == io::ErrorKind::WouldBlock {
         return Error::Locked { folder: PathBuf::from(folder) };
     }

@@ -8,7 +8,7 @@ use std::{
 
 use rustix::fs::FallocateFlags;
 
-use crate::{files::temporary_name, ledger::log::all_zero};
+use crate::{files::temp_path, ledger::log::is_all_zero};
 
 /// The preallocated space is scanned in blocks of this size, so that it is never in memory all at once.
 const BLOCK: u64 = 64 << 10;
@@ -61,7 +61,7 @@ impl RealFile {
     }
 
     /// Durably replaces the content with these bytes, followed by `room` preallocated bytes.
-    fn fill(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
+    fn overwrite(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
         // A crash may have left something.
         self.truncate(0)?;
         self.write_at(0, bytes)?;
@@ -84,7 +84,7 @@ impl Storage for RealFile {
         let mut end = self.length()?;
         while end > 0 {
             let from = (end - 1) / BLOCK * BLOCK;
-            if !all_zero(&self.read_at(from, end)?) {
+            if !is_all_zero(&self.read_at(from, end)?) {
                 break;
             }
             end = from;
@@ -116,8 +116,8 @@ impl Storage for RealFile {
     }
 
     fn replace(&mut self, bytes: &[u8], room: u64) -> io::Result<()> {
-        let mut next = Self::create(&temporary_name(&self.path))?;
-        let done = next.fill(bytes, room).and_then(|()| fs::rename(&next.path, &self.path));
+        let mut next = Self::create(&temp_path(&self.path))?;
+        let done = next.overwrite(bytes, room).and_then(|()| fs::rename(&next.path, &self.path));
         if let Err(error) = done {
             // If it stays, the next attempt writes over it.
             fs::remove_file(&next.path).ok();

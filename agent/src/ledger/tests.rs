@@ -13,7 +13,11 @@ use super::*;
 use crate::testing::LossyFile;
 
 fn open(file: &LossyFile) -> Result<Ledger, Error> {
-    Ledger::open_on(Box::new(file.clone()), Path::new("/s/ledger"), &"host43".parse().unwrap())
+    Ledger::open_with_storage(
+        Box::new(file.clone()),
+        Path::new("/s/ledger"),
+        &"host43".parse().unwrap(),
+    )
 }
 
 fn promised(token: u64) -> EntryBody {
@@ -58,12 +62,12 @@ fn an_incomplete_last_entry_is_cut_off_wherever_it_was_cut() {
         bytes.truncate(8192);
         bytes
     };
-    let before = short(base.bytes());
-    base.fail_sync();
+    let before = short(base.durable_bytes());
+    base.fail_next_sync();
     assert!(ledger.append(long(2)).is_err());
     let whole = {
         base.lose_power_keeping(|_| true);
-        short(base.bytes())
+        short(base.durable_bytes())
     };
     let last = (0..whole.len()).rev().find(|at| whole[*at] != 0).unwrap();
     let first = (0..whole.len()).find(|at| before.get(*at) != whole.get(*at)).unwrap();
@@ -94,7 +98,7 @@ fn an_incomplete_last_entry_is_cut_off_wherever_it_was_cut() {
     broken.extend((first..last).map(|end| whole[..end].to_vec()));
     for (n, bytes) in broken.into_iter().enumerate() {
         let hurt = bytes != whole;
-        let file = LossyFile::of(bytes);
+        let file = LossyFile::from_bytes(bytes);
         let healed = open(&file).unwrap();
         if hurt {
             assert_eq!((floor(&healed), healed.position()), (1, 2));
@@ -115,13 +119,13 @@ fn any_flipped_bit_is_found_and_named() {
     for token in 1..=3 {
         ledger.append(promised(token)).unwrap();
     }
-    let good = file.bytes().into_iter().take(4096).collect::<Vec<u8>>();
+    let good = file.durable_bytes().into_iter().take(4096).collect::<Vec<u8>>();
     let used = (0..good.len()).rev().find(|at| good[*at] != 0).unwrap();
     for at in 0..=used {
         for bit in 0..8 {
             let mut bytes = good.clone();
             bytes[at] ^= 1 << bit;
-            let opened = open(&LossyFile::of(bytes));
+            let opened = open(&LossyFile::from_bytes(bytes));
             // Bytes that nobody reads: the header's reserve and the padding between records.
             let unread = (12..16).contains(&at) || good[at] == 0;
             match opened {
@@ -145,21 +149,21 @@ fn removed_doubled_and_swapped_entries_are_damage() {
     let mut ends = vec![];
     for token in 1..=3 {
         ledger.append(promised(token)).unwrap();
-        let bytes = file.bytes();
+        let bytes = file.durable_bytes();
         let used = (0..bytes.len()).rev().find(|at| bytes[*at] != 0).unwrap();
         ends.push((used + 1).next_multiple_of(16));
     }
-    let good = file.bytes();
+    let good = file.durable_bytes();
     let (a, b, c) = (ends[0], ends[1], ends[2]);
     let removed = [&good[..a], &good[b..]].concat();
     let doubled = [&good[..b], &good[a..b], &good[b..]].concat();
     let swapped = [&good[..a], &good[b..c], &good[a..b], &good[c..]].concat();
     for bytes in [removed, doubled, swapped] {
-        let error = open(&LossyFile::of(bytes)).unwrap_err();
+        let error = open(&LossyFile::from_bytes(bytes)).unwrap_err();
         assert!(matches!(error, Error::Damaged { entry: 3 | 4, .. }), "{error}");
     }
     // A cut at the border of two entries cannot be seen here: the coordinator knows the position.
-    assert_eq!(floor(&open(&LossyFile::of(good[..b].to_vec())).unwrap()), 2);
+    assert_eq!(floor(&open(&LossyFile::from_bytes(good[..b].to_vec())).unwrap()), 2);
 }
 
 #[test]
@@ -167,13 +171,13 @@ fn a_full_disk_refuses_and_room_that_was_reserved_is_there() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     ledger.reserve(LOCK_ROOM).unwrap();
-    file.set_room(Some(0));
+    file.set_capacity(Some(0));
     ledger.append(long(1)).unwrap();
     assert_eq!(ledger.reserve(2 * LOCK_ROOM).unwrap_err().code(), Code::DiskTooSmall);
 
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    file.set_room(Some(0));
+    file.set_capacity(Some(0));
     let mut token = 0;
     let full = loop {
         token += 1;
@@ -183,7 +187,7 @@ fn a_full_disk_refuses_and_room_that_was_reserved_is_there() {
     };
     assert_eq!(full.code(), Code::DiskTooSmall);
     assert_eq!(floor(&ledger), token - 1, "what was not written is not believed");
-    file.set_room(None);
+    file.set_capacity(None);
     ledger.append(long(token)).unwrap();
     file.lose_power();
     assert_eq!(floor(&open(&file).unwrap()), token, "a full disk that was mended is no damage");
@@ -193,7 +197,7 @@ fn a_full_disk_refuses_and_room_that_was_reserved_is_there() {
 fn after_a_failed_sync_nothing_is_believed_until_it_is_read_again() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    file.fail_sync();
+    file.fail_next_sync();
     assert!(ledger.append(promised(1)).is_err());
     assert!(matches!(ledger.append(promised(1)).unwrap_err(), Error::Poisoned { .. }));
     assert_eq!(floor(&ledger), 0);
@@ -205,7 +209,7 @@ fn after_a_failed_sync_nothing_is_believed_until_it_is_read_again() {
 fn an_entry_whose_sync_failed_is_on_the_disk_before_the_next_life_believes_it() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    file.fail_sync();
+    file.fail_next_sync();
     assert!(ledger.append(long(1)).is_err());
     let next = open(&file).unwrap();
     assert_eq!(floor(&next), 1, "it reads what is in memory");
@@ -218,18 +222,18 @@ fn an_entry_whose_sync_failed_is_on_the_disk_before_the_next_life_believes_it() 
 fn nobody_sees_an_entry_that_was_not_written() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    file.fail_sync();
+    file.fail_next_sync();
     file.set_unreadable(true);
     assert!(ledger.append(promised(1)).is_err());
     assert_eq!((floor(&ledger), ledger.mark(None).position), (0, 1));
-    assert_eq!(ledger.decide(|state| (None, state.floor.0)).unwrap(), (1, 0));
+    assert_eq!(ledger.decide_and_append(|state| (None, state.floor.0)).unwrap(), (1, 0));
 }
 
 #[test]
 fn nobody_who_reads_waits_for_the_disk() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    let (hangs, end) = file.hang_sync();
+    let (hangs, end) = file.block_next_sync();
     std::thread::scope(|scope| {
         scope.spawn(|| ledger.append(promised(1)).unwrap());
         hangs.recv().unwrap();
@@ -237,7 +241,7 @@ fn nobody_who_reads_waits_for_the_disk() {
         let ledger = &ledger;
         scope.spawn(move || {
             let reports = ledger.recent_reports(0, 9);
-            say.send((floor(ledger), ledger.mark(None).position, ledger.lost(), reports))
+            say.send((floor(ledger), ledger.mark(None).position, ledger.stale_reason(), reports))
         });
         let seen = said.recv_timeout(std::time::Duration::from_secs(60));
         drop(end);
@@ -257,10 +261,11 @@ fn illegal_entries_are_not_written_and_strangers_ledgers_not_used() {
     ledger.append(EntryBody::Welcomed { authority, membership: 5 }).unwrap();
     let EntryBody::Promised { authority, .. } = promised(2) else { unreachable!() };
     assert!(ledger.append(EntryBody::Welcomed { authority, membership: 4 }).is_err());
-    let term = ledger.decide(|state| (None, state.authority.as_ref().map(|it| it.term)));
+    let term = ledger.decide_and_append(|state| (None, state.authority.as_ref().map(|it| it.term)));
     assert_eq!(term.unwrap().1, Some(Term(1)), "half of it was taken");
     let other = "host44".parse().unwrap();
-    let error = Ledger::open_on(Box::new(file), Path::new("/s/ledger"), &other).unwrap_err();
+    let error =
+        Ledger::open_with_storage(Box::new(file), Path::new("/s/ledger"), &other).unwrap_err();
     assert!(matches!(error, Error::Stranger { .. }), "{error}");
 }
 
@@ -268,9 +273,9 @@ fn illegal_entries_are_not_written_and_strangers_ledgers_not_used() {
 fn newer_forms_are_refused_with_their_number() {
     let file = LossyFile::default();
     drop(open(&file).unwrap());
-    let mut bytes = file.bytes();
+    let mut bytes = file.durable_bytes();
     bytes[8] = 3;
-    let error = open(&LossyFile::of(bytes)).unwrap_err();
+    let error = open(&LossyFile::from_bytes(bytes)).unwrap_err();
     assert!(matches!(error, Error::Newer { found: 3, known: 2, .. }), "{error}");
 }
 
@@ -280,14 +285,14 @@ fn only_one_hand_works_on_a_folder() {
     let server = folder.path().join("server");
     std::fs::create_dir(&server).unwrap();
     let missing = folder.path().join("missing");
-    let held = Locks::take(folder.path(), [server.as_path(), missing.as_path()]).unwrap();
+    let held = Locks::acquire(folder.path(), [server.as_path(), missing.as_path()]).unwrap();
     let other = tempfile::tempdir().unwrap();
     for (state, installation) in [(folder.path(), other.path()), (other.path(), server.as_path())] {
-        let error = Locks::take(state, [installation]).unwrap_err();
+        let error = Locks::acquire(state, [installation]).unwrap_err();
         assert_eq!(error.code(), Code::AgentLocked);
     }
     drop(held);
-    Locks::take(folder.path(), [server.as_path()]).unwrap();
+    Locks::acquire(folder.path(), [server.as_path()]).unwrap();
 }
 
 #[test]
@@ -348,13 +353,13 @@ fn the_running_hash_tells_an_old_copy_that_grew_again_and_is_found_again() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     ledger.append(promised(1)).unwrap();
-    let copy = LossyFile::of(file.bytes());
+    let copy = LossyFile::from_bytes(file.durable_bytes());
     for token in 2..=5 {
         ledger.append(promised(token)).unwrap();
     }
     let known = ledger.mark(None);
     assert_eq!((known.position, known.chain.len()), (6, 32));
-    assert_eq!(open(&LossyFile::of(file.bytes())).unwrap().mark(None), known);
+    assert_eq!(open(&LossyFile::from_bytes(file.durable_bytes())).unwrap().mark(None), known);
     // The copy grows beyond the known length, with other promises.
     let old = open(&copy).unwrap();
     assert_eq!(old.mark(Some(2)), ledger.mark(Some(2)), "so far they are one");
@@ -373,7 +378,7 @@ fn entries_are_written_in_the_oldest_form_that_has_them() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     let version = |file: &LossyFile| {
-        let bytes = file.bytes();
+        let bytes = file.durable_bytes();
         let last = (0..bytes.len()).rev().find(|at| bytes[*at] == b'{' && bytes[*at - 1] < 9);
         bytes[last.unwrap() - 1]
     };

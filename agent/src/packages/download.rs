@@ -6,10 +6,10 @@ use std::{
 };
 
 use grayfin_proto::{client::error_chain, packages::PartialFile};
-use grayfin_types::{Code, text::bytes};
+use grayfin_types::{Code, text::format_bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::files::{Disk, DiskSpace, RealDisk, create_dirs_durably, modified_ns, write_durably};
+use crate::files::{Disk, DiskSpace, RealDisk, create_dirs_durably, mtime_nanos, write_durably};
 
 /// A package to be fetched.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl FetchError {
         Self { code, why: why.into(), lasts: true }
     }
 
-    fn disk(doing: &str, path: &Path, error: &io::Error) -> Self {
+    fn from_io(doing: &str, path: &Path, error: &io::Error) -> Self {
         let full =
             matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let code = if full { Code::DiskTooSmall } else { Code::PackageMissing };
@@ -69,8 +69,8 @@ impl PartialDownload {
         let folder = target.parent().unwrap_or_else(|| Path::new("/"));
         create_dirs_durably(&RealDisk, folder, 0o755)
             .map_err(|e| FetchError::permanent(Code::PackageMissing, error_chain(&e)))?;
-        let path = folder.join(part_name(&wanted.file, &wanted.sha256));
-        let failed = |e: io::Error| FetchError::disk("write", &path, &e);
+        let path = folder.join(partial_file_name(&wanted.file, &wanted.sha256));
+        let failed = |e: io::Error| FetchError::from_io("write", &path, &e);
         let left = RealDisk.reopen(&path).map_err(failed)?;
         let file = match left {
             Some(file) => file,
@@ -87,7 +87,7 @@ impl PartialDownload {
         };
         let file = PartialFile::new(file, wanted.bytes).map_err(failed)?;
         let part = Self { wanted: wanted.clone(), target: target.to_path_buf(), path, file };
-        part.room()?;
+        part.check_free_space()?;
         Ok(part)
     }
 
@@ -96,28 +96,28 @@ impl PartialDownload {
         self.file.received_bytes()
     }
 
-    pub const fn is_whole(&self) -> bool {
-        self.file.is_whole()
+    pub const fn is_complete(&self) -> bool {
+        self.file.is_complete()
     }
 
     /// Appends the next chunk.
-    pub fn take(&mut self, data: &[u8]) -> Result<(), FetchError> {
+    pub fn append_chunk(&mut self, data: &[u8]) -> Result<(), FetchError> {
         // The database may write to the same volume.
-        self.room()?;
+        self.check_free_space()?;
         let have = self.file.received_bytes();
-        match self.file.take(have, data) {
+        match self.file.write_chunk(have, data) {
             Ok(now) if now > have => Ok(()),
             Ok(_) => Err(FetchError::transient("the coordinator sent more than the package has")),
             Err(error) => {
                 self.discard();
-                Err(FetchError::disk("write", &self.path, &error))
+                Err(FetchError::from_io("write", &self.path, &error))
             }
         }
     }
 
     /// Verifies the SHA-256 and renames the file to its final name. A mismatching file is discarded.
     pub fn finish(self, fetched: &FetchedPackages) -> Result<(), FetchError> {
-        let found = self.file.finish().map_err(|e| FetchError::disk("read", &self.path, &e))?;
+        let found = self.file.finish().map_err(|e| FetchError::from_io("read", &self.path, &e))?;
         if found != self.wanted.sha256 {
             self.discard();
             return Err(FetchError {
@@ -129,7 +129,7 @@ impl PartialDownload {
                 lasts: false,
             });
         }
-        fetched.note(&self.path, &self.target, &found);
+        fetched.record(&self.path, &self.target, &found);
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
         match RealDisk.rename(&self.path, &self.target) {
             // Somebody has put a file there meanwhile. It stays, and is verified when it is used.
@@ -139,7 +139,7 @@ impl PartialDownload {
             }
             renamed => renamed
                 .and_then(|()| RealDisk.sync_dir(folder))
-                .map_err(|e| FetchError::disk("give its name to", &self.path, &e)),
+                .map_err(|e| FetchError::from_io("give its name to", &self.path, &e)),
         }
     }
 
@@ -149,9 +149,10 @@ impl PartialDownload {
         drop(RealDisk.remove_file(&self.path));
     }
 
-    fn room(&self) -> Result<(), FetchError> {
+    fn check_free_space(&self) -> Result<(), FetchError> {
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
-        let space = DiskSpace::of(folder).map_err(|e| FetchError::disk("look at", folder, &e))?;
+        let space =
+            DiskSpace::for_path(folder).map_err(|e| FetchError::from_io("look at", folder, &e))?;
         let (left, floor) =
             (self.wanted.bytes - self.received_bytes(), self.wanted.free_floor_bytes);
         if space.free_bytes >= left.saturating_add(floor) {
@@ -162,10 +163,10 @@ impl PartialDownload {
         let why = format!(
             "`{}` has {} free; `{}` needs {}, and {} must stay free",
             folder.display(),
-            bytes(space.free_bytes),
+            format_bytes(space.free_bytes),
             self.wanted.file,
-            bytes(left),
-            bytes(floor)
+            format_bytes(left),
+            format_bytes(floor)
         );
         Err(FetchError::permanent(Code::DiskTooSmall, why))
     }
@@ -173,13 +174,13 @@ impl PartialDownload {
 
 /// The file name of a partial download. It includes the digest: a different file of the same name is a different
 /// package.
-fn part_name(file: &str, sha256: &str) -> String {
+fn partial_file_name(file: &str, sha256: &str) -> String {
     let digits: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
     format!("{file}.{digits}.part")
 }
 
 /// Whether a file is a stale partial download: the package is no longer known, or is already there.
-fn is_left_over(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
+fn is_stale_partial(path: &Path, known: &dyn Fn(&str, &str) -> bool) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let parts = name.strip_suffix(".part").and_then(|name| name.rsplit_once('.'));
     parts.is_some_and(|(file, digits)| {
@@ -214,7 +215,7 @@ impl FetchedPackages {
 
     /// Records a download just before its final rename. Without the record it is never removed, like a package that was
     /// copied by hand.
-    fn note(&self, part: &Path, target: &Path, sha256: &str) {
+    fn record(&self, part: &Path, target: &Path, sha256: &str) {
         let Ok(found) = fs::symlink_metadata(part) else { return };
         let mut all = self.read();
         all.retain(|one| one.path != target);
@@ -222,14 +223,14 @@ impl FetchedPackages {
             path: target.to_path_buf(),
             sha256: sha256.to_owned(),
             bytes: found.len(),
-            modified_ns: modified_ns(&found),
+            modified_ns: mtime_nanos(&found),
         });
         self.write(&all);
     }
 
     /// Removes the packages that are no longer known, and their partial downloads in these directories. `known` is
     /// given a file name and the first digits of a SHA-256.
-    pub fn tidy(&self, folders: &[PathBuf], known: &dyn Fn(&str, &str) -> bool) {
+    pub fn clean_up(&self, folders: &[PathBuf], known: &dyn Fn(&str, &str) -> bool) {
         let all = self.read();
         let (kept, old): (Vec<FetchedPackage>, Vec<FetchedPackage>) =
             all.into_iter().partition(|one| {
@@ -241,10 +242,10 @@ impl FetchedPackages {
             let same = fs::symlink_metadata(&one.path).is_ok_and(|found| {
                 found.is_file()
                     && found.len() == one.bytes
-                    && modified_ns(&found) == one.modified_ns
+                    && mtime_nanos(&found) == one.modified_ns
             });
             if same {
-                remove(&one.path);
+                remove_package(&one.path);
             }
         }
         if !old.is_empty() {
@@ -253,8 +254,8 @@ impl FetchedPackages {
         for folder in folders {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
                 let path = entry.path();
-                if is_left_over(&path, known) {
-                    remove(&path);
+                if is_stale_partial(&path, known) {
+                    remove_package(&path);
                 }
             }
         }
@@ -273,7 +274,7 @@ impl FetchedPackages {
     }
 }
 
-fn remove(path: &Path) {
+fn remove_package(path: &Path) {
     match RealDisk.remove_file(path) {
         Ok(()) => {
             tracing::info!(file = %path.display(), "a package that was removed is removed here too");
@@ -308,13 +309,13 @@ mod tests {
         let target = dir.path().join("packages").join(FILE);
         let wanted = wanted(b"abcdefg");
         let mut part = PartialDownload::open(&target, &wanted).unwrap();
-        part.take(b"abc").unwrap();
+        part.append_chunk(b"abc").unwrap();
         drop(part);
         let mut part = PartialDownload::open(&target, &wanted).unwrap();
         assert_eq!(part.received_bytes(), 3);
-        assert!(!part.take(b"defgh").unwrap_err().lasts, "longer than it may be");
-        part.take(b"defg").unwrap();
-        assert!(part.is_whole() && !target.exists());
+        assert!(!part.append_chunk(b"defgh").unwrap_err().lasts, "longer than it may be");
+        part.append_chunk(b"defg").unwrap();
+        assert!(part.is_complete() && !target.exists());
         part.finish(&fetched).unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"abcdefg");
         let names = || fs::read_dir(dir.path().join("packages")).unwrap().count();
@@ -323,7 +324,7 @@ mod tests {
         // Somebody has copied the file there while it came.
         fs::remove_file(&target).unwrap();
         let mut part = PartialDownload::open(&target, &wanted).unwrap();
-        part.take(b"abcdefg").unwrap();
+        part.append_chunk(b"abcdefg").unwrap();
         fs::write(&target, b"by hand").unwrap();
         part.finish(&fetched).unwrap();
         assert_eq!((fs::read(&target).unwrap(), names()), (b"by hand".to_vec(), 1));
@@ -331,7 +332,7 @@ mod tests {
         // Another file goes, and the next attempt begins anew.
         fs::remove_file(&target).unwrap();
         let mut part = PartialDownload::open(&target, &wanted).unwrap();
-        part.take(b"ABCDEFG").unwrap();
+        part.append_chunk(b"ABCDEFG").unwrap();
         let error = part.finish(&fetched).unwrap_err();
         assert_eq!((error.code, error.lasts), (Code::PackageDiffers, false));
         assert_eq!(PartialDownload::open(&target, &wanted).unwrap().received_bytes(), 0);
@@ -349,10 +350,10 @@ mod tests {
 
         let secret = dir.path().join("secret");
         fs::write(&secret, "secret").unwrap();
-        let part = dir.path().join(part_name(FILE, &wanted.sha256));
+        let part = dir.path().join(partial_file_name(FILE, &wanted.sha256));
         for make in [symlink::<&Path, &Path>, fs::hard_link::<&Path, &Path>] {
             make(&secret, &part).unwrap();
-            PartialDownload::open(&target, &wanted).unwrap().take(b"abc").unwrap();
+            PartialDownload::open(&target, &wanted).unwrap().append_chunk(b"abc").unwrap();
             assert_eq!(fs::read(&secret).unwrap(), b"secret");
             fs::remove_file(&part).unwrap();
         }
@@ -372,7 +373,7 @@ mod tests {
         let (old, kept) = (put("old", "1"), put("kept", "1"));
         let (replaced, by_hand) = (put("replaced", "1"), put("by_hand", "1"));
         for path in [&old, &kept, &replaced] {
-            fetched.note(path, path, "ab");
+            fetched.record(path, path, "ab");
         }
         put("replaced", "another");
         let digits = "0123456789abcdef";
@@ -383,12 +384,12 @@ mod tests {
         put("DolphinDB_Linux64_V2.00.2.1.zip", "");
         let others = put("download.part", "");
         let known = |name: &str, _: &str| name == "kept" || name.contains("V2.00.2");
-        fetched.tidy(std::slice::from_ref(&folder), &known);
+        fetched.clean_up(std::slice::from_ref(&folder), &known);
         assert!(!old.exists() && !stray.exists() && !late.exists());
         for path in [kept, replaced, by_hand, coming, others] {
             assert!(path.exists(), "{}", path.display());
         }
         assert_eq!(fetched.read().len(), 1);
-        fetched.tidy(&[folder.join("no such folder")], &known);
+        fetched.clean_up(&[folder.join("no such folder")], &known);
     }
 }

@@ -13,7 +13,7 @@ use std::{
 use crate::{
     files::{BLOCK, open_file},
     packages::{BINARY, StagedPackage, TOP},
-    process::launch::{c_library_in, leading_number, names_of},
+    process::launch::{leading_number, read_dynstr, required_glibc_minor},
 };
 
 /// The usual paths of the C library.
@@ -32,9 +32,9 @@ const DIGITS_MAX: usize = 8;
 
 /// Names the file of a package that needs a newer C library than this machine has: the binary, or a library next to it
 /// that it loads. `None` if there is none, or if that cannot be determined.
-pub fn too_old_for(staged: &StagedPackage) -> Option<String> {
-    let has = PLACES.iter().find_map(|place| version_of(File::open(place).ok()?))?;
-    let all = staged.entries.iter().filter_map(|entry| entry.relative());
+pub fn libc_incompatibility(staged: &StagedPackage) -> Option<String> {
+    let has = PLACES.iter().find_map(|place| read_minor_version(File::open(place).ok()?))?;
+    let all = staged.entries.iter().filter_map(|entry| entry.relative_path());
     let beside = all.filter(|path| path.parent() == Some(Path::new(TOP)));
     let named = |path: PathBuf| Some((path.file_name()?.to_str()?.to_owned(), path));
     let mut beside: BTreeMap<String, PathBuf> = beside.filter_map(named).collect();
@@ -43,8 +43,8 @@ pub fn too_old_for(staged: &StagedPackage) -> Option<String> {
     while let Some(name) = loaded.pop() {
         let Some(path) = beside.remove(&name) else { continue };
         let Ok(mut file) = open_file(&staged.root.join(&path)) else { continue };
-        let names = names_of(&mut file).unwrap_or_default();
-        newest = newest.max(c_library_in(&names).map(|needed| (needed, path)));
+        let names = read_dynstr(&mut file).unwrap_or_default();
+        newest = newest.max(required_glibc_minor(&names).map(|needed| (needed, path)));
         let words = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
         loaded.extend(words.filter(|word| word.contains(".so")).map(str::to_owned));
     }
@@ -59,7 +59,7 @@ pub fn too_old_for(staged: &StagedPackage) -> Option<String> {
 
 /// Reads the minor version from the library, in blocks. It has megabytes, which the allocator would retain if it were
 /// read at once.
-pub(super) fn version_of(mut library: impl Read) -> Option<u32> {
+pub(super) fn read_minor_version(mut library: impl Read) -> Option<u32> {
     let mut window = Vec::new();
     loop {
         let count = library.by_ref().take(BLOCK as u64).read_to_end(&mut window).ok()?;

@@ -24,9 +24,11 @@ use grayfin_types::{
 use crate::files::{self, Disk, IoControl, hash_file};
 
 pub use download::{FetchError, FetchedPackages, PackageToFetch, PartialDownload};
-pub use libc::too_old_for;
-pub use plugins::{described_in, installed_in};
-pub use unpacked::{STAGE_PREFIX, StagedPackage, UnpackOptions, is_stage, own_folder, staging_dir};
+pub use libc::libc_incompatibility;
+pub use plugins::{list_installed_plugins, read_plugin_descriptions};
+pub use unpacked::{
+    STAGE_PREFIX, StagedPackage, UnpackOptions, adjacent_dir, is_staging_dir_name, staging_dir,
+};
 
 /// Why a package cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +77,7 @@ impl Error {
 }
 
 /// The package platform of this machine.
-pub fn own_platform() -> Platform {
+pub fn local_platform() -> Platform {
     if rustix::system::uname().machine().to_bytes() == b"aarch64" {
         Platform::Arm64
     } else {
@@ -100,7 +102,7 @@ pub struct PackageFile {
 /// is created by the first download.
 pub fn list(folder: &Path) -> Result<Vec<PackageFile>, Error> {
     let mut all = Vec::new();
-    let at = |e: io::Error| files::Error::at("list", folder)(e);
+    let at = |e: io::Error| files::Error::with_context("list", folder)(e);
     let entries = match fs::read_dir(folder) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(all),
         other => other.map_err(at)?,
@@ -123,7 +125,7 @@ pub fn list(folder: &Path) -> Result<Vec<PackageFile>, Error> {
 
 /// Finds the package of a version for this machine.
 pub fn find(folder: &Path, version: &DdbVersion) -> Result<PackageFile, Error> {
-    let platform = own_platform();
+    let platform = local_platform();
     let file = file_name(version, platform);
     let path = folder.join(&file);
     match fs::metadata(&path) {
@@ -134,7 +136,7 @@ pub fn find(folder: &Path, version: &DdbVersion) -> Result<PackageFile, Error> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             Err(Error::Missing { file, folder: folder.to_path_buf() })
         }
-        Err(e) => Err(files::Error::at("look at", path)(e).into()),
+        Err(e) => Err(files::Error::with_context("look at", path)(e).into()),
     }
 }
 
@@ -160,7 +162,7 @@ pub fn inspect(
     let (sha256, _) = hash_file(disk, path, control)?;
     let mut archive = open_package(disk, path)?;
     let plugins = archive
-        .inspect::<Error>(own_platform(), claimed, &mut |bytes| Ok(control.advance(bytes)?))?;
+        .inspect::<Error>(local_platform(), claimed, &mut |bytes| Ok(control.advance(bytes)?))?;
     let plugins = plugins.into_iter().map(Plugin::into_pair).collect();
     Ok(Inspection { sha256, unpacked_bytes: archive.unpacked_bytes(), plugins })
 }
@@ -182,11 +184,11 @@ pub fn read_file(
     let mut archive = open_package(disk, package)?;
     let found = archive.entries().iter().find(|entry| entry.path == Path::new(file));
     let found = found.filter(|entry| entry.kind == EntryKind::File && entry.bytes <= max).cloned();
-    Ok(found.map(|entry| archive.read_whole(&entry)).transpose()?)
+    Ok(found.map(|entry| archive.read_to_vec(&entry)).transpose()?)
 }
 
 /// Whether the vendor's upgrade script can unpack a package as it is.
-pub fn is_plain(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
+pub fn has_vendor_layout(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
     Ok(open_package(disk, path)?.is_plain())
 }
 
@@ -198,7 +200,7 @@ fn open_package(disk: &dyn Disk, path: &Path) -> Result<Archive, Error> {
             let folder = path.parent().unwrap_or(path).to_path_buf();
             return Err(Error::Missing { file: name, folder });
         }
-        Err(e) => return Err(files::Error::at("open", path)(e).into()),
+        Err(e) => return Err(files::Error::with_context("open", path)(e).into()),
     };
     Ok(Archive::open(file, path)?)
 }

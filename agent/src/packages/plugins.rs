@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_proto::{
     documents,
-    packages::{DESCRIPTION_BYTES, Plugin, TOP, may_describe},
+    packages::{DESCRIPTION_BYTES, Plugin, TOP, can_be_description},
 };
 
 use crate::{files::open_file, packages::StagedPackage};
@@ -22,9 +22,13 @@ impl StagedPackage {
     pub fn skip_outdated_plugins(&mut self, server_dir: &Path) -> Vec<PathBuf> {
         let target = self.version.release();
         let releases = |folder: PathBuf| -> Vec<[u16; 3]> {
-            described_in(&folder).unwrap_or_default().iter().filter_map(Plugin::release).collect()
+            read_plugin_descriptions(&folder)
+                .unwrap_or_default()
+                .iter()
+                .filter_map(Plugin::release)
+                .collect()
         };
-        let paths = self.entries.iter().filter_map(|entry| entry.relative());
+        let paths = self.entries.iter().filter_map(|entry| entry.relative_path());
         let mut skipped: Vec<PathBuf> = paths
             .filter_map(|path| Some(path.strip_prefix(TOP).ok()?.to_path_buf()))
             .filter(|path| path.parent() == Some(Path::new(PLUGINS)))
@@ -37,17 +41,20 @@ impl StagedPackage {
         });
         for folder in &skipped {
             let folder = Path::new(TOP).join(folder);
-            self.entries.retain(|it| !it.relative().is_some_and(|path| path.starts_with(&folder)));
+            self.entries
+                .retain(|it| !it.relative_path().is_some_and(|path| path.starts_with(&folder)));
         }
         skipped
     }
 }
 
 /// Lists the plugins whose description files are in a directory. A missing directory has none.
-pub fn described_in(folder: &Path) -> Result<Vec<Plugin>, String> {
+pub fn read_plugin_descriptions(folder: &Path) -> Result<Vec<Plugin>, String> {
     let mut found = Vec::new();
-    for file in entries(folder)?.into_iter().filter(|path| may_describe(path) && path.is_file()) {
-        let head = head(&file).map_err(|error| format!("`{}`: {error}", file.display()))?;
+    for file in
+        list_dir(folder)?.into_iter().filter(|path| can_be_description(path) && path.is_file())
+    {
+        let head = read_head(&file).map_err(|error| format!("`{}`: {error}", file.display()))?;
         found.extend(Plugin::parse(&documents::decode(&head).text));
     }
     found.sort();
@@ -56,22 +63,22 @@ pub fn described_in(folder: &Path) -> Result<Vec<Plugin>, String> {
 }
 
 /// Lists the plugins of a `plugins` directory, where each has its own subdirectory.
-pub fn installed_in(folder: &Path) -> Result<Vec<Plugin>, String> {
+pub fn list_installed_plugins(folder: &Path) -> Result<Vec<Plugin>, String> {
     let mut found = Vec::new();
-    for plugin in entries(folder)?.into_iter().filter(|path| path.is_dir()) {
-        found.extend(described_in(&plugin)?);
+    for plugin in list_dir(folder)?.into_iter().filter(|path| path.is_dir()) {
+        found.extend(read_plugin_descriptions(&plugin)?);
     }
     Ok(found)
 }
 
 /// Reads only the beginning of a file: dictionaries and samples may be stored next to a description.
-fn head(path: &Path) -> io::Result<Vec<u8>> {
+fn read_head(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open_file(path)?.take(DESCRIPTION_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, String> {
+fn list_dir(folder: &Path) -> Result<Vec<PathBuf>, String> {
     match fs::read_dir(folder) {
         Ok(entries) => Ok(entries.flatten().map(|entry| entry.path()).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

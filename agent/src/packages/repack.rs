@@ -31,29 +31,30 @@ impl StagedPackage {
         to: &Path,
         attributes: &Attributes,
     ) -> Result<(), Error> {
-        let failed = |e: io::Error| Error::at("write", to)(e);
-        let file = disk.create_file(to, 0o600).map_err(Error::at("create", to))?;
+        let failed = |e: io::Error| Error::with_context("write", to)(e);
+        let file = disk.create_file(to, 0o600).map_err(Error::with_context("create", to))?;
         let mut zip = ZipWriter::new(BufWriter::new(&file));
         let mut buffer = vec![0; BLOCK];
         for entry in &self.entries {
-            let Some(name) = entry.relative() else { continue };
+            let Some(name) = entry.relative_path() else { continue };
             start_entry(&mut zip, entry, &name.to_string_lossy()).map_err(failed)?;
             if !matches!(entry.kind, FileKind::File { .. }) {
                 continue;
             }
             let path = self.root.join(name);
-            let source = disk.open_read(&path).map_err(Error::at("open", &path))?;
+            let source = disk.open_read(&path).map_err(Error::with_context("open", &path))?;
             loop {
-                let count =
-                    disk.read(&source, &path, &mut buffer).map_err(Error::at("read", &path))?;
+                let count = disk
+                    .read(&source, &path, &mut buffer)
+                    .map_err(Error::with_context("read", &path))?;
                 let Some(bytes) = buffer.get(..count).filter(|it| !it.is_empty()) else { break };
                 zip.write_all(bytes).map_err(failed)?;
                 control.advance(bytes.len() as u64)?;
             }
         }
         zip.finish().map_err(io::Error::from).and_then(|mut rest| rest.flush()).map_err(failed)?;
-        disk.set_attributes_of(&file, to, attributes, OwnerPolicy::WhereAllowed)
-            .map_err(Error::at("set owner and mode of", to))
+        disk.set_file_attributes(&file, to, attributes, OwnerPolicy::WhereAllowed)
+            .map_err(Error::with_context("set owner and mode of", to))
     }
 }
 

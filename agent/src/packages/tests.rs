@@ -6,12 +6,12 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use zip::{System, ZipWriter, write::SimpleFileOptions};
 
 use super::{
-    libc::{PLACES, version_of},
+    libc::{PLACES, read_minor_version},
     *,
 };
 use crate::{
     files::{self, Attributes, BLOCK, FileKind, RealDisk, TreeEntry},
-    process::launch::tests::library,
+    process::launch::tests::minimal_library,
     testing::{BESIDE_SERVER, Fault, FaultyDisk},
 };
 
@@ -86,7 +86,7 @@ impl Scratch {
         let owner = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
         let how = UnpackOptions { disk, control: &control, owner };
         let place = self.place();
-        StagedPackage::make(&how, &self.package, "ab12", &VERSION.parse().unwrap(), &place)
+        StagedPackage::create(&how, &self.package, "ab12", &VERSION.parse().unwrap(), &place)
     }
 
     /// Writes the package anew as Windows does: with names as bytes, and without Unix modes.
@@ -110,7 +110,7 @@ impl Scratch {
         files::walk(&staged.root, &|_| false)
             .unwrap()
             .iter()
-            .map(files::WalkEntry::encoded)
+            .map(files::WalkEntry::encoded_path)
             .collect()
     }
 
@@ -168,7 +168,7 @@ fn what_an_unpacked_package_says_of_itself_makes_nobody_root() {
 
 #[test]
 fn unpacked_packages_of_an_installation_are_known_by_their_names() {
-    let known = |name: &str| is_stage(Path::new("/srv/server"), "a", name);
+    let known = |name: &str| is_staging_dir_name(Path::new("/srv/server"), "a", name);
     for own in ["stage-a-ab12", "stage-a-ab12.partial", ".grayfin-stage-server-ab12"] {
         assert!(known(own), "{own}");
     }
@@ -248,12 +248,12 @@ fn what_lies_beside_the_server_is_skipped() {
     let scratch = Scratch::new(&good());
     let names = scratch.unpacked();
     assert!(names.contains("server/dolphindb") && !names.contains("README.txt"), "{names:?}");
-    assert!(is_plain(&RealDisk, &scratch.package).unwrap());
+    assert!(has_vendor_layout(&RealDisk, &scratch.package).unwrap());
     // An upgrade script would unpack these.
     for more in [("docs", LINK, "/etc"), ("Icon\r", 0o644, ""), ("说明.pdf", 0o644, "x")] {
         let scratch = Scratch::new(&good_with(&[more]));
         assert_eq!(scratch.unpacked(), names, "{more:?}");
-        assert!(!is_plain(&RealDisk, &scratch.package).unwrap(), "{more:?}");
+        assert!(!has_vendor_layout(&RealDisk, &scratch.package).unwrap(), "{more:?}");
     }
 }
 
@@ -274,7 +274,7 @@ fn a_repacked_zip_unpacks_to_the_same_tree() {
     for (form, rename, more) in forms {
         scratch.repack(rename, more);
         assert_eq!(scratch.unpacked(), expected, "{form}");
-        assert!(!is_plain(&RealDisk, &scratch.package).unwrap(), "{form}");
+        assert!(!has_vendor_layout(&RealDisk, &scratch.package).unwrap(), "{form}");
         let page = read_file(&RealDisk, &scratch.package, "web/index.html", 100).unwrap();
         assert_eq!(page.as_deref(), Some(&b"<html>"[..]), "{form}");
         let folder = fs::metadata(scratch.place().join("server/tzdb")).unwrap();
@@ -411,7 +411,7 @@ fn unpacking_fails_cleanly_at_every_operation_and_can_be_repeated() {
     let trash = scratch.dir.path().join("trash");
     let disk = FaultyDisk::new(&trash, Fault::None);
     scratch.stage(&disk).unwrap();
-    let count = disk.operations();
+    let count = disk.operation_count();
     files::remove_tree(&RealDisk, &scratch.place()).unwrap();
     for at in 0..count {
         let disk = FaultyDisk::new(&trash, Fault::At(at, io::ErrorKind::StorageFull));
@@ -462,11 +462,11 @@ fn a_description_that_its_owner_may_not_read_is_not_shown_to_him() {
     fs::write(&secret, "password,libx.so,hunter2\n").unwrap();
     let mine = PermissionsExt::from_mode(0o600);
     fs::set_permissions(&secret, mine).unwrap();
-    assert_eq!(described_in(dir.path()), Ok(Vec::new()));
+    assert_eq!(read_plugin_descriptions(dir.path()), Ok(Vec::new()));
     std::os::unix::fs::symlink(&secret, &link).unwrap();
-    assert_eq!(described_in(dir.path()).unwrap().len(), 1);
+    assert_eq!(read_plugin_descriptions(dir.path()).unwrap().len(), 1);
     std::os::unix::fs::lchown(&link, Some(4321), None).unwrap();
-    let refused = described_in(dir.path()).unwrap_err();
+    let refused = read_plugin_descriptions(dir.path()).unwrap_err();
     assert!(refused.contains("`chown -h root`"), "{refused}");
 }
 
@@ -487,10 +487,10 @@ fn installed_plugins_are_found_whatever_their_descriptions_are_called() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
-    let mut found = installed_in(dir.path()).unwrap();
+    let mut found = list_installed_plugins(dir.path()).unwrap();
     found.sort();
     assert_eq!(found, [plugin("odbc", None), plugin("rates", Some("2.00.8"))]);
-    assert_eq!(installed_in(&dir.path().join("none")), Ok(vec![]));
+    assert_eq!(list_installed_plugins(&dir.path().join("none")), Ok(vec![]));
 }
 
 #[test]
@@ -498,10 +498,10 @@ fn the_version_of_the_c_library_is_read() {
     let says = b"\0GNU C Library (GNU libc) stable release version 2.17, by Roland\0";
     for before in (BLOCK - says.len()..=BLOCK).chain([0]) {
         let library = [&vec![0; before][..], says].concat();
-        assert_eq!(version_of(&library[..]), Some(17), "behind {before} bytes");
+        assert_eq!(read_minor_version(&library[..]), Some(17), "behind {before} bytes");
     }
-    assert_eq!(version_of(&b"release version 2.36"[..]), Some(36));
-    assert_eq!(version_of(&b"release version 3.1"[..]), None);
+    assert_eq!(read_minor_version(&b"release version 2.36"[..]), Some(36));
+    assert_eq!(read_minor_version(&b"release version 3.1"[..]), None);
 }
 
 #[test]
@@ -522,24 +522,24 @@ fn a_package_for_newer_systems_is_known_before_anything_is_stopped() {
         quick: crate::files::Blake3BySha256::new(),
     };
     let write = |file: &str, needs: &[u8]| {
-        fs::write(dir.path().join(file), library(needs)).unwrap();
+        fs::write(dir.path().join(file), minimal_library(needs)).unwrap();
     };
     write(files[0], b"GLIBC_2.2.5\0");
     // Nobody has to load a plugin.
     write(files[2], b"GLIBC_2.9999\0");
-    assert_eq!(too_old_for(&staged), None);
+    assert_eq!(libc_incompatibility(&staged), None);
     write(files[1], b"GLIBC_2.9999\0");
-    assert_eq!(too_old_for(&staged), None, "nothing loads it");
+    assert_eq!(libc_incompatibility(&staged), None, "nothing loads it");
     write(files[0], b"libMore.so.1\0GLIBC_2.2.5\0");
     let (more, aside) = (dir.path().join(files[1]), dir.path().join("aside"));
     fs::rename(&more, &aside).unwrap();
     let (pipe, mode) = (rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU);
     rustix::fs::mknodat(rustix::fs::CWD, &more, pipe, mode, 0).unwrap();
-    assert_eq!(too_old_for(&staged), None, "a pipe in its place is not waited for");
+    assert_eq!(libc_incompatibility(&staged), None, "a pipe in its place is not waited for");
     fs::rename(&aside, &more).unwrap();
     // Some systems have another C library.
     if PLACES.iter().any(|place| Path::new(place).exists()) {
-        let why = too_old_for(&staged).unwrap();
+        let why = libc_incompatibility(&staged).unwrap();
         assert!(why.contains("`server/libMore.so.1` of the package needs"), "{why}");
     }
 }
@@ -549,7 +549,7 @@ fn a_program_for_another_processor_is_refused_whatever_its_package_is_called() {
     let program = |machine: u8| {
         [&b"\x7fELF\x02\x01\x01"[..], &[0; 11], &[machine, 0], b" 2.00.8.12 "].concat()
     };
-    let (own, other) = if own_platform() == Platform::Arm64 { (183, 62) } else { (62, 183) };
+    let (own, other) = if local_platform() == Platform::Arm64 { (183, 62) } else { (62, 183) };
     let with = |machine| {
         let mut items = good();
         items[0].2 = program(machine);

@@ -15,7 +15,7 @@ use crate::{
     files::{
         Attributes, Blake3BySha256, CompareOptions, ComparisonResult, Digests, Disk,
         Error as FilesError, FileKind, IoControl, ManifestError, NewEntry, OwnerPolicy, TreeEntry,
-        below, create_dir_durably, encode_path, read_manifest, remove_tree, rename_durably,
+        create_dir_durably, encode_path, join_relative, read_manifest, remove_tree, rename_durably,
         volumes::mount_id, write_manifest,
     },
     packages::{BINARY, Error, TOP, open_package},
@@ -47,10 +47,11 @@ fn unpack(
     package: &Path,
     target: &Path,
 ) -> Result<(Vec<TreeEntry>, Blake3BySha256), Error> {
-    let metadata = std::fs::metadata(package).map_err(FilesError::at("look at", package))?;
+    let metadata =
+        std::fs::metadata(package).map_err(FilesError::with_context("look at", package))?;
     let mut archive = open_package(how.disk, package)?;
     let safe = archive.entries().to_vec();
-    let mtime_ns = crate::files::modified_ns(&metadata);
+    let mtime_ns = crate::files::mtime_nanos(&metadata);
     let attributes = |mode| Attributes {
         mode,
         uid: how.owner.0,
@@ -60,10 +61,12 @@ fn unpack(
     };
     let top = target.join(TOP);
     let (mut entries, mut quick) = (Vec::new(), Blake3BySha256::new());
-    for (folder, mode) in folders(&safe) {
-        let path = below(&top, &folder);
-        how.disk.create_dir(&path, FOLDER_MODE).map_err(FilesError::at("create", &path))?;
-        let path = encode_path(&below(Path::new(TOP), &folder));
+    for (folder, mode) in dirs_with_modes(&safe) {
+        let path = join_relative(&top, &folder);
+        how.disk
+            .create_dir(&path, FOLDER_MODE)
+            .map_err(FilesError::with_context("create", &path))?;
+        let path = encode_path(&join_relative(Path::new(TOP), &folder));
         entries.push(TreeEntry { path, kind: FileKind::Folder, attributes: attributes(mode) });
     }
     for entry in safe.iter().filter(|entry| entry.kind != EntryKind::Folder) {
@@ -72,44 +75,56 @@ fn unpack(
         if let EntryKind::Link(target) = &entry.kind {
             let attributes = attributes(LINK_MODE);
             how.disk
-                .make(NewEntry::Link(target), &path, &attributes, OwnerPolicy::WhereAllowed)
-                .map_err(FilesError::at("create", &path))?;
+                .create_with_attributes(
+                    NewEntry::Link(target),
+                    &path,
+                    &attributes,
+                    OwnerPolicy::WhereAllowed,
+                )
+                .map_err(FilesError::with_context("create", &path))?;
             let kind = FileKind::Link { target: encode_path(target) };
             entries.push(TreeEntry { path: name, kind, attributes });
             continue;
         }
-        let file = how.disk.create_file(&path, 0o600).map_err(FilesError::at("create", &path))?;
+        let file = how
+            .disk
+            .create_file(&path, 0o600)
+            .map_err(FilesError::with_context("create", &path))?;
         let mut hasher = Digests::default();
         archive.read::<Error>(entry, &mut |bytes| {
             hasher.update(bytes);
-            how.disk.write_all(&file, &path, bytes).map_err(FilesError::at("write", &path))?;
+            how.disk
+                .write_all(&file, &path, bytes)
+                .map_err(FilesError::with_context("write", &path))?;
             Ok(how.control.advance(bytes.len() as u64)?)
         })?;
-        let attributes = attributes(mode_of(entry));
-        set(how.disk, &path, &attributes)?;
-        how.disk.sync_file(&file, &path).map_err(FilesError::at("make durable", &path))?;
+        let attributes = attributes(file_mode(entry));
+        apply_attributes(how.disk, &path, &attributes)?;
+        how.disk
+            .sync_file(&file, &path)
+            .map_err(FilesError::with_context("make durable", &path))?;
         let (sha256, quicker) = hasher.finish();
         quick.insert(sha256.clone(), quicker);
         let kind = FileKind::File { size: entry.bytes, sha256 };
         entries.push(TreeEntry { path: name, kind, attributes });
     }
     for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
-        let path = entry.relative().map_or_else(|| target.to_path_buf(), |p| target.join(p));
-        set(how.disk, &path, &entry.attributes)?;
-        how.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
+        let path = entry.relative_path().map_or_else(|| target.to_path_buf(), |p| target.join(p));
+        apply_attributes(how.disk, &path, &entry.attributes)?;
+        how.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
     }
-    how.disk.sync_dir(target).map_err(FilesError::at("make durable", target))?;
+    how.disk.sync_dir(target).map_err(FilesError::with_context("make durable", target))?;
     Ok((entries, quick))
 }
 
 /// The vendor's zips do not mark the binary as executable; without that nothing would start.
-fn mode_of(entry: &ArchiveEntry) -> u32 {
+fn file_mode(entry: &ArchiveEntry) -> u32 {
     let mode = entry.mode.unwrap_or(FILE_MODE) | 0o600;
     if entry.path == Path::new(BINARY) { mode | 0o755 } else { mode }
 }
 
 /// All directories with their modes, parents first, including those that are only implied by paths.
-fn folders(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
+fn dirs_with_modes(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
     let mut all: BTreeSet<PathBuf> = BTreeSet::from([PathBuf::new()]);
     for entry in safe {
         all.extend(entry.path.ancestors().skip(1).map(Path::to_path_buf));
@@ -126,9 +141,13 @@ fn folders(safe: &[ArchiveEntry]) -> Vec<(PathBuf, u32)> {
     all.into_iter().map(|folder| (folder.clone(), mode(&folder))).collect()
 }
 
-fn set(disk: &dyn Disk, path: &Path, attributes: &Attributes) -> Result<(), FilesError> {
+fn apply_attributes(
+    disk: &dyn Disk,
+    path: &Path,
+    attributes: &Attributes,
+) -> Result<(), FilesError> {
     disk.set_attributes(path, attributes, OwnerPolicy::WhereAllowed)
-        .map_err(FilesError::at("set owner and mode of", path))
+        .map_err(FilesError::with_context("set owner and mode of", path))
 }
 
 // The unpacked package, before it takes the installed software's place.
@@ -185,8 +204,8 @@ pub struct StagedPackage {
 /// staged next to the installation is used there.
 pub fn staging_dir(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &str) -> PathBuf {
     let short: String = sha256.chars().filter(char::is_ascii_hexdigit).take(16).collect();
-    let beside = own_folder(server_dir, STAGE_PREFIX, &short);
-    if beside.is_dir() || !moves_between(state_dir, server_dir) {
+    let beside = adjacent_dir(server_dir, STAGE_PREFIX, &short);
+    if beside.is_dir() || !can_rename_between(state_dir, server_dir) {
         return beside;
     }
     state_dir.join(format!("{OWN_STAGE}{cluster}-{short}"))
@@ -194,7 +213,7 @@ pub fn staging_dir(server_dir: &Path, state_dir: &Path, cluster: &str, sha256: &
 
 /// Whether a name in the host agent's directory, or around an installation, is that of a staging directory of this
 /// cluster, complete or not.
-pub fn is_stage(server_dir: &Path, cluster: &str, name: &str) -> bool {
+pub fn is_staging_dir_name(server_dir: &Path, cluster: &str, name: &str) -> bool {
     let server = server_dir.file_name().unwrap_or_default().to_string_lossy();
     let digits = [format!("{OWN_STAGE}{cluster}-"), format!("{STAGE_PREFIX}{server}-")]
         .into_iter()
@@ -207,18 +226,19 @@ pub fn is_stage(server_dir: &Path, cluster: &str, name: &str) -> bool {
 
 /// Whether files can be renamed from one directory into the other, and are then as if created there: a file keeps the
 /// security label of the place where it was created.
-fn moves_between(from: &Path, to: &Path) -> bool {
+fn can_rename_between(from: &Path, to: &Path) -> bool {
     let label = |path: &Path| {
         let mut label = vec![0_u8; LABEL_MAX];
         let length = rustix::fs::getxattr(path, "security.selinux", &mut label);
         length.map(|length| label.get(..length).map(<[u8]>::to_vec)).ok().flatten()
     };
-    volume(from).is_some_and(|here| volume(to) == Some(here)) && label(from) == label(to)
+    rename_domain(from).is_some_and(|here| rename_domain(to) == Some(here))
+        && label(from) == label(to)
 }
 
 /// Files can be renamed between directories for which this is equal: the file system, the mount, and whether the
 /// directory has a project quota, which accepts no files from elsewhere. Bind mounts of one file system differ.
-fn volume(path: &Path) -> Option<(u64, u64, bool)> {
+fn rename_domain(path: &Path) -> Option<(u64, u64, bool)> {
     let device = std::fs::metadata(path).ok()?.dev();
     let wanted = StatxFlags::MNT_ID;
     let seen = rustix::fs::statx(CWD, path, AtFlags::empty(), wanted).ok();
@@ -231,11 +251,11 @@ fn volume(path: &Path) -> Option<(u64, u64, bool)> {
 
 /// A Grayfin directory next to the installation, or inside it if files cannot be renamed between the two. Its name
 /// includes the installation's, because another one may have the same parent.
-pub fn own_folder(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
+pub fn adjacent_dir(server_dir: &Path, prefix: &str, what: &str) -> PathBuf {
     let name = server_dir.file_name().unwrap_or_default().to_string_lossy();
     let name = format!("{prefix}{name}-{what}");
     match server_dir.parent() {
-        Some(above) if volume(above) == volume(server_dir) => above.join(name),
+        Some(above) if rename_domain(above) == rename_domain(server_dir) => above.join(name),
         Some(_) | None => server_dir.join(name),
     }
 }
@@ -265,7 +285,7 @@ impl StagedPackage {
     }
 
     /// Unpacks a package whose SHA-256 was checked. What an interrupted attempt left is removed.
-    pub fn make(
+    pub fn create(
         how: &UnpackOptions<'_>,
         package: &Path,
         sha256: &str,
@@ -277,16 +297,18 @@ impl StagedPackage {
         let partial = PathBuf::from(partial);
         remove_tree(how.disk, &partial)?;
         remove_tree(how.disk, place)?;
-        let (StagedHeader { sha256, version, quick }, entries) =
-            Self::fill(how, package, sha256, version, &partial).inspect_err(|_| {
-                // The most common cause is lack of disk space: free it immediately.
-                drop(remove_tree(how.disk, &partial));
-            })?;
+        let (StagedHeader { sha256, version, quick }, entries) = Self::unpack_with_manifest(
+            how, package, sha256, version, &partial,
+        )
+        .inspect_err(|_| {
+            // The most common cause is lack of disk space: free it immediately.
+            drop(remove_tree(how.disk, &partial));
+        })?;
         rename_durably(how.disk, &partial, place)?;
         Ok(Self { root: place.to_path_buf(), version, sha256, entries, quick })
     }
 
-    fn fill(
+    fn unpack_with_manifest(
         how: &UnpackOptions<'_>,
         package: &Path,
         sha256: &str,
@@ -301,7 +323,7 @@ impl StagedPackage {
     }
 
     /// Returns the options for comparing the contents of its files.
-    pub fn comparison<'a>(
+    pub fn compare_options<'a>(
         &'a self,
         disk: &'a dyn Disk,
         control: &'a IoControl,
@@ -315,7 +337,7 @@ impl StagedPackage {
 
     /// Hashes everything again and fails at the first difference.
     pub fn verify(&self, disk: &dyn Disk, control: &IoControl) -> Result<ComparisonResult, Error> {
-        let compared = self.comparison(disk, control).run(&self.root, &self.entries)?;
+        let compared = self.compare_options(disk, control).run(&self.root, &self.entries)?;
         match compared.differences.first() {
             None => Ok(compared),
             Some(first) => Err(InvalidPackage::unusable(

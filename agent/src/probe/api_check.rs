@@ -23,7 +23,7 @@ use crate::{
         },
         pool::{Pool, QueryError},
     },
-    probe::{Depth, Prober, features, licence::takes_no_argument, memory, node, raft_groups},
+    probe::{Depth, Prober, features, licence::is_argument_error, memory, node, raft_groups},
 };
 
 /// The result of calling one DolphinDB function on one node.
@@ -77,21 +77,21 @@ impl ApiCheckResult {
             node: spec.alias.clone(),
             function: function.name.to_owned(),
             arguments: function.arguments.to_owned(),
-            outcome: ApiCheckOutcome::of(answer),
+            outcome: ApiCheckOutcome::from_result(answer),
         }
     }
 }
 
 impl ApiCheckOutcome {
-    fn of(answer: &Result<Value, QueryError>) -> Self {
+    fn from_result(answer: &Result<Value, QueryError>) -> Self {
         let error = match answer {
-            Ok(value) => return Self::Answered(ResponseSchema::of(value)),
+            Ok(value) => return Self::Answered(ResponseSchema::from_value(value)),
             Err(QueryError::Call(Error::Form { form, .. })) => {
                 return Self::Answered(ResponseSchema::clone(form));
             }
             Err(error) => error,
         };
-        let text = error.call().and_then(Error::server_text).map(str::to_owned);
+        let text = error.call_error().and_then(Error::server_text).map(str::to_owned);
         let text = text.unwrap_or_else(|| error.describe());
         let why = match error {
             QueryError::Login(_) | QueryError::Call(Error::Refused { .. }) => {
@@ -102,13 +102,13 @@ impl ApiCheckOutcome {
             }
             QueryError::Call(error) if error.is_unknown_function() => ApiCheckFailure::Absent,
             QueryError::Call(error) if error.is_streaming_off() => ApiCheckFailure::StreamingOff,
-            QueryError::Call(error) if error.is_missing_right() => ApiCheckFailure::Right,
+            QueryError::Call(error) if error.is_permission_denied() => ApiCheckFailure::Right,
             QueryError::Call(_) => ApiCheckFailure::Error,
         };
         Self::Failed { why, text }
     }
 
-    const fn is_silence(&self) -> bool {
+    const fn is_unresponsive(&self) -> bool {
         matches!(self, Self::Failed { why: ApiCheckFailure::Silent, .. })
     }
 }
@@ -124,33 +124,35 @@ impl Prober {
 
     /// Calls on every node each function that it must support. Only `leader` gets the calls that a rollout makes only
     /// on the leader controller. Members of `groups` are queried for their group's leader.
-    pub async fn try_all(
+    pub async fn check_api(
         &self,
         nodes: &[NodeSpec],
         leader: Option<&NodeAlias>,
         groups: &[RaftGroup],
     ) -> Vec<ApiCheckResult> {
-        let own = self.own_nodes().await;
+        let own = self.local_nodes().await;
         let things = nodes.iter().map(|spec| {
             let is_own = own.iter().any(|node| node.alias == spec.alias);
             let groups = groups.iter().filter(|group| group.members.contains(&spec.alias));
             (spec.clone(), leader == Some(&spec.alias), is_own, groups.cloned().collect())
         });
         let tried =
-            self.each(things.collect(), |prober, (spec, leads, is_own, groups)| async move {
+            self.fan_out(things.collect(), |prober, (spec, leads, is_own, groups)| async move {
                 let call = CallOptions::urgent(prober.0.options.probe);
                 let licence = prober.0.installation.licence_path();
                 let licence = Some(&*licence)
-                    .filter(|file| is_own && crate::threads::may_block(|| file.exists()));
+                    .filter(|file| is_own && crate::threads::run_blocking(|| file.exists()));
                 let pool = &prober.0.pool;
-                ApiChecker { pool, spec: &spec, call: &call, licence, groups }.all(leads).await
+                ApiChecker { pool, spec: &spec, call: &call, licence, groups }
+                    .check_all(leads)
+                    .await
             });
         tried.await.into_iter().flatten().collect()
     }
 }
 
 fn is_redirect(error: &QueryError) -> bool {
-    error.call().and_then(Error::tag) == Some(RedirectTag::NotLeader)
+    error.call_error().and_then(Error::tag) == Some(RedirectTag::NotLeader)
 }
 
 /// Calls each function of the catalogue on one node.
@@ -165,37 +167,41 @@ struct ApiChecker<'a> {
 }
 
 impl ApiChecker<'_> {
-    async fn all(&self, leads: bool) -> Vec<ApiCheckResult> {
+    async fn check_all(&self, leads: bool) -> Vec<ApiCheckResult> {
         let mut tried = Vec::new();
         for function in catalogue::functions().filter(|function| function.changes.is_none()) {
             let Some(trial) = function.trial else { continue };
-            if !function.on.has(self.spec.role) || (function.on == CallTarget::Leader && !leads) {
+            if !function.on.includes(self.spec.role)
+                || (function.on == CallTarget::Leader && !leads)
+            {
                 continue;
             }
-            let answer = self.ask(function, &trial()).await;
+            let answer = self.query(function, &trial()).await;
             // A follower that accepts no login gets only guest calls, in a rollout too.
             if !leads && answer.as_ref().is_err_and(is_redirect) {
                 continue;
             }
             tried.push(ApiCheckResult::new(self.spec, function, &answer));
             // A hung node would cost the full deadline on each call.
-            if tried.last().is_some_and(|one| one.outcome.is_silence()) {
+            if tried.last().is_some_and(|one| one.outcome.is_unresponsive()) {
                 break;
             }
             if let Ok(value) = answer {
-                tried.extend(self.about(function, &value).await);
+                tried.extend(self.check_follow_ups(function, &value).await);
             }
         }
-        let answers = !tried.iter().any(|one| one.outcome.is_silence());
+        let answers = !tried.iter().any(|one| one.outcome.is_unresponsive());
         if self.spec.role == NodeRole::DataNode && answers {
-            tried.extend(self.run(&catalogue::count_own_chunks()).await);
+            tried.extend(self.check_script(&catalogue::count_own_chunks()).await);
         }
         for function in [&GET_STREAMING_LEADER, &GET_HA_MVCC_LEADER].into_iter().filter(|_| answers)
         {
-            let asked =
-                self.groups.iter().filter(|group| raft_groups::leader_of(group) == function.name);
+            let asked = self
+                .groups
+                .iter()
+                .filter(|group| raft_groups::leader_function(group) == function.name);
             if let Some(id) = asked.filter_map(|group| group.id.parse().ok()).next() {
-                let answer = self.ask(function, &[Value::int(id)]).await;
+                let answer = self.query(function, &[Value::int(id)]).await;
                 tried.push(ApiCheckResult::new(self.spec, function, &answer));
             }
         }
@@ -203,45 +209,48 @@ impl ApiChecker<'_> {
     }
 
     /// Calls a function with the account that it is listed with. A guest function falls back to no login if none works.
-    async fn ask(&self, function: &Function, arguments: &[Value]) -> Result<Value, QueryError> {
+    async fn query(&self, function: &Function, arguments: &[Value]) -> Result<Value, QueryError> {
         if function.right == Privilege::Guest {
-            return self.pool.ask_or_as_guest(self.spec, function, arguments, self.call).await;
+            return self
+                .pool
+                .query_with_guest_fallback(self.spec, function, arguments, self.call)
+                .await;
         }
-        self.pool.ask(self.spec, function, arguments, self.call).await
+        self.pool.query(self.spec, function, arguments, self.call).await
     }
 
     /// Makes the follow-up calls that need an object which a response has just shown to exist.
-    async fn about(&self, function: &Function, answer: &Value) -> Vec<ApiCheckResult> {
+    async fn check_follow_ups(&self, function: &Function, answer: &Value) -> Vec<ApiCheckResult> {
         if function.name == LICENSE.name {
             let Some(file) = self.licence else { return Vec::new() };
-            let answer = self.ask(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
+            let answer = self.query(&LICENSE_OF, &[Value::text(file.to_string_lossy())]).await;
             return match answer {
-                Err(QueryError::Call(error)) if takes_no_argument(&error) => Vec::new(),
+                Err(QueryError::Call(error)) if is_argument_error(&error) => Vec::new(),
                 answer => vec![ApiCheckResult::new(self.spec, &LICENSE_OF, &answer)],
             };
         }
         let script = if function.name == GET_STREAM_TABLES.name {
-            let persisted = answer.table().map(|tables| memory::loaded(tables).1);
+            let persisted = answer.table().map(|tables| memory::loaded_stream_tables(tables).1);
             let plain =
-                persisted.and_then(|all| all.into_iter().find(|name| memory::is_plain(name)));
-            plain.map(|name| catalogue::groups_of_tables(&[&name]))
+                persisted.and_then(|all| all.into_iter().find(|name| memory::is_script_safe(name)));
+            plain.map(|name| catalogue::table_raft_groups(&[&name]))
         } else if function.name == GET_CLUSTER_DFS_DATABASES.name {
             let paths = answer.vector().map(Vector::to_strings).unwrap_or_default();
-            let plain = paths.iter().find(|path| features::is_plain(path));
-            plain.map(|path| catalogue::engines_of(&[path]))
+            let plain = paths.iter().find(|path| features::is_script_safe(path));
+            plain.map(|path| catalogue::database_engines(&[path]))
         } else {
             let is_there = function.name == EXISTS_TABLE.name && answer.boolean() == Some(true);
             is_there.then(|| catalogue::count_first_partition(OWN_DATABASE, OWN_TABLE))
         };
         match script {
-            Some(script) => self.run(&script).await,
+            Some(script) => self.check_script(&script).await,
             None => Vec::new(),
         }
     }
 
-    async fn run(&self, script: &Script) -> Vec<ApiCheckResult> {
+    async fn check_script(&self, script: &Script) -> Vec<ApiCheckResult> {
         let answer =
-            self.pool.run(self.spec, script, &CallOptions::plain(self.call.deadline)).await;
+            self.pool.run_script(self.spec, script, &CallOptions::normal(self.call.deadline)).await;
         let called = catalogue::functions().filter(|it| script.calls().contains(&it.name));
         called.map(|function| ApiCheckResult::new(self.spec, function, &answer)).collect()
     }
@@ -261,19 +270,20 @@ pub struct Accounts {
 impl Prober {
     /// Checks both accounts on a controller and on one of this host's data nodes, with every query that a rollout will
     /// make. Changes nothing.
-    pub async fn try_accounts(&self) -> Accounts {
+    pub async fn check_accounts(&self) -> Accounts {
         let inner = Arc::clone(&self.0);
         let credentials = inner.pool.credentials();
         credentials.refresh();
         let call = CallOptions::urgent(inner.options.probe);
-        let (all, own) = (self.nodes().await, self.own_nodes().await);
+        let (all, own) = (self.nodes().await, self.local_nodes().await);
         let is = |role| move |node: &&NodeSpec| node.role == role;
         // This host's own controller first: there is no network in between.
         let own_controllers = own.iter().filter(is(NodeRole::Controller));
         let controllers = own_controllers.chain(all.iter().filter(is(NodeRole::Controller)));
         let (mut silent, mut asked) = (Vec::new(), Vec::new());
         for controller in controllers {
-            let answer = inner.pool.ask_as(controller, Account::Guest, &VERSION, &[], &call).await;
+            let answer =
+                inner.pool.query_as(controller, Account::Guest, &VERSION, &[], &call).await;
             match answer {
                 Ok(_) => {
                     asked.push(controller.clone());
@@ -288,11 +298,11 @@ impl Prober {
         };
         // One refusal is enough: DolphinDB locks an account after five.
         let mut first =
-            inner.pool.ask_as(&controller, Account::Operate, &VERSION, &[], &call).await;
+            inner.pool.query_as(&controller, Account::Operate, &VERSION, &[], &call).await;
         if first.as_ref().is_err_and(is_redirect)
-            && let Ok(leader) = self.leader().await
+            && let Ok(leader) = self.find_leader().await
         {
-            first = inner.pool.ask_as(&leader, Account::Operate, &VERSION, &[], &call).await;
+            first = inner.pool.query_as(&leader, Account::Operate, &VERSION, &[], &call).await;
             (asked, controller) = (vec![leader.clone()], leader);
         }
         if matches!(first, Err(QueryError::Login(_) | QueryError::Call(Error::Refused { .. }))) {
@@ -300,7 +310,7 @@ impl Prober {
             return Accounts { asked, silent, problems };
         }
         asked.extend(own.iter().find(is(NodeRole::DataNode)).cloned());
-        self.try_all(&asked, None, &[]).await;
+        self.check_api(&asked, None, &[]).await;
         let file = &inner.installation.credentials_file;
         let mut problems = node::missing_rights(&inner.pool, &controller, &call, file).await;
         problems.extend(credentials.problems());

@@ -21,19 +21,20 @@ impl Prober {
     /// Queries the first data node that responds, this host's own first. No upgrade depends on the result.
     pub async fn trading_days(&self, market: &str) -> Observed<BTreeSet<String>> {
         self.0.pool.credentials().refresh();
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
         let is_own = |spec: &NodeSpec| topology.own.iter().any(|own| own.alias == spec.alias);
         let data_nodes = topology.all.iter().filter(|spec| spec.role == NodeRole::DataNode);
         let mut nodes: Vec<&NodeSpec> = data_nodes.collect();
         nodes.sort_by_key(|spec| !is_own(spec));
-        let (arguments, call) = ([Value::text(market)], CallOptions::plain(self.0.options.probe));
+        let (arguments, call) = ([Value::text(market)], CallOptions::normal(self.0.options.probe));
         let mut why = "the cluster's data nodes are unknown".to_owned();
         for spec in nodes.into_iter().take(NODES_MAX) {
-            let answer = self.0.pool.ask(spec, &GET_MARKET_CALENDAR, &arguments, &call).await;
+            let answer = self.0.pool.query(spec, &GET_MARKET_CALENDAR, &arguments, &call).await;
             let error = match answer {
                 Ok(answer) => {
-                    let days = answer.vector().map(|days| near(days, jiff::Zoned::now().date()));
+                    let days =
+                        answer.vector().map(|days| nearby_days(days, jiff::Zoned::now().date()));
                     return days.filter(|days| !days.is_empty()).map_or_else(
                         || Observed::Unknown("it knows no trading day of this year".to_owned()),
                         Observed::Known,
@@ -42,12 +43,12 @@ impl Prober {
                 Err(error) => error,
             };
             why = describe_error(&error);
-            if error.call().is_some_and(Error::is_missing_right) {
+            if error.call_error().is_some_and(Error::is_permission_denied) {
                 // Reported as a problem of this host, the missing right would block upgrades.
                 let credentials = self.0.pool.credentials();
-                credentials.note_right(GET_MARKET_CALENDAR.name, Account::Probe, None);
+                credentials.record_privilege(GET_MARKET_CALENDAR.name, Account::Probe, None);
             }
-            if error.call().is_some_and(Error::is_server) {
+            if error.call_error().is_some_and(Error::is_server) {
                 break;
             }
         }
@@ -56,11 +57,11 @@ impl Prober {
 }
 
 fn describe_error(error: &QueryError) -> String {
-    match error.call() {
+    match error.call_error() {
         Some(error) if error.is_unknown_function() => {
             "this version has no trading calendars, 2.00.9 is the first one with them".to_owned()
         }
-        Some(error) if error.is_missing_right() => {
+        Some(error) if error.is_permission_denied() => {
             format!("the account `probe` may not call `{GET_MARKET_CALENDAR}`: {error}")
         }
         Some(_) | None => error.describe(),
@@ -69,7 +70,7 @@ fn describe_error(error: &QueryError) -> String {
 
 /// Selects the days from last December to the end of next year. The range is the same all year, and starts before any
 /// holiday that is not over yet.
-pub(super) fn near(days: &Vector, today: Date) -> BTreeSet<String> {
+pub(super) fn nearby_days(days: &Vector, today: Date) -> BTreeSet<String> {
     let near = date(today.year() - 1, 12, 1)..=date(today.year() + 1, 12, 31);
     let days = (0..days.len()).filter_map(|at| {
         let since_1970 = jiff::Span::new().try_days(days.integer(at)?).ok()?;

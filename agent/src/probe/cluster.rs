@@ -30,8 +30,8 @@ use crate::{
     },
     host::config_files::{BadLine, ConfiguredNodes, DdbConfig, Properties},
     probe::{
-        Prober, chunks::ScanInput, environment, fact, features, live_config::GROUP_KEYS,
-        node::NodeResponse,
+        Prober, chunks::ScanInput, environment, features, live_config::GROUP_KEYS,
+        node::NodeResponse, to_observed,
     },
 };
 
@@ -77,16 +77,16 @@ impl Prober {
         cfg_age: Duration,
     ) -> ClusterFacts {
         let _turn = self.0.cluster_turn.lock().await;
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
-        let controllers = controllers_of(&topology.all);
-        let votes = self.votes(&controllers).await;
+        let controllers = filter_controllers(&topology.all);
+        let votes = self.collect_votes(&controllers).await;
         let mut leader = votes.leader(controllers.len());
-        let mut from = self.ask_leader(&leader, &topology.all, &local.configured, cfg_age).await;
+        let mut from = self.query_leader(&leader, &topology.all, &local.configured, cfg_age).await;
 
         // The live configuration may have more controllers than this host's file.
         if let Observed::Known(listed) = &from.listed {
-            let live = controllers_of(listed).len();
+            let live = filter_controllers(listed).len();
             if live > controllers.len() {
                 leader = votes.leader(live);
                 if let Observed::Unknown(why) = &leader {
@@ -94,19 +94,19 @@ impl Prober {
                 }
             }
         }
-        let nodes = match merged(&from) {
-            Observed::Known(nodes) => Observed::Known(self.probed(nodes).await),
+        let nodes = match merge_node_lists(&from) {
+            Observed::Known(nodes) => Observed::Known(self.probe_nodes(nodes).await),
             Observed::Unknown(why) => Observed::Unknown(why),
         };
         let chunks = match (&leader, &nodes) {
             (Observed::Known(alias), Observed::Known(nodes)) if chunks => {
-                self.scan(alias, nodes, &from, list, scan_wait).await
+                self.scan_chunks(alias, nodes, &from, list, scan_wait).await
             }
-            _ => self.0.scanner.last(),
+            _ => self.0.scanner.cached_facts(),
         };
         // A caller that is about to stop a node has time only for the essentials.
         let may_wait = !cfg_age.is_zero();
-        let uses = self.uses(&from.raft_groups, &from.replicates, may_wait).await;
+        let uses = self.features_in_use(&from.raft_groups, &from.replicates, may_wait).await;
         let floor = |wait: &u64| if *wait == 0 { 0 } else { (*wait).max(RECOVERY_WAIT_FLOOR_MS) };
         ClusterFacts {
             cluster: self.0.installation.cluster.clone(),
@@ -121,9 +121,9 @@ impl Prober {
                 .filter_map(|(spec, vote)| Some((spec.alias.clone(), vote.as_ref().ok()?.clone())))
                 .collect(),
             nodes,
-            replication_factor: small(&from.factor),
+            replication_factor: narrow_to_u32(&from.factor),
             zones: from.zones,
-            reliability_level: small(&from.reliability),
+            reliability_level: narrow_to_u32(&from.reliability),
             recovery_wait_ms: match &from.recovery_wait {
                 Observed::Known(wait) => Observed::Known(floor(wait)),
                 Observed::Unknown(why) => Observed::Unknown(why.clone()),
@@ -148,10 +148,10 @@ impl Prober {
     }
 
     /// Probes every node directly.
-    async fn probed(&self, nodes: Vec<(NodeSpec, Option<bool>)>) -> Vec<ClusterNode> {
-        let asked = self.each(nodes, |prober, (spec, up)| async move {
-            let answer = prober.answer_of(&spec).await;
-            let answers = answers(&answer, up);
+    async fn probe_nodes(&self, nodes: Vec<(NodeSpec, Option<bool>)>) -> Vec<ClusterNode> {
+        let asked = self.fan_out(nodes, |prober, (spec, up)| async move {
+            let answer = prober.query_node(&spec).await;
+            let answers = node_readiness(&answer, up);
             // Versions before 2.00.7 list only the leading controller: for the others, their own responses count.
             let up = up.unwrap_or_else(|| answers == Observed::Known(true));
             ClusterNode { up, answers, version: answer.version, spec }
@@ -160,7 +160,7 @@ impl Prober {
     }
 
     /// Scans the chunks, unless the leader must be spared.
-    async fn scan(
+    async fn scan_chunks(
         &self,
         leader: &NodeAlias,
         nodes: &[ClusterNode],
@@ -175,36 +175,40 @@ impl Prober {
             ));
         };
         let row = from.nodes.known().and_then(|rows| rows.iter().find(|r| r.spec.alias == *leader));
-        if let Some(turn) = self.0.scanner.begin() {
+        if let Some(turn) = self.0.scanner.try_begin() {
             let wanted = ScanInput {
                 leader: spec.clone(),
-                factor: small(&from.factor).known().copied(),
+                factor: narrow_to_u32(&from.factor).known().copied(),
                 nodes: nodes.iter().map(|node| node.spec.clone()).collect(),
-                up: nodes.iter().filter(|node| keeps_replicas(node)).map(place).collect(),
+                up: nodes
+                    .iter()
+                    .filter(|node| is_live_data_node(node))
+                    .map(alias_and_address)
+                    .collect(),
                 list: list.cloned(),
                 lists: self.0.state_dir.join("chunks").join(self.0.installation.cluster.as_str()),
-                spare: row.and_then(short_of_memory),
+                spare: row.and_then(memory_pressure),
                 deadline: self.0.options.scan,
             };
             let inner = Arc::clone(&self.0);
             tokio::spawn(async move { inner.scanner.run(turn, &inner.pool, &wanted).await });
         }
         self.0.scanner.wait(wait).await;
-        self.0.scanner.last()
+        self.0.scanner.cached_facts()
     }
 }
 
 /// Whether a node's replicas count: it is a data node that is up and ready.
-fn keeps_replicas(node: &ClusterNode) -> bool {
+fn is_live_data_node(node: &ClusterNode) -> bool {
     node.spec.role == NodeRole::DataNode && node.up && node.answers == Observed::Known(true)
 }
 
-fn place(node: &ClusterNode) -> (NodeAlias, String) {
+fn alias_and_address(node: &ClusterNode) -> (NodeAlias, String) {
     (node.spec.alias.clone(), node.spec.address.clone())
 }
 
 /// Returns why a controller is too short of memory for a chunk scan, if it is.
-fn short_of_memory(row: &PerfRow) -> Option<String> {
+fn memory_pressure(row: &PerfRow) -> Option<String> {
     let (used, max) = (row.memory_used?, row.memory_max.filter(|max| *max > 0.0)?);
     (used > max * LEADER_MEMORY_MAX).then(|| {
         format!(
@@ -219,14 +223,14 @@ fn short_of_memory(row: &PerfRow) -> Option<String> {
 
 /// Whether a node can be counted on: it responds, and does not report that it is not ready. If its readiness cannot be
 /// read, it is enough that the leader counts it as `up`.
-fn answers(answer: &NodeResponse, up: Option<bool>) -> Observed<bool> {
+fn node_readiness(answer: &NodeResponse, up: Option<bool>) -> Observed<bool> {
     match &answer.ready {
         Observed::Unknown(_) if answer.answered && up == Some(true) => Observed::Known(true),
         ready @ (Observed::Known(_) | Observed::Unknown(_)) => ready.clone(),
     }
 }
 
-fn small(value: &Observed<u64>) -> Observed<u32> {
+fn narrow_to_u32(value: &Observed<u64>) -> Observed<u32> {
     match value {
         Observed::Known(number) => u32::try_from(*number)
             .map_or_else(|_| Observed::Unknown(format!("{number} is too large")), Observed::Known),
@@ -257,36 +261,36 @@ pub(super) struct PerfRow {
 }
 
 /// Queries the nodes of the live configuration.
-async fn nodes(
+async fn query_nodes(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
 ) -> Result<ConfiguredNodes, String> {
-    let answer = lease.function(&GET_CLUSTER_NODES_CFG, &[], call).await;
-    listed(&answer.map_err(|e| error_chain(&e))?)
+    let answer = lease.call_function(&GET_CLUSTER_NODES_CFG, &[], call).await;
+    parse_nodes(&answer.map_err(|e| error_chain(&e))?)
 }
 
 /// The same on a pooled connection: with `enableAuditLog` on, each new connection adds three lines to the audit log.
-pub(super) async fn nodes_of(
+pub(super) async fn query_nodes_pooled(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
 ) -> Result<ConfiguredNodes, String> {
-    let answer = pool.ask(spec, &GET_CLUSTER_NODES_CFG, &[], call).await;
-    listed(&answer.map_err(|e| e.describe())?)
+    let answer = pool.query(spec, &GET_CLUSTER_NODES_CFG, &[], call).await;
+    parse_nodes(&answer.map_err(|e| e.describe())?)
 }
 
-fn listed(answer: &Value) -> Result<ConfiguredNodes, String> {
+fn parse_nodes(answer: &Value) -> Result<ConfiguredNodes, String> {
     let lines = answer.vector().map(Vector::to_strings).unwrap_or_default();
     let lines = lines.iter().map(String::as_str);
     ConfiguredNodes::from_lines("getClusterNodesCfg()", lines).map_err(|bad| bad.to_string())
 }
 
 /// Queries the live `cluster.cfg`. The inner error says why the response cannot be used.
-async fn cluster_cfg(
+async fn query_cluster_cfg(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
 ) -> Result<Result<Properties, String>, String> {
-    let answer = match lease.function(&LOAD_CLUSTER_NODES_CONFIGS, &[], call).await {
+    let answer = match lease.call_function(&LOAD_CLUSTER_NODES_CONFIGS, &[], call).await {
         Ok(answer) => answer,
         Err(error) if error.is_unreadable() => return Ok(Err(error_chain(&error))),
         Err(error) => return Err(error_chain(&error)),
@@ -294,14 +298,14 @@ async fn cluster_cfg(
     let lines = answer.vector().map(Vector::to_strings).unwrap_or_default();
     let text: Vec<&str> =
         lines.iter().map(String::as_str).filter(|line| !line.trim().is_empty()).collect();
-    Ok(understood(text.join("\n")))
+    Ok(parse_cluster_cfg(text.join("\n")))
 }
 
 /// Parses leniently, because the cluster runs even with lines that are not settings. A bad line is an error only if it
 /// may name a Raft group: then it is unknown what must stay up, and no host goes down.
-fn understood(text: String) -> Result<Properties, String> {
+fn parse_cluster_cfg(text: String) -> Result<Properties, String> {
     let text = DecodedText { text, guessed: false };
-    let (cfg, bad) = Properties::read("loadClusterNodesConfigs()", &text);
+    let (cfg, bad) = Properties::parse_lenient("loadClusterNodesConfigs()", &text);
     let names_a_group = |bad: &&BadLine| {
         let line = bad.line.and_then(|line| text.text.lines().nth(line.checked_sub(1)?));
         line.is_none_or(|line| line.to_ascii_lowercase().contains("raftgroup"))
@@ -314,12 +318,12 @@ fn understood(text: String) -> Result<Properties, String> {
 
 /// Queries every node's state. Call it only on the leader, never on several controllers concurrently: versions before
 /// 3.00.3.3 can hang then. `None` if the response cannot be parsed.
-async fn perf(
+async fn query_perf(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
     known: &[NodeSpec],
 ) -> Result<Option<Vec<PerfRow>>, String> {
-    let answer = match lease.function(&GET_CLUSTER_PERF, &[Value::bool(true)], call).await {
+    let answer = match lease.call_function(&GET_CLUSTER_PERF, &[Value::bool(true)], call).await {
         Ok(answer) => answer,
         Err(error) if matches!(error, Error::Form { .. }) || error.is_unknown_function() => {
             return Ok(None);
@@ -328,16 +332,16 @@ async fn perf(
     };
     let table = answer.table().ok_or("`getClusterPerf` answered no table")?;
     // A row that cannot be read is a new kind of node, or a configured one that then counts as down.
-    let row = |at| perf_row(table, at, known).inspect_err(|why| tracing::debug!(why)).ok();
+    let row = |at| parse_perf_row(table, at, known).inspect_err(|why| tracing::debug!(why)).ok();
     Ok(Some((0..table.rows).filter_map(row).collect()))
 }
 
 /// If the row's `mode` is unknown, the node's role comes from the configuration.
-fn perf_row(table: &Table, at: usize, known: &[NodeSpec]) -> Result<PerfRow, String> {
+fn parse_perf_row(table: &Table, at: usize, known: &[NodeSpec]) -> Result<PerfRow, String> {
     let column = |name: &str| table.column(name);
     let missing = |name: &str| format!("row {at} of `getClusterPerf` has no good `{name}`");
     let text = |name: &str| {
-        let found = column(name).and_then(|c| c.word(at)).map(std::borrow::Cow::into_owned);
+        let found = column(name).and_then(|c| c.text_at(at)).map(std::borrow::Cow::into_owned);
         found.filter(|text| !text.is_empty())
     };
     let integer = |name: &str| column(name).and_then(|c| c.integer(at));
@@ -368,18 +372,18 @@ fn perf_row(table: &Table, at: usize, known: &[NodeSpec]) -> Result<PerfRow, Str
 
 /// Queries the leader for a setting's running value. Null means that the key is unset or hidden from the account; if
 /// this host's file sets it, it is hidden.
-async fn setting(
+async fn query_setting(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
     key: &str,
     file: &Properties,
     default: u64,
 ) -> Observed<u64> {
-    let answer = lease.function(&GET_SETTING, &[Value::text(key)], call).await;
-    number_of(answer.map_err(QueryError::Call), key, file, default)
+    let answer = lease.call_function(&GET_SETTING, &[Value::text(key)], call).await;
+    parse_setting(answer.map_err(QueryError::Call), key, file, default)
 }
 
-fn number_of(
+fn parse_setting(
     answer: Result<Value, QueryError>,
     key: &str,
     file: &Properties,
@@ -404,19 +408,19 @@ fn number_of(
 }
 
 /// The election tick only lengthens a wait. If the leader does not report it, this host's file or the default will do.
-async fn election_tick(
+async fn query_election_tick(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
     file: &Properties,
 ) -> u64 {
-    let told = setting(lease, call, ELECTION_TICK, file, DEFAULT_ELECTION_TICK).await;
+    let told = query_setting(lease, call, ELECTION_TICK, file, DEFAULT_ELECTION_TICK).await;
     let configured = || file.get(ELECTION_TICK)?.parse().ok();
     told.known().copied().or_else(configured).unwrap_or(DEFAULT_ELECTION_TICK)
 }
 
 /// Queries the zones of the data nodes, each with its replication factor; empty if no data node is in a zone. Every
 /// zone must have a factor, so a missing one is an error.
-async fn zones(
+async fn query_zones(
     lease: &mut PooledConnection<'_>,
     call: &CallOptions,
     rows: &[PerfRow],
@@ -433,7 +437,7 @@ async fn zones(
     for (name, data_nodes) in members {
         let key = if name.is_empty() { FACTOR.to_owned() } else { format!("{name}.{FACTOR}") };
         // The manual does not say whether a zone's own key can be queried; this host's controller has the same value.
-        let factor = match setting(lease, call, &key, file, 0).await {
+        let factor = match query_setting(lease, call, &key, file, 0).await {
             Observed::Known(0) => {
                 Err(format!("`{key}` is not set, though data nodes are in that zone"))
             }
@@ -449,11 +453,11 @@ async fn zones(
 impl Prober {
     /// The settings that the controllers would start data and compute nodes with now. Bypasses the cache.
     pub(super) async fn live_settings(&self) -> Result<LiveSettings, String> {
-        let (leader, limit) = (self.leader().await?, self.0.options.probe);
-        let lease = self.0.pool.take(&leader, Account::Probe, limit).await;
+        let (leader, limit) = (self.find_leader().await?, self.0.options.probe);
+        let lease = self.0.pool.checkout(&leader, Account::Probe, limit).await;
         let mut lease = lease.map_err(|error| error.describe())?;
         let (cfg, _) = self.live_cfg(&mut lease, &CallOptions::urgent(limit)).await?;
-        Ok(LiveSettings { groups: raft_groups(&cfg)?, pairs: cfg.pairs() })
+        Ok(LiveSettings { groups: parse_raft_groups(&cfg)?, pairs: cfg.pairs() })
     }
 
     /// The live `cluster.cfg` or its fallback, and whether it is valid for all settings and not just the Raft groups.
@@ -462,11 +466,11 @@ impl Prober {
         lease: &mut PooledConnection<'_>,
         call: &CallOptions,
     ) -> Result<(Properties, bool), String> {
-        let why = match cluster_cfg(lease, call).await? {
+        let why = match query_cluster_cfg(lease, call).await? {
             Ok(cfg) => return Ok((cfg, true)),
             Err(why) => why,
         };
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         let (all, configured) = (self.topology(&local).await.all, &local.configured);
         let cfg = self.config_from_nodes(&all, &configured.cluster_cfg).await;
         // A host without a controller has no such file, or the package's example.
@@ -480,16 +484,16 @@ impl Prober {
 ///
 /// There may be very many, so this is not an urgent call: a controller has one worker for those, and while that is busy
 /// it can consider nodes dead.
-async fn recovery_tasks(
+async fn count_recovery_tasks(
     lease: &mut PooledConnection<'_>,
     limit: Duration,
 ) -> Result<(u64, Vec<(NodeAlias, u64)>), String> {
-    let answer = lease.script(&catalogue::recovery_tasks(), &CallOptions::plain(limit)).await;
+    let answer = lease.run_script(&catalogue::recovery_tasks(), &CallOptions::normal(limit)).await;
     let answer = answer.map_err(|e| error_chain(&e))?;
     let table = answer.table().ok_or("`getRecoveryTaskStatus` answered no table")?;
     let (mut open, mut to) = (0_u64, BTreeMap::new());
     for at in 0..table.rows {
-        let status = table.column("Status").and_then(|c| c.word(at)).unwrap_or_default();
+        let status = table.column("Status").and_then(|c| c.text_at(at)).unwrap_or_default();
         if ["Finished", "Finish", "Aborted", "Abort"].iter().any(|end| status == *end) {
             continue;
         }
@@ -497,7 +501,7 @@ async fn recovery_tasks(
         let count = count.and_then(|n| u64::try_from(n).ok());
         let count = count.ok_or("a row of `getRecoveryTaskStatus` has no count")?;
         open += count;
-        let node = table.column("Dest").and_then(|c| c.word(at)).unwrap_or_default();
+        let node = table.column("Dest").and_then(|c| c.text_at(at)).unwrap_or_default();
         // A task that has no node yet copies nowhere.
         if let Ok(node) = NodeAlias::new(node) {
             *to.entry(node).or_default() += count;
@@ -508,10 +512,10 @@ async fn recovery_tasks(
 
 /// Parses the data nodes' Raft groups from a configuration: `streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4`, and likewise
 /// for MVCC tables.
-fn raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
+fn parse_raft_groups(cfg: &Properties) -> Result<Vec<RaftGroup>, String> {
     let mut groups: Vec<RaftGroup> = Vec::new();
     for (kind, key) in GROUP_KEYS {
-        for item in cfg.all(key).flat_map(|value| value.split(',')).map(str::trim) {
+        for item in cfg.get_all(key).flat_map(|value| value.split(',')).map(str::trim) {
             if item.is_empty() {
                 continue;
             }
@@ -593,25 +597,26 @@ impl FromLeader {
 
 impl Prober {
     /// Whether DolphinDB re-replicates the chunks of a host that stays offline. False if unknown.
-    pub(super) async fn copies_chunks(&self) -> bool {
+    pub(super) async fn is_recovery_enabled(&self) -> bool {
         self.recovery_wait_ms().await.is_some_and(|wait_ms| wait_ms > 0)
     }
 
     /// Whether it is known never to re-replicate: then there is no recovery to suspend.
-    pub(super) async fn never_copies_chunks(&self) -> bool {
+    pub(super) async fn is_recovery_disabled(&self) -> bool {
         self.recovery_wait_ms().await == Some(0)
     }
 
     async fn recovery_wait_ms(&self) -> Option<u64> {
-        let (leader, call) = (self.leader().await.ok()?, CallOptions::urgent(self.0.options.probe));
+        let (leader, call) =
+            (self.find_leader().await.ok()?, CallOptions::urgent(self.0.options.probe));
         let key = [Value::text(RECOVERY_WAIT)];
-        let answer = self.0.pool.ask(&leader, &GET_SETTING, &key, &call).await;
-        let file = &self.0.local().await.configured.controller_cfg;
-        number_of(answer, RECOVERY_WAIT, file, 0).known().copied()
+        let answer = self.0.pool.query(&leader, &GET_SETTING, &key, &call).await;
+        let file = &self.0.probe_local().await.configured.controller_cfg;
+        parse_setting(answer, RECOVERY_WAIT, file, 0).known().copied()
     }
 
     /// Runs the leader-only queries sequentially on one connection.
-    async fn ask_leader(
+    async fn query_leader(
         &self,
         leader: &Observed<NodeAlias>,
         nodes: &[NodeSpec],
@@ -626,22 +631,22 @@ impl Prober {
             return FromLeader::unknown("the leader is not among the configured controllers");
         };
         // The leader has just responded on this connection.
-        let lease = self.0.pool.take(spec, Account::Probe, self.0.options.probe).await;
+        let lease = self.0.pool.checkout(spec, Account::Probe, self.0.options.probe).await;
         let mut lease = match lease {
             Ok(lease) => lease,
             Err(error) => return FromLeader::unknown(&error.describe()),
         };
         let call = CallOptions::urgent(self.0.options.probe);
         let file = &configured.controller_cfg;
-        let listed = self::nodes(&mut lease, &call).await;
+        let listed = query_nodes(&mut lease, &call).await;
         let known = listed.as_ref().map_or(nodes, |listed| &listed.nodes);
-        let table = perf(&mut lease, &call, known).await;
+        let table = query_perf(&mut lease, &call, known).await;
         let lacks_table = table == Ok(None);
         let nodes = table.map(Option::unwrap_or_default);
-        let plain = setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
+        let plain = query_setting(&mut lease, &call, FACTOR, file, DEFAULT_FACTOR).await;
         let rows = nodes.as_deref().unwrap_or_default();
         let is_of_zone = |key: &str| key != FACTOR && key.ends_with(FACTOR);
-        let (factor, zones) = match zones(&mut lease, &call, rows, file).await {
+        let (factor, zones) = match query_zones(&mut lease, &call, rows, file).await {
             // Only the table shows which nodes are in which zone.
             Ok(zones) if lacks_table && file.pairs().iter().any(|(key, _)| is_of_zone(key)) => {
                 (Observed::Unknown("`getClusterPerf` answered no table".to_owned()), zones)
@@ -652,30 +657,32 @@ impl Prober {
             }
             Err(why) => (Observed::Unknown(why), Vec::new()),
         };
-        let reliability = setting(&mut lease, &call, "dfsReplicaReliabilityLevel", file, 0).await;
-        let recovery_wait = setting(&mut lease, &call, RECOVERY_WAIT, file, 0).await;
+        let reliability =
+            query_setting(&mut lease, &call, "dfsReplicaReliabilityLevel", file, 0).await;
+        let recovery_wait = query_setting(&mut lease, &call, RECOVERY_WAIT, file, 0).await;
         let (restart_interval, _) = self.restart_interval(spec, file).await;
-        let election_tick = Observed::Known(election_tick(&mut lease, &call, file).await);
+        let election_tick = Observed::Known(query_election_tick(&mut lease, &call, file).await);
         let digest = listed.as_ref().ok().and_then(|nodes| nodes.digest.known().cloned());
         let sign = (spec.alias.clone(), digest);
-        let cfg = self.cluster_cfg(&mut lease, &call, sign, cfg_age).await;
+        let cfg = self.cached_cluster_cfg(&mut lease, &call, sign, cfg_age).await;
         let whole = cfg.as_ref().map_err(Clone::clone).and_then(|(cfg, is_whole)| {
             let why = || format!("`{LOAD_CLUSTER_NODES_CONFIGS}` has no readable answer");
             is_whole.then_some(cfg).ok_or_else(why)
         });
         let settings = whole.clone().map(|cfg| environment::cluster_settings(cfg, known));
-        let replicates = fact(whole.map(features::replicates));
+        let replicates = to_observed(whole.map(features::has_cluster_replication));
         // Last: if a busy leader times out, losing the connection affects only this query.
-        let (recovery_tasks, copies_to) = match recovery_tasks(&mut lease, call.deadline).await {
-            Ok((open, to)) => (Observed::Known(open), to),
-            Err(why) => (Observed::Unknown(why), Vec::new()),
-        };
+        let (recovery_tasks, copies_to) =
+            match count_recovery_tasks(&mut lease, call.deadline).await {
+                Ok((open, to)) => (Observed::Known(open), to),
+                Err(why) => (Observed::Unknown(why), Vec::new()),
+            };
         FromLeader {
-            nodes: fact(nodes),
+            nodes: to_observed(nodes),
             lacks_table,
             listed: match lacks_table {
                 true => Observed::Known(known.to_vec()),
-                false => fact(listed.map(|nodes| nodes.nodes)),
+                false => to_observed(listed.map(|nodes| nodes.nodes)),
             },
             factor,
             zones,
@@ -685,9 +692,9 @@ impl Prober {
             election_tick,
             recovery_tasks,
             copies_to,
-            settings: fact(settings),
+            settings: to_observed(settings),
             replicates,
-            raft_groups: fact(cfg.and_then(|(cfg, _)| raft_groups(&cfg))),
+            raft_groups: to_observed(cfg.and_then(|(cfg, _)| parse_raft_groups(&cfg))),
         }
     }
 
@@ -700,30 +707,31 @@ impl Prober {
     ) -> (Observed<u64>, bool) {
         let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
         let is_missing = match pool
-            .ask(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call)
+            .query(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call)
             .await
         {
             Ok(value) => match value.integer().and_then(|seconds| u64::try_from(seconds).ok()) {
                 Some(seconds) => return (Observed::Known(seconds), true),
                 None => false,
             },
-            Err(error) => error.call().is_some_and(Error::is_unknown_function),
+            Err(error) => error.call_error().is_some_and(Error::is_unknown_function),
         };
         let key = "datanodeRestartInterval";
-        let answer =
-            pool.ask_or_as_guest(controller, &GET_SETTING, &[Value::text(key)], &call).await;
-        (number_of(answer, key, file, 0), !is_missing)
+        let answer = pool
+            .query_with_guest_fallback(controller, &GET_SETTING, &[Value::text(key)], &call)
+            .await;
+        (parse_setting(answer, key, file, 0), !is_missing)
     }
 
     /// The live `cluster.cfg`, from the cache if that is fresh.
-    async fn cluster_cfg(
+    async fn cached_cluster_cfg(
         &self,
         lease: &mut PooledConnection<'_>,
         call: &CallOptions,
         sign: (NodeAlias, Option<String>),
         age: Duration,
     ) -> Result<(Properties, bool), String> {
-        if let Some(known) = &mut self.0.memo().cluster_cfg
+        if let Some(known) = &mut self.0.lock_cache().cluster_cfg
             && known.sign == sign
             && known.asked.elapsed() < age
             && known.used.elapsed() < CFG_IDLE_MAX
@@ -734,13 +742,13 @@ impl Prober {
         let asked = Instant::now();
         let cfg = self.live_cfg(lease, call).await?;
         let used = Instant::now();
-        self.0.memo().cluster_cfg = Some(ClusterCfg { asked, used, sign, cfg: cfg.clone() });
+        self.0.lock_cache().cluster_cfg = Some(ClusterCfg { asked, used, sign, cfg: cfg.clone() });
         Ok(cfg)
     }
 }
 
 /// Every node of the live list, with whether the leader counts it as up. Without a list, the leader's table is used.
-fn merged(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
+fn merge_node_lists(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     let rows = match &from.nodes {
         Observed::Known(rows) => rows,
         Observed::Unknown(why) => return Observed::Unknown(why.clone()),
@@ -813,10 +821,10 @@ impl Votes {
 
 impl Prober {
     /// Finds the leading controller: the one that a majority of the configured controllers names now.
-    pub async fn leader(&self) -> Result<NodeSpec, String> {
-        let local = self.0.local().await;
-        let controllers = controllers_of(&self.topology(&local).await.all);
-        let votes = self.votes(&controllers).await;
+    pub async fn find_leader(&self) -> Result<NodeSpec, String> {
+        let local = self.0.probe_local().await;
+        let controllers = filter_controllers(&self.topology(&local).await.all);
+        let votes = self.collect_votes(&controllers).await;
         match votes.leader(controllers.len()) {
             Observed::Known(alias) => {
                 let found = controllers.into_iter().find(|spec| spec.alias == alias);
@@ -827,10 +835,10 @@ impl Prober {
     }
 
     /// Queries each controller directly for its current leader.
-    async fn votes(&self, controllers: &[NodeSpec]) -> Votes {
-        let all = self.each(controllers.to_vec(), |prober, spec| async move {
+    async fn collect_votes(&self, controllers: &[NodeSpec]) -> Votes {
+        let all = self.fan_out(controllers.to_vec(), |prober, spec| async move {
             let limit = prober.0.options.probe * 2;
-            let vote = tokio::time::timeout(limit, prober.leader_by(&spec)).await;
+            let vote = tokio::time::timeout(limit, prober.query_leader_alias(&spec)).await;
             let vote = vote.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
             (spec, vote)
         });
@@ -839,7 +847,7 @@ impl Prober {
     }
 }
 
-pub(super) fn controllers_of(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
+pub(super) fn filter_controllers(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
     nodes.iter().filter(|node| node.role == NodeRole::Controller).cloned().collect()
 }
 

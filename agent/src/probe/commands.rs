@@ -56,7 +56,7 @@ pub enum CommandError {
 
 impl CommandError {
     /// Whether the command may have taken effect, or may still.
-    pub const fn outcome_unknown(&self) -> bool {
+    pub const fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. })
     }
 }
@@ -69,7 +69,7 @@ impl Prober {
     /// and do nothing. So a refusal is retried immediately in the other form, and the next call starts with the form
     /// that was not accepted last.
     pub async fn start_data_nodes(&self, aliases: &[NodeAlias]) -> Result<(), CommandError> {
-        let leader = self.leader().await.map_err(CommandError::NoLeader)?;
+        let leader = self.find_leader().await.map_err(CommandError::NoLeader)?;
         let nodes = self.nodes().await;
         let site = |alias: &NodeAlias| {
             let spec = nodes.iter().find(|spec| spec.alias == *alias)?;
@@ -78,16 +78,18 @@ impl Prober {
         let by_alias = Some(aliases.iter().map(NodeAlias::to_string).collect());
         let mut forms: [(bool, Option<Vec<String>>); 2] =
             [(false, by_alias), (true, aliases.iter().map(site).collect())];
-        if self.0.memo().starts_by_site {
+        if self.0.lock_cache().starts_by_site {
             forms.reverse();
         }
         let mut first_refusal = Ok(());
         for (by_site, names) in forms {
             let Some(names) = names else { continue };
-            match self.send(&leader, &START_DATA_NODE, &[Value::Vector(Vector::text(names))]).await
+            match self
+                .send_command(&leader, &START_DATA_NODE, &[Value::Vector(Vector::text(names))])
+                .await
             {
                 Ok(()) => {
-                    self.0.memo().starts_by_site = !by_site;
+                    self.0.lock_cache().starts_by_site = !by_site;
                     return Ok(());
                 }
                 Err(refused @ CommandError::Refused { .. }) => {
@@ -102,23 +104,23 @@ impl Prober {
     /// Flushes a node's caches to disk, to shorten its stop and its next start. Returns the refusals: one engine's does
     /// not stop the others. An engine that a version lacks, or that is off, has nothing to flush.
     pub async fn flush_caches(&self, spec: &NodeSpec) -> Result<Vec<String>, CommandError> {
-        let version = self.version_of(spec).await;
+        let version = self.query_version(spec).await;
         let has = |function: &Function| match &version {
             Ok(Observed::Known(version)) => function.exists_in(version),
             Ok(Observed::Unknown(_)) | Err(_) => function.since.is_none(),
         };
-        let flushes = FLUSHES.into_iter().filter(|f| f.on.has(spec.role) && has(f));
+        let flushes = FLUSHES.into_iter().filter(|f| f.on.includes(spec.role) && has(f));
         let mut commands: Vec<(&Function, Vec<Value>)> = flushes.map(|f| (f, vec![])).collect();
-        if CHECKPOINT_HA_MVCC.on.has(spec.role) && has(&CHECKPOINT_HA_MVCC) {
+        if CHECKPOINT_HA_MVCC.on.includes(spec.role) && has(&CHECKPOINT_HA_MVCC) {
             let groups = self.mvcc_groups(spec).await;
             commands
                 .extend(groups.into_iter().map(|id| (&CHECKPOINT_HA_MVCC, vec![Value::int(id)])));
         }
         let mut refused = Vec::new();
         for (function, arguments) in commands {
-            match self.send(spec, function, &arguments).await {
+            match self.send_command(spec, function, &arguments).await {
                 Ok(()) => {}
-                Err(CommandError::Refused { why, .. }) if lacks(&why) => {}
+                Err(CommandError::Refused { why, .. }) if is_unsupported(&why) => {}
                 Err(error @ CommandError::Refused { .. }) => refused.push(error.to_string()),
                 Err(error) => return Err(error),
             }
@@ -130,7 +132,7 @@ impl Prober {
     /// takes longer, but loses nothing.
     async fn mvcc_groups(&self, spec: &NodeSpec) -> Vec<i32> {
         let call = CallOptions::urgent(self.0.options.probe);
-        let answer = match self.0.pool.ask(spec, &GET_HA_MVCC_RAFT_GROUPS, &[], &call).await {
+        let answer = match self.0.pool.query(spec, &GET_HA_MVCC_RAFT_GROUPS, &[], &call).await {
             Ok(answer) => answer,
             Err(error) => {
                 let (alias, reason) = (&spec.alias, error.describe());
@@ -159,7 +161,7 @@ impl Prober {
         }
     }
 
-    async fn send(
+    async fn send_command(
         &self,
         spec: &NodeSpec,
         function: &'static Function,
@@ -170,14 +172,14 @@ impl Prober {
         let opened = self.0.pool.open(spec, Account::Operate, self.0.options.probe).await;
         let mut lease =
             opened.map_err(|error| CommandError::NotSent { command, why: error.describe() })?;
-        let call = CallOptions::plain(self.0.options.command);
-        match lease.function(function, arguments, &call).await {
+        let call = CallOptions::normal(self.0.options.command);
+        match lease.call_function(function, arguments, &call).await {
             Ok(_) => Ok(()),
             Err(error) if error.is_server() => match error.tag() {
                 Some(RedirectTag::NotLeader) => Err(CommandError::NoLeader(error_chain(&error))),
                 Some(_) | None => Err(CommandError::Refused { command, why: error_chain(&error) }),
             },
-            Err(error) if error.outcome_unknown() => {
+            Err(error) if error.is_outcome_unknown() => {
                 Err(CommandError::OutcomeUnknown { command, why: error_chain(&error) })
             }
             Err(error) => Err(CommandError::NotSent { command, why: error_chain(&error) }),
@@ -186,7 +188,7 @@ impl Prober {
 }
 
 /// Whether an error text means that the server lacks the function, or has the engine off.
-fn lacks(text: &str) -> bool {
+fn is_unsupported(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     ["recognize", "not defined", "not enabled", "isn't enabled", "disabled", "not supported"]
         .iter()

@@ -19,8 +19,8 @@ use parking_lot::Mutex;
 
 use crate::{
     config::Installation,
-    files::{DiskSpace, HangGuard, IoControl, RealDisk, changeable_folder},
-    host::config_files::{DdbConfig, Properties, effective},
+    files::{DiskSpace, HangGuard, IoControl, RealDisk, find_untrusted_dir},
+    host::config_files::{DdbConfig, Properties, effective_settings},
     packages::{self, Inspection, PackageFile, Plugin},
     probe::node::NodeSettings,
 };
@@ -66,7 +66,7 @@ impl Volumes {
         let (mut volumes, mut problems) = (Vec::new(), Vec::new());
         for ((path, purpose), asked) in places.into_iter().zip(&self.0) {
             let place = path.to_path_buf();
-            let found = asked.with_timeout(SILENT, move || room_at(&place, purpose));
+            let found = asked.with_timeout(SILENT, move || probe_volume(&place, purpose));
             let (volume, wrong) = found.unwrap_or_else(|| {
                 let silent = Problem {
                     code: Code::FactUnknown,
@@ -85,7 +85,7 @@ impl Volumes {
 }
 
 /// Reads the disk space for one purpose, and the volume's problems.
-fn room_at(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
+fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
     let problem = |code, detail| Problem { code, subject: path.display().to_string(), detail };
     let mut problems = Vec::new();
     // A directory that is yet to be created is on the volume of its nearest existing ancestor.
@@ -101,7 +101,7 @@ fn room_at(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
         );
         problems.push(problem(Code::DiskTooSmall, detail));
     }
-    let volume = match DiskSpace::of(existing) {
+    let volume = match DiskSpace::for_path(existing) {
         Ok(space) => Some(VolumeFacts {
             path: path.display().to_string(),
             purpose: purpose.to_owned(),
@@ -122,7 +122,7 @@ fn room_at(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem>) {
 pub(crate) fn exposed_backups(installation: &Installation) -> Option<Problem> {
     let folder = &installation.backup_dir;
     // If it cannot be inspected, its disk space is unknown too, which is already a problem.
-    let part = changeable_folder(folder).ok().flatten()?;
+    let part = find_untrusted_dir(folder).ok().flatten()?;
     let detail = format!(
         "accounts other than root can change {}, and so replace a backup: `sudo grayfin-agent backup move --cluster {}`",
         part.display(),
@@ -140,7 +140,7 @@ pub(super) fn data_volumes(nodes: &[NodeSettings]) -> Vec<VolumeFacts> {
         let paths =
             configured.unwrap_or_else(|| node.source.home.join("storage").display().to_string());
         for path in paths.split(',').map(|path| node.source.home.join(path.trim())) {
-            let Ok(space) = DiskSpace::of(&path) else { continue };
+            let Ok(space) = DiskSpace::for_path(&path) else { continue };
             if volumes.iter().all(|volume| volume.device != space.device) {
                 volumes.push(VolumeFacts {
                     path: path.display().to_string(),
@@ -192,8 +192,8 @@ impl Packages {
             }
         };
         let (mut facts, mut problems) = (Vec::new(), Vec::new());
-        for package in listed.into_iter().filter(|p| p.platform == packages::own_platform()) {
-            let result = self.read_through(&package, read == Some(&package.version));
+        for package in listed.into_iter().filter(|p| p.platform == packages::local_platform()) {
+            let result = self.get_or_verify(&package, read == Some(&package.version));
             let file = package.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if let Some(Err((code, why))) = &result {
                 let (code, detail) = (*code, why.clone());
@@ -205,13 +205,17 @@ impl Packages {
     }
 
     /// The cached inspection of a version's package at this path. Does not read the package.
-    pub(super) fn inspected(&self, path: &Path, version: &DdbVersion) -> Option<Inspection> {
+    pub(super) fn cached_inspection(
+        &self,
+        path: &Path,
+        version: &DdbVersion,
+    ) -> Option<Inspection> {
         let package = packages::find(path.parent()?, version).ok().filter(|it| it.path == path)?;
-        self.read_through(&package, false)?.ok()
+        self.get_or_verify(&package, false)?.ok()
     }
 
     /// The cached verification of this exact file. On a cache miss it is verified only if `now` is set.
-    fn read_through(&self, package: &PackageFile, now: bool) -> Option<PackageVerification> {
+    fn get_or_verify(&self, package: &PackageFile, now: bool) -> Option<PackageVerification> {
         let known = || self.known.lock();
         let id = file_id(&package.path).ok()?;
         let same = |(of, _): &&(FileId, PackageVerification)| *of == id;
@@ -264,7 +268,7 @@ fn package_facts(
 }
 
 /// Lists installed plugins with their versions.
-pub(super) fn plugins(
+pub(super) fn list_plugins(
     installation: &Installation,
     nodes: &[NodeSettings],
 ) -> Observed<Vec<(String, String)>> {
@@ -283,7 +287,7 @@ pub(super) fn plugins(
     folders.dedup();
     let mut found = Vec::new();
     for folder in folders {
-        let here = match packages::installed_in(&folder) {
+        let here = match packages::list_installed_plugins(&folder) {
             Ok(here) => here.into_iter().map(Plugin::into_pair),
             Err(why) => return Observed::Unknown(why),
         };
@@ -301,7 +305,7 @@ pub(super) fn plugins(
 
 /// Lists the scripts that a script runs: `run("tables.dos")`, `run 'tables.dos'`, `#include "tables.dos"`. Computed
 /// names are skipped, and so is `run{"tables.dos"}`: that is passed on, mostly to a scheduled job, and runs later.
-pub(super) fn run_by(script: &str) -> impl Iterator<Item = &str> {
+pub(super) fn included_scripts(script: &str) -> impl Iterator<Item = &str> {
     ["run", "#include"].into_iter().flat_map(move |word| {
         script.match_indices(word).filter_map(move |(at, _)| {
             let rest = script.get(at + word.len()..)?.trim_start_matches([' ', '(']);
@@ -312,7 +316,7 @@ pub(super) fn run_by(script: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Strips `// …` and `/* … */`: commented-out code recreates nothing.
-pub(super) fn without_comments(text: &str) -> String {
+pub(super) fn strip_comments(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("/*") {
@@ -329,7 +333,7 @@ const VALUE_MAX: usize = 200;
 
 /// What this host's own nodes are configured with. A controller reads its file again when it starts;
 /// what data and compute nodes start with is in the live `cluster.cfg`: see [`cluster_settings`].
-pub(super) fn own_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> SettingsFacts {
+pub(super) fn local_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> SettingsFacts {
     let mut values = Vec::new();
     for node in nodes {
         let spec = &node.source.spec;
@@ -339,16 +343,16 @@ pub(super) fn own_settings(nodes: &[NodeSettings], configured: &DdbConfig) -> Se
                 &Properties::default()
             }
         };
-        let file = effective(&file.pairs(), spec.alias.as_str());
+        let file = effective_settings(&file.pairs(), spec.alias.as_str());
         let lives = if node.running { "getConfig()" } else { "configuration files" };
         values.extend(setting_names().filter_map(|name| {
             let in_file = file.get(name).map(|value| (value, "controller.cfg"));
             let (value, place) =
                 in_file.or_else(|| node.source.config.get(name).map(|value| (value, lives)))?;
-            Some(setting(spec, name, value, place))
+            Some(setting_value(spec, name, value, place))
         }));
     }
-    SettingsFacts::of(values)
+    SettingsFacts::from_values(values)
 }
 
 /// What the live `cluster.cfg` says for each data and compute node.
@@ -357,14 +361,14 @@ pub(super) fn cluster_settings(cfg: &Properties, nodes: &[NodeSpec]) -> Settings
     let worker = |node: &&NodeSpec| matches!(node.role, NodeRole::DataNode | NodeRole::ComputeNode);
     let mut values = Vec::new();
     for spec in nodes.iter().filter(worker) {
-        let config = effective(&lines, spec.alias.as_str());
-        let found = |name: &str| Some(setting(spec, name, config.get(name)?, "cluster.cfg"));
+        let config = effective_settings(&lines, spec.alias.as_str());
+        let found = |name: &str| Some(setting_value(spec, name, config.get(name)?, "cluster.cfg"));
         values.extend(setting_names().filter_map(found));
     }
-    SettingsFacts::of(values)
+    SettingsFacts::from_values(values)
 }
 
-fn setting(spec: &NodeSpec, key: &str, value: &str, place: &str) -> SettingValue {
+fn setting_value(spec: &NodeSpec, key: &str, value: &str, place: &str) -> SettingValue {
     SettingValue {
         node: spec.alias.clone(),
         key: key.to_owned(),
@@ -416,7 +420,7 @@ mod tests {
         }
         let startup = Startup::read(&installation, &[]);
         let provided = ["trades", "quotes", "gone", "late"];
-        let provided = provided.map(|it| startup.provides("shared_table", it));
+        let provided = provided.map(|it| startup.recreates("shared_table", it));
         assert_eq!(provided, [true, true, false, false]);
     }
 
@@ -426,15 +430,15 @@ mod tests {
             subscribeTable(tableName=`trades, actionName=`agg, handler=f)\n\
             try { loadPlugin(\"zip\") } catch(e) {}\n";
         let preload = vec!["plugins::mysql".to_owned()];
-        let startup = Startup { text: without_comments(script), preload };
-        assert!(startup.provides("stream_table", "trades"));
-        assert!(!startup.provides("stream_table", "trade"), "only whole words");
-        assert!(!startup.provides("shared_table", "quotes"));
-        assert!(!startup.provides("engine", "old_engine"));
-        assert!(startup.provides("subscription", "h:8922:n1/trades/agg"));
-        assert!(!startup.provides("subscription", "h:8922:n1/trades/other"));
-        assert!(startup.provides("plugin", "zip") && startup.provides("plugin", "MySQL"));
-        assert!(!startup.provides("batch_job", "trades"), "a job is never made again");
+        let startup = Startup { text: strip_comments(script), preload };
+        assert!(startup.recreates("stream_table", "trades"));
+        assert!(!startup.recreates("stream_table", "trade"), "only whole words");
+        assert!(!startup.recreates("shared_table", "quotes"));
+        assert!(!startup.recreates("engine", "old_engine"));
+        assert!(startup.recreates("subscription", "h:8922:n1/trades/agg"));
+        assert!(!startup.recreates("subscription", "h:8922:n1/trades/other"));
+        assert!(startup.recreates("plugin", "zip") && startup.recreates("plugin", "MySQL"));
+        assert!(!startup.recreates("batch_job", "trades"), "a job is never made again");
     }
 
     #[test]

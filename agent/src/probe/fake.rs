@@ -103,7 +103,7 @@ impl FakeNode {
     pub(crate) async fn start(alias: &str, role: NodeRole, store: &Arc<FakeStore>) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let spec = NodeAddress::parse(&format!("127.0.0.1:{port}:{alias}")).unwrap().spec(role);
+        let spec = NodeAddress::parse(&format!("127.0.0.1:{port}:{alias}")).unwrap().to_spec(role);
         let fake = Arc::new(Self {
             spec,
             acts: Mutex::default(),
@@ -123,10 +123,10 @@ impl FakeNode {
             arguments: Mutex::default(),
             began: Instant::now(),
         });
-        fake.answer("version", Value::string("2.00.8.10 2022.12.20"));
-        fake.answer("isNodeInitialized", Value::bool(true));
-        fake.answer("isDataNodeInitialized", Value::bool(true));
-        fake.answer("isControllerInitialized", Value::bool(true));
+        fake.set_reply("version", Value::string("2.00.8.10 2022.12.20"));
+        fake.set_reply("isNodeInitialized", Value::bool(true));
+        fake.set_reply("isDataNodeInitialized", Value::bool(true));
+        fake.set_reply("isControllerInitialized", Value::bool(true));
         let node = Arc::clone(&fake);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -138,40 +138,46 @@ impl FakeNode {
     }
 
     /// Sets what a function returns; `name/1` is for calls with one argument.
-    pub(crate) fn answer(&self, name: &str, value: Value) {
-        self.act(name, FakeBehaviour::Value(value));
+    pub(crate) fn set_reply(&self, name: &str, value: Value) {
+        self.set_behaviour(name, FakeBehaviour::Value(value));
     }
 
-    pub(crate) fn act(&self, name: &str, act: FakeBehaviour) {
+    pub(crate) fn set_behaviour(&self, name: &str, act: FakeBehaviour) {
         lock(&self.acts).insert(name.to_owned(), act);
     }
 
     /// Sets the licensee, and whether the accounts are administrators.
-    pub(crate) fn answer_as(&self, client: &str, is_admin: bool) {
+    pub(crate) fn set_identity(&self, client: &str, is_admin: bool) {
         let licence = [("clientName", Value::string(client)), ("expiration", Value::date(60_000))];
-        self.answer("license", Value::dictionary(licence));
+        self.set_reply("license", Value::dictionary(licence));
         let user = Vector::strings(["operate"]);
         let admin = Vector::new(Type::Bool, vec![Cell::Int(i64::from(is_admin))]);
-        self.answer("getUserAccess", Value::table([("userId", user), ("isAdmin", admin)]).unwrap());
-        self.answer("getStreamTables", Value::table([("name", Vector::strings([""; 0]))]).unwrap());
+        self.set_reply(
+            "getUserAccess",
+            Value::table([("userId", user), ("isAdmin", admin)]).unwrap(),
+        );
+        self.set_reply(
+            "getStreamTables",
+            Value::table([("name", Vector::strings([""; 0]))]).unwrap(),
+        );
         let workers = Value::table([("topic", Vector::strings([""; 0]))]).unwrap();
-        self.answer("getStreamingStat", Value::dictionary([("subWorkers", workers)]));
+        self.set_reply("getStreamingStat", Value::dictionary([("subWorkers", workers)]));
     }
 
     /// How often a function was called; `name/1` is for calls with one argument.
-    pub(crate) fn count(&self, name: &str) -> usize {
+    pub(crate) fn call_count(&self, name: &str) -> usize {
         lock(&self.calls).iter().filter(|call| call.as_str() == name).count()
     }
 
     /// Drops every connection; new ones are accepted.
-    pub(crate) fn cut(&self) {
+    pub(crate) fn drop_connections(&self) {
         self.cut.send_modify(|count| *count += 1);
     }
 
     /// Starts or stops rejecting all connections.
     pub(crate) fn set_down(&self, down: bool) {
         self.down.send_replace(down);
-        self.cut();
+        self.drop_connections();
     }
 
     pub(crate) fn set_inserts(&self, inserts: Inserts) {
@@ -184,12 +190,12 @@ impl FakeNode {
             return;
         }
         tokio::select! {
-            () = self.talk(stream) => {}
+            () = self.handle_requests(stream) => {}
             _ = cut.changed() => {}
         }
     }
 
-    async fn talk(&self, stream: TcpStream) {
+    async fn handle_requests(&self, stream: TcpStream) {
         let (reader, mut writer) = stream.into_split();
         let (mut reader, mut session) = (BufReader::new(reader), Session::new("7"));
         while let Ok(Some(request)) = Request::read(&mut reader, &Limits::default()).await {
@@ -248,7 +254,7 @@ impl FakeNode {
 }
 
 impl Host for FakeNode {
-    fn knows(&self, name: &str) -> bool {
+    fn has_function(&self, name: &str) -> bool {
         const TABLES: [&str; 8] = [
             "dropTable",
             "loadTable",
@@ -396,7 +402,7 @@ impl Host for FakeNode {
         *lock(&self.regex_loop)
     }
 
-    fn unmodelled(&self, what: &str) {
+    fn record_unmodelled(&self, what: &str) {
         lock(&self.unmodelled).insert(what.to_owned());
     }
 

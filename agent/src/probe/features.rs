@@ -24,7 +24,8 @@ use crate::{
     ddb::{
         CallOptions, Vector,
         catalogue::{
-            GET_CLUSTER_DFS_DATABASES, GET_USER_ACCESS, LICENSE, OWN_DATABASE, STAND_IN, engines_of,
+            GET_CLUSTER_DFS_DATABASES, GET_USER_ACCESS, LICENSE, OWN_DATABASE, STAND_IN,
+            database_engines,
         },
         pool::Pool,
     },
@@ -91,7 +92,7 @@ impl UsageState {
         })
     }
 
-    fn ended(&mut self, why: Option<String>) {
+    fn record_refresh(&mut self, why: Option<String>) {
         let now = Instant::now();
         if why.is_none() {
             let streams = self.streams.values().any(|has| *has);
@@ -107,11 +108,11 @@ impl UsageState {
 
     /// The engines of the site's databases.
     fn engines(&self) -> BTreeSet<String> {
-        let theirs = self.databases.iter().filter(|(path, _)| !is_canarys(path));
+        let theirs = self.databases.iter().filter(|(path, _)| !is_canary_database(path));
         theirs.map(|(_, engine)| engine.clone()).collect()
     }
 
-    fn uses(&self) -> Observed<FeaturesInUse> {
+    fn features_in_use(&self) -> Observed<FeaturesInUse> {
         let good = self.good.as_ref().filter(|(at, _)| at.elapsed() < GOOD_FOR);
         good.map_or_else(|| self.unknown(), |(_, uses)| Observed::Known(uses.clone()))
     }
@@ -123,29 +124,29 @@ impl UsageState {
 }
 
 /// Whether the canary created this database, with any engine.
-fn is_canarys(path: &str) -> bool {
+fn is_canary_database(path: &str) -> bool {
     path.strip_prefix(OWN_DATABASE).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
 }
 
 impl UsageCache {
-    fn known(&self) -> MutexGuard<'_, UsageState> {
+    fn lock(&self) -> MutexGuard<'_, UsageState> {
         self.known.lock()
     }
 }
 
 impl Prober {
     /// The storage engines of the site's databases, refreshed first if that finishes in time.
-    pub(crate) async fn engines_now(&self) -> Observed<BTreeSet<String>> {
+    pub(crate) async fn current_engines(&self) -> Observed<BTreeSet<String>> {
         let listed = |known: &UsageState, since| known.listed.is_some_and(|at| at >= since);
-        self.look_for_uses(true, NOW_WAIT, listed).await;
-        let known = self.0.used.known();
+        self.await_usage(true, NOW_WAIT, listed).await;
+        let known = self.0.used.lock();
         let is_good = known.listed.is_some_and(|at| at.elapsed() < GOOD_FOR);
         if is_good { Observed::Known(known.engines()) } else { known.unknown() }
     }
 
     /// Starts a background refresh if `ask` is set. Waits up to `wait` for a running one to finish, or for `is_enough`
     /// to hold.
-    async fn look_for_uses(
+    async fn await_usage(
         &self,
         ask: bool,
         wait: Duration,
@@ -158,13 +159,13 @@ impl Prober {
         if ask && let Ok(turn) = Arc::clone(&used.turn).try_acquire_owned() {
             let prober = self.clone();
             tokio::spawn(async move {
-                prober.ask_what_is_used().await;
+                prober.refresh_usage().await;
                 drop(turn);
                 prober.0.used.asked.send_modify(|count| *count += 1);
             });
         }
         let news = async {
-            while used.turn.available_permits() == 0 && !is_enough(&used.known(), now) {
+            while used.turn.available_permits() == 0 && !is_enough(&used.lock(), now) {
                 if asked.changed().await.is_err() {
                     return;
                 }
@@ -176,25 +177,25 @@ impl Prober {
 
     /// A database's storage engine, if cached.
     pub(crate) fn engine_of(&self, database: &str) -> Option<String> {
-        self.0.used.known().databases.get(database).cloned()
+        self.0.used.lock().databases.get(database).cloned()
     }
 
     /// All features that the cluster uses, including those in the leading controller's configuration.
-    pub(super) async fn uses(
+    pub(super) async fn features_in_use(
         &self,
         groups: &Observed<Vec<RaftGroup>>,
         replicates: &Observed<bool>,
         may_wait: bool,
     ) -> Observed<FeaturesInUse> {
         let (due, first) = {
-            let known = self.0.used.known();
+            let known = self.0.used.lock();
             (known.is_due(), known.last.is_none())
         };
         let wait = if first && may_wait { FIRST_WAIT } else { Duration::ZERO };
         let ended =
             |known: &UsageState, since| known.last.as_ref().is_some_and(|(at, _)| *at >= since);
-        self.look_for_uses(due, wait, ended).await;
-        let mut uses = match self.0.used.known().uses() {
+        self.await_usage(due, wait, ended).await;
+        let mut uses = match self.0.used.lock().features_in_use() {
             Observed::Known(uses) => uses,
             Observed::Unknown(why) => return Observed::Unknown(why),
         };
@@ -211,82 +212,92 @@ impl Prober {
         Observed::Known(uses)
     }
 
-    async fn ask_what_is_used(&self) {
+    async fn refresh_usage(&self) {
         let nodes = self.nodes().await;
         let of = |role| nodes.iter().filter(move |node| node.role == role);
-        let own = self.own_nodes().await;
+        let own = self.local_nodes().await;
         // This host's own nodes first: no network is in between.
         let mut data: Vec<&NodeSpec> = of(NodeRole::DataNode).collect();
         data.sort_by_key(|node| !own.contains(node));
         let controllers: Vec<&NodeSpec> = of(NodeRole::Controller).collect();
         let mut why = Some("no data node is known".to_owned());
         for node in data {
-            why = self.databases(node, &controllers).await.err();
+            why = self.refresh_databases(node, &controllers).await.err();
             if why.is_none() {
                 break;
             }
         }
         if why.is_none() {
-            self.0.used.known().listed = Some(Instant::now());
+            self.0.used.lock().listed = Some(Instant::now());
             // A writer needs no more than this.
             self.0.used.asked.send_modify(|count| *count += 1);
             let workers =
                 of(NodeRole::DataNode).chain(of(NodeRole::ComputeNode)).cloned().collect();
-            why = self.streams(workers).await.err();
+            why = self.refresh_streams(workers).await.err();
         }
-        self.0.used.known().ended(why);
+        self.0.used.lock().record_refresh(why);
     }
 
     /// Refreshes the databases and their engines from one data node.
-    async fn databases(&self, node: &NodeSpec, controllers: &[&NodeSpec]) -> Result<(), String> {
-        let (pool, call) = (&self.0.pool, CallOptions::plain(self.0.options.probe));
+    async fn refresh_databases(
+        &self,
+        node: &NodeSpec,
+        controllers: &[&NodeSpec],
+    ) -> Result<(), String> {
+        let (pool, call) = (&self.0.pool, CallOptions::normal(self.0.options.probe));
         let words = |name: &str, why: String| format!("`{name}` on `{}`: {why}", node.alias);
-        let licence = pool.ask(node, &LICENSE, &[], &call).await;
+        let licence = pool.query(node, &LICENSE, &[], &call).await;
         let licence = licence.map_err(|error| words("license", error.describe()))?;
-        let client = licence.dictionary().and_then(|it| it.word("clientName"));
-        self.sees_all(controllers, &call).await?;
+        let client = licence.dictionary().and_then(|it| it.get_text("clientName"));
+        self.require_admin(controllers, &call).await?;
         let name = GET_CLUSTER_DFS_DATABASES.name;
-        let answer = pool.ask(node, &GET_CLUSTER_DFS_DATABASES, &[], &call).await;
+        let answer = pool.query(node, &GET_CLUSTER_DFS_DATABASES, &[], &call).await;
         let answer = answer.map_err(|error| words(name, error.describe()))?;
         let listed = answer.vector().map(Vector::to_strings).unwrap_or_default();
         let listed: BTreeSet<String> = listed.into_iter().filter(|path| !path.is_empty()).collect();
         let asked: Vec<String> = {
-            let mut known = self.0.used.known();
+            let mut known = self.0.used.lock();
             known.stand_in = client.as_deref() == Some(STAND_IN);
             known.databases.retain(|path, _| listed.contains(path));
             listed.iter().filter(|path| !known.databases.contains_key(*path)).cloned().collect()
         };
         for paths in asked.chunks(AT_ONCE) {
-            let found = engines(pool, node, paths, &call).await?;
-            self.0.used.known().databases.extend(found);
+            let found = query_engines(pool, node, paths, &call).await?;
+            self.0.used.lock().databases.extend(found);
         }
         Ok(())
     }
 
     /// Fails if the account may not see every database. Every controller knows the accounts.
-    async fn sees_all(&self, controllers: &[&NodeSpec], call: &CallOptions) -> Result<(), String> {
+    async fn require_admin(
+        &self,
+        controllers: &[&NodeSpec],
+        call: &CallOptions,
+    ) -> Result<(), String> {
         let generation = self.0.pool.credentials().generation();
-        if self.0.used.known().sees_all == Some(generation) {
+        if self.0.used.lock().sees_all == Some(generation) {
             return Ok(());
         }
         let mut why = "no controller is known".to_owned();
         for controller in controllers {
-            match self.0.pool.ask(controller, &GET_USER_ACCESS, &[], call).await {
+            match self.0.pool.query(controller, &GET_USER_ACCESS, &[], call).await {
                 Ok(answer) => {
-                    return match node::is_administrator(&answer) {
+                    return match node::parse_admin_status(&answer) {
                         Some((_, true)) => {
-                            self.0.used.known().sees_all = Some(generation);
+                            self.0.used.lock().sees_all = Some(generation);
                             Ok(())
                         }
-                        Some((user, false)) => Err(partial(&user)),
+                        Some((user, false)) => Err(not_admin_message(&user)),
                         None => Err(format!(
                             "`{}` does not say whether the account `operate` is an administrator",
                             GET_USER_ACCESS.name
                         )),
                     };
                 }
-                Err(error) if error.call().is_some_and(crate::ddb::Error::is_missing_right) => {
-                    return Err(partial(""));
+                Err(error)
+                    if error.call_error().is_some_and(crate::ddb::Error::is_permission_denied) =>
+                {
+                    return Err(not_admin_message(""));
                 }
                 Err(error) => why = format!("`{}`: {}", controller.alias, error.describe()),
             }
@@ -295,9 +306,9 @@ impl Prober {
     }
 
     /// Refreshes which nodes have streams. A node that does not respond keeps its previous value.
-    async fn streams(&self, nodes: Vec<NodeSpec>) -> Result<(), String> {
-        let call = CallOptions::plain(self.0.options.probe);
-        let found = self.each(nodes, |prober, node| {
+    async fn refresh_streams(&self, nodes: Vec<NodeSpec>) -> Result<(), String> {
+        let call = CallOptions::normal(self.0.options.probe);
+        let found = self.fan_out(nodes, |prober, node| {
             let call = call.clone();
             async move {
                 let has = memory::has_streams(&prober.0.pool, &node, &call).await;
@@ -305,7 +316,7 @@ impl Prober {
             }
         });
         let found = found.await;
-        let mut known = self.0.used.known();
+        let mut known = self.0.used.lock();
         let mut silent = None;
         for (alias, has) in found {
             match has {
@@ -320,7 +331,7 @@ impl Prober {
     }
 }
 
-fn partial(user: &str) -> String {
+fn not_admin_message(user: &str) -> String {
     let user = if user.is_empty() { String::new() } else { format!(" (user `{user}`)") };
     format!(
         "the account `operate`{user} is no administrator, so DolphinDB may not tell it of every database"
@@ -328,32 +339,35 @@ fn partial(user: &str) -> String {
 }
 
 /// Whether a database path can be put in a script without escaping.
-pub(super) fn is_plain(path: &str) -> bool {
+pub(super) fn is_script_safe(path: &str) -> bool {
     !path.is_empty() && !path.contains(['"', '\\', '\n', '\r'])
 }
 
 /// Queries the engines of databases. If the batch fails, each is queried separately, so that the error names the
 /// database. It may have been dropped meanwhile, and then the next list lacks it.
-async fn engines(
+async fn query_engines(
     pool: &Pool,
     node: &NodeSpec,
     paths: &[String],
     call: &CallOptions,
 ) -> Result<Vec<(String, String)>, String> {
-    if let Some(odd) = paths.iter().find(|path| !is_plain(path)) {
+    if let Some(odd) = paths.iter().find(|path| !is_script_safe(path)) {
         return Err(format!("the database {odd:?} has a name that Grayfin cannot ask for"));
     }
     let names: Vec<&str> = paths.iter().map(String::as_str).collect();
-    let answer = pool.run(node, &engines_of(&names), call).await;
+    let answer = pool.run_script(node, &database_engines(&names), call).await;
     let failed =
         |why: String| format!("the engine of `{}` on `{}`: {why}", names.join(", "), node.alias);
     let answer = match answer {
         Ok(answer) => answer,
-        Err(error) if paths.len() > 1 && error.call().is_some_and(crate::ddb::Error::is_server) => {
+        Err(error)
+            if paths.len() > 1 && error.call_error().is_some_and(crate::ddb::Error::is_server) =>
+        {
             let mut found = Vec::new();
             for path in paths {
-                found
-                    .extend(Box::pin(engines(pool, node, std::slice::from_ref(path), call)).await?);
+                found.extend(
+                    Box::pin(query_engines(pool, node, std::slice::from_ref(path), call)).await?,
+                );
             }
             return Ok(found);
         }
@@ -368,9 +382,9 @@ async fn engines(
 }
 
 /// Whether a live `cluster.cfg` has data nodes replicate to or from another cluster.
-pub(super) fn replicates(cfg: &Properties) -> bool {
+pub(super) fn has_cluster_replication(cfg: &Properties) -> bool {
     let mode = |value: &str| matches!(value.trim().to_lowercase().as_str(), "master" | "slave");
-    cfg.all("clusterReplicationMode").any(mode)
+    cfg.get_all("clusterReplicationMode").any(mode)
 }
 
 #[cfg(test)]
@@ -385,13 +399,14 @@ mod tests {
             ("dfs://grayfin_canary2", false),
             ("dfs://trade", false),
         ] {
-            assert_eq!(is_canarys(path), own, "{path}");
+            assert_eq!(is_canary_database(path), own, "{path}");
         }
     }
 
     #[test]
     fn replication_is_read_from_each_nodes_line() {
-        let replicates = |text: &str| replicates(&Properties::parse("c", text).unwrap());
+        let replicates =
+            |text: &str| has_cluster_replication(&Properties::parse("c", text).unwrap());
         assert!(replicates("n1.clusterReplicationMode=master\n"));
         assert!(replicates("clusterReplicationMode=Slave\n"));
         assert!(!replicates("clusterReplicationExecutionUsername=admin\n"));

@@ -27,20 +27,19 @@ use crate::{
     ddb::CallOptions,
     host::{
         NodeProcess, RunningNode,
-        config_files::{BadLine, DdbConfig, shared_host},
+        config_files::{BadLine, DdbConfig, shared_host_problem},
         logs, other_tools,
         state_folders::{BackupSource, measure_sizes},
     },
     probe::{
         Depth, Inner, LocalFacts, Prober, SLOW, Topology,
-        cluster::controllers_of,
+        cluster::filter_controllers,
         environment::{self, Packages, Volumes},
-        fact,
         init_script::{self, Startup},
         licence::Licence,
         memory::{self, Published},
         node::{self, BackupParts, NodeResponse, NodeSettings},
-        off_thread,
+        run_blocking, to_observed,
     },
     process::{
         Helper, Scope,
@@ -93,7 +92,7 @@ impl Cache {
     }
 
     /// Whether a node's `logLevel` suppresses the line that marks a completed start.
-    pub(super) fn is_quiet(&self, spec: &NodeSpec) -> bool {
+    pub(super) fn is_log_quiet(&self, spec: &NodeSpec) -> bool {
         let known = self.state().settings.get(spec.alias.as_str()).map(|(_, s)| s.get("logLevel"));
         let level = known.flatten().unwrap_or_default();
         ["WARNING", "ERROR"].iter().any(|quiet| level.eq_ignore_ascii_case(quiet))
@@ -119,20 +118,20 @@ impl Prober {
     /// what was appended to the controllers' logs; all else comes from the cache. A full probe also measures the backup
     /// and verifies the package.
     pub async fn host_facts(&self, depth: &Depth, standing: AgentStatus) -> HostFacts {
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
         let full = *depth != Depth::Cheap;
         if full {
-            self.connect_anew(&topology);
+            self.drop_idle_connections(&topology);
         }
-        let answers = self.answers(&local, &topology).await;
-        let settings = self.settings(&local, &topology).await;
-        let memory = self.memory(&local, &topology, full).await;
-        let licence = self.licence(&local, &topology, full).await;
-        let rights = self.rights(&local, &topology, full).await;
+        let answers = self.probe_local_nodes(&local, &topology).await;
+        let settings = self.probe_settings(&local, &topology).await;
+        let memory = self.probe_memory(&local, &topology, full).await;
+        let licence = self.probe_licence(&local, &topology, full).await;
+        let rights = self.probe_rights(&local, &topology, full).await;
         let next = if full {
-            let next = self.next_start(&local, &topology, &settings).await;
-            NextStart { tied: self.tied(&next.nodes).await, ..next }
+            let next = self.check_next_start(&local, &topology, &settings).await;
+            NextStart { tied: self.dependent_units(&next.nodes).await, ..next }
         } else {
             NextStart::default()
         };
@@ -141,20 +140,20 @@ impl Prober {
         };
         let units: HashMap<NodeAlias, String> = next.nodes.iter().filter_map(found).collect();
         let unit = |spec: &NodeSpec| {
-            let configured = || self.0.installation.units.of(spec).map(str::to_owned);
+            let configured = || self.0.installation.units.unit_for(spec).map(str::to_owned);
             units.get(&spec.alias).cloned().or_else(configured).unwrap_or_default()
         };
-        let blocking = self.blocking(&local, &topology, &answers, &settings, depth, next).await;
+        let blocking = self.probe_files(&local, &topology, &answers, &settings, depth, next).await;
 
         let mut problems: Vec<Problem> =
-            local.configured.problems.iter().map(BadLine::problem).collect();
-        problems.extend(shared_host(&topology.own));
+            local.configured.problems.iter().map(BadLine::to_problem).collect();
+        problems.extend(shared_host_problem(&topology.own));
         problems.extend(self.0.pool.credentials().problems());
         problems.extend(rights);
         problems.extend(licence.problems);
-        problems.extend(topology.strangers.iter().map(stranger));
+        problems.extend(topology.strangers.iter().map(unclaimed_process_problem));
         if topology.own.is_empty() {
-            problems.push(nothing_own(&self.0.installation.server_dir));
+            problems.push(no_local_nodes_problem(&self.0.installation.server_dir));
         }
         problems.extend(blocking.problems);
         let nodes = topology
@@ -197,7 +196,7 @@ impl Prober {
             licence: licence.facts,
             plugins: blocking.plugins,
             memory,
-            settings: Observed::Known(environment::own_settings(&settings, &local.configured)),
+            settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
             problems,
             notes: blocking.notes,
             other_tools: blocking.other_tools,
@@ -207,17 +206,21 @@ impl Prober {
     }
 
     /// Probes every local node that has a process.
-    async fn answers(&self, local: &LocalFacts, topology: &Topology) -> Vec<NodeResponse> {
+    async fn probe_local_nodes(
+        &self,
+        local: &LocalFacts,
+        topology: &Topology,
+    ) -> Vec<NodeResponse> {
         let things: Vec<(NodeSpec, ProcessState)> =
             topology.own.iter().map(|spec| (spec.clone(), local.processes.state(spec))).collect();
-        let asked = self.each(things, |prober, (spec, process)| async move {
+        let asked = self.fan_out(things, |prober, (spec, process)| async move {
             if process == ProcessState::Absent {
-                prober.0.pool.forget(&spec);
+                prober.0.pool.evict(&spec);
                 let mut answer = NodeResponse::unknown(spec.role, "its process is not running");
                 answer.ready = Observed::Known(false);
                 return answer;
             }
-            prober.answer_of(&spec).await
+            prober.query_node(&spec).await
         });
         let (mut answers, inner, local) = (asked.await, Arc::clone(&self.0), local.clone());
         let is_whole = |it: &NodeResponse| it.version.known().zip(it.ready.known()).is_some();
@@ -225,14 +228,14 @@ impl Prober {
             return answers;
         }
         let own = topology.own.clone();
-        off_thread(move || {
+        run_blocking(move || {
             for (spec, answer) in own.iter().zip(&mut answers) {
-                let Some(process) = local.processes.of(spec).map(|it| &it.identity) else {
+                let Some(process) = local.processes.for_node(spec).map(|it| &it.identity) else {
                     continue;
                 };
                 let marker =
-                    || inner.markers.scan(&spec.alias, process, &inner.log_of(&local, spec));
-                inner.complete(answer, Some(process), || marker() == Observed::Known(true));
+                    || inner.markers.scan(&spec.alias, process, &inner.log_path(&local, spec));
+                inner.fill_gaps(answer, Some(process), || marker() == Observed::Known(true));
             }
             answers
         })
@@ -241,20 +244,22 @@ impl Prober {
 
     /// The settings of every local node: as reported by its current process, or from the files. Nodes are queried
     /// concurrently, because each one that hangs costs a timeout.
-    pub(super) async fn settings(
+    pub(super) async fn probe_settings(
         &self,
         local: &LocalFacts,
         topology: &Topology,
     ) -> Vec<NodeSettings> {
         let one = |spec: &NodeSpec| (spec.clone(), local.clone());
         let own: Vec<(NodeSpec, LocalFacts)> = topology.own.iter().map(one).collect();
-        let asked = self.each(own, |prober, (spec, local)| async move {
-            prober.settings_of(&spec, local.processes.of(&spec), &local.configured).await
+        let asked = self.fan_out(own, |prober, (spec, local)| async move {
+            prober
+                .probe_node_settings(&spec, local.processes.for_node(&spec), &local.configured)
+                .await
         });
         asked.await
     }
 
-    async fn settings_of(
+    async fn probe_node_settings(
         &self,
         spec: &NodeSpec,
         process: Option<&NodeProcess>,
@@ -269,7 +274,7 @@ impl Prober {
         }
         let call = CallOptions::urgent(self.0.options.probe);
         let asked = match process {
-            Some(_) => NodeSettings::ask(&self.0.pool, spec, process, &call).await,
+            Some(_) => NodeSettings::query(&self.0.pool, spec, process, &call).await,
             None => Err("it is not running".to_owned()),
         };
         let found = asked.unwrap_or_else(|_| {
@@ -281,7 +286,7 @@ impl Prober {
     }
 
     /// The memory-only objects of local nodes. Refreshed when a process changes, on a full probe, and after a while.
-    pub(super) async fn memory(
+    pub(super) async fn probe_memory(
         &self,
         local: &LocalFacts,
         topology: &Topology,
@@ -291,7 +296,9 @@ impl Prober {
             .own
             .iter()
             .filter(|spec| matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode))
-            .filter_map(|spec| Some((spec.clone(), local.processes.of(spec)?.identity.clone())))
+            .filter_map(|spec| {
+                Some((spec.clone(), local.processes.for_node(spec)?.identity.clone()))
+            })
             .collect();
         let identities: Vec<ProcessIdentity> = running.iter().map(|(_, id)| id.clone()).collect();
         if let Some((at, before, memory)) = &self.0.host_cache.state().memory
@@ -305,32 +312,32 @@ impl Prober {
         if let Err(why) = &local.processes.all {
             return Observed::Unknown(why.clone());
         }
-        let startup = Arc::new(self.startup().await);
+        let startup = Arc::new(self.read_startup_scripts().await);
         let one = |(spec, _): &(NodeSpec, _)| (spec.clone(), Arc::clone(&startup));
         let specs: Vec<(NodeSpec, Arc<Startup>)> = running.iter().map(one).collect();
-        let lists = self.each(specs, |prober, (spec, startup)| async move {
+        let lists = self.fan_out(specs, |prober, (spec, startup)| async move {
             let limit = prober.0.options.probe;
-            let provides = |kind: &str, name: &str| startup.provides(kind, name);
+            let provides = |kind: &str, name: &str| startup.recreates(kind, name);
             let call = CallOptions::urgent(limit);
-            let asked = memory::objects(&prober.0.pool, &spec, &call, &provides);
+            let asked = memory::list_objects(&prober.0.pool, &spec, &call, &provides);
             // Eight queries, ending at the first that gets no reply: a busy node may take a while.
             let asked = tokio::time::timeout(limit * 4, asked).await;
             asked.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", spec.alias)))
         });
         let lists = lists.await.into_iter().collect::<Result<Vec<_>, _>>();
         let memory = match lists {
-            Ok(lists) => self.with_subscriptions(topology, lists, &running, &startup, full).await,
+            Ok(lists) => self.merge_subscriptions(topology, lists, &running, &startup, full).await,
             Err(why) => Err(why),
         };
-        let memory = fact(memory);
+        let memory = to_observed(memory);
         self.0.host_cache.state().memory = Some((Instant::now(), identities, memory.clone()));
         memory
     }
 
     /// Reads the startup scripts that the cached settings name.
-    pub(super) async fn startup(&self) -> Startup {
+    pub(super) async fn read_startup_scripts(&self) -> Startup {
         let inner = Arc::clone(&self.0);
-        off_thread(move || {
+        run_blocking(move || {
             let settings: Vec<NodeSettings> =
                 inner.host_cache.state().settings.values().map(|(_, s)| s.clone()).collect();
             Startup::read(&inner.installation, &settings)
@@ -340,7 +347,7 @@ impl Prober {
 
     /// The rights that the account that stops and starts nodes lacks. Refreshed on a full probe, when the credentials
     /// file changes, and while unknown.
-    pub(super) async fn rights(
+    pub(super) async fn probe_rights(
         &self,
         local: &LocalFacts,
         topology: &Topology,
@@ -349,31 +356,34 @@ impl Prober {
         let generation = self.0.pool.credentials().generation();
         let known = self.0.host_cache.state().rights.clone();
         let known = known.filter(|(asked, _)| !full && *asked == generation);
-        if let Some((_, problems)) = known.filter(|(_, found)| !node::are_unknown(found)) {
+        if let Some((_, problems)) = known.filter(|(_, found)| !node::has_unknown(found)) {
             return problems;
         }
-        let runs =
-            |spec: &NodeSpec| spec.role != NodeRole::DdbAgent && local.processes.of(spec).is_some();
+        let runs = |spec: &NodeSpec| {
+            spec.role != NodeRole::DdbAgent && local.processes.for_node(spec).is_some()
+        };
         // If no node runs, no rollout can start anyway, and other facts show that.
         let asked = if topology.own.iter().any(runs) {
-            let asked = self.each(controllers_of(&topology.all), |prober, spec| async move {
-                let (pool, call) = (&prober.0.pool, CallOptions::urgent(prober.0.options.probe));
-                let file = &prober.0.installation.credentials_file;
-                node::missing_rights(pool, &spec, &call, file).await
-            });
+            let asked =
+                self.fan_out(filter_controllers(&topology.all), |prober, spec| async move {
+                    let (pool, call) =
+                        (&prober.0.pool, CallOptions::urgent(prober.0.options.probe));
+                    let file = &prober.0.installation.credentials_file;
+                    node::missing_rights(pool, &spec, &call, file).await
+                });
             asked.await
         } else {
             vec![]
         };
         // A controller that has just started knows no accounts yet; another one does.
-        let known = asked.iter().find(|problems| !node::are_unknown(problems));
+        let known = asked.iter().find(|problems| !node::has_unknown(problems));
         let problems = known.or_else(|| asked.first()).cloned().unwrap_or_default();
         self.0.host_cache.state().rights = Some((generation, problems.clone()));
         problems
     }
 
     /// Collects the file system facts on a blocking thread.
-    async fn blocking(
+    async fn probe_files(
         &self,
         local: &LocalFacts,
         topology: &Topology,
@@ -391,14 +401,14 @@ impl Prober {
         };
         let looked = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            inner.look_blocking(&local, &own, &answers, &settings, &depth, &next)
+            inner.probe_files_blocking(&local, &own, &answers, &settings, &depth, &next)
         });
-        looked.await.unwrap_or_else(|error| self.broke_off(topology, &error))
+        looked.await.unwrap_or_else(|error| self.facts_after_panic(topology, &error))
     }
 
     /// The probe reads arbitrary packages and plugins. If it panics, these facts tell the operator why no rollout
     /// starts.
-    fn broke_off(&self, topology: &Topology, error: &JoinError) -> FileSystemFacts {
+    fn facts_after_panic(&self, topology: &Topology, error: &JoinError) -> FileSystemFacts {
         let why = format!("the look broke off: {error}");
         let log = |spec: &NodeSpec| {
             let marker = spec.role == NodeRole::Controller;
@@ -420,7 +430,7 @@ impl Prober {
 }
 
 impl Inner {
-    fn look_blocking(
+    fn probe_files_blocking(
         &self,
         local: &LocalFacts,
         own: &[NodeSpec],
@@ -429,9 +439,9 @@ impl Inner {
         depth: &Depth,
         next: &NextStart,
     ) -> FileSystemFacts {
-        let log = |spec: &NodeSpec| (self.start_marker(local, spec), self.last_words(local, spec));
+        let log = |spec: &NodeSpec| (self.start_marker(local, spec), self.exit_error(local, spec));
         let logs = own.iter().map(log).collect();
-        let installed = self.installed(local, own, answers);
+        let installed = self.installed_version(local, own, answers);
         let (mut volumes, mut problems) =
             self.host_cache.volumes.probe(&self.installation, &self.state_dir);
         // Any access to an unresponsive volume would hang as well.
@@ -450,14 +460,14 @@ impl Inner {
             (vec![], vec![])
         };
         problems.extend(bad);
-        let parts = self.parts(settings, full);
+        let parts = self.cached_backup_parts(settings, full);
         if full {
             let all: Vec<BackupSource> = parts.iter().map(|(part, _)| part.clone()).collect();
             let checks::StartFindings { sure: mut found, perhaps } =
-                checks::blockers(&self.installation, &all, &next.nodes, &next.asked);
-            found.extend(checks::by_hand(own, &next.nodes));
-            found.extend(init_script::own_lines(&self.installation, &installed, package));
-            let mut notes = checks::notes(&self.installation, &all, &next.nodes);
+                checks::find_blockers(&self.installation, &all, &next.nodes, &next.asked);
+            found.extend(checks::check_agent_present(own, &next.nodes));
+            found.extend(init_script::local_edits(&self.installation, &installed, package));
+            let mut notes = checks::find_warnings(&self.installation, &all, &next.nodes);
             notes.extend(perhaps);
             notes.extend(next.tied.iter().cloned());
             let exposed = || environment::exposed_backups(&self.installation);
@@ -467,9 +477,9 @@ impl Inner {
         let (obstacles, notes) = self.host_cache.state().next_start.clone();
         problems.extend(obstacles);
         let backup =
-            parts.into_iter().map(|(part, shown)| self.weighed(&part, shown, full)).collect();
-        let plugins = self.plugins(settings, full);
-        problems.extend(init_script::hidden(&self.installation, settings));
+            parts.into_iter().map(|(part, shown)| self.measure_part(&part, shown, full)).collect();
+        let plugins = self.cached_plugins(settings, full);
+        problems.extend(init_script::shadowing_scripts(&self.installation, settings));
         let other_tools = other_tools::running_tools(Path::new("/"), wall_ms());
         FileSystemFacts {
             logs,
@@ -485,20 +495,20 @@ impl Inner {
     }
 
     /// Finds the parts of a backup in the nodes' directories, or returns the cached ones.
-    fn parts(&self, settings: &[NodeSettings], full: bool) -> BackupParts {
+    fn cached_backup_parts(&self, settings: &[NodeSettings], full: bool) -> BackupParts {
         if !full
             && let Some((known, parts)) = &self.host_cache.state().parts
             && known == settings
         {
             return parts.clone();
         }
-        let parts = node::parts(&self.installation, settings);
+        let parts = node::list_backup_parts(&self.installation, settings);
         self.host_cache.state().parts = Some((settings.to_vec(), parts.clone()));
         parts
     }
 
     /// Lists the plugins, or returns a recent cached list.
-    fn plugins(&self, settings: &[NodeSettings], full: bool) -> Plugins {
+    fn cached_plugins(&self, settings: &[NodeSettings], full: bool) -> Plugins {
         if !full
             && let Some((at, plugins)) = &self.host_cache.state().plugins
             && at.elapsed() < SLOW
@@ -506,13 +516,13 @@ impl Inner {
         {
             return plugins.clone();
         }
-        let plugins = environment::plugins(&self.installation, settings);
+        let plugins = environment::list_plugins(&self.installation, settings);
         self.host_cache.state().plugins = Some((Instant::now(), plugins.clone()));
         plugins
     }
 
     /// Fills in a part's size: measured on a full probe, otherwise cached.
-    fn weighed(&self, part: &BackupSource, mut shown: BackupPart, full: bool) -> BackupPart {
+    fn measure_part(&self, part: &BackupSource, mut shown: BackupPart, full: bool) -> BackupPart {
         if full {
             // No lock is held while a large directory is measured.
             let weighed = measure_sizes(std::slice::from_ref(part)).into_iter().next();
@@ -528,21 +538,21 @@ impl Inner {
 
     /// `None` if the log is not expected to have a start marker.
     fn start_marker(&self, local: &LocalFacts, spec: &NodeSpec) -> Option<Observed<bool>> {
-        if spec.role != NodeRole::Controller || self.host_cache.is_quiet(spec) {
+        if spec.role != NodeRole::Controller || self.host_cache.is_log_quiet(spec) {
             return None;
         }
-        let Some(process) = local.processes.of(spec) else {
+        let Some(process) = local.processes.for_node(spec) else {
             return Some(Observed::Unknown("its process is not running".to_owned()));
         };
-        let log = self.log_of(local, spec);
-        if logs::is_elsewhere(&log, &process.identity) {
+        let log = self.log_path(local, spec);
+        if logs::is_logging_elsewhere(&log, &process.identity) {
             return None;
         }
         Some(self.markers.scan(&spec.alias, &process.identity, &log))
     }
 }
 
-fn stranger(process: &NodeProcess) -> Problem {
+fn unclaimed_process_problem(process: &NodeProcess) -> Problem {
     Problem {
         code: Code::NodeUnclaimed,
         subject: process.describe(),
@@ -550,7 +560,7 @@ fn stranger(process: &NodeProcess) -> Problem {
     }
 }
 
-fn nothing_own(server_dir: &Path) -> Problem {
+fn no_local_nodes_problem(server_dir: &Path) -> Problem {
     Problem {
         code: Code::NodeUnclaimed,
         subject: server_dir.display().to_string(),
@@ -576,42 +586,47 @@ struct NextStart {
 }
 
 impl Prober {
-    async fn next_start(
+    async fn check_next_start(
         &self,
         local: &LocalFacts,
         topology: &Topology,
         settings: &[NodeSettings],
     ) -> NextStart {
-        let nodes = self.running(local, settings).await;
-        let asked = self.asked(&topology.all, &nodes).await;
+        let nodes = self.running_nodes(local, settings).await;
+        let asked = self.run_start_checks(&topology.all, &nodes).await;
         NextStart { nodes, asked, tied: Vec::new() }
     }
 
     /// Lists the units that systemd stops together with these nodes. The step that stops them queries again.
-    async fn tied(&self, nodes: &[RunningNode]) -> Vec<Problem> {
+    async fn dependent_units(&self, nodes: &[RunningNode]) -> Vec<Problem> {
         let units = nodes.iter().filter_map(|node| Some(node.unit.as_ref()?.name.clone()));
         let units: Vec<String> = units.filter(|name| !name.is_empty()).collect();
         let systemctl = Systemctl::new(&self.0.installation.units.systemctl);
-        let tied = tokio::time::timeout(self.0.options.probe, systemctl.stopped_with(&units)).await;
+        let tied =
+            tokio::time::timeout(self.0.options.probe, systemctl.active_dependents(&units)).await;
         let detail = "systemd stops it together with the nodes".to_owned();
         let note = |subject| Problem { code: Code::UnitsStopToo, subject, detail: detail.clone() };
         tied.into_iter().flatten().flatten().map(note).collect()
     }
 
     /// The nodes that run, each with the systemd unit that would start it.
-    async fn running(&self, local: &LocalFacts, settings: &[NodeSettings]) -> Vec<RunningNode> {
+    async fn running_nodes(
+        &self,
+        local: &LocalFacts,
+        settings: &[NodeSettings],
+    ) -> Vec<RunningNode> {
         let mut all = Vec::new();
         for source in settings.iter().map(|settings| settings.source.clone()) {
-            let Some(process) = local.processes.of(&source.spec) else { continue };
-            let unit = self.0.installation.units.of(&source.spec);
-            let unit = self.definition(source.spec.role, unit, process).await;
+            let Some(process) = local.processes.for_node(&source.spec) else { continue };
+            let unit = self.0.installation.units.unit_for(&source.spec);
+            let unit = self.unit_definition(source.spec.role, unit, process).await;
             all.push(RunningNode { source, process: process.identity.clone(), unit });
         }
         all
     }
 
     /// A definition that systemd does not return in time is unknown, and nothing is compared with it.
-    async fn definition(
+    async fn unit_definition(
         &self,
         role: NodeRole,
         configured: Option<&str>,
@@ -624,7 +639,7 @@ impl Prober {
             // These live in the unit of their DolphinDB agent.
             None if matches!(role, NodeRole::DataNode | NodeRole::ComputeNode) => return None,
             None => {
-                let found = tokio::time::timeout(limit, systemctl.unit_of(&process.identity));
+                let found = tokio::time::timeout(limit, systemctl.find_unit(&process.identity));
                 match found.await {
                     Ok(Ok(unit)) => unit?,
                     // It may have a unit, so what its script would do proves nothing.
@@ -637,31 +652,32 @@ impl Prober {
     }
 
     /// Returns what would keep this host's nodes from restarting as they run now.
-    pub async fn may_not_restart(&self) -> Vec<Problem> {
-        let mut found = self.blockers(None).await.checks;
+    pub async fn restart_problems(&self) -> Vec<Problem> {
+        let mut found = self.probe_blockers(None).await.checks;
         found.retain(|problem| problem.code != Code::FactUnknown);
         found
     }
 
     /// Re-probes what blocks restarting this host's nodes, with the running version or with the target.
-    pub(super) async fn blockers(&self, target: Option<&DdbVersion>) -> Obstacles {
-        let local = self.0.local().await;
+    pub(super) async fn probe_blockers(&self, target: Option<&DdbVersion>) -> Obstacles {
+        let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
-        self.connect_anew(&topology);
-        let settings = self.settings(&local, &topology).await;
-        let next = self.next_start(&local, &topology, &settings).await;
-        let licence = self.licence(&local, &topology, true).await;
+        self.drop_idle_connections(&topology);
+        let settings = self.probe_settings(&local, &topology).await;
+        let next = self.check_next_start(&local, &topology, &settings).await;
+        let licence = self.probe_licence(&local, &topology, true).await;
         // If nodes are down, perhaps none is left that could report the licence.
         let all_run = next.nodes.len() == settings.len();
         let target = target.filter(|_| all_run);
-        let of_licence = target.map(|target| licence.against(target)).unwrap_or_default();
+        let of_licence = target.map(|target| licence.problems_for(target)).unwrap_or_default();
         let (inner, own) = (Arc::clone(&self.0), topology.own);
-        let mut checks = off_thread(move || {
-            let parts = node::parts(&inner.installation, &settings);
+        let mut checks = run_blocking(move || {
+            let parts = node::list_backup_parts(&inner.installation, &settings);
             let parts: Vec<BackupSource> = parts.into_iter().map(|(part, _)| part).collect();
-            let found = checks::blockers(&inner.installation, &parts, &next.nodes, &next.asked);
+            let found =
+                checks::find_blockers(&inner.installation, &parts, &next.nodes, &next.asked);
             let mut found = found.sure;
-            found.extend(checks::by_hand(&own, &next.nodes));
+            found.extend(checks::check_agent_present(&own, &next.nodes));
             found
         })
         .await;
@@ -683,39 +699,44 @@ const ACCOUNTS: [&str; 4] = ["/etc/passwd", "/etc/shadow", "/etc/pam.d/su", "/et
 /// The modification times of the files that `su` depends on.
 pub(crate) type AccountsChanged = Vec<Option<SystemTime>>;
 
-fn accounts_changed() -> AccountsChanged {
+fn account_file_mtimes() -> AccountsChanged {
     let changed = |file: &&str| fs::metadata(file).and_then(|found| found.modified()).ok();
     ACCOUNTS.iter().map(changed).collect()
 }
 
 impl Prober {
     /// Drops idle connections to this host's nodes and to all controllers: they may survive where a new one fails.
-    fn connect_anew(&self, topology: &Topology) {
+    fn drop_idle_connections(&self, topology: &Topology) {
         let controllers = topology.all.iter().filter(|spec| spec.role == NodeRole::Controller);
-        topology.own.iter().chain(controllers).for_each(|spec| self.0.pool.forget(spec));
+        topology.own.iter().chain(controllers).for_each(|spec| self.0.pool.evict(spec));
     }
 
     /// Runs the start checks for the nodes that run here. `all` is every node of the cluster.
-    pub(super) async fn asked(&self, all: &[NodeSpec], running: &[RunningNode]) -> StartChecks {
-        let (names, others) = checks::names(all, running);
-        let places = self.each(names.clone(), |prober, name| async move {
-            place_of(&name, prober.0.options.probe).await
+    pub(super) async fn run_start_checks(
+        &self,
+        all: &[NodeSpec],
+        running: &[RunningNode],
+    ) -> StartChecks {
+        let (names, others) = checks::names_to_resolve(all, running);
+        let places = self.fan_out(names.clone(), |prober, name| async move {
+            resolve_name(&name, prober.0.options.probe).await
         });
         let names = names.into_iter().zip(places.await).collect();
         let mut asked = StartChecks { names, others, ..StartChecks::default() };
         // Only root can switch users without a password.
         if rustix::process::geteuid().is_root() {
             let (installation, running) = (Arc::clone(&self.0.installation), running.to_vec());
-            for login in off_thread(move || checks::logins(&installation, &running)).await {
-                let tried = self.tried(&login).await;
+            for login in run_blocking(move || checks::login_switches(&installation, &running)).await
+            {
+                let tried = self.test_login(&login).await;
                 asked.logins.insert(login, tried);
             }
         }
         asked
     }
 
-    async fn tried(&self, login: &LoginSwitch) -> Result<(), String> {
-        let now = off_thread(accounts_changed).await;
+    async fn test_login(&self, login: &LoginSwitch) -> Result<(), String> {
+        let now = run_blocking(account_file_mtimes).await;
         let known = self.0.host_cache.state().logins.get(login).cloned();
         if known.is_some_and(|(at, then)| then == now && at.elapsed() < LOGIN_AGE_MAX) {
             return Ok(());
@@ -724,8 +745,8 @@ impl Prober {
         let cluster = &self.0.installation.cluster;
         let scope = format!("{cluster} {} {}", std::process::id(), login.account);
         let helper = Helper::new(Launcher::default(), Scope::new(&self.0.state_dir, &scope));
-        let program = Program::new(&login.trial(), Path::new("/"));
-        let program = program.with("PATH", &self.0.installation.path);
+        let program = Program::new(&login.test_command(), Path::new("/"));
+        let program = program.with_env("PATH", &self.0.installation.path);
         let ended =
             helper.run(&program, "", LOGIN_MAX).await.map_err(|error| error_chain(&error))?;
         if !ended.succeeded() {
@@ -738,7 +759,7 @@ impl Prober {
 }
 
 /// Resolves a name, bypassing earlier results.
-async fn place_of(name: &str, limit: Duration) -> ResolvedName {
+async fn resolve_name(name: &str, limit: Duration) -> ResolvedName {
     match tokio::time::timeout(limit, tokio::net::lookup_host((name, 0))).await {
         Ok(Ok(found)) => ResolvedName::Here(found.map(|place| place.ip()).collect()),
         // The resolver's message for a name server that did not respond.

@@ -15,7 +15,7 @@ use crate::{
     files::{self, RealDisk},
     packages::{self, read_file},
     probe::{
-        environment::{TEXT_MAX, run_by, without_comments},
+        environment::{TEXT_MAX, included_scripts, strip_comments},
         node::NodeSettings,
     },
 };
@@ -32,10 +32,13 @@ const SITES: [&str; 2] = ["loadPlugin(", "loadModule("];
 /// Reports the files that nodes run instead of the package's script. They are not upgraded, and from 3.00.0 on a node
 /// does not start with another version's. A file in the home or work directory takes precedence over the one next to
 /// the executable, and `init` may name any file.
-pub(super) fn hidden(installation: &Installation, nodes: &[NodeSettings]) -> Vec<Problem> {
+pub(super) fn shadowing_scripts(
+    installation: &Installation,
+    nodes: &[NodeSettings],
+) -> Vec<Problem> {
     let mut found: BTreeMap<PathBuf, String> = BTreeMap::new();
     for node in nodes {
-        if let Some(file) = named_by_init(installation, node) {
+        if let Some(file) = custom_init_file(installation, node) {
             let setting =
                 format!("`init` of `{}` names this file, and so ", node.source.spec.alias);
             found.entry(file).or_insert(setting);
@@ -43,7 +46,9 @@ pub(super) fn hidden(installation: &Installation, nodes: &[NodeSettings]) -> Vec
     }
     let homes = nodes.iter().map(|node| &node.source.home);
     for folder in homes.chain([&installation.work_dir]) {
-        found.extend(other(installation, &folder.join(NAME)).map(|copy| (copy, String::new())));
+        found.extend(
+            foreign_script_path(installation, &folder.join(NAME)).map(|copy| (copy, String::new())),
+        );
     }
     let hides = |(file, why): (PathBuf, String)| Problem {
         code: Code::InitScriptHidden,
@@ -57,23 +62,23 @@ pub(super) fn hidden(installation: &Installation, nodes: &[NodeSettings]) -> Vec
 }
 
 /// Returns the file that a node runs first, if its configuration names one that no package replaces.
-fn named_by_init(installation: &Installation, node: &NodeSettings) -> Option<PathBuf> {
+fn custom_init_file(installation: &Installation, node: &NodeSettings) -> Option<PathBuf> {
     let name = node.get("init")?;
     // A node also reports the default.
     let name = Some(name.trim()).filter(|name| !name.is_empty() && *name != NAME)?;
     let folders = [&node.source.home, &installation.work_dir, &installation.server_dir];
     let mut places = folders.into_iter().map(|folder| folder.join(name));
-    other(installation, &places.find(|place| place.is_file())?)
+    foreign_script_path(installation, &places.find(|place| place.is_file())?)
 }
 
 /// A file's canonical path, unless it is the package's own script.
-fn other(installation: &Installation, file: &Path) -> Option<PathBuf> {
+fn foreign_script_path(installation: &Installation, file: &Path) -> Option<PathBuf> {
     let own = fs::canonicalize(installation.server_dir.join(NAME)).ok();
     fs::canonicalize(file).ok().filter(|file| own.as_ref() != Some(file))
 }
 
 /// Reports the site's own lines in the installed script: an upgrade to `target` would replace them.
-pub(super) fn own_lines(
+pub(super) fn local_edits(
     installation: &Installation,
     installed: &Observed<DdbVersion>,
     target: Option<&DdbVersion>,
@@ -89,11 +94,11 @@ pub(super) fn own_lines(
     if old.as_ref() == Some(&has) {
         return None;
     }
-    let own = added(&has, old.as_deref(), target.and_then(of).as_deref());
+    let own = added_lines(&has, old.as_deref(), target.and_then(of).as_deref());
     let shown: Vec<String> = own
         .iter()
         .take(SHOWN_MAX)
-        .map(|(number, line)| format!("line {number}, `{}`", without_values(line)))
+        .map(|(number, line)| format!("line {number}, `{}`", redact_values(line)))
         .collect();
     let more = own.len().saturating_sub(SHOWN_MAX);
     let more = if more == 0 { String::new() } else { format!("; and {more} more") };
@@ -109,7 +114,7 @@ pub(super) fn own_lines(
 }
 
 /// Lists the lines, with their numbers, that are in neither the installed version's script nor the new one's.
-fn added<'a>(has: &'a str, old: Option<&str>, new: Option<&str>) -> Vec<(usize, &'a str)> {
+fn added_lines<'a>(has: &'a str, old: Option<&str>, new: Option<&str>) -> Vec<(usize, &'a str)> {
     let known: BTreeSet<&str> =
         old.iter().chain(&new).flat_map(|text| text.lines()).map(str::trim).collect();
     let is_own = |line: &str| {
@@ -123,7 +128,7 @@ fn added<'a>(has: &'a str, old: Option<&str>, new: Option<&str>) -> Vec<(usize, 
 }
 
 /// Truncates a line at its first value, which may be a password.
-fn without_values(line: &str) -> String {
+fn redact_values(line: &str) -> String {
     let is_value = |letter: char| ['(', '=', '"', '\'', '`'].contains(&letter);
     let end = line.find(is_value).unwrap_or(line.len());
     let said: String = line.get(..end).unwrap_or_default().chars().take(60).collect();
@@ -161,7 +166,7 @@ impl Startup {
                 files.extend(found(home, &name).map(|file| (home, file)));
             }
             // The script next to the executable is replaced, and additions to it are lost.
-            files.extend(named_by_init(installation, node).map(|file| (home, file)));
+            files.extend(custom_init_file(installation, node).map(|file| (home, file)));
             let modules = node.get("preloadModules").unwrap_or_default();
             preload.extend(modules.split(',').map(|module| module.trim().to_ascii_lowercase()));
         }
@@ -174,29 +179,30 @@ impl Startup {
             }
             let text = texts.entry(file).or_insert_with_key(|file| {
                 let read = files::read_text(file, TEXT_MAX).ok().flatten().unwrap_or_default();
-                without_comments(&read.text)
+                strip_comments(&read.text)
             });
-            files.extend(run_by(text).filter_map(|name| Some((home, found(home, name)?))));
+            files
+                .extend(included_scripts(text).filter_map(|name| Some((home, found(home, name)?))));
         }
         Self { text: texts.into_values().collect(), preload }
     }
 
     /// Whether an object is recreated on start: a preloaded plugin, or an object that the scripts name.
-    pub(super) fn provides(&self, kind: &str, name: &str) -> bool {
+    pub(super) fn recreates(&self, kind: &str, name: &str) -> bool {
         if kind == "plugin" {
             let wanted = format!("plugins::{}", name.to_ascii_lowercase());
             return self.preload.contains(&wanted)
-                || (self.text.contains("loadPlugin") && self.names(name));
+                || (self.text.contains("loadPlugin") && self.contains_word(name));
         }
         // `host:port:alias/table/action`: table and action.
         let parts: Vec<&str> = name.split('/').skip(usize::from(name.contains('/'))).collect();
         let parts = if parts.is_empty() { vec![name] } else { parts };
         matches!(kind, "stream_table" | "shared_table" | "subscription" | "engine")
-            && parts.iter().filter(|part| !part.is_empty()).all(|part| self.names(part))
+            && parts.iter().filter(|part| !part.is_empty()).all(|part| self.contains_word(part))
     }
 
     /// Whether a name occurs in the scripts as a whole word.
-    fn names(&self, name: &str) -> bool {
+    fn contains_word(&self, name: &str) -> bool {
         let word = |c: char| c.is_alphanumeric() || c == '_';
         self.text.match_indices(name).any(|(at, _)| {
             let before = self.text.get(..at).and_then(|text| text.chars().next_back());
@@ -216,7 +222,7 @@ mod tests {
     #[test]
     fn only_what_a_site_has_added_is_its_own() {
         let own = |text: &str, old, new| -> String {
-            added(text, old, new).into_iter().map(|(number, _)| number.to_string()).collect()
+            added_lines(text, old, new).into_iter().map(|(number, _)| number.to_string()).collect()
         };
         let changed =
             format!("{OLD}\n// ours\nloadPlugin(\"/p/mysql.txt\")\ndef twice(x) {{\n}}\n");
@@ -239,7 +245,7 @@ mod tests {
             ("loadPlugin(\"/p/mysql.txt\")", "loadPlugin…"),
             ("use ta", "use ta"),
         ] {
-            assert_eq!(without_values(line), shown);
+            assert_eq!(redact_values(line), shown);
         }
     }
 }

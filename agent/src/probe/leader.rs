@@ -17,56 +17,58 @@ const PERF_IS_SAFE_SINCE: [u16; 4] = [3, 0, 3, 3];
 
 impl Prober {
     /// Queries a controller for the leader's alias.
-    pub(super) async fn leader_by(&self, spec: &NodeSpec) -> Result<NodeAlias, String> {
-        let why = match self.guest_function(spec, &GET_ACTIVE_MASTER).await {
+    pub(super) async fn query_leader_alias(&self, spec: &NodeSpec) -> Result<NodeAlias, String> {
+        let why = match self.call_guest_function(spec, &GET_ACTIVE_MASTER).await {
             Ok(answer) if answer.is_null() => return Err("it knows no leader".to_owned()),
-            Ok(answer) => match answer.word().as_deref().and_then(alias_in) {
+            Ok(answer) => match answer.to_text().as_deref().and_then(parse_alias) {
                 Some(alias) => return Ok(alias),
-                None => node::answered("getActiveMaster()", &answer.excerpt()),
+                None => node::describe_response("getActiveMaster()", &answer.excerpt()),
             },
             Err(error) if error.is_unreadable() => error.describe(),
-            Err(error) => return redirected_to(&error).ok_or_else(|| error.describe()),
+            Err(error) => return redirect_target(&error).ok_or_else(|| error.describe()),
         };
-        match self.leader_in_perf(spec).await {
+        match self.leader_from_perf(spec).await {
             Some(alias) => Ok(alias),
-            None => self.leader_by_redirect(spec).await.ok_or(why),
+            None => self.leader_from_redirect(spec).await.ok_or(why),
         }
     }
 
     /// Reads `isLeader` of the controller's own table of nodes.
-    async fn leader_in_perf(&self, spec: &NodeSpec) -> Option<NodeAlias> {
-        let Ok(Observed::Known(version)) = self.version_of(spec).await else { return None };
+    async fn leader_from_perf(&self, spec: &NodeSpec) -> Option<NodeAlias> {
+        let Ok(Observed::Known(version)) = self.query_version(spec).await else { return None };
         if version.numbers() < PERF_IS_SAFE_SINCE {
             return None;
         }
         let (all, call) = ([Value::bool(true)], CallOptions::urgent(self.0.options.probe));
-        let answer = match self.0.pool.ask_or_as_guest(spec, &GET_CLUSTER_PERF, &all, &call).await {
-            Ok(answer) => answer,
-            Err(error) => return redirected_to(&error),
-        };
+        let answer =
+            match self.0.pool.query_with_guest_fallback(spec, &GET_CLUSTER_PERF, &all, &call).await
+            {
+                Ok(answer) => answer,
+                Err(error) => return redirect_target(&error),
+            };
         let table = answer.table()?;
         let (names, leads) = (table.column("name")?, table.column("isLeader")?);
         let mut leaders = (0..table.rows).filter(|at| leads.boolean(*at) == Some(true));
         let (Some(at), None) = (leaders.next(), leaders.next()) else { return None };
-        alias_in(names.str(at)?)
+        parse_alias(names.str(at)?)
     }
 
     /// Calls a leader-only function: a follower redirects to the leader instead. If followers answer it too, each names
     /// itself, and there is no majority.
-    async fn leader_by_redirect(&self, spec: &NodeSpec) -> Option<NodeAlias> {
-        match self.guest_function(spec, &IS_CONTROLLER_INITIALIZED).await {
+    async fn leader_from_redirect(&self, spec: &NodeSpec) -> Option<NodeAlias> {
+        match self.call_guest_function(spec, &IS_CONTROLLER_INITIALIZED).await {
             Ok(answer) => (answer.boolean() == Some(true)).then(|| spec.alias.clone()),
-            Err(error) => redirected_to(&error),
+            Err(error) => redirect_target(&error),
         }
     }
 }
 
 /// Parses `alias` or `host:port:alias`.
-fn alias_in(text: &str) -> Option<NodeAlias> {
+fn parse_alias(text: &str) -> Option<NodeAlias> {
     NodeAlias::new(text.trim()).ok().or_else(|| Some(NodeAddress::parse(text).ok()?.alias))
 }
 
 /// Returns the leader that a `<NotLeader>` names.
-fn redirected_to(error: &QueryError) -> Option<NodeAlias> {
-    Some(NodeAddress::parse(error.call().and_then(Error::redirect)?).ok()?.alias)
+fn redirect_target(error: &QueryError) -> Option<NodeAlias> {
+    Some(NodeAddress::parse(error.call_error().and_then(Error::redirect)?).ok()?.alias)
 }

@@ -20,7 +20,7 @@ use crate::{
         catalogue::{LICENSE, LICENSE_OF},
         pool::{Pool, QueryError},
     },
-    probe::{LocalFacts, Prober, SLOW, Topology, node::NodeSettings, off_thread},
+    probe::{LocalFacts, Prober, SLOW, Topology, node::NodeSettings, run_blocking},
 };
 
 /// The file by which a node finds its licence server; next to the executable or in the node's home directory.
@@ -46,7 +46,7 @@ pub(crate) struct Licence {
 
 impl Licence {
     /// Returns why no node could start with the version `target`.
-    pub(super) fn against(&self, target: &DdbVersion) -> Vec<Problem> {
+    pub(super) fn problems_for(&self, target: &DdbVersion) -> Vec<Problem> {
         let problem = |code, detail| Problem { code, subject: LICENCE.to_owned(), detail };
         let facts = match &self.facts {
             Observed::Known(facts) => facts,
@@ -69,7 +69,7 @@ impl Licence {
 impl Prober {
     /// Probes the licence on the first local node that responds. The DolphinDB agent is queried last: it may need a
     /// login that it does not have.
-    pub(super) async fn licence(
+    pub(super) async fn probe_licence(
         &self,
         local: &LocalFacts,
         topology: &Topology,
@@ -83,7 +83,7 @@ impl Prober {
             return licence.clone();
         }
         let mut running: Vec<&NodeSpec> =
-            topology.own.iter().filter(|spec| local.processes.of(spec).is_some()).collect();
+            topology.own.iter().filter(|spec| local.processes.for_node(spec).is_some()).collect();
         let settings = self.0.host_cache.state().settings.clone();
         // A node that has not even reported its settings may hang.
         let is_silent = |spec: &NodeSpec| {
@@ -108,26 +108,26 @@ impl Prober {
             let server = served(spec);
             let needed = Some(file.as_path()).filter(|_| server.is_none());
             let there = match needed {
-                Some(file) if is_there(file.to_owned()).await => Some(file),
+                Some(file) if file_exists(file.to_owned()).await => Some(file),
                 Some(_) | None => None,
             };
-            let told = match told(&self.0.pool, spec, there, &call).await {
+            let told = match query_licence(&self.0.pool, spec, there, &call).await {
                 Ok(told) => told,
                 Err(why) => {
                     licence.facts = Observed::Unknown(why);
                     continue;
                 }
             };
-            licence.facts = Observed::Known(read(&told));
+            licence.facts = Observed::Known(parse_licence(&told));
             let problem = match (server, there) {
-                (Some(settings), _) => without_server(spec, settings, &file).await,
+                (Some(settings), _) => check_licence_server(spec, settings, &file).await,
                 (None, Some(file)) => {
                     let wanted = |spec: &&NodeSpec| spec.role == NodeRole::DataNode;
                     let data_nodes = topology.all.iter().filter(wanted).count();
                     let data_nodes = u64::try_from(data_nodes).unwrap_or(u64::MAX);
-                    self.allows_less(spec, file, &told, data_nodes, &call).await
+                    self.check_licence_limits(spec, file, &told, data_nodes, &call).await
                 }
-                (None, None) => Some(missing(spec, &file)),
+                (None, None) => Some(missing_file_problem(spec, &file)),
             };
             licence.problems = problem.into_iter().collect();
             break;
@@ -138,7 +138,7 @@ impl Prober {
 
     /// Reports a licence file that allows less than the licence in the node's memory. If the node does not report the
     /// latter, its next start is evaluated by the file alone.
-    async fn allows_less(
+    async fn check_licence_limits(
         &self,
         spec: &NodeSpec,
         file: &Path,
@@ -147,7 +147,7 @@ impl Prober {
         call: &CallOptions,
     ) -> Option<Problem> {
         // Nodes may have been added while the cluster ran.
-        if let Some(most) = limit(in_file, "maxNodes").filter(|most| *most < data_nodes) {
+        if let Some(most) = licence_limit(in_file, "maxNodes").filter(|most| *most < data_nodes) {
             let detail = format!(
                 "it allows {most} nodes, and the cluster has {data_nodes} data nodes: `{}` might not start again. \
                  Ask the vendor for one that covers them",
@@ -156,8 +156,8 @@ impl Prober {
             let subject = file.display().to_string();
             return Some(Problem { code: Code::MayNotRestart, subject, detail });
         }
-        let in_memory = told(&self.0.pool, spec, None, call).await.ok()?;
-        let less = less(in_file, &in_memory);
+        let in_memory = query_licence(&self.0.pool, spec, None, call).await.ok()?;
+        let less = lowered_limits(in_file, &in_memory);
         let detail = format!(
             "it allows only {}: `{}` runs with another licence, and might not start again. Put that one back",
             less.join(" and "),
@@ -170,7 +170,7 @@ impl Prober {
 
 /// Checks what a node that uses a licence server needs at its next start. Older versions name the server in their
 /// configuration; from 3.00.2 on its address is in a file that only DolphinDB reads.
-async fn without_server(
+async fn check_licence_server(
     spec: &NodeSpec,
     settings: &NodeSettings,
     licence: &Path,
@@ -194,7 +194,7 @@ async fn without_server(
     }
     let folders = [licence.parent(), Some(settings.source.home.as_path())];
     for folder in folders.into_iter().flatten() {
-        if is_there(folder.join(SERVER_FILE)).await {
+        if file_exists(folder.join(SERVER_FILE)).await {
             return None;
         }
     }
@@ -204,11 +204,11 @@ async fn without_server(
     problem(licence.with_file_name(SERVER_FILE).display().to_string(), detail)
 }
 
-async fn is_there(file: PathBuf) -> bool {
-    off_thread(move || file.exists()).await
+async fn file_exists(file: PathBuf) -> bool {
+    run_blocking(move || file.exists()).await
 }
 
-fn missing(spec: &NodeSpec, file: &Path) -> Problem {
+fn missing_file_problem(spec: &NodeSpec, file: &Path) -> Problem {
     let detail = format!(
         "it is not there: `{}` has its licence in memory, and could not start again. Put the file back",
         spec.alias
@@ -217,15 +217,15 @@ fn missing(spec: &NodeSpec, file: &Path) -> Problem {
 }
 
 /// Reads a limit of a licence; `u64::MAX` means unlimited.
-fn limit(licence: &Dictionary, key: &str) -> Option<u64> {
+fn licence_limit(licence: &Dictionary, key: &str) -> Option<u64> {
     let number = licence.value(key)?.integer()?;
     Some(u64::try_from(number).ok().filter(|number| *number > 0).unwrap_or(u64::MAX))
 }
 
 /// Describes the limits that are lower in `new` than in `old`.
-fn less(new: &Dictionary, old: &Dictionary) -> Vec<String> {
+fn lowered_limits(new: &Dictionary, old: &Dictionary) -> Vec<String> {
     let one = |(key, words): &(&str, &str)| {
-        let (new, old) = (limit(new, key)?, limit(old, key)?);
+        let (new, old) = (licence_limit(new, key)?, licence_limit(old, key)?);
         let before = if old == u64::MAX { "no limit".to_owned() } else { old.to_string() };
         (new < old).then(|| format!("{new} {words} instead of {before}"))
     };
@@ -234,7 +234,7 @@ fn less(new: &Dictionary, old: &Dictionary) -> Vec<String> {
 
 /// Queries a node for the licence in `file`, which it reads at its next start; without a file, for the one in its
 /// memory. A licence from a licence server is in no file.
-async fn told(
+async fn query_licence(
     pool: &Pool,
     spec: &NodeSpec,
     file: Option<&Path>,
@@ -242,10 +242,10 @@ async fn told(
 ) -> Result<Dictionary, String> {
     let from_file = match file.map(|file| file.display().to_string()) {
         Some(file) => {
-            match pool.ask(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
+            match pool.query(spec, &LICENSE_OF, &[Value::text(file.as_str())], call).await {
                 Ok(answer) => Some(answer),
                 // A version that takes no file.
-                Err(QueryError::Call(error)) if takes_no_argument(&error) => None,
+                Err(QueryError::Call(error)) if is_argument_error(&error) => None,
                 Err(QueryError::Call(error)) if error.is_server() => {
                     return Err(format!(
                         "`{}` does not accept `{file}`, which it needs for its next start: {}",
@@ -260,25 +260,25 @@ async fn told(
     };
     let answer = match from_file {
         Some(answer) => answer,
-        None => pool.ask(spec, &LICENSE, &[], call).await.map_err(|error| error.describe())?,
+        None => pool.query(spec, &LICENSE, &[], call).await.map_err(|error| error.describe())?,
     };
     let licence = answer.dictionary().cloned();
     licence.ok_or_else(|| format!("`{LICENSE}` answered no dictionary"))
 }
 
 /// Extracts the licence facts that a rollout needs.
-fn read(licence: &Dictionary) -> LicenceFacts {
-    let expires = licence.word("expiration");
+fn parse_licence(licence: &Dictionary) -> LicenceFacts {
+    let expires = licence.get_text("expiration");
     let expires =
-        expires.and_then(|told| told.parse().map_or_else(|_| date_of_text(&told), date_of_days));
+        expires.and_then(|told| told.parse().map_or_else(|_| parse_date(&told), date_from_days));
     let expires = expires.ok_or_else(|| format!("`{LICENSE}` tells no expiry date"));
-    let version = licence.place("version").filter(|at| !licence.values.is_null(*at));
+    let version = licence.index_of("version").filter(|at| !licence.values.is_null(*at));
     let version_cap = match version.map(|at| licence.values.str(at)) {
         None => Observed::Known(None),
         Some(Some(text)) => Observed::Known(Some(text.to_owned())),
         Some(None) => Observed::Unknown(format!("`{LICENSE}` has a version that is no text")),
     };
-    let product = licence.word("productKey").unwrap_or_default().trim().to_ascii_uppercase();
+    let product = licence.get_text("productKey").unwrap_or_default().trim().to_ascii_uppercase();
     match expires {
         Ok(date) => LicenceFacts {
             expires: Observed::Known(date.strftime("%Y.%m.%d").to_string()),
@@ -296,19 +296,19 @@ fn read(licence: &Dictionary) -> LicenceFacts {
 }
 
 /// Whether an error means that this version's `license` takes no file.
-pub(super) fn takes_no_argument(error: &Error) -> bool {
+pub(super) fn is_argument_error(error: &Error) -> bool {
     let text = error.server_text().filter(|_| error.is_server()).unwrap_or_default();
     ["argument", "parameter", "Usage:"].iter().any(|word| text.contains(word))
 }
 
 /// DolphinDB's DATE: days since 1970.
-fn date_of_days(days: i32) -> Option<jiff::civil::Date> {
+fn date_from_days(days: i32) -> Option<jiff::civil::Date> {
     let span = jiff::Span::new().try_days(days).ok()?;
     jiff::civil::date(1970, 1, 1).checked_add(span).ok()
 }
 
 /// Parses a date like `2024.09.30`.
-fn date_of_text(text: &str) -> Option<jiff::civil::Date> {
+fn parse_date(text: &str) -> Option<jiff::civil::Date> {
     let mut parts = text.trim().splitn(3, '.');
     let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
     jiff::civil::Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?).ok()
@@ -322,8 +322,8 @@ mod tests {
     fn dates_of_licences_are_read_in_both_forms() {
         let shown =
             |date: Option<jiff::civil::Date>| date.unwrap().strftime("%Y.%m.%d").to_string();
-        assert_eq!(shown(date_of_days(19_996)), "2024.09.30");
-        assert_eq!(shown(date_of_text("2024.09.30")), "2024.09.30");
-        assert!(date_of_text("soon").is_none() && date_of_days(i32::MAX).is_none());
+        assert_eq!(shown(date_from_days(19_996)), "2024.09.30");
+        assert_eq!(shown(parse_date("2024.09.30")), "2024.09.30");
+        assert!(parse_date("soon").is_none() && date_from_days(i32::MAX).is_none());
     }
 }

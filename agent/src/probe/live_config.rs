@@ -28,8 +28,8 @@ impl Prober {
         let is_worker =
             |spec: &&NodeSpec| matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
         let workers = nodes.iter().filter(is_worker).cloned().collect();
-        let told = self.each(workers, |prober, spec| async move {
-            let groups = prober.group_settings(&spec).await;
+        let told = self.fan_out(workers, |prober, spec| async move {
+            let groups = prober.query_group_settings(&spec).await;
             (spec, groups)
         });
         let (mut pairs, mut silent, mut any) = (file.pairs(), BTreeSet::new(), false);
@@ -49,7 +49,7 @@ impl Prober {
             silent.insert(spec.address.clone());
             // One host may be down or starting: the other members name its groups.
             let is_away = |it: &Error| !it.is_unreadable();
-            if silent.len() > 1 || !error.call().is_some_and(is_away) {
+            if silent.len() > 1 || !error.call_error().is_some_and(is_away) {
                 return Err(format!("`{}`: {}", spec.alias, error.describe()));
             }
         }
@@ -57,16 +57,16 @@ impl Prober {
             return Err("no data node tells its Raft groups".to_owned());
         }
         let text = pairs.iter().map(|(key, value)| [key, "=", value, "\n"].concat()).collect();
-        Ok(Properties::read("cluster.cfg", &DecodedText { text, guessed: false }).0)
+        Ok(Properties::parse_lenient("cluster.cfg", &DecodedText { text, guessed: false }).0)
     }
 
-    async fn group_settings(
+    async fn query_group_settings(
         &self,
         spec: &NodeSpec,
     ) -> Result<Vec<(&'static str, String)>, QueryError> {
         let (mut found, call) = (Vec::new(), CallOptions::urgent(self.0.options.probe));
         for (_, key) in GROUP_KEYS {
-            let value = self.0.pool.ask(spec, &GET_SETTING, &[Value::text(key)], &call).await?;
+            let value = self.0.pool.query(spec, &GET_SETTING, &[Value::text(key)], &call).await?;
             if !value.is_null() {
                 found.push((
                     key,

@@ -19,7 +19,7 @@ use crate::{
         },
         pool::{Pool, QueryError},
     },
-    probe::{Prober, Topology, init_script::Startup, node, off_thread},
+    probe::{Prober, Topology, init_script::Startup, node, run_blocking},
 };
 
 /// Maximum objects listed per node; with more, the list is unknown rather than truncated.
@@ -39,7 +39,7 @@ pub(super) struct InMemoryState {
 
 /// Lists the in-memory objects of one data or compute node. `provides` says whether the startup script recreates an
 /// object of this kind and name; what DolphinDB itself persists counts as provided for.
-pub(super) async fn objects(
+pub(super) async fn list_objects(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
@@ -47,17 +47,17 @@ pub(super) async fn objects(
 ) -> Result<InMemoryState, String> {
     let mut list = ObjectCollector { spec, provides, objects: Vec::new() };
     let ask = |function: &'static Function, arguments: Vec<Value>| async move {
-        pool.ask(spec, function, &arguments, call).await
+        pool.query(spec, function, &arguments, call).await
     };
-    let failed = |function: &Function, error: QueryError| unknown(spec, function, &error);
+    let failed = |function: &Function, error: QueryError| describe_failure(spec, function, &error);
 
     let shared = ask(&OBJS, vec![Value::bool(true)]).await.map_err(|e| failed(&OBJS, e))?;
-    let shared = table(&OBJS, &shared)?;
+    let shared = as_table(&OBJS, &shared)?;
     let (streams, persisted) = match ask(&GET_STREAM_TABLES, vec![Value::int(0)]).await {
-        Ok(value) => loaded(table(&GET_STREAM_TABLES, &value)?),
+        Ok(value) => loaded_stream_tables(as_table(&GET_STREAM_TABLES, &value)?),
         // Fall back to the object's type. No stream table then counts as replicated by a Raft group.
         Err(error) if error.is_unreadable() => {
-            (names_where(shared, "name", |at| is_text(shared, "type", at, "REALTIME")), vec![])
+            (names_where(shared, "name", |at| cell_equals(shared, "type", at, "REALTIME")), vec![])
         }
         Err(error) => return Err(failed(&GET_STREAM_TABLES, error)),
     };
@@ -65,21 +65,24 @@ pub(super) async fn objects(
         let flag = |name: &str| shared.column(name).and_then(|column| column.boolean(at));
         // A table of a database is only a handle: it has a path.
         let handle = shared.column("extra").and_then(|c| c.str(at)).is_some_and(|t| !t.is_empty());
-        flag("shared") == Some(true) && is_text(shared, "form", at, "TABLE") && !handle
+        flag("shared") == Some(true) && cell_equals(shared, "form", at, "TABLE") && !handle
     });
     list.add("shared_table", tables.into_iter().filter(|name| !streams.contains(name)).collect());
-    let of_groups = of_groups(pool, spec, &persisted, call).await?;
+    let of_groups = raft_backed_tables(pool, spec, &persisted, call).await?;
     let (kept, streams) = streams.into_iter().partition(|name| of_groups.contains(name));
-    list.add_kept("stream_table", kept);
+    list.add_persisted("stream_table", kept);
     list.add("stream_table", streams);
 
     let mut hides_subscriptions = false;
     match ask(&GET_STREAMING_STAT, vec![]).await {
         Ok(stat) => {
             let filter = (&FILTER_STREAMING_STAT, &GET_STREAMING_STAT);
-            list.add("subscription", without_orca(pool, spec, call, filter, &stat, topics).await?);
+            list.add(
+                "subscription",
+                names_without_orca(pool, spec, call, filter, &stat, ungrouped_topics).await?,
+            );
         }
-        Err(error) if publishes_nothing(pool, spec, call, &error).await => {
+        Err(error) if is_publishing_off(pool, spec, call, &error).await => {
             hides_subscriptions = true;
         }
         Err(error) => return Err(failed(&GET_STREAMING_STAT, error)),
@@ -87,11 +90,11 @@ pub(super) async fn objects(
     let engines = ask(&GET_STREAM_ENGINE_STAT, vec![]).await;
     let engines = engines.map_err(|e| failed(&GET_STREAM_ENGINE_STAT, e))?;
     let filter = (&FILTER_ENGINE_STAT, &GET_STREAM_ENGINE_STAT);
-    list.add("engine", without_orca(pool, spec, call, filter, &engines, engine_names).await?);
+    list.add("engine", names_without_orca(pool, spec, call, filter, &engines, engine_names).await?);
 
     match ask(&GET_LOADED_PLUGINS, vec![]).await {
         Ok(value) => {
-            let plugins = table(&GET_LOADED_PLUGINS, &value)?;
+            let plugins = as_table(&GET_LOADED_PLUGINS, &value)?;
             list.add("plugin", names_where(plugins, "plugin", |_| true));
         }
         // Older versions cannot list loaded plugins; the installed ones are compared anyway.
@@ -101,19 +104,19 @@ pub(super) async fn objects(
     list.add("batch_job", running_jobs(pool, spec, call).await?);
     let jobs = ask(&GET_SCHEDULED_JOBS, vec![]).await;
     let jobs = jobs.map_err(|e| failed(&GET_SCHEDULED_JOBS, e))?;
-    list.add_kept(
+    list.add_persisted(
         "scheduled_job",
-        names_where(table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true),
+        names_where(as_table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true),
     );
     Ok(InMemoryState { objects: list.finish()?, hides_subscriptions })
 }
 
 /// Describes why the list is unknown. Names the query and quotes the response: an operator may have to vouch for it.
-fn unknown(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
+fn describe_failure(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
     // `shared=true` is called as `true`; an argument without a value is left out.
     let argument = function.arguments.split_once('=').map_or("", |(_, value)| value);
-    let mut why = node::unreadable(&format!("{function}({argument})"), error);
-    if error.call().is_some_and(|error| error.excerpt().is_some()) {
+    let mut why = node::describe_unreadable(&format!("{function}({argument})"), error);
+    if error.call_error().is_some_and(|error| error.excerpt().is_some()) {
         why = format!("{why}; {}", error.describe());
     }
     format!("`{function}` on `{}`: {why}", spec.alias)
@@ -121,7 +124,7 @@ fn unknown(spec: &NodeSpec, function: &Function, error: &QueryError) -> String {
 
 /// Extracts names from a response. If there are any, and the node has Orca's filter, uses the filtered response
 /// instead: Orca restores its own engines and subscriptions.
-async fn without_orca(
+async fn names_without_orca(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
@@ -133,29 +136,29 @@ async fn without_orca(
     if all.is_empty() {
         return Ok(all);
     }
-    match pool.run(spec, &catalogue::without_orca(filter, stat), call).await {
+    match pool.run_script(spec, &catalogue::without_orca(filter, stat), call).await {
         Ok(filtered) if stat.answer.check(&filtered).is_ok() => Ok(names(&filtered)),
         Ok(_) => Ok(all),
         Err(error) if error.is_unreadable() => Ok(all),
-        Err(error) => Err(unknown(spec, stat, &error)),
+        Err(error) => Err(describe_failure(spec, stat, &error)),
     }
 }
 
 /// Whether `getStreamingStat` failed because publishing is off: judged by the error code, or else by the setting that
 /// enables it.
-async fn publishes_nothing(
+async fn is_publishing_off(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
     error: &QueryError,
 ) -> bool {
-    let Some(error) = error.call().filter(|error| error.is_server()) else { return false };
+    let Some(error) = error.call_error().filter(|error| error.is_server()) else { return false };
     if error.is_streaming_off() {
         return true;
     }
     let key = [Value::text("maxPubConnections")];
     let is_off = |limit: Value| limit.is_null() || limit.integer() == Some(0);
-    error.is_unreadable() && pool.ask(spec, &GET_SETTING, &key, call).await.is_ok_and(is_off)
+    error.is_unreadable() && pool.query(spec, &GET_SETTING, &key, call).await.is_ok_and(is_off)
 }
 
 /// The ids of unfinished batch jobs. Filtered on the node, or here if that fails.
@@ -164,8 +167,8 @@ async fn running_jobs(
     spec: &NodeSpec,
     call: &CallOptions,
 ) -> Result<Vec<String>, String> {
-    let failed = |error| unknown(spec, &GET_RECENT_JOBS, &error);
-    match pool.run(spec, &catalogue::running_jobs(), call).await {
+    let failed = |error| describe_failure(spec, &GET_RECENT_JOBS, &error);
+    match pool.run_script(spec, &catalogue::running_jobs(), call).await {
         Ok(Value::Scalar(ids) | Value::Vector(ids)) => {
             return Ok(ids.to_strings().into_iter().filter(|id| !id.is_empty()).collect());
         }
@@ -173,8 +176,8 @@ async fn running_jobs(
         Ok(_) | Err(_) => {}
     }
     let jobs =
-        pool.ask(spec, &GET_RECENT_JOBS, &[Value::int(JOBS_MAX)], call).await.map_err(failed)?;
-    let jobs = table(&GET_RECENT_JOBS, &jobs)?;
+        pool.query(spec, &GET_RECENT_JOBS, &[Value::int(JOBS_MAX)], call).await.map_err(failed)?;
+    let jobs = as_table(&GET_RECENT_JOBS, &jobs)?;
     // An older one may still run.
     if i32::try_from(jobs.rows).is_ok_and(|rows| rows < JOBS_MAX) {
         let ended = jobs.column("endTime");
@@ -190,32 +193,32 @@ pub(super) async fn has_streams(
     call: &CallOptions,
 ) -> Result<bool, String> {
     let failed = |name: &Function, why: String| format!("`{name}` on `{}`: {why}", spec.alias);
-    let tables = match pool.ask(spec, &GET_STREAM_TABLES, &[Value::int(0)], call).await {
-        Ok(value) => table(&GET_STREAM_TABLES, &value)?.rows,
+    let tables = match pool.query(spec, &GET_STREAM_TABLES, &[Value::int(0)], call).await {
+        Ok(value) => as_table(&GET_STREAM_TABLES, &value)?.rows,
         Err(error) if error.is_unreadable() => {
-            let shared = pool.ask(spec, &OBJS, &[Value::bool(true)], call).await;
+            let shared = pool.query(spec, &OBJS, &[Value::bool(true)], call).await;
             let shared = shared.map_err(|error| failed(&OBJS, error.describe()))?;
-            let shared = table(&OBJS, &shared)?;
-            names_where(shared, "name", |at| is_text(shared, "type", at, "REALTIME")).len()
+            let shared = as_table(&OBJS, &shared)?;
+            names_where(shared, "name", |at| cell_equals(shared, "type", at, "REALTIME")).len()
         }
         Err(error) => return Err(failed(&GET_STREAM_TABLES, error.describe())),
     };
     if tables > 0 {
         return Ok(true);
     }
-    match pool.ask(spec, &GET_STREAMING_STAT, &[], call).await {
+    match pool.query(spec, &GET_STREAMING_STAT, &[], call).await {
         Ok(stat) => {
             let workers = stat.dictionary().and_then(|it| it.value("subWorkers"));
             Ok(workers.and_then(Value::table).is_some_and(|workers| workers.rows > 0))
         }
-        Err(error) if publishes_nothing(pool, spec, call, &error).await => Ok(false),
+        Err(error) if is_publishing_off(pool, spec, call, &error).await => Ok(false),
         Err(error) => Err(failed(&GET_STREAMING_STAT, error.describe())),
     }
 }
 
 /// The stream tables that are in memory, and those of them that are also persisted. After a start, persisted ones are
 /// listed again, but the site's scripts must load them.
-pub(super) fn loaded(tables: &Table) -> (Vec<String>, Vec<String>) {
+pub(super) fn loaded_stream_tables(tables: &Table) -> (Vec<String>, Vec<String>) {
     let flag = |name: &str, at| tables.column(name).and_then(|column| column.boolean(at));
     let is_loaded = |at| flag("loaded", at) != Some(false);
     let is_persisted = |at| is_loaded(at) && flag("persisted", at) == Some(true);
@@ -223,23 +226,23 @@ pub(super) fn loaded(tables: &Table) -> (Vec<String>, Vec<String>) {
 }
 
 /// Whether a name can be put in a script without escaping.
-pub(super) fn is_plain(name: &str) -> bool {
+pub(super) fn is_script_safe(name: &str) -> bool {
     name.chars().all(|c| c.is_alphanumeric() || c == '_')
 }
 
 /// The tables among `names` that a Raft group replicates, and that therefore survive a restart. If the node cannot
 /// tell, they must be provided for.
-async fn of_groups(
+async fn raft_backed_tables(
     pool: &Pool,
     spec: &NodeSpec,
     names: &[String],
     call: &CallOptions,
 ) -> Result<BTreeSet<String>, String> {
-    let names: Vec<&String> = names.iter().filter(|name| is_plain(name)).collect();
+    let names: Vec<&String> = names.iter().filter(|name| is_script_safe(name)).collect();
     let mut found = BTreeSet::new();
     for names in names.chunks(TABLES_AT_ONCE) {
-        let script = catalogue::groups_of_tables(names);
-        let groups = match pool.run(spec, &script, call).await {
+        let script = catalogue::table_raft_groups(names);
+        let groups = match pool.run_script(spec, &script, call).await {
             Ok(groups) => groups,
             Err(QueryError::Call(error)) if error.is_server() => {
                 let (alias, reason) = (&spec.alias, error_chain(&error));
@@ -268,7 +271,7 @@ impl PendingTransactions {
     /// Whether everything that was pending at `before` has been flushed since. Under load there are always newer
     /// transactions; an engine flushes all that it holds together, so the rest went with the oldest.
     #[must_use]
-    pub fn is_past(&self, before: &Self) -> bool {
+    pub fn has_flushed(&self, before: &Self) -> bool {
         let oldest = (self.oldest, before.oldest);
         self.flush == 0 || matches!(oldest, (Some(now), Some(then)) if now > then)
     }
@@ -280,7 +283,7 @@ pub(super) async fn pending_transactions(
     spec: &NodeSpec,
     call: &CallOptions,
 ) -> Result<PendingTransactions, QueryError> {
-    let value = pool.ask(spec, &GET_REDO_LOG_GC_STAT, &[], call).await?;
+    let value = pool.query(spec, &GET_REDO_LOG_GC_STAT, &[], call).await?;
     let Some(table) = value.table() else { return Ok(PendingTransactions::default()) };
     let numbers = |name: &str| {
         let column = table.column(name);
@@ -313,7 +316,7 @@ impl ObjectCollector<'_> {
     }
 
     /// Adds objects that DolphinDB persists and restores on start.
-    fn add_kept(&mut self, kind: &str, names: Vec<String>) {
+    fn add_persisted(&mut self, kind: &str, names: Vec<String>) {
         names.into_iter().for_each(|name| self.push(kind, name, true));
     }
 
@@ -332,7 +335,7 @@ impl ObjectCollector<'_> {
     }
 }
 
-fn table<'v>(name: &Function, value: &'v Value) -> Result<&'v Table, String> {
+fn as_table<'v>(name: &Function, value: &'v Value) -> Result<&'v Table, String> {
     value.table().ok_or_else(|| format!("`{name}` answered no table"))
 }
 
@@ -341,18 +344,18 @@ fn names_where(table: &Table, column: &str, matches: impl Fn(usize) -> bool) -> 
     let Some(column) = table.column(column) else { return Vec::new() };
     (0..table.rows)
         .filter(|at| matches(*at))
-        .filter_map(|at| column.word(at).map(std::borrow::Cow::into_owned))
+        .filter_map(|at| column.text_at(at).map(std::borrow::Cow::into_owned))
         .filter(|name| !name.is_empty())
         .collect()
 }
 
-fn is_text(table: &Table, column: &str, at: usize, text: &str) -> bool {
+fn cell_equals(table: &Table, column: &str, at: usize, text: &str) -> bool {
     table.column(column).and_then(|column| column.str(at)) == Some(text)
 }
 
 /// Topics (`publisher/table/action`) outside any Raft group; those in a group fail over to another member. From 3.00.5
 /// on, the name of a group's topic ends with the subscribing node.
-fn topics(stat: &Value) -> Vec<String> {
+fn ungrouped_topics(stat: &Value) -> Vec<String> {
     let workers = stat.dictionary().and_then(|tables| tables.value("subWorkers"));
     let Some(workers) = workers.and_then(Value::table) else { return Vec::new() };
     // Groups are numbered from 2, and nothing says whether "none" is -1, 0 or null.
@@ -394,7 +397,7 @@ pub(crate) type Published = (Vec<ProcessIdentity>, Vec<MemoryObject>);
 impl Prober {
     /// Merges the local nodes' objects, and adds the subscriptions of nodes that hide them. Those are cached between
     /// full probes: otherwise every host would keep querying every node.
-    pub(super) async fn with_subscriptions(
+    pub(super) async fn merge_subscriptions(
         &self,
         topology: &Topology,
         held: Vec<InMemoryState>,
@@ -414,10 +417,10 @@ impl Prober {
             objects.extend(found);
             return Ok(objects);
         }
-        let found = self.published_to(topology, silent.clone()).await?;
+        let found = self.query_publishers(topology, silent.clone()).await?;
         let object = |(at, name): (usize, String)| {
             let node = silent.get(at)?.alias.clone();
-            let provided_for = startup.provides("subscription", &name);
+            let provided_for = startup.recreates("subscription", &name);
             Some(MemoryObject { node, kind: "subscription".to_owned(), name, provided_for })
         };
         let found: Vec<MemoryObject> = found.into_iter().filter_map(object).collect();
@@ -428,7 +431,7 @@ impl Prober {
 
     /// Queries all possible publishers for the subscriptions of the nodes in `silent`. Each name comes with its node's
     /// index in `silent`.
-    async fn published_to(
+    async fn query_publishers(
         &self,
         topology: &Topology,
         silent: Vec<NodeSpec>,
@@ -438,31 +441,37 @@ impl Prober {
                 && silent.iter().all(|own| own.alias != spec.alias)
         };
         let publishers: Vec<NodeSpec> = topology.all.iter().filter(may_publish).cloned().collect();
-        let asked = self.each(publishers, |prober, spec| async move {
-            prober.subscribers(&spec).await.map_err(|it| unknown(&spec, &GET_STREAMING_STAT, &it))
+        let asked = self.fan_out(publishers, |prober, spec| async move {
+            prober
+                .query_subscribers(&spec)
+                .await
+                .map_err(|it| describe_failure(&spec, &GET_STREAMING_STAT, &it))
         });
         let rows = asked.await.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         if rows.is_empty() {
             return Ok(Vec::new());
         }
         // Host names may have to be resolved, which blocks.
-        Ok(off_thread(move || of_these(&silent, rows)).await)
+        Ok(run_blocking(move || match_subscribers(&silent, rows)).await)
     }
 
-    async fn subscribers(&self, spec: &NodeSpec) -> Result<Vec<SubscriberRow>, QueryError> {
+    async fn query_subscribers(&self, spec: &NodeSpec) -> Result<Vec<SubscriberRow>, QueryError> {
         let call = CallOptions::urgent(self.0.options.probe);
         let account = GET_STREAMING_STAT.account_on(spec.role);
-        let mut lease = self.0.pool.take(spec, account, call.deadline).await?;
-        let told = lease.function(&GET_STREAMING_STAT, &[], &call).await;
+        let mut lease = self.0.pool.checkout(spec, account, call.deadline).await?;
+        let told = lease.call_function(&GET_STREAMING_STAT, &[], &call).await;
         // With every host querying, a large cluster would hold thousands of connections.
         lease.close();
         match told.map_err(QueryError::Call) {
             Ok(told) => {
                 let tables = told.dictionary().and_then(|tables| tables.value("pubTables"));
-                Ok(tables.and_then(Value::table).map(|it| rows(spec, it)).unwrap_or_default())
+                Ok(tables
+                    .and_then(Value::table)
+                    .map(|it| parse_subscribers(spec, it))
+                    .unwrap_or_default())
             }
             // It publishes nothing either.
-            Err(error) if publishes_nothing(&self.0.pool, spec, &call, &error).await => {
+            Err(error) if is_publishing_off(&self.0.pool, spec, &call, &error).await => {
                 Ok(Vec::new())
             }
             Err(error) => Err(error),
@@ -470,8 +479,8 @@ impl Prober {
     }
 }
 
-fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
-    let word = |name: &str, at| tables.column(name).and_then(|column| column.word(at));
+fn parse_subscribers(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
+    let word = |name: &str, at| tables.column(name).and_then(|column| column.text_at(at));
     let site = format!("{}:{}:{}", publisher.address, publisher.port, publisher.alias);
     let of_row = |at| {
         let (table, subscriber) = (word("tableName", at)?, word("subscriber", at)?);
@@ -488,7 +497,7 @@ fn rows(publisher: &NodeSpec, tables: &Table) -> Vec<SubscriberRow> {
 }
 
 /// Selects the rows whose subscriber is one of `nodes`. Client applications subscribe too.
-fn of_these(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize, String)> {
+fn match_subscribers(nodes: &[NodeSpec], rows: Vec<SubscriberRow>) -> Vec<(usize, String)> {
     let places = |address: &str| -> BTreeSet<_> {
         address.to_socket_addrs().into_iter().flatten().collect()
     };
@@ -514,18 +523,18 @@ mod tests {
     fn newer_transactions_do_not_keep_a_flush_from_being_done() {
         let pending = |flush, oldest| PendingTransactions { flush, oldest };
         let before = pending(5, Some(100));
-        assert!(!pending(5, Some(100)).is_past(&before));
-        assert!(!pending(9, Some(100)).is_past(&before));
-        assert!(pending(9, Some(101)).is_past(&before));
-        assert!(pending(0, None).is_past(&before));
+        assert!(!pending(5, Some(100)).has_flushed(&before));
+        assert!(!pending(9, Some(100)).has_flushed(&before));
+        assert!(pending(9, Some(101)).has_flushed(&before));
+        assert!(pending(0, None).has_flushed(&before));
         // A node that does not tell which one is the oldest: only none is enough.
-        assert!(!pending(1, None).is_past(&before));
-        assert!(!pending(1, Some(7)).is_past(&pending(2, None)));
+        assert!(!pending(1, None).has_flushed(&before));
+        assert!(!pending(1, Some(7)).has_flushed(&pending(2, None)));
     }
 
     #[test]
     fn a_subscriber_is_known_by_where_it_listens() {
-        let node = |text: &str| NodeAddress::parse(text).unwrap().spec(NodeRole::DataNode);
+        let node = |text: &str| NodeAddress::parse(text).unwrap().to_spec(NodeRole::DataNode);
         let texts = |texts: &[&str]| Vector::text(texts.to_vec());
         let columns = [
             ("tableName", texts(&["trades", "trades", "quotes", "quotes"])),
@@ -533,9 +542,12 @@ mod tests {
             ("actions", texts(&["agg", "[one,other]", "python", ""])),
         ];
         let columns = columns.map(|(name, column)| (name.to_owned(), column)).to_vec();
-        let rows = rows(&node("10.0.0.9:8902:n9"), &Table { columns, rows: 4 });
+        let rows = parse_subscribers(&node("10.0.0.9:8902:n9"), &Table { columns, rows: 4 });
         let own = [node("127.0.0.1:8902:n1"), node("127.0.0.1:8903:n2")];
         let name = |what: &str| format!("10.0.0.9:8902:n9/trades/{what}");
-        assert_eq!(of_these(&own, rows), [(0, name("agg")), (1, name("one")), (1, name("other"))]);
+        assert_eq!(
+            match_subscribers(&own, rows),
+            [(0, name("agg")), (1, name("one")), (1, name("other"))]
+        );
     }
 }

@@ -56,7 +56,7 @@ use crate::{
     host::{
         NodeProcess, Processes,
         config_files::{
-            self, ConfigPaths, ConfigStamp, ConfiguredNodes, DdbConfig, SeenSites, is_here,
+            self, ConfigPaths, ConfigStamp, ConfiguredNodes, DdbConfig, SeenSites, is_local_address,
         },
         logs,
     },
@@ -71,7 +71,7 @@ pub use memory::PendingTransactions;
 pub use node::NodeResponse;
 pub use node_control::ProbedNodes;
 
-/// No call that [`FactSource::change_controller`] sends to the controller takes effect later than this after it was
+/// No call that [`FactSource::apply_temporary_setting`] sends to the controller takes effect later than this after it was
 /// sent, whatever happens to the host agent. A healthy controller needs milliseconds.
 pub const CALL_LIVES: Duration = Duration::from_secs(10);
 
@@ -117,13 +117,13 @@ pub trait FactSource: Send + Sync + 'static {
         list: Option<&BaselineRequest>,
     ) -> impl Future<Output = ClusterFacts> + Send;
     /// Probes this host's controller; `None` on a host without one. The error says why that is unknown.
-    fn controller(
+    fn probe_controller(
         &self,
         cluster: &ClusterId,
     ) -> impl Future<Output = Result<Option<LocalController>, String>> + Send;
     /// Applies a temporary setting on this host's controller, or restores it (S10). Idempotent. Returns only when none
     /// of its calls can still take effect, so whatever is done next is ordered after it.
-    fn change_controller(
+    fn apply_temporary_setting(
         &self,
         cluster: &ClusterId,
         effect: TemporarySetting,
@@ -145,7 +145,7 @@ pub fn agent_status(ledger: &Ledger, generation: Generation) -> AgentStatus {
         ledger_id: ledger.id().clone(),
         ledger_position: state.position,
         floor: state.floor,
-        open_lock: state.open_lock(),
+        open_lock: state.open_token(),
     })
 }
 
@@ -265,7 +265,7 @@ impl Prober {
     ) -> Self {
         let credentials = Arc::new(Credentials::new(installation.credentials_file.clone()));
         let memo = ProbeCache {
-            places: ConfigPaths::below(&installation.work_dir),
+            places: ConfigPaths::for_work_dir(&installation.work_dir),
             configured: None,
             seen: SeenSites::new(),
             live: None,
@@ -300,13 +300,13 @@ impl Prober {
 
     /// Returns every node of the cluster, as the configuration names it. Empty if that is unknown.
     pub async fn nodes(&self) -> Vec<NodeSpec> {
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         self.topology(&local).await.all
     }
 
     /// Returns the nodes of this host.
-    pub async fn own_nodes(&self) -> Vec<NodeSpec> {
-        let local = self.0.local().await;
+    pub async fn local_nodes(&self) -> Vec<NodeSpec> {
+        let local = self.0.probe_local().await;
         self.topology(&local).await.own
     }
 
@@ -323,20 +323,20 @@ impl Prober {
         };
         configured.add_controllers(&mut all);
         let processes = &local.processes;
-        let seen = |spec: &NodeSpec| processes.of(spec).is_some();
+        let seen = |spec: &NodeSpec| processes.for_node(spec).is_some();
         let own: Vec<NodeSpec> =
-            all.iter().filter(|s| configured.is_own(&all, s) || seen(s)).cloned().collect();
-        dial::keep_off(own.iter().map(|spec| spec.port));
+            all.iter().filter(|s| configured.is_local(&all, s) || seen(s)).cloned().collect();
+        dial::avoid_ports(own.iter().map(|spec| spec.port));
         let known = |process: &NodeProcess| {
             own.iter().any(|spec| process.alias.as_ref() == Some(&spec.alias))
         };
-        let strangers = processes.found().iter().filter(|p| !known(p)).cloned().collect();
+        let strangers = processes.as_slice().iter().filter(|p| !known(p)).cloned().collect();
         Topology { all, own, digest, strangers }
     }
 
     /// Queries the controllers in turn for the live node list; caches it for a while.
     async fn live_nodes(&self, configured: &DdbConfig) -> Result<ConfiguredNodes, String> {
-        if let Some((at, nodes)) = &self.0.memo().live
+        if let Some((at, nodes)) = &self.0.lock_cache().live
             && at.elapsed() < LIVE_AGE_MAX
         {
             return Ok(nodes.clone());
@@ -344,11 +344,11 @@ impl Prober {
         let mut why = "neither `cluster.nodes` nor `agent.cfg` names a controller".to_owned();
         let own = configured.controller.iter();
         for site in own.chain(&configured.known_controllers) {
-            let spec = site.spec(NodeRole::Controller);
+            let spec = site.to_spec(NodeRole::Controller);
             let call = CallOptions::urgent(self.0.options.probe);
-            match cluster::nodes_of(&self.0.pool, &spec, &call).await {
+            match cluster::query_nodes_pooled(&self.0.pool, &spec, &call).await {
                 Ok(nodes) => {
-                    self.0.memo().live = Some((Instant::now(), nodes.clone()));
+                    self.0.lock_cache().live = Some((Instant::now(), nodes.clone()));
                     return Ok(nodes);
                 }
                 Err(error) => why = format!("the live list of nodes is unknown: {error}"),
@@ -359,7 +359,7 @@ impl Prober {
 
     /// Runs `ask` on each item concurrently, at most [`ASKED_AT_ONCE`] at a time; results keep the input order.
     /// Dropping the future cancels all.
-    async fn each<I, T, F>(&self, things: Vec<I>, ask: impl Fn(Self, I) -> F) -> Vec<T>
+    async fn fan_out<I, T, F>(&self, things: Vec<I>, ask: impl Fn(Self, I) -> F) -> Vec<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -375,7 +375,7 @@ impl Prober {
         }
         let mut answers = Vec::new();
         while let Some(ended) = running.join_next().await {
-            answers.push(result_of(ended).await);
+            answers.push(unwrap_join(ended).await);
         }
         answers.sort_by_key(|(at, _)| *at);
         answers.into_iter().map(|(_, answer)| answer).collect()
@@ -383,24 +383,24 @@ impl Prober {
 }
 
 impl Inner {
-    fn memo(&self) -> MutexGuard<'_, ProbeCache> {
+    fn lock_cache(&self) -> MutexGuard<'_, ProbeCache> {
         self.memo.lock()
     }
 
     /// Probes local processes and configuration files.
-    async fn local(self: &Arc<Self>) -> LocalFacts {
+    async fn probe_local(self: &Arc<Self>) -> LocalFacts {
         let inner = Arc::clone(self);
-        off_thread(move || inner.local_blocking()).await
+        run_blocking(move || inner.probe_local_blocking()).await
     }
 
-    fn local_blocking(&self) -> LocalFacts {
+    fn probe_local_blocking(&self) -> LocalFacts {
         self.pool.credentials().refresh();
         let mut processes = Processes::probe(&self.installation);
         let (places, seen, known) = {
-            let mut memo = self.memo();
+            let mut memo = self.lock_cache();
             // A running process shows where its files are; that stays true while it is down.
-            for process in processes.found() {
-                memo.places.follow(process);
+            for process in processes.as_slice() {
+                memo.places.update_from_process(process);
                 if let Some(role @ (NodeRole::Controller | NodeRole::DdbAgent)) = process.role {
                     memo.seen.insert(role, process.site.clone());
                 }
@@ -409,8 +409,10 @@ impl Inner {
         };
         // Files on an unresponsive volume hang, so the cache lock is not held here.
         let stamp = places.stamp();
-        let is_settled =
-            stamp.iter().flatten().all(|(_, _, changed, _)| config_files::is_settled(*changed));
+        let is_settled = stamp
+            .iter()
+            .flatten()
+            .all(|(_, _, changed, _)| config_files::is_timestamp_stable(*changed));
         let configured = match known.filter(|_| is_settled) {
             Some((before, then, configured))
                 if before == stamp && then == seen && configured.is_certain =>
@@ -419,26 +421,26 @@ impl Inner {
             }
             Some(_) | None => {
                 let mut configured = DdbConfig::load(&places);
-                configured.believe(&places, &seen, &is_here);
+                configured.reconcile_with_processes(&places, &seen, &is_local_address);
                 Arc::new(configured)
             }
         };
-        if processes.found().iter().any(|process| process.site.is_none()) {
-            let live = || self.memo().live.as_ref().map(|(_, nodes)| nodes.clone());
+        if processes.as_slice().iter().any(|process| process.site.is_none()) {
+            let live = || self.lock_cache().live.as_ref().map(|(_, nodes)| nodes.clone());
             let all = configured.nodes.known().cloned().flatten().or_else(live);
             let all = all.map(|nodes| nodes.nodes).unwrap_or_default();
-            let own = all.iter().filter(|spec| configured.is_own(&all, spec));
-            processes.recognise(&own.cloned().collect::<Vec<_>>());
+            let own = all.iter().filter(|spec| configured.is_local(&all, spec));
+            processes.resolve_aliases(&own.cloned().collect::<Vec<_>>());
         }
-        let mut memo = self.memo();
+        let mut memo = self.lock_cache();
         let log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
-        memo.logs.extend(processes.found().iter().filter_map(log));
+        memo.logs.extend(processes.as_slice().iter().filter_map(log));
         memo.configured = Some((stamp, seen, Arc::clone(&configured)));
         LocalFacts { processes, configured }
     }
 }
 
-fn fact<T>(result: Result<T, String>) -> Observed<T> {
+fn to_observed<T>(result: Result<T, String>) -> Observed<T> {
     match result {
         Ok(value) => Observed::Known(value),
         Err(why) => Observed::Unknown(why),
@@ -446,12 +448,12 @@ fn fact<T>(result: Result<T, String>) -> Observed<T> {
 }
 
 /// Runs work on the blocking pool: the runtime has only a few worker threads.
-async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    result_of(tokio::task::spawn_blocking(work).await).await
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    unwrap_join(tokio::task::spawn_blocking(work).await).await
 }
 
 /// Unwraps a task's result. A panic is resumed here, because the other tasks' results alone are incomplete.
-async fn result_of<T>(ended: Result<T, JoinError>) -> T {
+async fn unwrap_join<T>(ended: Result<T, JoinError>) -> T {
     match ended {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -501,17 +503,20 @@ impl FactSource for Probers {
         self.prober(cluster).cluster_facts(chunks, list).await
     }
 
-    async fn controller(&self, cluster: &ClusterId) -> Result<Option<LocalController>, String> {
-        self.prober(cluster).own_controller().await
+    async fn probe_controller(
+        &self,
+        cluster: &ClusterId,
+    ) -> Result<Option<LocalController>, String> {
+        self.prober(cluster).probe_local_controller().await
     }
 
-    async fn change_controller(
+    async fn apply_temporary_setting(
         &self,
         cluster: &ClusterId,
         effect: TemporarySetting,
         undo: bool,
     ) -> Result<Applied, String> {
-        self.prober(cluster).change_controller(effect, undo).await
+        self.prober(cluster).apply_temporary_setting(effect, undo).await
     }
 
     async fn trading_days(&self, cluster: &ClusterId, market: &str) -> Observed<BTreeSet<String>> {
@@ -524,7 +529,7 @@ impl FactSource for Probers {
 
 impl Inner {
     /// The version of the executable on disk, from the responses of this host's nodes.
-    fn installed(
+    fn installed_version(
         &self,
         local: &LocalFacts,
         own: &[NodeSpec],
@@ -536,16 +541,16 @@ impl Inner {
             Err(error) => return Observed::Unknown(format!("`{}`: {error}", path.display())),
         };
         let told = own.iter().zip(answers).find_map(|(spec, answer)| {
-            let pid = local.processes.of(spec)?.identity.pid;
+            let pid = local.processes.for_node(spec)?.identity.pid;
             let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
             // The same inode with the same content.
             (running == id).then(|| answer.version.known().cloned()).flatten()
         });
         if let Some(version) = told {
-            self.remember(id, version);
+            self.store_version(id, version);
         }
         let known = self.host_cache.state().installed.clone();
-        match known.or_else(|| self.kept()) {
+        match known.or_else(|| self.load_version()) {
             Some((known, version)) if known == id => Observed::Known(version),
             Some(_) | None => Observed::Unknown(format!(
                 "no node that runs `{}` has answered with its version",
@@ -558,10 +563,13 @@ impl Inner {
     fn version_of_executable(&self, pid: u32) -> Option<DdbVersion> {
         let running = environment::file_id(Path::new(&format!("/proc/{pid}/exe"))).ok()?;
         let known = self.host_cache.state().installed.clone();
-        known.or_else(|| self.kept()).filter(|(id, _)| *id == running).map(|(_, version)| version)
+        known
+            .or_else(|| self.load_version())
+            .filter(|(id, _)| *id == running)
+            .map(|(_, version)| version)
     }
 
-    fn remember(&self, id: FileId, version: DdbVersion) {
+    fn store_version(&self, id: FileId, version: DdbVersion) {
         let known = Some((id, version));
         let mut state = self.host_cache.state();
         if state.installed == known {
@@ -570,29 +578,29 @@ impl Inner {
         state.installed.clone_from(&known);
         drop(state);
         let written = serde_json::to_vec(&known).map_err(|e| e.to_string()).and_then(|text| {
-            write_durably(&RealDisk, &self.kept_in(), &text, 0o600).map_err(|e| e.to_string())
+            write_durably(&RealDisk, &self.version_file(), &text, 0o600).map_err(|e| e.to_string())
         });
         if let Err(error) = written {
             tracing::debug!(error, "the installed version is known until the next restart only");
         }
     }
 
-    fn kept(&self) -> Option<(FileId, DdbVersion)> {
-        serde_json::from_slice(&fs::read(self.kept_in()).ok()?).ok()?
+    fn load_version(&self) -> Option<(FileId, DdbVersion)> {
+        serde_json::from_slice(&fs::read(self.version_file()).ok()?).ok()?
     }
 
-    fn kept_in(&self) -> PathBuf {
+    fn version_file(&self) -> PathBuf {
         self.state_dir.join(format!("installed-{}.json", self.installation.cluster))
     }
 }
 
 impl Inner {
     /// A node's log file: that of its current or last process, or else where the package's own scripts put it.
-    fn log_of(&self, local: &LocalFacts, spec: &NodeSpec) -> PathBuf {
-        if let Some(log) = local.processes.of(spec).and_then(|process| process.log.clone()) {
+    fn log_path(&self, local: &LocalFacts, spec: &NodeSpec) -> PathBuf {
+        if let Some(log) = local.processes.for_node(spec).and_then(|process| process.log.clone()) {
             return log;
         }
-        if let Some(log) = self.memo().logs.get(&spec.alias) {
+        if let Some(log) = self.lock_cache().logs.get(&spec.alias) {
             return log.clone();
         }
         let name = match spec.role {
@@ -604,11 +612,11 @@ impl Inner {
     }
 
     /// The error that a node without a process exited with; empty if its log has none.
-    fn last_words(&self, local: &LocalFacts, spec: &NodeSpec) -> String {
+    fn exit_error(&self, local: &LocalFacts, spec: &NodeSpec) -> String {
         if local.processes.state(spec) != ProcessState::Absent {
             return String::new();
         }
-        let said = logs::last_error(&self.log_of(local, spec), None);
+        let said = logs::last_error(&self.log_path(local, spec), None);
         said.map(|said| said.to_string()).unwrap_or_default()
     }
 }

@@ -10,7 +10,7 @@ use grayfin_types::{
     host::{BackupPart, NodeSpec, Problem, ProcessIdentity},
     ids::NodeRole,
     reason::Observed,
-    text::{cut, duration, millis},
+    text::{format_duration, millis, truncate_foreign},
 };
 
 use crate::{
@@ -25,11 +25,11 @@ use crate::{
     },
     host::{
         NodeProcess,
-        config_files::{DdbConfig, effective},
+        config_files::{DdbConfig, effective_settings},
         homes, logs,
         state_folders::{BackupSource, InstallationSource, NodeSource, find_parts},
     },
-    probe::{Inner, Prober, fact, off_thread},
+    probe::{Inner, Prober, run_blocking, to_observed},
     process::units::UNITS,
 };
 
@@ -60,31 +60,31 @@ impl NodeResponse {
 
 impl Prober {
     /// Queries a node for its version, readiness and leader, after refreshing the credentials.
-    pub async fn ask(&self, spec: &NodeSpec) -> NodeResponse {
+    pub async fn probe_node(&self, spec: &NodeSpec) -> NodeResponse {
         self.0.pool.credentials().refresh();
-        self.answer_of(spec).await
+        self.query_node(spec).await
     }
 
     /// The same within a probe. Takes at most twice the query timeout, whatever the node does.
-    pub(super) async fn answer_of(&self, spec: &NodeSpec) -> NodeResponse {
+    pub(super) async fn query_node(&self, spec: &NodeSpec) -> NodeResponse {
         let limit = self.0.options.probe * 2;
-        match tokio::time::timeout(limit, self.answer_unlimited(spec)).await {
+        match tokio::time::timeout(limit, self.query_node_unbounded(spec)).await {
             Ok(answer) => answer,
             Err(_) => {
-                let why = format!("it did not answer within {}", duration(millis(limit)));
+                let why = format!("it did not answer within {}", format_duration(millis(limit)));
                 NodeResponse::unknown(spec.role, &why)
             }
         }
     }
 
-    async fn answer_unlimited(&self, spec: &NodeSpec) -> NodeResponse {
-        let version = match self.version_of(spec).await {
+    async fn query_node_unbounded(&self, spec: &NodeSpec) -> NodeResponse {
+        let version = match self.query_version(spec).await {
             Ok(version) => version,
             // A node that does not even report its version gets no more queries: a hung one would cost a timeout each
             // time.
             Err(error) => {
                 let mut answer = NodeResponse::unknown(spec.role, &error.describe());
-                if says_not_ready(&error) {
+                if is_not_ready_error(&error) {
                     answer.ready = Observed::Known(false);
                 }
                 return answer;
@@ -92,9 +92,9 @@ impl Prober {
         };
         match spec.role {
             NodeRole::Controller => {
-                let leader = self.leader_by(spec).await;
-                let ready = self.controller_ready(spec, &leader).await;
-                NodeResponse { version, ready, leader: Some(fact(leader)), answered: true }
+                let leader = self.query_leader_alias(spec).await;
+                let ready = self.controller_readiness(spec, &leader).await;
+                NodeResponse { version, ready, leader: Some(to_observed(leader)), answered: true }
             }
             // A DolphinDB agent that responds is ready.
             NodeRole::DdbAgent => {
@@ -102,52 +102,54 @@ impl Prober {
             }
             NodeRole::DataNode | NodeRole::ComputeNode => {
                 let ready =
-                    self.flag(spec, &[&IS_DATA_NODE_INITIALIZED, &IS_NODE_INITIALIZED]).await;
+                    self.query_flag(spec, &[&IS_DATA_NODE_INITIALIZED, &IS_NODE_INITIALIZED]).await;
                 NodeResponse { version, ready, leader: None, answered: true }
             }
         }
     }
 
     /// Calls a function without arguments that guests may call too.
-    pub(super) async fn guest_function(
+    pub(super) async fn call_guest_function(
         &self,
         spec: &NodeSpec,
         function: &Function,
     ) -> Result<Value, QueryError> {
         let call = CallOptions::urgent(self.0.options.probe);
-        self.0.pool.ask_or_as_guest(spec, function, &[], &call).await
+        self.0.pool.query_with_guest_fallback(spec, function, &[], &call).await
     }
 
     /// Queries the version. A response without one is unknown, not an error.
-    pub(super) async fn version_of(
+    pub(super) async fn query_version(
         &self,
         spec: &NodeSpec,
     ) -> Result<Observed<DdbVersion>, QueryError> {
-        let answer = match self.guest_function(spec, &VERSION).await {
+        let answer = match self.call_guest_function(spec, &VERSION).await {
             Ok(answer) => answer.excerpt(),
             Err(QueryError::Call(Error::Form { excerpt, .. })) => excerpt,
             Err(error) if error.is_unreadable() => {
-                return Ok(Observed::Unknown(unreadable("version()", &error)));
+                return Ok(Observed::Unknown(describe_unreadable("version()", &error)));
             }
             Err(error) => return Err(error),
         };
-        let unknown = || Observed::Unknown(answered("version()", &answer));
-        Ok(version_in(&answer).map_or_else(unknown, Observed::Known))
+        let unknown = || Observed::Unknown(describe_response("version()", &answer));
+        Ok(parse_version(&answer).map_or_else(unknown, Observed::Known))
     }
 
     /// Tries boolean functions in order until one returns a value.
-    async fn flag(&self, spec: &NodeSpec, functions: &[&Function]) -> Observed<bool> {
+    async fn query_flag(&self, spec: &NodeSpec, functions: &[&Function]) -> Observed<bool> {
         let mut unknown = None;
         for function in functions {
             let query = format!("{function}()");
-            let why = match self.guest_function(spec, function).await {
+            let why = match self.call_guest_function(spec, function).await {
                 Ok(value) => match value.boolean() {
                     Some(flag) => return Observed::Known(flag),
-                    None => answered(&query, &value.excerpt()),
+                    None => describe_response(&query, &value.excerpt()),
                 },
-                Err(error) if says_not_ready(&error) => return Observed::Known(false),
-                Err(error) if error.call().is_some_and(Error::is_unknown_function) => continue,
-                Err(error) if error.is_unreadable() => unreadable(&query, &error),
+                Err(error) if is_not_ready_error(&error) => return Observed::Known(false),
+                Err(error) if error.call_error().is_some_and(Error::is_unknown_function) => {
+                    continue;
+                }
+                Err(error) if error.is_unreadable() => describe_unreadable(&query, &error),
                 Err(error) => return Observed::Unknown(error.describe()),
             };
             unknown.get_or_insert(why);
@@ -157,25 +159,27 @@ impl Prober {
     }
 
     /// A leader reports whether it is initialised; a follower is ready when it follows a leader.
-    async fn controller_ready(
+    async fn controller_readiness(
         &self,
         spec: &NodeSpec,
         leader: &Result<NodeAlias, String>,
     ) -> Observed<bool> {
         match leader {
             Ok(alias) if *alias == spec.alias => {
-                self.flag(spec, &[&IS_CONTROLLER_INITIALIZED, &IS_NODE_INITIALIZED]).await
+                self.query_flag(spec, &[&IS_CONTROLLER_INITIALIZED, &IS_NODE_INITIALIZED]).await
             }
-            Ok(_) => match self.guest_function(spec, &IS_NODE_INITIALIZED).await {
+            Ok(_) => match self.call_guest_function(spec, &IS_NODE_INITIALIZED).await {
                 Ok(value) if value.boolean() == Some(true) => Observed::Known(true),
                 // No source says that a follower ever returns `true`. Its log or the leader has to show that it is
                 // ready.
-                Ok(value) => Observed::Unknown(answered("isNodeInitialized()", &value.excerpt())),
-                Err(error) if says_not_ready(&error) => Observed::Known(false),
-                Err(error) if error.call().is_some_and(Error::is_unknown_function) => {
+                Ok(value) => {
+                    Observed::Unknown(describe_response("isNodeInitialized()", &value.excerpt()))
+                }
+                Err(error) if is_not_ready_error(&error) => Observed::Known(false),
+                Err(error) if error.call_error().is_some_and(Error::is_unknown_function) => {
                     Observed::Known(true)
                 }
-                Err(error) => Observed::Unknown(unreadable("isNodeInitialized()", &error)),
+                Err(error) => Observed::Unknown(describe_unreadable("isNodeInitialized()", &error)),
             },
             Err(_) => Observed::Known(false),
         }
@@ -185,7 +189,7 @@ impl Prober {
 impl Inner {
     /// Fills in the unreadable parts of a local node's response. Its version is that of another process of the same
     /// executable, and it is ready if its log has the start marker.
-    pub(super) fn complete(
+    pub(super) fn fill_gaps(
         &self,
         answer: &mut NodeResponse,
         process: Option<&ProcessIdentity>,
@@ -204,25 +208,25 @@ impl Inner {
 }
 
 /// Whether the node itself reports that it is not ready.
-fn says_not_ready(error: &QueryError) -> bool {
-    error.call().is_some_and(Error::is_not_ready)
+fn is_not_ready_error(error: &QueryError) -> bool {
+    error.call_error().is_some_and(Error::is_not_ready)
 }
 
 /// Describes an unusable response, so that an operator can judge it and repeat the query.
-pub(super) fn answered(query: &str, excerpt: &str) -> String {
-    format!("`{query}` answered `{}`", logs::masked(excerpt))
+pub(super) fn describe_response(query: &str, excerpt: &str) -> String {
+    format!("`{query}` answered `{}`", logs::redact_secrets(excerpt))
 }
 
 /// The same for a failed call.
-pub(super) fn unreadable(query: &str, error: &QueryError) -> String {
-    match error.call().and_then(Error::excerpt) {
-        Some(excerpt) => answered(query, excerpt),
-        None => format!("`{query}`: {}", cut(&error.describe())),
+pub(super) fn describe_unreadable(query: &str, error: &QueryError) -> String {
+    match error.call_error().and_then(Error::excerpt) {
+        Some(excerpt) => describe_response(query, excerpt),
+        None => format!("`{query}`: {}", truncate_foreign(&error.describe())),
     }
 }
 
 /// Finds the version in the result of `version()`: the first word, or else the only one that looks like a version.
-fn version_in(answer: &str) -> Option<DdbVersion> {
+fn parse_version(answer: &str) -> Option<DdbVersion> {
     let words = answer.split(|c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '_'));
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let as_version = |word: &&str| {
@@ -237,7 +241,7 @@ fn version_in(answer: &str) -> Option<DdbVersion> {
     let only = || found.first().cloned().filter(|_| found.len() == 1);
     let version = words.first().and_then(as_version).or_else(only)?;
     // The other words name the build.
-    DdbVersion::from_answer(&format!("{version} {}", words.join(" "))).ok()
+    DdbVersion::from_server_reply(&format!("{version} {}", words.join(" "))).ok()
 }
 
 // Where each local node stores its state, and so what a backup of this host would contain.
@@ -259,38 +263,38 @@ pub(crate) struct NodeSettings {
 
 impl NodeSettings {
     /// Queries a running node for its settings.
-    pub(super) async fn ask(
+    pub(super) async fn query(
         pool: &Pool,
         spec: &NodeSpec,
         process: Option<&NodeProcess>,
         call: &CallOptions,
     ) -> Result<Self, String> {
-        let answer = pool.ask(spec, &GET_CONFIG, &[], call).await;
+        let answer = pool.query(spec, &GET_CONFIG, &[], call).await;
         let answer = answer.map_err(|error| error.describe())?;
         let dictionary = answer.dictionary().ok_or("`getConfig` answered no dictionary")?;
         let config = (0..dictionary.keys.len())
             .filter_map(|at| {
-                let key = dictionary.keys.word(at)?.into_owned();
+                let key = dictionary.keys.text_at(at)?.into_owned();
                 // Several paths may come as a vector.
                 let many = dictionary.values.value(at).and_then(Value::vector);
                 let text = match many.filter(|vector| vector.len() > 1) {
                     Some(vector) => vector.to_strings().join(","),
-                    None => dictionary.values.word(at)?.into_owned(),
+                    None => dictionary.values.text_at(at)?.into_owned(),
                 };
                 (!text.is_empty()).then_some((key, text))
             })
             .collect();
         // DolphinDB's agents are queried without a login, and a guest may not call this.
-        let home = match GET_HOME_DIR.on.has(spec.role) {
-            true => pool.ask(spec, &GET_HOME_DIR, &[], call).await.ok(),
+        let home = match GET_HOME_DIR.on.includes(spec.role) {
+            true => pool.query(spec, &GET_HOME_DIR, &[], call).await.ok(),
             false => None,
         };
-        let home = home.and_then(|value| value.word()).filter(|home| home.starts_with('/'));
+        let home = home.and_then(|value| value.to_text()).filter(|home| home.starts_with('/'));
         let home = home.map(PathBuf::from).or_else(|| process.and_then(|p| p.home.clone()));
         let home = home.ok_or("its home folder is unknown")?;
         let told = NodeSource { spec: spec.clone(), home, config };
         let started_in = process.and_then(|process| process.home.clone());
-        let source = off_thread(move || homes::locate(told, started_in)).await;
+        let source = run_blocking(move || homes::resolve_home(told, started_in)).await;
         Ok(Self { source, running: true })
     }
 
@@ -310,7 +314,7 @@ impl NodeSettings {
                 (data.join(alias), &configured.cluster_cfg)
             }
         };
-        let config: BTreeMap<String, String> = effective(&file.pairs(), alias);
+        let config: BTreeMap<String, String> = effective_settings(&file.pairs(), alias);
         let home = process.and_then(|p| p.home.clone()).unwrap_or(home);
         Self { source: NodeSource { spec: spec.clone(), home, config }, running: false }
     }
@@ -335,7 +339,10 @@ pub(super) type BackupParts = Vec<(BackupSource, BackupPart)>;
 
 /// Lists the parts of a backup, as the backup step selects them. Optional parts that do not exist are omitted. Blocks
 /// for a few dozen path lookups.
-pub(super) fn parts(installation: &Installation, nodes: &[NodeSettings]) -> BackupParts {
+pub(super) fn list_backup_parts(
+    installation: &Installation,
+    nodes: &[NodeSettings],
+) -> BackupParts {
     let source = InstallationSource {
         server_dir: installation.server_dir.clone(),
         executable: installation.executable.clone(),
@@ -393,24 +400,24 @@ pub(super) async fn missing_rights(
         let detail = format!("whether the account `operate` may call {NEEDED} is unknown: {why}");
         vec![Problem { code: Code::FactUnknown, subject: subject.clone(), detail }]
     };
-    let answer = match pool.ask(spec, &GET_USER_ACCESS, &[], call).await {
+    let answer = match pool.query(spec, &GET_USER_ACCESS, &[], call).await {
         Ok(answer) => answer,
         Err(QueryError::Login(_)) => return Vec::new(),
         Err(QueryError::Call(Error::Refused { .. })) => return Vec::new(),
         // Only administrators may ask.
-        Err(QueryError::Call(error)) if error.is_missing_right() => {
-            return vec![no_administrator("", file)];
+        Err(QueryError::Call(error)) if error.is_permission_denied() => {
+            return vec![not_admin_problem("", file)];
         }
         Err(error) => return unknown(error.describe()),
     };
-    match is_administrator(&answer) {
+    match parse_admin_status(&answer) {
         Some((_, true)) => Vec::new(),
-        Some((user, false)) => vec![no_administrator(&format!(" (user `{user}`)"), file)],
+        Some((user, false)) => vec![not_admin_problem(&format!(" (user `{user}`)"), file)],
         None => unknown(format!("`{name}` does not say whether it is an administrator")),
     }
 }
 
-fn no_administrator(user: &str, file: &Path) -> Problem {
+fn not_admin_problem(user: &str, file: &Path) -> Problem {
     Problem {
         code: Code::RightMissing,
         subject: NEEDED.to_owned(),
@@ -422,12 +429,12 @@ fn no_administrator(user: &str, file: &Path) -> Problem {
 }
 
 /// Whether the rights could not be determined.
-pub(super) fn are_unknown(problems: &[Problem]) -> bool {
+pub(super) fn has_unknown(problems: &[Problem]) -> bool {
     problems.iter().any(|problem| problem.code == Code::FactUnknown)
 }
 
 /// The account's name, and whether it is an administrator.
-pub(super) fn is_administrator(answer: &Value) -> Option<(String, bool)> {
+pub(super) fn parse_admin_status(answer: &Value) -> Option<(String, bool)> {
     let table = answer.table()?;
     let user = table.column("userId").and_then(|column| column.str(0).map(str::to_owned));
     let admin = table.column("isAdmin").and_then(|column| column.boolean(0))?;

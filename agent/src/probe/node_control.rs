@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_agent_core::guard::{GuardInput, judge};
+use grayfin_agent_core::guard::{GuardInput, check_safety};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{MemoryObject, NodeSpec, Problem, ProcessIdentity, ProcessState},
@@ -23,11 +23,11 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    checks::comes_again,
+    checks::is_hard_blocker,
     ddb::{CallOptions, catalogue::count_own_chunks},
     host::{logs, state_folders::NodeSource},
     packages::Inspection,
-    probe::{CommandError, Prober, Topology, cluster::LiveSettings, off_thread},
+    probe::{CommandError, Prober, Topology, cluster::LiveSettings, run_blocking},
     step_context::{Boxed, Context, Poller, StepError, StepSummary},
 };
 
@@ -69,7 +69,7 @@ pub enum StartRequestOutcome {
 pub trait NodeControl: Send + Sync + 'static {
     /// Every node configured for this host with its process. Fails if that is unknown, and if a
     /// process of the installation is no configured node.
-    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>>;
+    fn local_nodes<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>>;
 
     /// Checks S4 from this host with fresh, direct probes: may the nodes in `gone` go down, together with those of this
     /// host that are down already?
@@ -81,15 +81,18 @@ pub trait NodeControl: Send + Sync + 'static {
 
     /// Waits for a chunk scan that [`Self::guard`] has started: in a large cluster it takes minutes, and a guard has
     /// seconds. Returns whether one finished.
-    fn chunks_counted<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
+    fn await_chunk_scan<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
     /// Re-probes what would keep this host's nodes from restarting (S14), except for checks that an operator overrode.
-    fn obstacles<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>>;
+    fn restart_blockers<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>>;
 
     /// The home directory and running configuration of each node of this host.
-    fn sources<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>>;
+    fn node_sources<'a>(
+        &'a self,
+        ctx: &'a Context,
+    ) -> Boxed<'a, Result<Vec<NodeSource>, StepError>>;
 
     /// Asks data nodes to flush their caches, and waits a bounded time for transactions and redo logs. Whatever is
     /// still pending is noted in the summary, and is not an error.
@@ -100,30 +103,33 @@ pub trait NodeControl: Send + Sync + 'static {
     ) -> Boxed<'a, Result<StepSummary, StepError>>;
 
     /// Asks the leading controller to start data and compute nodes.
-    fn ask_start<'a>(
+    fn request_start<'a>(
         &'a self,
         ctx: &'a Context,
         nodes: &'a [NodeSpec],
     ) -> Boxed<'a, StartRequestOutcome>;
 
     /// What the nodes of this host hold only in memory.
-    fn memory<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>>;
+    fn memory_objects<'a>(
+        &'a self,
+        ctx: &'a Context,
+    ) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>>;
 
     /// The chunk count of each data node of this host that reports one.
-    fn chunks<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>>;
+    fn chunk_counts<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>>;
 
     /// Whether DolphinDB re-replicates the chunks of a host that stays offline. False if unknown.
-    fn copies_chunks<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
+    fn is_recovery_enabled<'a>(&'a self, _ctx: &'a Context) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
     /// Whether each of these controllers confirms that it does not restart stopped nodes automatically.
-    fn restarts_are_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
+    fn is_auto_restart_off<'a>(&'a self, _controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
     /// A probe's cached inspection of this package and version, if it verified the package as intact. May block.
-    fn inspected(&self, package: &Path, version: &DdbVersion) -> Option<Inspection>;
+    fn cached_inspection(&self, package: &Path, version: &DdbVersion) -> Option<Inspection>;
 
     /// Queries the leading controller for the live settings. The error says why they are unknown.
     fn live_settings<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<LiveSettings, String>>;
@@ -138,17 +144,17 @@ pub trait NodeControl: Send + Sync + 'static {
 
     /// Whether a node's log shows that it still runs a startup script of the site. `marks` is what [`Self::mark_logs`]
     /// returned.
-    fn runs_script<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
+    fn is_running_script<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
     /// Whether a node has written to its log since it was marked.
-    fn has_written<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
+    fn has_log_grown<'a>(&'a self, _node: &'a LocalNode, _marks: &'a Value) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(false))
     }
 
     /// Probes one node. `marks` is what [`Self::mark_logs`] returned, null if nothing was marked.
-    fn look<'a>(
+    fn probe_node<'a>(
         &'a self,
         ctx: &'a Context,
         node: &'a LocalNode,
@@ -176,8 +182,8 @@ impl ProbedNodes {
     }
 
     /// Every node of this host with its process.
-    async fn all_here(&self, ctx: &Context) -> Result<Vec<LocalNode>, StepError> {
-        let local = self.0.0.local().await;
+    async fn list_local_nodes(&self, ctx: &Context) -> Result<Vec<LocalNode>, StepError> {
+        let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
         if let Some(bad) = &local.configured.unclear {
             return Err(StepError::new(Code::ConfigUnreadable, bad.to_string()));
@@ -186,7 +192,7 @@ impl ProbedNodes {
             let text = format!("{} is no configured node of this host", stranger.describe());
             return Err(StepError::new(Code::NodeUnclaimed, text));
         }
-        let own = own_or_planned(topology, &ctx.host_plan().nodes);
+        let own = local_or_planned(topology, &ctx.host_plan().nodes);
         if own.is_empty() {
             let text = "which nodes are this host's is unknown";
             return Err(StepError::new(Code::FactUnknown, text));
@@ -201,15 +207,19 @@ impl ProbedNodes {
                     return Err(StepError::new(Code::FactUnknown, text));
                 }
             };
-            let log = Some(self.0.0.log_of(&local, &spec));
+            let log = Some(self.0.0.log_path(&local, &spec));
             here.push(LocalNode { spec, process, log });
         }
         Ok(here)
     }
 
-    async fn evaluated(&self, ctx: &Context, gone: &[NodeAlias]) -> Result<StepSummary, StepError> {
+    async fn evaluate_guard(
+        &self,
+        ctx: &Context,
+        gone: &[NodeAlias],
+    ) -> Result<StepSummary, StepError> {
         let mut all: BTreeSet<NodeAlias> = gone.iter().cloned().collect();
-        let here = self.all_here(ctx).await?;
+        let here = self.list_local_nodes(ctx).await?;
         let runs = here.iter().any(|node| node.process.is_some());
         // A node of this host that the plan did not know goes down with it all the same.
         all.extend(here.into_iter().map(|node| node.spec.alias));
@@ -228,7 +238,7 @@ impl ProbedNodes {
             fact_age_max_ms: plan.policy.fact_age_max_ms,
             capacity_overridden: plan.overrides.iter().any(|o| o.gate == CAPACITY_GATE),
         };
-        match judge(&question) {
+        match check_safety(&question) {
             Ok(seen) => Ok(seen.into()),
             Err(refusal) => {
                 let text =
@@ -238,29 +248,35 @@ impl ProbedNodes {
         }
     }
 
-    async fn against_a_start(&self, ctx: &Context) -> Vec<Problem> {
+    async fn find_restart_blockers(&self, ctx: &Context) -> Vec<Problem> {
         let plan = ctx.plan();
         let counts = |gate: &str| !plan.overrides.iter().any(|aside| aside.gate == gate);
-        let found = self.0.blockers(Some(&plan.target)).await;
+        let found = self.0.probe_blockers(Some(&plan.target)).await;
         let checks = found
             .checks
             .into_iter()
-            .filter(|problem| counts(CHECKS_GATE) || comes_again(problem, ctx.mode()));
+            .filter(|problem| counts(CHECKS_GATE) || is_hard_blocker(problem, ctx.mode()));
         checks.chain(found.licence.into_iter().filter(|_| counts(LICENCE_GATE))).collect()
     }
 
     /// Flushes the caches and waits a bounded time for what was pending then. Clients keep writing meanwhile; later
     /// writes are left to the stop itself.
-    async fn flushed(&self, ctx: &Context, nodes: &[NodeSpec]) -> Result<StepSummary, StepError> {
+    async fn flush_nodes(
+        &self,
+        ctx: &Context,
+        nodes: &[NodeSpec],
+    ) -> Result<StepSummary, StepError> {
         let until = Instant::now() + FLUSH_MAX.min(ctx.remaining() / FLUSH_SHARE);
         let mut words = Vec::new();
         for node in nodes {
             let flushed = match node.role {
-                NodeRole::DataNode => self.flushed_one(ctx, node, until).await?,
+                NodeRole::DataNode => self.flush_data_node(ctx, node, until).await?,
                 NodeRole::ComputeNode => {
-                    ctx.check()?;
+                    ctx.check_cancelled()?;
                     let flushed = ctx.with_deadline(self.0.flush_caches(node)).await?;
-                    flushed.map_err(|error| error.to_string()).map(|why| told(&node.alias, &why))
+                    flushed
+                        .map_err(|error| error.to_string())
+                        .map(|why| describe_flush(&node.alias, &why))
                 }
                 NodeRole::Controller | NodeRole::DdbAgent => continue,
             };
@@ -271,13 +287,13 @@ impl ProbedNodes {
     }
 
     /// The same for one data node. A missing response is no reason not to stop it.
-    async fn flushed_one(
+    async fn flush_data_node(
         &self,
         ctx: &Context,
         node: &NodeSpec,
         until: Instant,
     ) -> Result<Result<String, String>, StepError> {
-        ctx.check()?;
+        ctx.check_cancelled()?;
         let alias = &node.alias;
         let before = ctx.with_deadline(self.0.pending_transactions(node)).await?;
         let refused = match ctx.with_deadline(self.0.flush_caches(node)).await? {
@@ -291,7 +307,9 @@ impl ProbedNodes {
         let mut poller = Poller::default();
         loop {
             match ctx.with_deadline(self.0.pending_transactions(node)).await? {
-                Ok(now) if now.is_past(&before) => return Ok(Ok(told(alias, &refused))),
+                Ok(now) if now.has_flushed(&before) => {
+                    return Ok(Ok(describe_flush(alias, &refused)));
+                }
                 Ok(now) if Instant::now() >= until => {
                     let left = now.flush;
                     return Ok(Ok(format!("`{alias}` still has {left} transactions to write out")));
@@ -304,10 +322,10 @@ impl ProbedNodes {
         }
     }
 
-    async fn in_memory(&self) -> Result<Vec<MemoryObject>, StepError> {
-        let local = self.0.0.local().await;
+    async fn list_memory_objects(&self) -> Result<Vec<MemoryObject>, StepError> {
+        let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
-        match self.0.memory(&local, &topology, true).await {
+        match self.0.probe_memory(&local, &topology, true).await {
             Observed::Known(objects) => Ok(objects),
             Observed::Unknown(why) => Err(StepError::new(Code::FactUnknown, why)),
         }
@@ -315,12 +333,12 @@ impl ProbedNodes {
 
     /// A data node that does not respond is omitted, and not compared. This is not an urgent call: a node has one
     /// worker for those, which also serves logins.
-    async fn own_chunks(&self) -> BTreeMap<NodeAlias, u64> {
-        let (pool, call) = (self.0.pool(), CallOptions::plain(self.0.0.options.scan));
+    async fn count_local_chunks(&self) -> BTreeMap<NodeAlias, u64> {
+        let (pool, call) = (self.0.pool(), CallOptions::normal(self.0.0.options.scan));
         let mut all = BTreeMap::new();
-        for spec in self.0.own_nodes().await {
+        for spec in self.0.local_nodes().await {
             if spec.role == NodeRole::DataNode {
-                let told = pool.run(&spec, &count_own_chunks(), &call).await;
+                let told = pool.run_script(&spec, &count_own_chunks(), &call).await;
                 let count = told.ok().and_then(|answer| u64::try_from(answer.integer()?).ok());
                 all.extend(count.map(|count| (spec.alias, count)));
             }
@@ -329,10 +347,10 @@ impl ProbedNodes {
     }
 
     /// All or nothing: otherwise a backup would be verified without the state of a node that is missing here.
-    async fn all_sources(&self) -> Result<Vec<NodeSource>, StepError> {
-        let local = self.0.0.local().await;
+    async fn collect_sources(&self) -> Result<Vec<NodeSource>, StepError> {
+        let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
-        let settings = self.0.settings(&local, &topology).await;
+        let settings = self.0.probe_settings(&local, &topology).await;
         if settings.is_empty() || settings.len() != topology.own.len() {
             let text = "where the nodes of this host keep their state is unknown";
             return Err(StepError::new(Code::FactUnknown, text));
@@ -340,20 +358,20 @@ impl ProbedNodes {
         Ok(settings.into_iter().map(|settings| settings.source).collect())
     }
 
-    async fn looked(&self, node: &LocalNode, marks: &Value) -> NodeSelfReport {
-        let mut answer = self.0.ask(&node.spec).await;
+    async fn inspect_node(&self, node: &LocalNode, marks: &Value) -> NodeSelfReport {
+        let mut answer = self.0.probe_node(&node.spec).await;
         let (inner, node, marks) = (Arc::clone(&self.0.0), node.clone(), marks.clone());
-        let (answer, start_marker) = off_thread(move || {
-            let marker = match inner.host_cache.is_quiet(&node.spec) {
+        let (answer, start_marker) = run_blocking(move || {
+            let marker = match inner.host_cache.is_log_quiet(&node.spec) {
                 true => Observed::Unknown("its `logLevel` leaves the marker out".to_owned()),
-                false => marked(&inner.markers, &node, &marks),
+                false => find_start_marker(&inner.markers, &node, &marks),
             };
             let unmarked = || {
                 let log = node.log.as_ref().filter(|_| marks.is_null());
-                log.is_some_and(|log| has_written(&inner.markers, &node, log))
+                log.is_some_and(|log| has_start_marker(&inner.markers, &node, log))
             };
             let has_marker = || marker == Observed::Known(true) || unmarked();
-            inner.complete(&mut answer, node.process.as_ref(), has_marker);
+            inner.fill_gaps(&mut answer, node.process.as_ref(), has_marker);
             (answer, marker)
         })
         .await;
@@ -369,7 +387,7 @@ impl ProbedNodes {
 
 /// The nodes of this host, plus the planned ones that are down now. Those may be recognizable as local only by their
 /// process, if `cluster.nodes` gives them another host name or network than their neighbours.
-fn own_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
+fn local_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
     let Topology { all, own, .. } = topology;
     let same = |one: &NodeSpec, other: &NodeSpec| {
         (&one.alias, &one.address, one.port) == (&other.alias, &other.address, other.port)
@@ -381,7 +399,7 @@ fn own_or_planned(topology: Topology, planned: &[NodeSpec]) -> Vec<NodeSpec> {
 }
 
 /// Describes a node's flush, including the engines that refused.
-fn told(alias: &NodeAlias, refused: &[String]) -> String {
+fn describe_flush(alias: &NodeAlias, refused: &[String]) -> String {
     if refused.is_empty() {
         return format!("`{alias}` has flushed");
     }
@@ -401,7 +419,7 @@ fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
     let mut marks: BTreeMap<String, LogMark> = BTreeMap::new();
     for node in nodes {
         let Some(log) = &node.log else { continue };
-        let at = logs::LogPosition::of(log).map_err(|error| {
+        let at = logs::LogPosition::end_of(log).map_err(|error| {
             let text = format!("look at the log `{}`: {error}", log.display());
             StepError::new(Code::FactUnknown, text)
         })?;
@@ -414,7 +432,10 @@ fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
 
 /// A node's log, and the marked position in it. If the process logs to another file than before, all of that file
 /// counts.
-fn place_of(node: &LocalNode, marks: &Value) -> Option<(PathBuf, Option<logs::LogPosition>)> {
+fn marked_position(
+    node: &LocalNode,
+    marks: &Value,
+) -> Option<(PathBuf, Option<logs::LogPosition>)> {
     let mark: LogMark =
         serde_json::from_value(marks.get(node.spec.alias.as_str())?.clone()).ok()?;
     let log = node.log.clone().unwrap_or_else(|| mark.log.clone());
@@ -426,20 +447,24 @@ fn place_of(node: &LocalNode, marks: &Value) -> Option<(PathBuf, Option<logs::Lo
 
 /// Searches for the start marker after a mark, as a substitute for an unreadable readiness flag. Data and compute nodes
 /// respond before their startup script has run, and write the marker afterwards.
-fn marked(markers: &logs::LogFollower, node: &LocalNode, marks: &Value) -> Observed<bool> {
+fn find_start_marker(
+    markers: &logs::LogFollower,
+    node: &LocalNode,
+    marks: &Value,
+) -> Observed<bool> {
     if node.spec.role == NodeRole::DdbAgent {
         return Observed::Unknown(
             "it is not looked for in the logs of DolphinDB agents".to_owned(),
         );
     }
-    let Some((log, since)) = place_of(node, marks) else {
+    let Some((log, since)) = marked_position(node, marks) else {
         return Observed::Unknown("its log was not marked".to_owned());
     };
-    if node.process.as_ref().is_some_and(|process| logs::is_elsewhere(&log, process)) {
+    if node.process.as_ref().is_some_and(|process| logs::is_logging_elsewhere(&log, process)) {
         return Observed::Unknown(format!("it does not write to `{}`", log.display()));
     }
-    let found = logs::marker_since(&log, since)
-        .map(|found| found || (is_another(&log, since) && has_written(markers, node, &log)));
+    let found = logs::has_marker_since(&log, since)
+        .map(|found| found || (is_rotated(&log, since) && has_start_marker(markers, node, &log)));
     match found {
         Ok(found) => Observed::Known(found),
         Err(error) => Observed::Unknown(format!("`{}`: {error}", log.display())),
@@ -447,36 +472,36 @@ fn marked(markers: &logs::LogFollower, node: &LocalNode, marks: &Value) -> Obser
 }
 
 /// Whether a log is no longer the file that was marked: a full one is rotated, perhaps days after the start.
-fn is_another(log: &Path, since: Option<logs::LogPosition>) -> bool {
-    let now = logs::LogPosition::of(log).ok().flatten();
+fn is_rotated(log: &Path, since: Option<logs::LogPosition>) -> bool {
+    let now = logs::LogPosition::end_of(log).ok().flatten();
     now.zip(since).is_none_or(|(now, then)| now.file != then.file || now.bytes < then.bytes)
 }
 
 /// Whether a node's process has written its start marker, to this log or to one rotated since.
-fn has_written(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -> bool {
+fn has_start_marker(markers: &logs::LogFollower, node: &LocalNode, log: &Path) -> bool {
     let look = |process| markers.scan(&node.spec.alias, process, log);
     node.process.as_ref().map(look) == Some(Observed::Known(true))
 }
 
-fn asked(outcome: Result<(), CommandError>) -> StartRequestOutcome {
+fn to_start_outcome(outcome: Result<(), CommandError>) -> StartRequestOutcome {
     match outcome {
         Ok(()) => StartRequestOutcome::Taken,
-        Err(error) if error.outcome_unknown() => StartRequestOutcome::Unknown(error.to_string()),
+        Err(error) if error.is_outcome_unknown() => StartRequestOutcome::Unknown(error.to_string()),
         Err(error) => StartRequestOutcome::NotTaken(error.to_string()),
     }
 }
 
-fn names(nodes: &[NodeSpec]) -> Vec<NodeAlias> {
+fn node_aliases(nodes: &[NodeSpec]) -> Vec<NodeAlias> {
     nodes.iter().map(|spec| spec.alias.clone()).collect()
 }
 
 impl NodeControl for ProbedNodes {
-    fn inspected(&self, package: &Path, version: &DdbVersion) -> Option<Inspection> {
-        self.0.0.host_cache.packages.inspected(package, version)
+    fn cached_inspection(&self, package: &Path, version: &DdbVersion) -> Option<Inspection> {
+        self.0.0.host_cache.packages.cached_inspection(package, version)
     }
 
-    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>> {
-        Box::pin(self.all_here(ctx))
+    fn local_nodes<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>> {
+        Box::pin(self.list_local_nodes(ctx))
     }
 
     fn guard<'a>(
@@ -484,19 +509,19 @@ impl NodeControl for ProbedNodes {
         ctx: &'a Context,
         gone: &'a [NodeAlias],
     ) -> Boxed<'a, Result<StepSummary, StepError>> {
-        Box::pin(self.evaluated(ctx, gone))
+        Box::pin(self.evaluate_guard(ctx, gone))
     }
 
-    fn chunks_counted<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, bool> {
+    fn await_chunk_scan<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, bool> {
         Box::pin(self.0.0.scanner.wait(ctx.remaining() / 2))
     }
 
-    fn obstacles<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>> {
-        Box::pin(self.against_a_start(ctx))
+    fn restart_blockers<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Vec<Problem>> {
+        Box::pin(self.find_restart_blockers(ctx))
     }
 
-    fn sources<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>> {
-        Box::pin(self.all_sources())
+    fn node_sources<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>> {
+        Box::pin(self.collect_sources())
     }
 
     fn flush<'a>(
@@ -504,31 +529,36 @@ impl NodeControl for ProbedNodes {
         ctx: &'a Context,
         nodes: &'a [NodeSpec],
     ) -> Boxed<'a, Result<StepSummary, StepError>> {
-        Box::pin(self.flushed(ctx, nodes))
+        Box::pin(self.flush_nodes(ctx, nodes))
     }
 
-    fn ask_start<'a>(
+    fn request_start<'a>(
         &'a self,
         _: &'a Context,
         nodes: &'a [NodeSpec],
     ) -> Boxed<'a, StartRequestOutcome> {
-        Box::pin(async move { asked(self.0.start_data_nodes(&names(nodes)).await) })
+        Box::pin(
+            async move { to_start_outcome(self.0.start_data_nodes(&node_aliases(nodes)).await) },
+        )
     }
 
-    fn memory<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
-        Box::pin(self.in_memory())
+    fn memory_objects<'a>(
+        &'a self,
+        _: &'a Context,
+    ) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
+        Box::pin(self.list_memory_objects())
     }
 
-    fn chunks<'a>(&'a self, _: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>> {
-        Box::pin(self.own_chunks())
+    fn chunk_counts<'a>(&'a self, _: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>> {
+        Box::pin(self.count_local_chunks())
     }
 
-    fn restarts_are_off<'a>(&'a self, controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
-        Box::pin(self.0.restarts_are_off(controllers))
+    fn is_auto_restart_off<'a>(&'a self, controllers: &'a [NodeSpec]) -> Boxed<'a, bool> {
+        Box::pin(self.0.is_auto_restart_off(controllers))
     }
 
-    fn copies_chunks<'a>(&'a self, _: &'a Context) -> Boxed<'a, bool> {
-        Box::pin(self.0.copies_chunks())
+    fn is_recovery_enabled<'a>(&'a self, _: &'a Context) -> Boxed<'a, bool> {
+        Box::pin(self.0.is_recovery_enabled())
     }
 
     fn live_settings<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<LiveSettings, String>> {
@@ -541,32 +571,32 @@ impl NodeControl for ProbedNodes {
         nodes: &'a [LocalNode],
     ) -> Boxed<'a, Result<Value, StepError>> {
         let nodes = nodes.to_vec();
-        Box::pin(off_thread(move || mark_all(&nodes)))
+        Box::pin(run_blocking(move || mark_all(&nodes)))
     }
 
-    fn runs_script<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
+    fn is_running_script<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
         let (node, marks) = (node.clone(), marks.clone());
-        Box::pin(off_thread(move || {
-            let place = place_of(&node, &marks);
-            place.is_some_and(|(log, since)| logs::runs_script(&log, since).unwrap_or(false))
+        Box::pin(run_blocking(move || {
+            let place = marked_position(&node, &marks);
+            place.is_some_and(|(log, since)| logs::is_running_script(&log, since).unwrap_or(false))
         }))
     }
 
-    fn has_written<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
+    fn has_log_grown<'a>(&'a self, node: &'a LocalNode, marks: &'a Value) -> Boxed<'a, bool> {
         let (node, marks) = (node.clone(), marks.clone());
-        Box::pin(off_thread(move || {
-            let place = place_of(&node, &marks);
+        Box::pin(run_blocking(move || {
+            let place = marked_position(&node, &marks);
             place.is_none_or(|(log, since)| logs::has_grown(&log, since).unwrap_or(true))
         }))
     }
 
-    fn look<'a>(
+    fn probe_node<'a>(
         &'a self,
         _: &'a Context,
         node: &'a LocalNode,
         marks: &'a Value,
     ) -> Boxed<'a, NodeSelfReport> {
-        Box::pin(self.looked(node, marks))
+        Box::pin(self.inspect_node(node, marks))
     }
 }
 
@@ -584,14 +614,16 @@ mod tests {
         let line = "2026-11-22 10:00:00.000000 <INFO> :Job scheduler initialization completed.\n";
         std::fs::write(&log, line).unwrap();
         let node = |alias: &str, role| LocalNode {
-            spec: NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(role),
+            spec: NodeAddress::parse(&format!("h:1:{alias}")).unwrap().to_spec(role),
             process: None,
             log: Some(log.clone()),
         };
         let (controller, data) = (node("c1", NodeRole::Controller), node("n1", NodeRole::DataNode));
         let agent = node("a1", NodeRole::DdbAgent);
         let marks = mark_all(&[controller.clone(), data.clone(), agent.clone()]).unwrap();
-        let marked = |node: &LocalNode, marks: &Value| marked(&LogFollower::default(), node, marks);
+        let marked = |node: &LocalNode, marks: &Value| {
+            find_start_marker(&LogFollower::default(), node, marks)
+        };
         assert_eq!(marked(&controller, &marks), Observed::Known(false), "written before");
         assert_eq!(marked(&data, &marks), Observed::Known(false), "its startup script runs");
         assert!(matches!(marked(&agent, &marks), Observed::Unknown(_)));
@@ -612,7 +644,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let process = crate::process::identify(std::process::id()).unwrap();
         let node = |log: &str| LocalNode {
-            spec: NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller),
+            spec: NodeAddress::parse("h:1:c1").unwrap().to_spec(NodeRole::Controller),
             process: process.clone(),
             log: Some(dir.path().join(log)),
         };
@@ -621,7 +653,7 @@ mod tests {
         let (null, old) = (node("null.log"), node("old.log"));
         let look = |node: &LocalNode| {
             let marks = mark_all(std::slice::from_ref(node)).unwrap();
-            marked(&LogFollower::default(), node, &marks)
+            find_start_marker(&LogFollower::default(), node, &marks)
         };
         let why = look(&null);
         assert!(why.why_unknown().is_some_and(|why| why.contains("does not write to")), "{why:?}");
@@ -635,7 +667,7 @@ mod tests {
         let log = dir.path().join("controller.log");
         std::fs::write(&log, "begin\n").unwrap();
         let mut controller = LocalNode {
-            spec: NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller),
+            spec: NodeAddress::parse("h:1:c1").unwrap().to_spec(NodeRole::Controller),
             process: None,
             log: Some(log.clone()),
         };
@@ -645,19 +677,25 @@ mod tests {
         std::fs::write(&log, line).unwrap();
         std::fs::rename(&log, dir.path().join("20260202000controller.log")).unwrap();
         std::fs::write(&log, "much later\n").unwrap();
-        assert_eq!(marked(&LogFollower::default(), &controller, &marks), Observed::Known(false));
+        assert_eq!(
+            find_start_marker(&LogFollower::default(), &controller, &marks),
+            Observed::Known(false)
+        );
         controller.process = crate::process::identify(std::process::id()).unwrap();
-        assert_eq!(marked(&LogFollower::default(), &controller, &marks), Observed::Known(true));
+        assert_eq!(
+            find_start_marker(&LogFollower::default(), &controller, &marks),
+            Observed::Known(true)
+        );
     }
 
     #[test]
     fn a_node_that_is_down_stays_its_hosts_own_whatever_it_is_called() {
-        let spec = |site: &str| NodeAddress::parse(site).unwrap().spec(NodeRole::DataNode);
+        let spec = |site: &str| NodeAddress::parse(site).unwrap().to_spec(NodeRole::DataNode);
         let all = ["db1:8902:n1", "db1.corp:8903:n2", "db2:8902:n3"].map(spec).to_vec();
         let here = |planned: &[NodeSpec]| {
             let (all, own) = (all.clone(), all[..1].to_vec());
             let digest = Observed::Known(String::new());
-            own_or_planned(Topology { all, own, digest, strangers: Vec::new() }, planned)
+            local_or_planned(Topology { all, own, digest, strangers: Vec::new() }, planned)
         };
         assert_eq!(here(&all[..2]), all[..2]);
         assert_eq!(here(&[spec("db1:8902:n3")]), all[..1], "it has moved to another host");

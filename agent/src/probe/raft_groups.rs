@@ -23,7 +23,7 @@ use crate::{
     },
     probe::{
         Prober,
-        memory::{TABLES_AT_ONCE, is_plain, loaded},
+        memory::{TABLES_AT_ONCE, is_script_safe, loaded_stream_tables},
     },
 };
 
@@ -59,10 +59,10 @@ impl From<QueryError> for IndexQueryError {
             let is_odd = matches!(call, Error::Form { .. });
             is_odd
                 || call.is_unknown_function()
-                || call.is_missing_right()
+                || call.is_permission_denied()
                 || call.is_streaming_off()
         };
-        if error.call().is_some_and(never) {
+        if error.call_error().is_some_and(never) {
             return Self::Refused(error.describe());
         }
         tracing::debug!(reason = %error.describe(), "how far a member of a Raft group is, is not known now");
@@ -89,7 +89,7 @@ struct MemberProgress {
 
 impl CatchUpTracker {
     /// Begins a probe round: `there` are the members that respond, other than the leader.
-    fn begin(
+    fn begin_round(
         &mut self,
         leader: &NodeAlias,
         there: &BTreeSet<NodeAlias>,
@@ -115,7 +115,7 @@ impl CatchUpTracker {
     }
 
     /// Compares a member's indexes with its target. If it lags, returns how, and whether to retry in a moment.
-    fn compare(
+    fn check_lag(
         &mut self,
         alias: &NodeAlias,
         has: &LastIndexes,
@@ -140,7 +140,7 @@ impl CatchUpTracker {
 }
 
 /// The name of the DolphinDB function that returns a group's leader.
-pub(super) fn leader_of(group: &RaftGroup) -> &'static str {
+pub(super) fn leader_function(group: &RaftGroup) -> &'static str {
     if group.kind == "mvcc" { GET_HA_MVCC_LEADER.name } else { GET_STREAMING_LEADER.name }
 }
 
@@ -154,13 +154,13 @@ impl Prober {
         let there = nodes.iter().filter(|node| node.answers == Observed::Known(true));
         let there: BTreeMap<&NodeAlias, &NodeSpec> =
             there.map(|node| (&node.spec.alias, &node.spec)).collect();
-        let mut all: Vec<GroupProgress> = self.leaders(groups, &there).await;
-        self.compare(&mut all, groups, &there).await;
+        let mut all: Vec<GroupProgress> = self.query_group_leaders(groups, &there).await;
+        self.measure_lag(&mut all, groups, &there).await;
         ClusterFacts { group_progress: Some(all), ..facts }
     }
 
     /// Queries every member of every group for its leader.
-    async fn leaders(
+    async fn query_group_leaders(
         &self,
         groups: &[RaftGroup],
         there: &BTreeMap<&NodeAlias, &NodeSpec>,
@@ -170,9 +170,9 @@ impl Prober {
             specs.map(move |spec| (at, group.clone(), (*spec).clone()))
         });
         let ask = |prober: Self, (at, group, spec): (usize, RaftGroup, NodeSpec)| async move {
-            (at, spec.alias.clone(), prober.named(&group, &spec).await)
+            (at, spec.alias.clone(), prober.query_member_leader(&group, &spec).await)
         };
-        let said = self.each(members.collect(), ask).await;
+        let said = self.fan_out(members.collect(), ask).await;
         let of = |(at, group): (usize, &RaftGroup)| {
             let said: Vec<_> = said.iter().filter(|(of, ..)| *of == at).collect();
             let mut votes: BTreeMap<&NodeAlias, usize> = BTreeMap::new();
@@ -211,7 +211,7 @@ impl Prober {
     }
 
     /// Queries a member for its group's leader; `None` while there is no leader.
-    async fn named(
+    async fn query_member_leader(
         &self,
         group: &RaftGroup,
         spec: &NodeSpec,
@@ -221,11 +221,11 @@ impl Prober {
         let functions: [&Function; 2] = [&GET_HA_MVCC_LEADER, &GET_STREAMING_LEADER];
         let function = functions[usize::from(group.kind != "mvcc")];
         let call = CallOptions::urgent(self.0.options.probe);
-        let answer = match self.0.pool.ask(spec, function, &[Value::int(id)], &call).await {
-            Err(QueryError::Call(error)) if error.is_without_leader() => return Ok(None),
+        let answer = match self.0.pool.query(spec, function, &[Value::int(id)], &call).await {
+            Err(QueryError::Call(error)) if error.is_leaderless() => return Ok(None),
             answer => answer?,
         };
-        let alias = answer.word().unwrap_or_default();
+        let alias = answer.to_text().unwrap_or_default();
         if alias.is_empty() {
             return Ok(None);
         }
@@ -234,7 +234,7 @@ impl Prober {
 
     /// Queries the leaders of streaming groups for their indexes, then the other members until they have caught up or
     /// the retries are exhausted.
-    async fn compare(
+    async fn measure_lag(
         &self,
         all: &mut [GroupProgress],
         groups: &[RaftGroup],
@@ -247,9 +247,9 @@ impl Prober {
         let leaders = leaders.into_iter().filter_map(|alias| there.get(alias));
         let leaders = leaders.map(|spec| (*spec).clone()).collect();
         let ask = |prober: Self, spec: NodeSpec| async move {
-            (spec.alias.clone(), prober.kept_by_groups(&spec).await)
+            (spec.alias.clone(), prober.indexes_by_group(&spec).await)
         };
-        let had: BTreeMap<NodeAlias, _> = self.each(leaders, ask).await.into_iter().collect();
+        let had: BTreeMap<NodeAlias, _> = self.fan_out(leaders, ask).await.into_iter().collect();
 
         let now = Instant::now();
         let mut open: BTreeSet<NodeAlias> = BTreeSet::new();
@@ -270,19 +270,24 @@ impl Prober {
             let members = members.filter(|it| there.contains_key(it) && !one.apart.contains(it));
             let members: BTreeSet<NodeAlias> = members.cloned().collect();
             let key = (one.kind.clone(), one.id.clone());
-            self.0.memo().groups.entry(key).or_default().begin(leader, &members, &numbers, now);
+            self.0
+                .lock_cache()
+                .groups
+                .entry(key)
+                .or_default()
+                .begin_round(leader, &members, &numbers, now);
             open.extend(members);
         }
         for pause in PAUSES.iter().map(Some).chain([None]) {
             let asked = open.iter().filter_map(|alias| there.get(alias));
             let asked = asked.map(|spec| (*spec).clone()).collect();
             let ask = |prober: Self, spec: NodeSpec| async move {
-                (spec.alias.clone(), prober.numbers(&spec).await)
+                (spec.alias.clone(), prober.last_indexes(&spec).await)
             };
-            let has: BTreeMap<NodeAlias, _> = self.each(asked, ask).await.into_iter().collect();
+            let has: BTreeMap<NodeAlias, _> = self.fan_out(asked, ask).await.into_iter().collect();
             open.clear();
             for one in all.iter_mut() {
-                open.extend(self.judge(one, &has, now));
+                open.extend(self.record_lag(one, &has, now));
             }
             match pause {
                 Some(pause) if !open.is_empty() => tokio::time::sleep(*pause).await,
@@ -292,14 +297,14 @@ impl Prober {
     }
 
     /// Records which members of a group lag. Returns those that may catch up in a moment.
-    fn judge(
+    fn record_lag(
         &self,
         one: &mut GroupProgress,
         has: &BTreeMap<NodeAlias, Result<LastIndexes, IndexQueryError>>,
         now: Instant,
     ) -> Vec<NodeAlias> {
         let Observed::Known(behind) = &mut one.behind else { return Vec::new() };
-        let mut memo = self.0.memo();
+        let mut memo = self.0.lock_cache();
         let Some(watch) = memo.groups.get_mut(&(one.kind.clone(), one.id.clone())) else {
             return Vec::new();
         };
@@ -310,7 +315,7 @@ impl Prober {
             behind.retain(|earlier| earlier.node != alias);
             match answer {
                 Ok(numbers) => {
-                    if let Some((lack, soon)) = watch.compare(&alias, numbers, now) {
+                    if let Some((lack, soon)) = watch.check_lag(&alias, numbers, now) {
                         behind.push(lack);
                         again.extend(soon.then_some(alias));
                     }
@@ -327,15 +332,15 @@ impl Prober {
     }
 
     /// A node's last indexes of each Raft group's tables, by group id.
-    async fn kept_by_groups(
+    async fn indexes_by_group(
         &self,
         spec: &NodeSpec,
     ) -> Result<BTreeMap<String, LastIndexes>, IndexQueryError> {
-        let names = self.persisted(spec).await?;
-        let groups = self.told(spec, &names, catalogue::groups_of_tables).await?;
+        let names = self.persisted_tables(spec).await?;
+        let groups = self.query_per_table(spec, &names, catalogue::table_raft_groups).await?;
         let kept: Vec<(String, i64)> = groups.into_iter().filter(|(_, group)| *group > 0).collect();
         let names: Vec<String> = kept.iter().map(|(name, _)| name.clone()).collect();
-        let numbers = self.told(spec, &names, catalogue::numbers_of_tables).await?;
+        let numbers = self.query_per_table(spec, &names, catalogue::table_log_positions).await?;
         let mut tables: BTreeMap<String, LastIndexes> = BTreeMap::new();
         for (name, group) in kept {
             if let Some(number) = numbers.get(&name) {
@@ -346,27 +351,27 @@ impl Prober {
     }
 
     /// A node's last index of each persisted stream table.
-    async fn numbers(&self, spec: &NodeSpec) -> Result<LastIndexes, IndexQueryError> {
-        let names = self.persisted(spec).await?;
-        self.told(spec, &names, catalogue::numbers_of_tables).await
+    async fn last_indexes(&self, spec: &NodeSpec) -> Result<LastIndexes, IndexQueryError> {
+        let names = self.persisted_tables(spec).await?;
+        self.query_per_table(spec, &names, catalogue::table_log_positions).await
     }
 
     /// The persisted stream tables that a node has loaded.
-    async fn persisted(&self, spec: &NodeSpec) -> Result<Vec<String>, IndexQueryError> {
+    async fn persisted_tables(&self, spec: &NodeSpec) -> Result<Vec<String>, IndexQueryError> {
         let call = CallOptions::urgent(self.0.options.probe);
-        let tables = self.0.pool.ask(spec, &GET_STREAM_TABLES, &[Value::int(0)], &call).await?;
-        let mut names = tables.table().map(loaded).unwrap_or_default().1;
+        let tables = self.0.pool.query(spec, &GET_STREAM_TABLES, &[Value::int(0)], &call).await?;
+        let mut names = tables.table().map(loaded_stream_tables).unwrap_or_default().1;
         if names.len() > TABLES_MAX {
             let count = names.len();
             let why =
                 format!("`{}` has {count} persisted stream tables, too many to ask", spec.alias);
             return Err(IndexQueryError::Refused(why));
         }
-        names.retain(|name| is_plain(name));
+        names.retain(|name| is_script_safe(name));
         Ok(names)
     }
 
-    async fn told(
+    async fn query_per_table(
         &self,
         spec: &NodeSpec,
         names: &[String],
@@ -376,7 +381,7 @@ impl Prober {
         let mut told = BTreeMap::new();
         for names in names.chunks(TABLES_AT_ONCE) {
             let names: Vec<&String> = names.iter().collect();
-            let answer = self.0.pool.run(spec, &script(&names), &call).await?;
+            let answer = self.0.pool.run_script(spec, &script(&names), &call).await?;
             let numbers = |at| answer.vector().and_then(|found: &Vector| found.integer(at));
             let known = names.iter().enumerate();
             told.extend(known.filter_map(|(at, name)| Some(((*name).clone(), numbers(at)?))));

@@ -12,7 +12,7 @@ use crate::{
 
 impl Prober {
     /// Whether each controller confirms that its restart interval is 0. False in case of any doubt.
-    pub(super) async fn restarts_are_off(&self, controllers: &[NodeSpec]) -> bool {
+    pub(super) async fn is_auto_restart_off(&self, controllers: &[NodeSpec]) -> bool {
         for controller in controllers {
             if self.confirmed_interval_s(controller).await != Some(0) {
                 return false;
@@ -23,14 +23,14 @@ impl Prober {
 
     async fn confirmed_interval_s(&self, controller: &NodeSpec) -> Option<i64> {
         let (pool, call) = (&self.0.pool, CallOptions::urgent(self.0.options.probe));
-        match pool.ask(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call).await {
+        match pool.query(controller, &GET_DATANODE_RESTART_INTERVAL, &[], &call).await {
             Ok(seconds) => seconds.integer(),
             // A version without this function cannot change the interval at runtime, so its configured value holds.
-            Err(error) if error.call().is_some_and(Error::is_unknown_function) => {
-                let answer = pool.ask(controller, &GET_CONFIG, &[], &call).await.ok()?;
+            Err(error) if error.call_error().is_some_and(Error::is_unknown_function) => {
+                let answer = pool.query(controller, &GET_CONFIG, &[], &call).await.ok()?;
                 let config = answer.dictionary()?;
-                let is_key = |at: &usize| config.keys.word(*at).as_deref() == Some(KEY);
-                config.values.word((0..config.keys.len()).find(is_key)?)?.parse().ok()
+                let is_key = |at: &usize| config.keys.text_at(*at).as_deref() == Some(KEY);
+                config.values.text_at((0..config.keys.len()).find(is_key)?)?.parse().ok()
             }
             Err(_) => None,
         }

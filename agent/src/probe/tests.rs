@@ -39,7 +39,7 @@ impl Cluster {
         let (mut controllers, mut data) = (Vec::new(), Vec::new());
         for alias in ["c1", "c2", "c3"] {
             let fake = FakeNode::start(alias, NodeRole::Controller, &store).await;
-            fake.answer("getActiveMaster", Value::string("c2"));
+            fake.set_reply("getActiveMaster", Value::string("c2"));
             controllers.push(fake);
         }
         for alias in ["n1", "n2"] {
@@ -68,16 +68,16 @@ impl Cluster {
 
     fn set_leader_answers(&self, lines: &[String]) {
         let leader = self.leader();
-        leader.answer("getClusterNodesCfg", Vector::strings(lines.to_vec()).into());
-        leader.answer(
+        leader.set_reply("getClusterNodesCfg", Vector::strings(lines.to_vec()).into());
+        leader.set_reply(
             "loadClusterNodesConfigs",
             Vector::strings(["streamingRaftGroups=2:n1:n2"]).into(),
         );
-        leader.answer("getClusterPerf", self.perf(|_| String::new()));
-        leader.answer("getConfig", Value::null());
-        leader.answer("getDatanodeRestartInterval", Value::int(0));
-        leader.answer("getRecoveryTaskStatus", statuses(&["Finish", "Aborted", "In-Progress"]));
-        leader.answer("getClusterChunksStatus", chunks(&GOOD));
+        leader.set_reply("getClusterPerf", self.perf(|_| String::new()));
+        leader.set_reply("getConfig", Value::null());
+        leader.set_reply("getDatanodeRestartInterval", Value::int(0));
+        leader.set_reply("getRecoveryTaskStatus", statuses(&["Finish", "Aborted", "In-Progress"]));
+        leader.set_reply("getClusterChunksStatus", chunks(&GOOD));
     }
 
     /// What the leader says of every node, each in its zone.
@@ -106,9 +106,9 @@ impl Cluster {
     async fn held(&self, node: &FakeNode) -> Result<Vec<MemoryObject>, String> {
         let (pool, call) = (self.prober.pool(), CallOptions::urgent(Duration::from_secs(5)));
         pool.credentials().refresh();
-        let startup = self.prober.startup().await;
-        let provides = |kind: &str, name: &str| startup.provides(kind, name);
-        crate::probe::memory::objects(pool, &node.spec, &call, &provides)
+        let startup = self.prober.read_startup_scripts().await;
+        let provides = |kind: &str, name: &str| startup.recreates(kind, name);
+        crate::probe::memory::list_objects(pool, &node.spec, &call, &provides)
             .await
             .map(|held| held.objects)
     }
@@ -230,9 +230,9 @@ async fn the_cluster_is_seen_whole() {
     assert_eq!((short.chunks, short.complete, short.example.as_str()), (1, 1, "/db/2"));
     assert!(cluster.leader().unmodelled.lock().unwrap().is_empty());
     // Only the leader is asked for the expensive things, and each once.
-    assert_eq!(cluster.leader().count("getClusterPerf"), 1);
-    assert_eq!(cluster.leader().count("getClusterChunksStatus"), 1);
-    assert_eq!(cluster.controllers[0].count("getClusterPerf"), 0);
+    assert_eq!(cluster.leader().call_count("getClusterPerf"), 1);
+    assert_eq!(cluster.leader().call_count("getClusterChunksStatus"), 1);
+    assert_eq!(cluster.controllers[0].call_count("getClusterPerf"), 0);
 }
 
 #[tokio::test]
@@ -243,22 +243,22 @@ async fn the_controllers_configuration_is_rarely_loaded_again() {
         let facts = cluster.prober.cluster_facts(false, None).await;
         assert_eq!(known(&facts.raft_groups).len(), 1);
     }
-    assert_eq!(leader.count("loadClusterNodesConfigs"), 1);
+    assert_eq!(leader.call_count("loadClusterNodesConfigs"), 1);
     // What a stop depends on is asked for anew.
     cluster.prober.guard_facts().await;
-    assert_eq!(leader.count("loadClusterNodesConfigs"), 2);
+    assert_eq!(leader.call_count("loadClusterNodesConfigs"), 2);
 }
 
 #[tokio::test]
 async fn the_restart_interval_is_the_one_in_force() {
     let cluster = Cluster::start(PASSWORD).await;
     let leader = cluster.leader();
-    leader.answer("getConfig", Value::string("30"));
-    leader.answer("getDatanodeRestartInterval", Value::int(60));
+    leader.set_reply("getConfig", Value::string("30"));
+    leader.set_reply("getDatanodeRestartInterval", Value::int(60));
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(*known(&facts.restart_interval_s), 60);
     let text = "Only administrators can execute the function getDatanodeRestartInterval.";
-    leader.act("getDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
+    leader.set_behaviour("getDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(*known(&facts.restart_interval_s), 30, "the configured one is better than none");
 }
@@ -271,7 +271,7 @@ async fn both_formats_of_replicas_are_grouped_alike() {
         ("COMPLETE", 2, "n2:2:0,n1:2:0", 2),
         ("COMPLETE", 2, "n2:2:0,n1:2:1", 2),
     ];
-    cluster.leader().answer("getClusterChunksStatus", chunks(&old));
+    cluster.leader().set_reply("getClusterChunksStatus", chunks(&old));
     let facts = cluster.prober.cluster_facts(true, None).await;
     let placements = &known(&facts.chunks).placements;
     assert_eq!(placements.len(), 2, "{placements:?}");
@@ -291,7 +291,7 @@ async fn scans_are_rationed_and_their_age_is_told() {
         let second = cluster.prober.cluster_facts(true, None).await;
         let (first, second) = (known(&first.chunks).age_ms, known(&second.chunks).age_ms);
         assert!(u128::from(first.max(second)) <= began.elapsed().as_millis());
-        if cluster.leader().count("getClusterChunksStatus") == 1 {
+        if cluster.leader().call_count("getClusterChunksStatus") == 1 {
             assert!(second >= first, "{first} {second}");
             rationed = Some(cluster);
             break;
@@ -299,7 +299,7 @@ async fn scans_are_rationed_and_their_age_is_told() {
     }
     let cluster = rationed.expect("one scan for two looks");
     let limit = Instant::now() + Duration::from_secs(60);
-    while cluster.leader().count("getClusterChunksStatus") < 2 {
+    while cluster.leader().call_count("getClusterChunksStatus") < 2 {
         assert!(Instant::now() < limit, "no second scan");
         cluster.prober.cluster_facts(true, None).await;
     }
@@ -309,7 +309,7 @@ async fn scans_are_rationed_and_their_age_is_told() {
 async fn a_failed_scan_is_unknown_and_names_the_missing_right() {
     let cluster = Cluster::start(PASSWORD).await;
     let text = "Only administrators can call getClusterChunksStatus. RefId: S04".to_owned();
-    cluster.leader().act("getClusterChunksStatus", FakeBehaviour::Error(text));
+    cluster.leader().set_behaviour("getClusterChunksStatus", FakeBehaviour::Error(text));
     let facts = cluster.prober.cluster_facts(true, None).await;
     assert!(facts.chunks.why_unknown().unwrap().contains("administrators"));
     let problems = cluster.prober.pool().credentials().problems();
@@ -335,8 +335,8 @@ async fn within_some_limit(mut look: impl AsyncFnMut(Duration) -> Result<(), Str
 async fn a_hung_node_costs_its_deadline_and_nothing_else() {
     within_some_limit(async |limit| {
         let cluster = Cluster::within(PASSWORD, limit).await;
-        cluster.data[0].act("version", FakeBehaviour::Hang);
-        cluster.data[1].answer("isDataNodeInitialized", Value::bool(false));
+        cluster.data[0].set_behaviour("version", FakeBehaviour::Hang);
+        cluster.data[1].set_reply("isDataNodeInitialized", Value::bool(false));
         let began = Instant::now();
         let facts = cluster.prober.cluster_facts(false, None).await;
         let took = began.elapsed();
@@ -358,19 +358,22 @@ async fn a_hung_node_costs_its_deadline_and_nothing_else() {
 async fn answers_without_one_that_broke_off_are_not_taken_for_all() {
     let cluster = Cluster::start(PASSWORD).await;
     let all = vec![1, 2, 3];
-    cluster.prober.each(all, |_, node: u32| async move { assert!(node != 2, "broke off") }).await;
+    cluster
+        .prober
+        .fan_out(all, |_, node: u32| async move { assert!(node != 2, "broke off") })
+        .await;
 }
 
 #[tokio::test]
 async fn controllers_that_disagree_leave_everything_of_the_leader_unknown() {
     let cluster = Cluster::start(PASSWORD).await;
-    cluster.controllers[0].answer("getActiveMaster", Value::string("c1"));
+    cluster.controllers[0].set_reply("getActiveMaster", Value::string("c1"));
     cluster.controllers[2].set_down(true);
     let facts = cluster.prober.cluster_facts(true, None).await;
     assert!(facts.leader.known().is_none() && facts.nodes.known().is_none());
     assert!(facts.chunks.known().is_none());
     assert_eq!(facts.leader_votes.len(), 2);
-    assert!(cluster.prober.leader().await.is_err());
+    assert!(cluster.prober.find_leader().await.is_err());
 }
 
 #[tokio::test]
@@ -402,7 +405,7 @@ async fn broken_connections_are_replaced_in_the_next_look() {
     let cluster = Cluster::start(PASSWORD).await;
     cluster.prober.cluster_facts(false, None).await;
     for fake in cluster.controllers.iter().chain(&cluster.data) {
-        fake.cut();
+        fake.drop_connections();
     }
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert!(known(&facts.nodes).iter().all(|node| node.answers == Observed::Known(true)));
@@ -414,23 +417,31 @@ async fn commands_are_sent_once_and_an_unknown_outcome_is_said() {
     let cluster = Cluster::start(PASSWORD).await;
     let aliases = [NodeAlias::new("n1").unwrap()];
     let leader = cluster.leader();
-    leader.answer("startDataNode", Value::Nothing);
+    leader.set_reply("startDataNode", Value::Nothing);
     cluster.prober.start_data_nodes(&aliases).await.unwrap();
-    leader.act("startDataNode", FakeBehaviour::Break);
+    leader.set_behaviour("startDataNode", FakeBehaviour::Break);
     let error = cluster.prober.start_data_nodes(&aliases).await.unwrap_err();
-    assert!(error.outcome_unknown(), "{error}");
-    assert_eq!(leader.count("startDataNode"), 2);
-    leader.act("startDataNode", FakeBehaviour::Error("node n9 does not exist".to_owned()));
+    assert!(error.is_outcome_unknown(), "{error}");
+    assert_eq!(leader.call_count("startDataNode"), 2);
+    leader
+        .set_behaviour("startDataNode", FakeBehaviour::Error("node n9 does not exist".to_owned()));
     let error = cluster.prober.start_data_nodes(&aliases).await.unwrap_err();
     assert!(matches!(error, CommandError::Refused { .. }), "{error}");
-    assert_eq!(leader.count("startDataNode"), 4, "by alias, and by address as the manual has it");
-    leader.act("startDataNode", FakeBehaviour::Error("<NotLeader>127.0.0.1:1:c1".to_owned()));
+    assert_eq!(
+        leader.call_count("startDataNode"),
+        4,
+        "by alias, and by address as the manual has it"
+    );
+    leader.set_behaviour(
+        "startDataNode",
+        FakeBehaviour::Error("<NotLeader>127.0.0.1:1:c1".to_owned()),
+    );
     let error = cluster.prober.start_data_nodes(&aliases).await.unwrap_err();
     assert!(matches!(error, CommandError::NoLeader(_)), "{error}");
 
     let node = &cluster.data[0];
-    node.answer("flushOLAPCache", Value::Nothing);
-    node.answer("getRedoLogGCStat", {
+    node.set_reply("flushOLAPCache", Value::Nothing);
+    node.set_reply("getRedoLogGCStat", {
         let counts = || Vector::longs([2, 1]);
         Value::table([
             ("numOfTxnPendingGC", counts()),
@@ -440,7 +451,7 @@ async fn commands_are_sent_once_and_an_unknown_outcome_is_said() {
         .unwrap()
     });
     cluster.prober.flush_caches(&node.spec).await.unwrap();
-    assert_eq!(node.count("flushOLAPCache"), 1);
+    assert_eq!(node.call_count("flushOLAPCache"), 1);
     let pending = cluster.prober.pending_transactions(&node.spec).await.unwrap();
     assert_eq!((pending.flush, pending.oldest), (3, Some(8)));
 }
@@ -458,7 +469,7 @@ async fn the_account_that_starts_nodes_must_be_an_administrator() {
     ] {
         let column = answer.to_vector().unwrap().cast(Type::Bool).unwrap();
         let users = Vector::strings(["porter"]);
-        node.answer(
+        node.set_reply(
             "getUserAccess",
             Value::table([("userId", users), ("isAdmin", column)]).unwrap(),
         );
@@ -482,21 +493,21 @@ async fn objects_in_memory_are_listed_by_kind() {
         ("shared", Vector::bools([true, true, true, false])),
         ("extra", texts(&["", "", "dfs://x/y", ""])),
     ]);
-    node.answer("objs", shared.unwrap());
+    node.set_reply("objs", shared.unwrap());
     let workers = Value::table([
         ("topic", texts(&["h:1:n2/trades/agg", "h:1:n2/ha/agg"])),
         ("raftGroup", Vector::integers(Type::Int, [None, Some(2)])),
     ]);
-    node.answer("getStreamingStat", Value::dictionary([("subWorkers", workers.unwrap())]));
+    node.set_reply("getStreamingStat", Value::dictionary([("subWorkers", workers.unwrap())]));
     let engines = Value::table([("name", texts(&["bars"]))]).unwrap();
-    node.answer("getStreamEngineStat", Value::dictionary([("TimeSeriesEngine", engines)]));
-    node.answer("getLoadedPlugins", Value::table([("plugin", texts(&["zip"]))]).unwrap());
+    node.set_reply("getStreamEngineStat", Value::dictionary([("TimeSeriesEngine", engines)]));
+    node.set_reply("getLoadedPlugins", Value::table([("plugin", texts(&["zip"]))]).unwrap());
     let jobs = Value::table([
         ("jobId", texts(&["done", "runs"])),
         ("endTime", Vector::integers(Type::Timestamp, [Some(5), None])),
     ]);
-    node.answer("getRecentJobs", jobs.unwrap());
-    node.answer("getScheduledJobs", Value::table([("jobId", texts(&["nightly"]))]).unwrap());
+    node.set_reply("getRecentJobs", jobs.unwrap());
+    node.set_reply("getScheduledJobs", Value::table([("jobId", texts(&["nightly"]))]).unwrap());
     let startup = "share streamTable(1:0, `a, [INT]) as trades\n";
     fs::write(cluster.dir.path().join("server/startup.dos"), startup).unwrap();
     let objects = cluster.held(node).await.unwrap();

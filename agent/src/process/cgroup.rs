@@ -5,21 +5,21 @@
 
 use std::{fs, io, path::PathBuf};
 
-use super::{path_of, scopes};
-use crate::files::volumes::{Mount, own_mounts};
+use super::{proc_path, scopes};
+use crate::files::volumes::{Mount, read_mounts};
 
 /// A process's cgroups, one line per hierarchy: `0::/system.slice/x.service`.
-pub(super) fn cgroups_of(pid: u32) -> io::Result<String> {
-    fs::read_to_string(path_of(pid, "cgroup"))
+pub(super) fn read_cgroups(pid: u32) -> io::Result<String> {
+    fs::read_to_string(proc_path(pid, "cgroup"))
 }
 
 /// Returns the innermost systemd service that a `/proc/PID/cgroup` text names.
-pub(crate) fn service_of(text: &str) -> Option<&str> {
-    systemds_group(text)?.rsplit('/').find(|part| part.ends_with(".service"))
+pub(crate) fn service_name(text: &str) -> Option<&str> {
+    systemd_cgroup(text)?.rsplit('/').find(|part| part.ends_with(".service"))
 }
 
 /// Finds the group by which systemd knows a process in a `/proc/PID/cgroup` text.
-pub(super) fn systemds_group(text: &str) -> Option<&str> {
+pub(super) fn systemd_cgroup(text: &str) -> Option<&str> {
     let line = text.lines().find(|line| line.starts_with("0::")).filter(|line| *line != "0::/");
     let line = line.or_else(|| text.lines().find(|line| line.contains(":name=systemd:")))?;
     line.splitn(3, ':').nth(2)
@@ -35,22 +35,22 @@ pub(super) fn is_within(text: &str, group: &str) -> bool {
 
 /// Whether a line of `/proc/PID/cgroup` names the cgroup of a logged-in user. With `KillUserProcesses=yes` everything
 /// in it is killed at logout.
-pub(super) fn ends_with_login(line: &str) -> bool {
+pub(super) fn is_user_slice(line: &str) -> bool {
     line.splitn(3, ':').nth(2).is_some_and(|path| path.starts_with("/user.slice/"))
 }
 
 /// The `cgroup.procs` files to write a pid to, to join the cgroups of a `/proc/PID/cgroup` text. Only cgroups that
 /// exist, outlive a login and their node, and do not already contain this process.
-pub(super) fn joins(text: &str) -> Vec<PathBuf> {
-    let own = cgroups_of(std::process::id()).unwrap_or_default();
-    let mounts = own_mounts();
+pub(super) fn procs_files(text: &str) -> Vec<PathBuf> {
+    let own = read_cgroups(std::process::id()).unwrap_or_default();
+    let mounts = read_mounts();
     text.lines()
-        .filter(|line| !own.lines().any(|mine| mine == *line) && !ends_with_login(line))
+        .filter(|line| !own.lines().any(|mine| mine == *line) && !is_user_slice(line))
         .filter(|line| !line.contains(scopes::PREFIX))
         .filter_map(|line| {
             let mut parts = line.splitn(3, ':').skip(1);
             let (controllers, path) = (parts.next()?, parts.next()?);
-            let mount = mount_of(&mounts, controllers)?;
+            let mount = hierarchy_mount(&mounts, controllers)?;
             Some(mount.join(path.trim_start_matches('/')).join("cgroup.procs"))
         })
         .filter(|file| file.exists())
@@ -58,7 +58,7 @@ pub(super) fn joins(text: &str) -> Vec<PathBuf> {
 }
 
 /// Finds where a hierarchy is mounted; empty controllers mean version 2.
-pub(super) fn mount_of(mounts: &[Mount], controllers: &str) -> Option<PathBuf> {
+pub(super) fn hierarchy_mount(mounts: &[Mount], controllers: &str) -> Option<PathBuf> {
     let fits = |mount: &&Mount| {
         let has = |controller: &str| mount.options.iter().any(|option| option == controller);
         if controllers.is_empty() {
@@ -78,8 +78,8 @@ pub(crate) struct Group {
 
 impl Group {
     /// Creates or opens the cgroup below our own; `None` if that is not possible.
-    pub(crate) fn make(name: &str) -> Option<Self> {
-        let group = Self::place(name)?;
+    pub(crate) fn create(name: &str) -> Option<Self> {
+        let group = Self::locate(name)?;
         match fs::create_dir(&group.path) {
             Ok(()) => Some(group),
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Some(group),
@@ -88,26 +88,26 @@ impl Group {
     }
 
     /// Finds a cgroup that an earlier run of the host agent may have left.
-    pub(super) fn left_over(name: &str) -> Option<Self> {
-        Self::place(name).filter(|group| group.path.is_dir())
+    pub(super) fn find_existing(name: &str) -> Option<Self> {
+        Self::locate(name).filter(|group| group.path.is_dir())
     }
 
-    fn place(name: &str) -> Option<Self> {
-        let own = cgroups_of(std::process::id()).ok()?;
+    fn locate(name: &str) -> Option<Self> {
+        let own = read_cgroups(std::process::id()).ok()?;
         let own = own.lines().find_map(|line| line.strip_prefix("0::"))?;
-        let mounts = own_mounts();
-        let path = mount_of(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
+        let mounts = read_mounts();
+        let path = hierarchy_mount(&mounts, "")?.join(own.trim_start_matches('/')).join(name);
         Some(Self { path })
     }
 
     /// The file to write a pid to, to join the cgroup.
-    pub(super) fn join_file(&self) -> PathBuf {
+    pub(super) fn procs_file(&self) -> PathBuf {
         self.path.join("cgroup.procs")
     }
 
     /// Pids in the group.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        let text = fs::read_to_string(self.join_file()).unwrap_or_default();
+        let text = fs::read_to_string(self.procs_file()).unwrap_or_default();
         text.lines().filter_map(|line| line.parse().ok()).collect()
     }
 

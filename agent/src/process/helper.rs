@@ -48,7 +48,7 @@ impl Scope {
         Self(digest.chars().take(16).collect())
     }
 
-    fn group(&self) -> String {
+    fn cgroup_name(&self) -> String {
         format!("grayfin-helper-{}", self.0)
     }
 }
@@ -70,7 +70,7 @@ impl HelperOutcome {
 
     /// The end of its output, on one line.
     pub fn output_tail(&self) -> String {
-        last_words(&self.output)
+        one_line_tail(&self.output)
     }
 }
 
@@ -100,9 +100,9 @@ impl Helper {
         limit: Duration,
     ) -> Result<HelperOutcome, Error> {
         self.sweep(&program.display()).await?;
-        let group = process::Group::make(&self.scope.group());
-        let mut marked = program.clone().with(MARK, &self.scope.0);
-        marked.joins.extend(group.as_ref().map(process::Group::join_file));
+        let group = process::Group::create(&self.scope.cgroup_name());
+        let mut marked = program.clone().with_env(MARK, &self.scope.0);
+        marked.joins.extend(group.as_ref().map(process::Group::procs_file));
         let manner = LaunchMode::Supervised { input: input.to_owned(), patience: self.patience };
         let order = LaunchRequest { program: marked, manner };
         let outcome = self.supervise(&order, limit).await;
@@ -166,7 +166,7 @@ impl Helper {
                 // The caller's sweep kills the supervisor if it does not exit on its own.
                 drop(tokio::time::timeout(EMPTY_LIMIT, child.wait()).await);
                 let limit_ms = millis(limit);
-                let output = last_words(&words.text());
+                let output = one_line_tail(&words.text());
                 Err(Error::Timeout { program: name.clone(), limit_ms, output })
             }
         }
@@ -178,7 +178,7 @@ impl Helper {
         let deadline = Instant::now() + EMPTY_LIMIT;
         let mut ended = 0;
         loop {
-            let left = self.left();
+            let left = self.leftover_processes();
             if check_rule("no-helper-left", left.is_empty()) {
                 return Ok(ended);
             }
@@ -186,7 +186,7 @@ impl Helper {
                 let pids = left.iter().map(|identity| identity.pid).collect();
                 return Err(Error::NotEmptied { program: what.to_owned(), pids });
             }
-            if let Some(group) = process::Group::left_over(&self.scope.group()) {
+            if let Some(group) = process::Group::find_existing(&self.scope.cgroup_name()) {
                 group.kill();
             }
             for identity in &left {
@@ -196,7 +196,7 @@ impl Helper {
             }
             let all = async {
                 for identity in &left {
-                    process::gone(identity).await?;
+                    process::wait_until_gone(identity).await?;
                 }
                 Ok::<(), Error>(())
             };
@@ -206,8 +206,8 @@ impl Helper {
         }
     }
 
-    fn left(&self) -> Vec<grayfin_types::host::ProcessIdentity> {
-        let mut pids = process::Group::left_over(&self.scope.group())
+    fn leftover_processes(&self) -> Vec<grayfin_types::host::ProcessIdentity> {
+        let mut pids = process::Group::find_existing(&self.scope.cgroup_name())
             .map(|group| group.pids())
             .unwrap_or_default();
         for pid in process::pids().unwrap_or_default() {
@@ -245,17 +245,17 @@ impl TruncatedOutput {
 
     /// The output as plain text, with the middle omitted if it is too long.
     pub fn text(&self) -> String {
-        let mut text = plain(&decode_lines(&self.head));
+        let mut text = strip_control_chars(&decode_lines(&self.head));
         if self.left_out > 0 {
             text.push_str(&format!("\n… {} bytes left out …\n", self.left_out));
         }
-        text.push_str(&plain(&decode_lines(&self.tail)));
+        text.push_str(&strip_control_chars(&decode_lines(&self.tail)));
         text.trim().to_owned()
     }
 }
 
 /// Removes colours, cursor movements and other control characters.
-fn plain(text: &str) -> String {
+fn strip_control_chars(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut all = text.chars().peekable();
     while let Some(c) = all.next() {
@@ -272,7 +272,7 @@ fn plain(text: &str) -> String {
 }
 
 /// The end of a program's output, on one line.
-fn last_words(text: &str) -> String {
+fn one_line_tail(text: &str) -> String {
     let count = text.chars().count();
     let end: String = text.chars().skip(count.saturating_sub(SAID_MAX)).collect();
     if end.trim().is_empty() { "nothing".to_owned() } else { end.trim().replace('\n', " | ") }
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn colours_go_and_words_stay() {
         let said = "\u{1b}[H\u{1b}[2Jdone  \u{1b}[32m UpgradeSuccess\u{1b}[0m\r\n";
-        assert_eq!(plain(said), "done   UpgradeSuccess\n");
+        assert_eq!(strip_control_chars(said), "done   UpgradeSuccess\n");
     }
 
     #[test]

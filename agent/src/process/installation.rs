@@ -47,39 +47,42 @@ impl InstallationProcess {
 
     /// Returns what follows an option such as `-mode`.
     pub fn argument(&self, option: &str) -> Option<&str> {
-        behind(&self.arguments, option)
+        option_value(&self.arguments, option)
     }
 }
 
 /// Returns what follows an option in a command.
-pub(crate) fn behind<'a>(words: &'a [impl AsRef<str>], option: &str) -> Option<&'a str> {
+pub(crate) fn option_value<'a>(words: &'a [impl AsRef<str>], option: &str) -> Option<&'a str> {
     let at = words.iter().position(|word| word.as_ref() == option)?;
     words.get(at + 1).map(AsRef::as_ref)
 }
 
 /// Lists the processes of the installation in `server_dir`, whose executable has this name. Terminals are omitted: they
 /// are not nodes, and have no database files open.
-pub fn members(server_dir: &Path, executable: &str) -> Result<Vec<InstallationProcess>, Error> {
-    let mut all = with_terminals(server_dir, executable)?;
+pub fn server_processes(
+    server_dir: &Path,
+    executable: &str,
+) -> Result<Vec<InstallationProcess>, Error> {
+    let mut all = all_processes(server_dir, executable)?;
     all.retain(|member| !member.is_terminal());
     Ok(all)
 }
 
 /// The same with terminals: everything that a site's stop script may kill.
-pub fn with_terminals(
+pub fn all_processes(
     server_dir: &Path,
     executable: &str,
 ) -> Result<Vec<InstallationProcess>, Error> {
     // With `hidepid` on `/proc`, other users' processes would silently be missing.
-    if let Err(e) = fs::read(process::path_of(1, "stat")) {
+    if let Err(e) = fs::read(process::proc_path(1, "stat")) {
         return Err(Error::Unknown(format!("`/proc` hides processes: {e}; run as root")));
     }
     let place = ExecutableLocations::new(server_dir, executable)?;
     let own = std::process::id();
     let mut all = Vec::new();
-    for pid in process::pids().map_err(Error::at("list", "/proc"))? {
+    for pid in process::pids().map_err(Error::io("list", "/proc"))? {
         if pid != own && place.owns(pid)? {
-            all.extend(member(pid)?);
+            all.extend(read_process(pid)?);
         }
     }
     all.sort_by_key(|m| (m.identity.start_ticks, m.identity.pid));
@@ -89,7 +92,7 @@ pub fn with_terminals(
 /// How long a new process may have no arguments: they are set last during exec.
 const UNFINISHED_MAX: Duration = Duration::from_millis(100);
 
-fn member(pid: u32) -> Result<Option<InstallationProcess>, Error> {
+fn read_process(pid: u32) -> Result<Option<InstallationProcess>, Error> {
     let deadline = Instant::now() + UNFINISHED_MAX;
     loop {
         let Some(identity) = identify(pid)? else { return Ok(None) };
@@ -99,7 +102,7 @@ fn member(pid: u32) -> Result<Option<InstallationProcess>, Error> {
             }
             Ok(arguments) => return Ok(Some(InstallationProcess { identity, arguments })),
             Err(e) if process::is_gone(&e) => return Ok(None),
-            Err(e) => return Err(Error::at("read", process::path_of(pid, "cmdline"))(e)),
+            Err(e) => return Err(Error::io("read", process::proc_path(pid, "cmdline"))(e)),
         }
     }
 }
@@ -121,7 +124,7 @@ struct ExecutableLocations {
 impl ExecutableLocations {
     fn new(server_dir: &Path, executable: &str) -> Result<Self, Error> {
         let server_dir =
-            fs::canonicalize(server_dir).map_err(Error::at("find the folder", server_dir))?;
+            fs::canonicalize(server_dir).map_err(Error::io("find the folder", server_dir))?;
         let parent = server_dir.parent().unwrap_or(&server_dir).to_path_buf();
         let places = [server_dir.join(executable), server_dir.join(HELD).join(executable)];
         let found = places.iter().filter_map(|path| fs::metadata(path).ok());
@@ -133,19 +136,20 @@ impl ExecutableLocations {
 
     fn owns(&self, pid: u32) -> Result<bool, Error> {
         match process::read_link(pid, "exe") {
-            Ok((path, _)) if self.in_our_namespace(pid) => Ok(self.covers(&path)),
+            Ok((path, _)) if self.shares_namespace(pid) => Ok(self.contains_path(&path)),
             Ok((path, _)) => {
-                let is_known = || self.inode_of(pid).is_some_and(|it| self.inodes.contains(&it));
-                Ok(self.has_our_root(pid) && self.covers(&path) || is_known())
+                let is_known =
+                    || self.executable_inode(pid).is_some_and(|it| self.inodes.contains(&it));
+                Ok(self.shares_root(pid) && self.contains_path(&path) || is_known())
             }
             // Kernel threads and zombies have no executable; others have exited.
             Err(e) if process::is_gone(&e) => Ok(false),
-            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => self.suspects(pid),
-            Err(e) => Err(Error::at("read", process::path_of(pid, "exe"))(e)),
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => self.check_arguments(pid),
+            Err(e) => Err(Error::io("read", process::proc_path(pid, "exe"))(e)),
         }
     }
 
-    fn covers(&self, executable: &Path) -> bool {
+    fn contains_path(&self, executable: &Path) -> bool {
         if executable.starts_with(&self.server_dir) {
             return true;
         }
@@ -159,24 +163,24 @@ impl ExecutableLocations {
         beside.unwrap_or(false)
     }
 
-    fn in_our_namespace(&self, pid: u32) -> bool {
-        let theirs = fs::read_link(process::path_of(pid, "ns/mnt")).ok();
+    fn shares_namespace(&self, pid: u32) -> bool {
+        let theirs = fs::read_link(process::proc_path(pid, "ns/mnt")).ok();
         theirs.is_none() || self.namespace.is_none() || theirs == self.namespace
     }
 
     /// A service with a private `/tmp` has other mounts but the same root directory: paths mean the same there.
-    fn has_our_root(&self, pid: u32) -> bool {
-        let theirs = fs::metadata(process::path_of(pid, "root"));
+    fn shares_root(&self, pid: u32) -> bool {
+        let theirs = fs::metadata(process::proc_path(pid, "root"));
         theirs.is_ok_and(|it| Some((it.dev(), it.ino())) == self.root)
     }
 
-    fn inode_of(&self, pid: u32) -> Option<(u64, u64)> {
-        fs::metadata(process::path_of(pid, "exe")).ok().map(|m| (m.dev(), m.ino()))
+    fn executable_inode(&self, pid: u32) -> Option<(u64, u64)> {
+        fs::metadata(process::proc_path(pid, "exe")).ok().map(|m| (m.dev(), m.ino()))
     }
 
     /// The fallback without permission to read the executable link: arguments are world-readable. A process that may be
     /// ours makes the whole result unknown.
-    fn suspects(&self, pid: u32) -> Result<bool, Error> {
+    fn check_arguments(&self, pid: u32) -> Result<bool, Error> {
         let Ok(arguments) = process::arguments(pid) else { return Ok(false) };
         let program = arguments.first().map(Path::new);
         let named = program.and_then(Path::file_name).is_some_and(|n| *n == *self.executable);
@@ -208,30 +212,30 @@ pub struct ProcessSession {
 
 impl ProcessSession {
     /// The session that a process is about to create.
-    pub(super) fn begun_by(pid: u32) -> Result<Self, Error> {
-        let path = process::path_of(pid, "stat");
-        let stat = process::stat(pid).map_err(Error::at("read", &path))?;
+    pub(super) fn for_leader(pid: u32) -> Result<Self, Error> {
+        let path = process::proc_path(pid, "stat");
+        let stat = process::read_stat(pid).map_err(Error::io("read", &path))?;
         let stat = stat.ok_or_else(|| Error::Unknown(format!("process {pid} has just ended")))?;
-        let boot_id = boot_id().map_err(Error::at("read the boot id of", "/proc"))?;
+        let boot_id = boot_id().map_err(Error::io("read the boot id of", "/proc"))?;
         Ok(Self { boot_id, session: pid, start_ticks: stat.start_ticks })
     }
 
     /// Finds a live process of the start command; `None` if all have exited. `nodes` are the pids of DolphinDB's nodes:
     /// they and their descendants do not count.
-    pub fn living(&self, nodes: &[u32]) -> Result<Option<u32>, Error> {
+    pub fn find_live_process(&self, nodes: &[u32]) -> Result<Option<u32>, Error> {
         if boot_id().ok().as_ref() != Some(&self.boot_id) {
             return Ok(None);
         }
         let mut all = Vec::new();
-        for pid in process::pids().map_err(Error::at("list", "/proc"))? {
-            let path = process::path_of(pid, "stat");
-            all.extend(process::stat(pid).map_err(Error::at("read", path))?);
+        for pid in process::pids().map_err(Error::io("list", "/proc"))? {
+            let path = process::proc_path(pid, "stat");
+            all.extend(process::read_stat(pid).map_err(Error::io("read", path))?);
         }
         all.retain(|stat| !stat.is_dead());
-        Ok(self.first_of(&all, nodes))
+        Ok(self.first_member(&all, nodes))
     }
 
-    fn first_of(&self, all: &[Stat], nodes: &[u32]) -> Option<u32> {
+    fn first_member(&self, all: &[Stat], nodes: &[u32]) -> Option<u32> {
         // The session id can be reused as a pid once the session is empty.
         let taken = |stat: &Stat| stat.pid == self.session && stat.start_ticks != self.start_ticks;
         if all.iter().any(taken) {
@@ -288,7 +292,7 @@ mod tests {
             ("one/other/node", false),
             ("two/server/node", false),
         ] {
-            assert_eq!(place.covers(&real.join(path)), ours, "{path}");
+            assert_eq!(place.contains_path(&real.join(path)), ours, "{path}");
         }
     }
 
@@ -316,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_missing_folder_is_not_an_absence_of_processes() {
-        assert!(members(Path::new("/nowhere/at/all"), "node").is_err());
+        assert!(server_processes(Path::new("/nowhere/at/all"), "node").is_err());
     }
 
     fn stat(pid: u32, parent: u32, session: u32) -> Stat {
@@ -328,30 +332,30 @@ mod tests {
         let family = ProcessSession { boot_id: String::new(), session: 10, start_ticks: 110 };
         // The launcher has ended: 11 is the script, 12 what it waits for.
         let all = [stat(1, 0, 1), stat(11, 1, 10), stat(12, 11, 10), stat(50, 1, 50)];
-        assert_eq!(family.first_of(&all, &[]), Some(11));
+        assert_eq!(family.first_member(&all, &[]), Some(11));
         // A child that made a session of its own.
         let all = [stat(11, 1, 10), stat(12, 11, 12), stat(13, 12, 12)];
-        assert_eq!(family.first_of(&all, &[11]), None, "the node and what it started");
-        assert_eq!(family.first_of(&all, &[12]), Some(11));
+        assert_eq!(family.first_member(&all, &[11]), None, "the node and what it started");
+        assert_eq!(family.first_member(&all, &[12]), Some(11));
         // Only the node is left of it, with a helper.
         let all = [stat(20, 1, 10), stat(21, 20, 10), stat(30, 1, 30)];
-        assert_eq!(family.first_of(&all, &[20]), None);
+        assert_eq!(family.first_member(&all, &[20]), None);
         // Another process has the number by now, and a session of its own.
         let later = Stat { start_ticks: 999, ..stat(10, 1, 10) };
-        assert_eq!(family.first_of(&[later, stat(11, 10, 10)], &[]), None);
+        assert_eq!(family.first_member(&[later, stat(11, 10, 10)], &[]), None);
     }
 
     #[test]
     fn nothing_lives_over_a_reboot() {
         let own = std::process::id();
-        let family = ProcessSession::begun_by(own).unwrap();
-        let session = process::stat(own).unwrap().unwrap().session;
+        let family = ProcessSession::for_leader(own).unwrap();
+        let session = process::read_stat(own).unwrap().unwrap().session;
         assert_eq!(family.session, own);
         let start_ticks =
-            process::stat(session).unwrap().map_or(family.start_ticks, |it| it.start_ticks);
+            process::read_stat(session).unwrap().map_or(family.start_ticks, |it| it.start_ticks);
         let ours = ProcessSession { session, start_ticks, ..family };
-        assert!(ours.living(&[]).unwrap().is_some(), "we belong to our session");
+        assert!(ours.find_live_process(&[]).unwrap().is_some(), "we belong to our session");
         let other = ProcessSession { boot_id: "another".to_owned(), ..ours };
-        assert_eq!(other.living(&[]).unwrap(), None);
+        assert_eq!(other.find_live_process(&[]).unwrap(), None);
     }
 }

@@ -30,7 +30,7 @@ use tokio::{
     process::Child,
 };
 
-pub(crate) use self::elf::{c_library_in, leading_number, loader_of, names_of};
+pub(crate) use self::elf::{leading_number, read_dynstr, read_interpreter, required_glibc_minor};
 use crate::process::{
     self, Error, Owner, ProcessSession, identify, installation::with_descendants,
 };
@@ -42,13 +42,13 @@ pub const LAUNCH: &str = "launch";
 pub const BECOME: &str = "become";
 
 /// The file next to `output` that gets a detached program's exit status, if it exits soon.
-fn end_file(output: &Path) -> PathBuf {
+fn exit_status_file(output: &Path) -> PathBuf {
     output.with_extension("end")
 }
 
 /// Whether the program that was started with this output file has exited with an error.
 pub fn exited_with_error(output: &Path) -> bool {
-    fs::read_to_string(end_file(output)).is_ok_and(|how| how != "exit 0")
+    fs::read_to_string(exit_status_file(output)).is_ok_and(|how| how != "exit 0")
 }
 
 /// The size limit of a launch request: the kernel limits an environment to 2 MiB.
@@ -89,7 +89,7 @@ impl Program {
 
     /// Sets an environment variable, replacing an earlier value.
     #[must_use]
-    pub fn with(mut self, name: &str, value: &str) -> Self {
+    pub fn with_env(mut self, name: &str, value: &str) -> Self {
         self.environment.retain(|(n, _)| n != name);
         self.environment.push((name.to_owned(), value.to_owned()));
         self
@@ -142,7 +142,7 @@ impl Default for Launcher {
 
 impl Launcher {
     /// Uses another executable whose `main` calls [`entry`] first.
-    pub fn at(program: &Path) -> Self {
+    pub fn from_executable(program: &Path) -> Self {
         Self { program: program.to_path_buf() }
     }
 
@@ -154,7 +154,7 @@ impl Launcher {
     /// Spawns a launcher that waits for its request. It exits without one if we exit first, so its session can be
     /// recorded before the request is sent.
     pub fn prepare(&self) -> Result<IdleLauncher, Error> {
-        Ok(IdleLauncher { child: self.run(&[])? })
+        Ok(IdleLauncher { child: self.spawn_process(&[])? })
     }
 
     /// Spawns a launcher and sends it its request. Its standard input stays open.
@@ -163,12 +163,12 @@ impl Launcher {
         order: &LaunchRequest,
         environment: &[(&str, &str)],
     ) -> Result<Child, Error> {
-        let mut child = self.run(environment)?;
-        give(&mut child, order).await?;
+        let mut child = self.spawn_process(environment)?;
+        send_request(&mut child, order).await?;
         Ok(child)
     }
 
-    fn run(&self, environment: &[(&str, &str)]) -> Result<Child, Error> {
+    fn spawn_process(&self, environment: &[(&str, &str)]) -> Result<Child, Error> {
         let mut command = tokio::process::Command::new(&self.program);
         command
             .arg0("grayfin-agent")
@@ -192,20 +192,20 @@ pub struct IdleLauncher {
 
 impl IdleLauncher {
     /// The session that will contain every process started by its request.
-    pub fn family(&self) -> Result<ProcessSession, Error> {
+    pub fn session(&self) -> Result<ProcessSession, Error> {
         let pid = self.child.id();
         pid.map_or_else(
             || Err(Error::Unknown("the launcher has ended".to_owned())),
-            ProcessSession::begun_by,
+            ProcessSession::for_leader,
         )
     }
 
     /// Starts a detached program and returns its pid. Its output goes to `output`.
     pub async fn start(mut self, program: &Program, output: &Path) -> Result<u32, Error> {
         // The previous program's exit status says nothing about this one.
-        drop(fs::remove_file(end_file(output)));
+        drop(fs::remove_file(exit_status_file(output)));
         let manner = LaunchMode::Detached { output: output.to_path_buf() };
-        give(&mut self.child, &LaunchRequest { program: program.clone(), manner }).await?;
+        send_request(&mut self.child, &LaunchRequest { program: program.clone(), manner }).await?;
         drop(self.child.stdin.take());
         let name = program.display();
         let run = |source| Error::Run { program: name.clone(), source };
@@ -226,7 +226,7 @@ impl IdleLauncher {
     }
 }
 
-async fn give(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
+async fn send_request(child: &mut Child, order: &LaunchRequest) -> Result<(), Error> {
     let name = order.program.display();
     let run = |source| Error::Run { program: name.clone(), source };
     let mut line = serde_json::to_vec(order).map_err(|e| run(e.into()))?;
@@ -262,7 +262,7 @@ pub fn entry() -> Option<ExitCode> {
     let word = std::env::args_os().nth(1)?;
     let done = match word.to_str()? {
         LAUNCH => launch(),
-        BECOME => become_program(),
+        BECOME => exec_program(),
         _ => return None,
     };
     Some(match done {
@@ -278,20 +278,20 @@ pub fn entry() -> Option<ExitCode> {
 fn launch() -> io::Result<ExitCode> {
     let line = read_line()?;
     let order: LaunchRequest = serde_json::from_slice(&line)?;
-    leave_session();
+    new_session();
     match order.manner {
         LaunchMode::Detached { output } => {
             let to = |path: &Path| fs::OpenOptions::new().append(true).create(true).open(path);
             // A full disk must not keep a node from starting: its output is thrown away then.
             let file = to(&output).or_else(|_| to("/dev/null".as_ref()))?;
-            let mut child = becoming().stdout(file.try_clone()?).stderr(file).spawn()?;
+            let mut child = exec_stage_command().stdout(file.try_clone()?).stderr(file).spawn()?;
             if let Some(mut input) = child.stdin.take() {
                 input.write_all(&line)?;
             }
             // The host agent reads no more than this.
             writeln!(io::stdout(), "{}", child.id())?;
-            if let Some(status) = watched(&mut child)? {
-                fs::write(end_file(&output), describe(status))?;
+            if let Some(status) = wait_for_exit(&mut child)? {
+                fs::write(exit_status_file(&output), format_status(status))?;
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -300,7 +300,7 @@ fn launch() -> io::Result<ExitCode> {
 }
 
 /// The command for the stage that reads the request and execs the program.
-fn becoming() -> Command {
+fn exec_stage_command() -> Command {
     let mut stage = Command::new("/proc/self/exe");
     stage.arg0("grayfin-agent").arg(BECOME).stdin(Stdio::piped());
     stage
@@ -308,7 +308,7 @@ fn becoming() -> Command {
 
 /// Makes this process the leader of a new session: signals to the host agent's process group or terminal do not reach
 /// it.
-fn leave_session() {
+fn new_session() {
     match rustix::process::setsid() {
         // An error means that it is a leader already.
         Ok(_) | Err(_) => {}
@@ -319,7 +319,8 @@ fn leave_session() {
 fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCode> {
     // Orphans of the program become our children, whatever sessions and groups they create.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    let mut child = becoming().stderr(io::stdout().as_fd().try_clone_to_owned()?).spawn()?;
+    let mut child =
+        exec_stage_command().stderr(io::stdout().as_fd().try_clone_to_owned()?).spawn()?;
     let mut pipe = child.stdin.take();
     if let Some(pipe) = &mut pipe {
         // It may exit without reading.
@@ -328,21 +329,21 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
     std::thread::spawn(|| {
         // The host agent sends nothing more; EOF means that it is gone or wants us to exit.
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
-        end_descendants(process::StopSignal::Kill);
+        signal_descendants(process::StopSignal::Kill);
     });
     let status = child.wait()?;
     drop(pipe);
     if !patience.is_zero() {
-        end_in_order(patience);
+        terminate_gracefully(patience);
     }
-    empty();
-    writeln!(io::stderr(), "{}", describe(status))?;
+    kill_descendants();
+    writeln!(io::stderr(), "{}", format_status(status))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Waits a bounded time for a program to exit. Only its parent gets the exit status.
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
-fn watched(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
+fn wait_for_exit(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
     let until = Instant::now() + WATCH_MAX;
     loop {
         let ended = child.try_wait()?;
@@ -354,7 +355,7 @@ fn watched(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
 }
 
 /// `exit N` or `signal N`: what [`crate::process::helper`] reads.
-fn describe(status: ExitStatus) -> String {
+fn format_status(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
@@ -364,9 +365,9 @@ fn describe(status: ExitStatus) -> String {
 
 /// Sends SIGTERM once to all remaining descendants, and waits up to `patience` for them to exit.
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
-fn end_in_order(patience: Duration) {
+fn terminate_gracefully(patience: Duration) {
     let until = Instant::now() + patience;
-    end_descendants(process::StopSignal::Terminate);
+    signal_descendants(process::StopSignal::Terminate);
     while Instant::now() < until {
         match rustix::process::wait(WaitOptions::NOHANG) {
             Ok(None) => std::thread::sleep(BUSY_PAUSE),
@@ -378,9 +379,9 @@ fn end_in_order(patience: Duration) {
 
 /// Kills until this process has no children left. Every orphaned descendant becomes our child, so no children means no
 /// descendants.
-fn empty() {
+fn kill_descendants() {
     loop {
-        end_descendants(process::StopSignal::Kill);
+        signal_descendants(process::StopSignal::Kill);
         match rustix::process::wait(WaitOptions::empty()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(_) => return,
@@ -388,9 +389,9 @@ fn empty() {
     }
 }
 
-fn end_descendants(how: process::StopSignal) {
+fn signal_descendants(how: process::StopSignal) {
     let pids = process::pids().unwrap_or_default().into_iter();
-    let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
+    let all: Vec<_> = pids.filter_map(|pid| process::read_stat(pid).ok().flatten()).collect();
     for pid in with_descendants(&all, vec![std::process::id()]).into_iter().skip(1) {
         if let Ok(Some(identity)) = identify(pid) {
             // One that exited or changed meanwhile is handled in the next round.
@@ -400,7 +401,7 @@ fn end_descendants(how: process::StopSignal) {
 }
 
 /// Applies the program's cgroups, limits, umask and user, then execs it.
-fn become_program() -> io::Result<ExitCode> {
+fn exec_program() -> io::Result<ExitCode> {
     let order: LaunchRequest = serde_json::from_slice(&read_line()?)?;
     let program = order.program;
     for file in &program.joins {
@@ -417,7 +418,7 @@ fn become_program() -> io::Result<ExitCode> {
     };
     let mut command = Command::new(name);
     command.args(arguments).env_clear().envs(program.environment).current_dir(&program.folder);
-    let why = exec(&mut command);
+    let why = exec_with_retry(&mut command);
     Err(io::Error::new(why.kind(), format!("start `{name}`: {why}")))
 }
 
@@ -425,7 +426,7 @@ fn become_program() -> io::Result<ExitCode> {
 /// just be getting saved, and a child that its writer forked meanwhile holds the file open until it execs: both are
 /// transient.
 #[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
-fn exec(command: &mut Command) -> io::Error {
+fn exec_with_retry(command: &mut Command) -> io::Error {
     let until = Instant::now() + BUSY_MAX;
     loop {
         let why = command.exec();
@@ -438,7 +439,7 @@ fn exec(command: &mut Command) -> io::Error {
 
 fn set_limits(program: &Program) -> io::Result<()> {
     for (name, soft, hard) in &program.limits {
-        let Some(resource) = resource(name) else { continue };
+        let Some(resource) = rlimit_by_name(name) else { continue };
         let wanted = Rlimit { current: *soft, maximum: *hard };
         match rustix::process::setrlimit(resource, wanted) {
             // Without the right to raise it, the limit stays as it is; the node says so if it minds.
@@ -450,7 +451,7 @@ fn set_limits(program: &Program) -> io::Result<()> {
 }
 
 /// Finds a limit by its name in `/proc/PID/limits`.
-pub(crate) fn resource(name: &str) -> Option<Resource> {
+pub(crate) fn rlimit_by_name(name: &str) -> Option<Resource> {
     Some(match name {
         "Max cpu time" => Resource::Cpu,
         "Max file size" => Resource::Fsize,
@@ -511,7 +512,7 @@ pub(crate) mod tests {
     };
 
     /// The smallest ELF library with this dynamic string table.
-    pub(crate) fn library(names: &[u8]) -> Vec<u8> {
+    pub(crate) fn minimal_library(names: &[u8]) -> Vec<u8> {
         let (dynamic, begin, address) = (176_u64, 224_u64, 0x4000_u64);
         let all = begin + names.len() as u64;
         let mut elf = b"\x7fELF\x02\x01".to_vec();
@@ -536,13 +537,14 @@ pub(crate) mod tests {
 
     #[test]
     fn the_newest_c_library_that_is_needed_counts() {
-        let c_library_of = |elf: &[u8]| c_library_in(&names_of(&mut Cursor::new(elf))?);
-        let elf = library(b"\0libc.so.6\0GLIBC_2.2.5\0GLIBC_2.28\0GLIBC_2.9\0GLIBC_PRIVATE\0");
+        let c_library_of = |elf: &[u8]| required_glibc_minor(&read_dynstr(&mut Cursor::new(elf))?);
+        let elf =
+            minimal_library(b"\0libc.so.6\0GLIBC_2.2.5\0GLIBC_2.28\0GLIBC_2.9\0GLIBC_PRIVATE\0");
         assert_eq!(c_library_of(&elf), Some(28));
         for length in [0, 63, 175, 223, elf.len() - 1] {
             assert_eq!(c_library_of(&elf[..length]), None, "{length} bytes");
         }
-        assert_eq!(c_library_of(&library(b"\0libm.so.6\0")), None);
+        assert_eq!(c_library_of(&minimal_library(b"\0libm.so.6\0")), None);
         assert_eq!(c_library_of(&[b'#'; 200]), None);
     }
 }

@@ -54,7 +54,7 @@ pub struct LaunchSpec {
 
 impl LaunchSpec {
     /// Captures the launch settings of a running process.
-    pub fn of(
+    pub fn from_process(
         spec: &NodeSpec,
         identity: &ProcessIdentity,
         unit: &str,
@@ -62,15 +62,15 @@ impl LaunchSpec {
     ) -> Result<Self, Error> {
         let pid = identity.pid;
         let status =
-            process::status(pid).map_err(Error::at("read", process::path_of(pid, "status")))?;
+            process::status(pid).map_err(Error::io("read", process::proc_path(pid, "status")))?;
         if unit.is_empty() && matches!(spec.role, NodeRole::Controller | NodeRole::DdbAgent) {
             // The environment is stored separately, but must be readable: without it we would start the node
             // differently.
             process::environment(pid)
-                .map_err(Error::at("read", process::path_of(pid, "environ")))?;
+                .map_err(Error::io("read", process::proc_path(pid, "environ")))?;
         }
-        let limits = process::path_of(pid, "limits");
-        let limits = fs::read_to_string(&limits).map_err(Error::at("read", limits))?;
+        let limits = process::proc_path(pid, "limits");
+        let limits = fs::read_to_string(&limits).map_err(Error::io("read", limits))?;
         Ok(Self {
             spec: spec.clone(),
             boot_id: boot_id.to_owned(),
@@ -80,12 +80,12 @@ impl LaunchSpec {
             // Linux shows it since 4.7.
             umask: status.umask.unwrap_or(0o022),
             limits: parse_limits(&limits),
-            cgroup: process::cgroups_of(pid).unwrap_or_default(),
+            cgroup: process::read_cgroups(pid).unwrap_or_default(),
         })
     }
 
     /// The defaults for a node that was not running.
-    pub fn assumed(spec: &NodeSpec, owner: Owner, boot_id: &str) -> Self {
+    pub fn for_stopped_node(spec: &NodeSpec, owner: Owner, boot_id: &str) -> Self {
         Self {
             spec: spec.clone(),
             boot_id: boot_id.to_owned(),
@@ -117,22 +117,22 @@ impl LaunchSpec {
         program.owner = Some(self.owner.clone());
         program.umask = Some(self.umask);
         program.limits.clone_from(&self.limits);
-        program.joins = process::joins(&self.cgroup);
+        program.joins = process::procs_files(&self.cgroup);
         dedup_search_paths(&mut program.environment);
-        account_environment(program, self.owner.uid).with("PATH", path)
+        with_login_env(program, self.owner.uid).with_env("PATH", path)
     }
 }
 
 /// Adds the missing variables that a login would set: `ps`-based scripts need `USER`.
-pub fn account_environment(mut program: Program, uid: u32) -> Program {
-    let account = Account::of(uid);
+pub fn with_login_env(mut program: Program, uid: u32) -> Program {
+    let account = Account::from_uid(uid);
     let (name, home, shell) = account.map_or_else(
         || (uid.to_string(), "/".to_owned(), "/bin/sh".to_owned()),
         |it| (it.name, it.home, it.shell),
     );
     for (name, value) in [("USER", &name), ("LOGNAME", &name), ("HOME", &home), ("SHELL", &shell)] {
         if !program.environment.iter().any(|(n, _)| n == name) {
-            program = program.with(name, value);
+            program = program.with_env(name, value);
         }
     }
     program
@@ -140,7 +140,7 @@ pub fn account_environment(mut program: Program, uid: u32) -> Program {
 
 /// Finds a user's name.
 pub fn user_name(uid: u32) -> Option<String> {
-    Account::of(uid).map(|account| account.name)
+    Account::from_uid(uid).map(|account| account.name)
 }
 
 fn is_inherited(name: &str) -> bool {
@@ -164,8 +164,8 @@ fn dedup_search_paths(environment: &mut [(String, String)]) {
 }
 
 /// A process's soft and hard limits on open files; `None` for unlimited.
-pub(crate) fn open_files(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
-    let text = fs::read_to_string(process::path_of(pid, "limits")).ok()?;
+pub(crate) fn open_files_limit(pid: u32) -> Option<(Option<u64>, Option<u64>)> {
+    let text = fs::read_to_string(process::proc_path(pid, "limits")).ok()?;
     let line = text.lines().find(|line| line.starts_with("Max open files"))?;
     parse_limits(line).pop().map(|(_, soft, hard)| (soft, hard))
 }
@@ -180,7 +180,7 @@ fn parse_limits(text: &str) -> Vec<(String, Option<u64>, Option<u64>)> {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             let at = words.iter().position(|word| value(word).is_some())?;
             let name = words.get(..at)?.join(" ");
-            launch::resource(&name)?;
+            launch::rlimit_by_name(&name)?;
             Some((name, value(words.get(at)?)?, value(words.get(at + 1)?)?))
         })
         .collect()
@@ -191,7 +191,7 @@ mod tests {
     use nix::unistd::{Uid, User};
 
     use super::{
-        accounts::{groups_in, local, remote},
+        accounts::{find_local, find_remote, read_groups},
         *,
     };
 
@@ -228,29 +228,29 @@ mod tests {
     fn an_owner_without_an_account_is_in_no_other_group() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::os::unix::fs::chown(file.path(), Some(4321), Some(4321)).unwrap();
-        assert_eq!(Owner::of_file(file.path()).unwrap().groups, [4321]);
+        assert_eq!(Owner::from_file(file.path()).unwrap().groups, [4321]);
     }
 
     #[test]
     fn the_environment_of_scripts_names_the_user() {
-        let program = account_environment(Program::new(&[], Path::new("/")), 0);
+        let program = with_login_env(Program::new(&[], Path::new("/")), 0);
         assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
-        let program = account_environment(program, u32::MAX);
+        let program = with_login_env(program, u32::MAX);
         assert!(program.environment.contains(&("USER".to_owned(), "root".to_owned())));
     }
 
     #[test]
     fn an_account_that_only_glibc_knows_has_its_groups() {
-        let root = remote(|| User::from_name("root")).unwrap();
+        let root = find_remote(|| User::from_name("root")).unwrap();
         assert_eq!((root.uid, root.gid, root.is_remote), (0, 0, true));
         assert!(root.groups().unwrap().contains(&0));
-        assert_eq!(remote(|| User::from_uid(Uid::from_raw(0))).unwrap().name, "root");
-        assert!(remote(|| User::from_name("nobody-has-this-name")).is_none());
+        assert_eq!(find_remote(|| User::from_uid(Uid::from_raw(0))).unwrap().name, "root");
+        assert!(find_remote(|| User::from_name("nobody-has-this-name")).is_none());
     }
     /// Its own group is in no line of `/etc/group`: only glibc tells it, as it does those of a directory.
     #[test]
     fn an_account_of_this_host_has_the_groups_that_glibc_adds() {
-        let root = local(|it| it.uid == 0).unwrap();
+        let root = find_local(|it| it.uid == 0).unwrap();
         assert!(!root.is_remote && root.groups().unwrap().contains(&0));
     }
 
@@ -258,9 +258,9 @@ mod tests {
     fn groups_that_cannot_be_read_are_not_taken_for_none() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("group");
-        let error = groups_in(&file, "ddb").unwrap_err().to_string();
+        let error = read_groups(&file, "ddb").unwrap_err().to_string();
         assert!(error.contains("group"), "{error}");
         fs::write(&file, "ddb:x:7:\ndba:x:8:ann,ddb\nx:x:9:ddbx\n").unwrap();
-        assert_eq!(groups_in(&file, "ddb").unwrap(), [8]);
+        assert_eq!(read_groups(&file, "ddb").unwrap(), [8]);
     }
 }

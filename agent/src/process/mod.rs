@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-use grayfin_types::{Code, host::ProcessIdentity, text::duration};
+use grayfin_types::{Code, host::ProcessIdentity, text::format_duration};
 use procfs_core::{FromRead, process::Status};
 use rustix::{
     io::Errno,
@@ -43,8 +43,8 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 use self::launch_spec::Account;
 
-pub(crate) use self::cgroup::{Group, service_of};
-use self::cgroup::{cgroups_of, is_within, joins, systemds_group};
+pub(crate) use self::cgroup::{Group, service_name};
+use self::cgroup::{is_within, procs_files, read_cgroups, systemd_cgroup};
 pub use helper::{Helper, HelperOutcome, Scope, TruncatedOutput};
 pub use installation::ProcessSession;
 pub use launch_spec::LaunchSpec;
@@ -62,15 +62,16 @@ pub struct Owner {
 
 impl Owner {
     /// The owner of a file; does not follow a symlink.
-    pub fn of_file(path: &Path) -> Result<Self, Error> {
-        let found = fs::symlink_metadata(path).map_err(Error::at("look at", path))?;
-        let groups = Account::of(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
+    pub fn from_file(path: &Path) -> Result<Self, Error> {
+        let found = fs::symlink_metadata(path).map_err(Error::io("look at", path))?;
+        let groups =
+            Account::from_uid(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
         Ok(Self::with_groups(found.uid(), found.gid(), groups))
     }
 
     /// Looks up an account of this host.
-    pub fn named(name: &str) -> Result<Self, Error> {
-        let account = Account::named(name)?;
+    pub fn from_name(name: &str) -> Result<Self, Error> {
+        let account = Account::from_name(name)?;
         Ok(Self::with_groups(account.uid, account.gid, account.groups()?))
     }
 
@@ -128,7 +129,7 @@ pub enum Error {
     },
     #[error(
         "`{program}` did not end within {}; everything it had started was ended; it said: {output}",
-        duration(*limit_ms)
+        format_duration(*limit_ms)
     )]
     Timeout {
         program: String,
@@ -148,7 +149,7 @@ pub enum Error {
 
 impl Error {
     /// Builds an I/O error with its action and path, for `map_err`.
-    pub(crate) fn at(
+    pub(crate) fn io(
         action: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Self {
@@ -189,29 +190,29 @@ struct Stat {
 impl Stat {
     /// Tells whether it holds no file, port or memory any more.
     const fn is_dead(&self) -> bool {
-        matches!(self.state, 'Z' | 'X' | 'x') && !self.lingers()
+        matches!(self.state, 'Z' | 'X' | 'x') && !self.is_lingering()
     }
 
     /// Whether its main thread has exited while another one still runs, perhaps stuck in a `sync`. It looks like a
     /// zombie, but holds its files and ports.
-    const fn lingers(&self) -> bool {
+    const fn is_lingering(&self) -> bool {
         self.state == 'Z' && self.threads > 1
     }
 }
 
 /// Returns when a process started, in clock ticks after the boot. Unlike its identity, every user may read that.
 pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
-    Some(stat(pid).ok()??.start_ticks)
+    Some(read_stat(pid).ok()??.start_ticks)
 }
 
 /// The path `/proc/PID/what`.
-pub(crate) fn path_of(pid: u32, what: &str) -> PathBuf {
+pub(crate) fn proc_path(pid: u32, what: &str) -> PathBuf {
     Path::new(PROC).join(pid.to_string()).join(what)
 }
 
 /// Reads `/proc/PID/stat`; none if there is no such process.
-fn stat(pid: u32) -> io::Result<Option<Stat>> {
-    match fs::read(path_of(pid, "stat")) {
+fn read_stat(pid: u32) -> io::Result<Option<Stat>> {
+    match fs::read(proc_path(pid, "stat")) {
         Ok(bytes) => parse_stat(&String::from_utf8_lossy(&bytes))
             .map(Some)
             .ok_or_else(|| io::ErrorKind::InvalidData.into()),
@@ -252,16 +253,17 @@ pub(crate) fn pids() -> io::Result<Vec<u32>> {
 
 /// Reads an entry from `/proc/PID/task` for a process whose main thread has exited: the entries in its own directory
 /// are gone then.
-fn of_threads<T>(pid: u32, what: &str, read: impl Fn(PathBuf) -> Option<T>) -> Option<T> {
-    stat(pid).ok().flatten().filter(Stat::lingers)?;
-    let threads = fs::read_dir(path_of(pid, "task")).ok()?;
+fn read_from_threads<T>(pid: u32, what: &str, read: impl Fn(PathBuf) -> Option<T>) -> Option<T> {
+    read_stat(pid).ok().flatten().filter(Stat::is_lingering)?;
+    let threads = fs::read_dir(proc_path(pid, "task")).ok()?;
     threads.flatten().find_map(|thread| read(thread.path().join(what)))
 }
 
 /// Reads a link of a process; the flag tells whether the kernel marked its target as deleted.
 pub(crate) fn read_link(pid: u32, what: &str) -> io::Result<(PathBuf, bool)> {
-    let target = fs::read_link(path_of(pid, what)).or_else(|error| {
-        let of_thread = is_gone(&error).then(|| of_threads(pid, what, |it| fs::read_link(it).ok()));
+    let target = fs::read_link(proc_path(pid, what)).or_else(|error| {
+        let of_thread =
+            is_gone(&error).then(|| read_from_threads(pid, what, |it| fs::read_link(it).ok()));
         of_thread.flatten().ok_or(error)
     })?;
     let bytes = target.as_os_str().as_bytes();
@@ -273,17 +275,17 @@ pub(crate) fn read_link(pid: u32, what: &str) -> io::Result<(PathBuf, bool)> {
 
 /// Reads the arguments, lossily.
 pub(crate) fn arguments(pid: u32) -> io::Result<Vec<String>> {
-    let mut bytes = fs::read(path_of(pid, "cmdline"))?;
+    let mut bytes = fs::read(proc_path(pid, "cmdline"))?;
     if bytes.is_empty() {
         let read = |path| fs::read(path).ok().filter(|bytes| !bytes.is_empty());
-        bytes = of_threads(pid, "cmdline", read).unwrap_or_default();
+        bytes = read_from_threads(pid, "cmdline", read).unwrap_or_default();
     }
     Ok(split_nul(&bytes))
 }
 
 /// Reads the environment it was started with.
 pub(crate) fn environment(pid: u32) -> io::Result<Vec<(String, String)>> {
-    let all = split_nul(&fs::read(path_of(pid, "environ"))?);
+    let all = split_nul(&fs::read(proc_path(pid, "environ"))?);
     Ok(all
         .into_iter()
         .filter_map(|line| line.split_once('=').map(|(k, v)| (k.to_owned(), v.to_owned())))
@@ -308,11 +310,11 @@ pub(crate) fn read_status(dir: &Path) -> io::Result<Status> {
 
 /// Reads `/proc/PID/status`.
 pub(crate) fn status(pid: u32) -> io::Result<Status> {
-    read_status(&path_of(pid, ""))
+    read_status(&proc_path(pid, ""))
 }
 
 /// The real user id of a process; none if it has exited.
-pub(crate) fn uid_of(pid: u32) -> Option<u32> {
+pub(crate) fn real_uid(pid: u32) -> Option<u32> {
     Some(status(pid).ok()?.ruid)
 }
 
@@ -341,7 +343,7 @@ pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
     let read = |what: &'static str| match read_link(pid, what) {
         Ok(link) => Ok(Some(link)),
         Err(e) if is_gone(&e) => Ok(None),
-        Err(e) => Err(Error::at("read", path_of(pid, what))(e)),
+        Err(e) => Err(Error::io("read", proc_path(pid, what))(e)),
     };
     let (Some((executable, executable_deleted)), Some((folder, _))) = (read("exe")?, read("cwd")?)
     else {
@@ -356,9 +358,9 @@ pub fn identify(pid: u32) -> Result<Option<ProcessIdentity>, Error> {
     Ok(Some(ProcessIdentity {
         pid,
         start_ticks: before.start_ticks,
-        executable: text(&executable),
+        executable: lossy_string(&executable),
         executable_deleted,
-        working_directory: text(&folder),
+        working_directory: lossy_string(&folder),
     }))
 }
 
@@ -369,7 +371,7 @@ pub fn presence(seen: &ProcessIdentity) -> Result<Presence, Error> {
     }
     let Some(now) = identify(seen.pid)? else {
         // Its last threads may have given up the executable, and not yet the ports.
-        let lingers = stat_or_error(seen.pid)?.is_some_and(|now| now.lingers());
+        let lingers = stat_or_error(seen.pid)?.is_some_and(|now| now.is_lingering());
         return Ok(if lingers { Presence::Same } else { Presence::Gone });
     };
     if now.start_ticks != seen.start_ticks {
@@ -393,10 +395,10 @@ pub fn is_alive(seen: &ProcessIdentity) -> Result<bool, Error> {
 }
 
 fn stat_or_error(pid: u32) -> Result<Option<Stat>, Error> {
-    stat(pid).map_err(Error::at("read", path_of(pid, "stat")))
+    read_stat(pid).map_err(Error::io("read", proc_path(pid, "stat")))
 }
 
-fn text(path: &Path) -> String {
+fn lossy_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
@@ -420,7 +422,7 @@ impl StopSignal {
         }
     }
 
-    const fn signal(self) -> Signal {
+    const fn to_signal(self) -> Signal {
         match self {
             Self::Terminate => Signal::TERM,
             Self::Kill => Signal::KILL,
@@ -433,14 +435,14 @@ impl StopSignal {
 /// The pidfd is opened first and the identity is checked afterwards, so the signal cannot reach another process that
 /// reused the pid in between.
 pub fn send_signal(seen: &ProcessIdentity, ending: StopSignal) -> Result<bool, Error> {
-    let Some(pid) = raw(seen.pid) else {
+    let Some(pid) = to_pid(seen.pid) else {
         return Err(Error::NotTheSame { pid: seen.pid, what: "it is no process id".into() });
     };
     let handle = match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(handle) => Some(handle),
         Err(Errno::SRCH) => return Ok(false),
         Err(Errno::NOSYS) => None,
-        Err(e) => return Err(failed(seen.pid, ending, e)),
+        Err(e) => return Err(signal_error(seen.pid, ending, e)),
     };
     match presence(seen)? {
         Presence::Same => {}
@@ -448,29 +450,31 @@ pub fn send_signal(seen: &ProcessIdentity, ending: StopSignal) -> Result<bool, E
         Presence::Changed(what) => return Err(Error::NotTheSame { pid: seen.pid, what }),
     }
     let sent = match handle {
-        Some(handle) => pidfd_send_signal(handle, ending.signal()),
-        None => kill_process(pid, ending.signal()),
+        Some(handle) => pidfd_send_signal(handle, ending.to_signal()),
+        None => kill_process(pid, ending.to_signal()),
     };
     match sent {
         Ok(()) => Ok(true),
         Err(Errno::SRCH) => Ok(false),
-        Err(e) => Err(failed(seen.pid, ending, e)),
+        Err(e) => Err(signal_error(seen.pid, ending, e)),
     }
 }
 
 /// Completes when the process is gone. Has no timeout.
-pub fn gone(seen: &ProcessIdentity) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+pub fn wait_until_gone(
+    seen: &ProcessIdentity,
+) -> impl Future<Output = Result<(), Error>> + Send + use<> {
     let seen = seen.clone();
     async move {
-        if let Some(handle) = handle(&seen)? {
+        if let Some(handle) = open_pidfd(&seen)? {
             #[expect(
                 deprecated,
                 reason = "its successor is `unsafe`; an `OwnedFd` that is moved in is sound"
             )]
             let watched = AsyncFd::with_interest(handle, Interest::READABLE)
-                .map_err(|e| failed_io(seen.pid, e))?;
+                .map_err(|e| watch_error(seen.pid, e))?;
             // Readable means exited; the check below is authoritative.
-            drop(watched.readable().await.map_err(|e| failed_io(seen.pid, e))?);
+            drop(watched.readable().await.map_err(|e| watch_error(seen.pid, e))?);
         }
         while is_alive(&seen)? {
             tokio::time::sleep(POLL).await;
@@ -480,36 +484,36 @@ pub fn gone(seen: &ProcessIdentity) -> impl Future<Output = Result<(), Error>> +
 }
 
 /// A pidfd, which becomes readable when the process exits; `None` if the process is gone, or the kernel has no pidfds.
-fn handle(seen: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
-    let Some(pid) = raw(seen.pid) else { return Ok(None) };
+fn open_pidfd(seen: &ProcessIdentity) -> Result<Option<OwnedFd>, Error> {
+    let Some(pid) = to_pid(seen.pid) else { return Ok(None) };
     match pidfd_open(pid, PidfdFlags::empty()) {
         Ok(handle) => Ok(is_alive(seen)?.then_some(handle)),
         Err(Errno::SRCH | Errno::NOSYS) => Ok(None),
-        Err(e) => Err(failed(seen.pid, StopSignal::Terminate, e)),
+        Err(e) => Err(signal_error(seen.pid, StopSignal::Terminate, e)),
     }
 }
 
-fn raw(pid: u32) -> Option<Pid> {
+fn to_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
 }
 
-fn failed(pid: u32, ending: StopSignal, error: Errno) -> Error {
+fn signal_error(pid: u32, ending: StopSignal, error: Errno) -> Error {
     Error::Signal { pid, signal: ending.name(), source: error.into() }
 }
 
-fn failed_io(pid: u32, source: io::Error) -> Error {
-    Error::Io { action: "watch", path: path_of(pid, ""), source }
+fn watch_error(pid: u32, source: io::Error) -> Error {
+    Error::Io { action: "watch", path: proc_path(pid, ""), source }
 }
 
 /// Spawns a program that waits for EOF on its stdin.
 #[cfg(test)]
-pub(crate) fn waiting(command: &mut std::process::Command) -> std::process::Child {
-    started(command.stdin(std::process::Stdio::piped()))
+pub(crate) fn spawn_waiting(command: &mut std::process::Command) -> std::process::Child {
+    spawn_visible(command.stdin(std::process::Stdio::piped()))
 }
 
 /// Spawns a program, and returns when `/proc` shows its arguments: the kernel resumes the parent a moment earlier.
 #[cfg(test)]
-pub(crate) fn started(command: &mut std::process::Command) -> std::process::Child {
+pub(crate) fn spawn_visible(command: &mut std::process::Command) -> std::process::Child {
     let child = command.spawn().unwrap();
     let own = arguments(std::process::id()).unwrap();
     while arguments(child.id()).is_ok_and(|seen| seen.is_empty() || seen == own) {
@@ -524,7 +528,7 @@ mod tests {
     use std::process::Command;
 
     use super::{
-        cgroup::{ends_with_login, mount_of},
+        cgroup::{hierarchy_mount, is_user_slice},
         *,
     };
 
@@ -555,9 +559,9 @@ mod tests {
         let script = "import ctypes, sys, threading\n\
             threading.Thread(target=sys.stdin.read).start()\n\
             ctypes.CDLL(None).pthread_exit(None)";
-        let mut child = waiting(Command::new("python3").args(["-c", script]));
+        let mut child = spawn_waiting(Command::new("python3").args(["-c", script]));
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
-        while stat(child.id()).unwrap().unwrap().state != 'Z' {
+        while read_stat(child.id()).unwrap().unwrap().state != 'Z' {
             assert!(std::time::Instant::now() < deadline, "its main thread goes on");
             std::thread::yield_now();
         }
@@ -587,13 +591,13 @@ mod tests {
 
     #[test]
     fn we_can_be_read() {
-        let own = stat(std::process::id()).unwrap().unwrap();
+        let own = read_stat(std::process::id()).unwrap().unwrap();
         assert!(own.start_ticks > 0 && !own.is_dead());
         assert!(pids().unwrap().contains(&own.pid));
         assert!(!arguments(own.pid).unwrap().is_empty());
         assert!(status(own.pid).unwrap().umask.is_some());
         assert!(!boot_id().unwrap().is_empty());
-        assert_eq!(stat(u32::MAX - 1).unwrap(), None);
+        assert_eq!(read_stat(u32::MAX - 1).unwrap(), None);
     }
 
     #[test]
@@ -610,7 +614,7 @@ mod tests {
 
     #[test]
     fn a_zombie_is_gone() {
-        let mut child = waiting(&mut Command::new("cat"));
+        let mut child = spawn_waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
         child.kill().unwrap();
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
@@ -624,9 +628,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_is_ended_and_its_end_is_noticed() {
-        let mut child = waiting(&mut Command::new("cat"));
+        let mut child = spawn_waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
-        let gone = gone(&seen);
+        let gone = wait_until_gone(&seen);
         assert!(send_signal(&seen, StopSignal::Terminate).unwrap());
         tokio::time::timeout(Duration::from_secs(60), gone).await.unwrap().unwrap();
         child.wait().unwrap();
@@ -635,7 +639,7 @@ mod tests {
 
     #[test]
     fn a_reused_pid_is_spared() {
-        let mut child = waiting(&mut Command::new("cat"));
+        let mut child = spawn_waiting(&mut Command::new("cat"));
         let seen = identify(child.id()).unwrap().unwrap();
         // What the ledger would hold if the pid had belonged to an earlier process.
         let earlier = ProcessIdentity { start_ticks: seen.start_ticks - 5, ..seen.clone() };
@@ -650,11 +654,11 @@ mod tests {
     #[test]
     fn the_service_of_a_process_is_found_in_both_versions() {
         let v2 = "0::/system.slice/ddbcontroller.service\n";
-        assert_eq!(service_of(v2), Some("ddbcontroller.service"));
+        assert_eq!(service_name(v2), Some("ddbcontroller.service"));
         let v1 = "3:cpu,cpuacct:/x\n1:name=systemd:/system.slice/ddbagent.service/sub\n0::/\n";
-        assert_eq!(service_of(v1), Some("ddbagent.service"));
-        assert_eq!(service_of("0::/user.slice/user-0.slice/session-3.scope\n"), None);
-        assert_eq!(service_of(""), None);
+        assert_eq!(service_name(v1), Some("ddbagent.service"));
+        assert_eq!(service_name("0::/user.slice/user-0.slice/session-3.scope\n"), None);
+        assert_eq!(service_name(""), None);
     }
 
     #[test]
@@ -673,9 +677,9 @@ mod tests {
 
     #[test]
     fn a_node_that_was_started_by_hand_does_not_go_back_into_a_login_session() {
-        assert!(ends_with_login("0::/user.slice/user-1000.slice/session-3.scope"));
-        assert!(ends_with_login("1:name=systemd:/user.slice/user-1000.slice/session-3.scope"));
-        assert!(!ends_with_login("1:name=systemd:/system.slice/ddbagent.service"));
+        assert!(is_user_slice("0::/user.slice/user-1000.slice/session-3.scope"));
+        assert!(is_user_slice("1:name=systemd:/user.slice/user-1000.slice/session-3.scope"));
+        assert!(!is_user_slice("1:name=systemd:/system.slice/ddbagent.service"));
     }
 
     #[test]
@@ -684,13 +688,13 @@ mod tests {
                       25 1 0:21 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
                       26 1 0:22 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n\
                       27 1 0:23 / /my\\040groups rw shared:4 - cgroup cgroup rw,pids\n";
-        let mounts = &crate::files::volumes::mounted(mounts);
-        assert_eq!(mount_of(mounts, "pids").unwrap(), Path::new("/my groups"));
-        let at = |controllers| mount_of(mounts, controllers).unwrap();
+        let mounts = &crate::files::volumes::parse_mountinfo(mounts);
+        assert_eq!(hierarchy_mount(mounts, "pids").unwrap(), Path::new("/my groups"));
+        let at = |controllers| hierarchy_mount(mounts, controllers).unwrap();
         assert_eq!(at(""), Path::new("/sys/fs/cgroup/unified"));
         assert_eq!(at("cpu,cpuacct"), Path::new("/sys/fs/cgroup/cpu"));
         assert_eq!(at("name=systemd"), Path::new("/sys/fs/cgroup/systemd"));
-        assert_eq!(mount_of(mounts, "memory"), None);
+        assert_eq!(hierarchy_mount(mounts, "memory"), None);
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(crate) struct AccessList(Vec<(u16, u32, u32)>);
 
 impl AccessList {
     /// Reads a file's ACL; most files have none.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
+    pub(crate) fn read(path: &Path) -> Option<Self> {
         let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut [0_u8; 0][..]).ok()?;
         let mut bytes = vec![0_u8; length.min(BYTES_MAX)];
         let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut bytes[..]).ok()?;
@@ -47,7 +47,7 @@ impl AccessList {
     }
 
     /// Evaluates as the kernel does: the owner first, then a named user, then all groups together, then others.
-    fn gives(&self, user: &User, file: &Metadata, wanted: u32) -> bool {
+    fn grants(&self, user: &User, file: &Metadata, wanted: u32) -> bool {
         let has = |rights: u32| rights & wanted == wanted;
         let of = |tag| self.0.iter().filter(move |(whom, ..)| *whom == tag);
         let mask = of(MASK).next().map_or(u32::MAX, |(_, rights, _)| *rights);
@@ -83,7 +83,7 @@ pub(crate) struct User {
 }
 
 impl User {
-    pub(crate) fn of(pid: u32) -> Option<Self> {
+    pub(crate) fn from_pid(pid: u32) -> Option<Self> {
         let status = process::status(pid).ok()?;
         let mut groups = status.groups;
         groups.push(status.egid);
@@ -91,20 +91,20 @@ impl User {
     }
 
     /// Whether a file or directory grants these permissions: by its ACL if it has one, otherwise by its mode.
-    pub(crate) fn may_use(&self, path: &Path, file: &Metadata, wanted: u32) -> bool {
-        match AccessList::of(path) {
-            Some(list) => self.uid == 0 || list.gives(self, file, wanted),
-            None => self.may(file, wanted),
+    pub(crate) fn can_access(&self, path: &Path, file: &Metadata, wanted: u32) -> bool {
+        match AccessList::read(path) {
+            Some(list) => self.uid == 0 || list.grants(self, file, wanted),
+            None => self.can_access_by_mode(file, wanted),
         }
     }
 
     /// The user's name, or its uid.
     pub(crate) fn name(&self) -> String {
-        name_of(self.uid)
+        user_label(self.uid)
     }
 
     /// Whether the file's mode grants these permissions. An ACL may grant more.
-    pub(crate) fn may(&self, file: &Metadata, wanted: u32) -> bool {
+    pub(crate) fn can_access_by_mode(&self, file: &Metadata, wanted: u32) -> bool {
         let shift = match file {
             file if file.uid() == self.uid => 6,
             file if self.groups.contains(&file.gid()) => 3,
@@ -118,16 +118,17 @@ impl User {
 /// as root, files that nodes name, and people see parts of them.
 pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
     // Nothing is known of a process that has exited: then the file must be world-readable.
-    let user = User::of(pid).unwrap_or(User { uid: u32::MAX, groups: Vec::new() });
-    move |file| user.uid == 0 || barrier(&user, file, READ).is_none()
+    let user = User::from_pid(pid).unwrap_or(User { uid: u32::MAX, groups: Vec::new() });
+    move |file| user.uid == 0 || blocking_path(&user, file, READ).is_none()
 }
 
 /// Finds what denies a user access to an existing file: the file itself, or an ancestor directory.
-pub(crate) fn barrier(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> {
+pub(crate) fn blocking_path(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> {
     let real = file.canonicalize().ok()?;
     let is_shut = |path: &Path, wanted| {
-        !fs::metadata(path)
-            .is_ok_and(|found| user.may(&found, wanted) || user.may_use(path, &found, wanted))
+        !fs::metadata(path).is_ok_and(|found| {
+            user.can_access_by_mode(&found, wanted) || user.can_access(path, &found, wanted)
+        })
     };
     if is_shut(&real, wanted) {
         return Some(file.to_path_buf());
@@ -135,7 +136,7 @@ pub(crate) fn barrier(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> 
     real.ancestors().skip(1).find(|folder| is_shut(folder, ENTER)).map(Path::to_path_buf)
 }
 
-pub(crate) fn name_of(uid: u32) -> String {
+pub(crate) fn user_label(uid: u32) -> String {
     user_name(uid).unwrap_or_else(|| format!("user {uid}"))
 }
 
@@ -178,7 +179,7 @@ mod tests {
             (owner + 3, vec![], 2, true),
             (owner + 3, vec![], 4, false),
         ] {
-            let given_now = list.gives(&user(uid, &groups), &found, wanted);
+            let given_now = list.grants(&user(uid, &groups), &found, wanted);
             assert_eq!(given_now, given, "{} {groups:?} {wanted}", uid - owner);
         }
     }
@@ -187,6 +188,6 @@ mod tests {
     fn what_is_no_list_is_none() {
         assert_eq!(AccessList::parse(b""), None);
         assert_eq!(AccessList::parse(&[1, 0, 0, 0]), None);
-        assert_eq!(AccessList::of(Path::new("/proc/self/stat")), None);
+        assert_eq!(AccessList::read(Path::new("/proc/self/stat")), None);
     }
 }

@@ -29,7 +29,7 @@ const OUTLASTS: [&str; 4] =
 /// Timeout for systemd to move the processes.
 const MOVED_MAX: Duration = Duration::from_secs(20);
 
-/// Creates scopes. Each one is stopped before those of earlier calls of [`Self::give`].
+/// Creates scopes. Each one is stopped before those of earlier calls of [`Self::assign`].
 #[derive(Debug)]
 pub struct Scopes {
     systemctl: Systemctl,
@@ -45,30 +45,31 @@ impl Scopes {
     /// `None` unless systemd runs the host agent as a Grayfin service; otherwise nodes are already where they would be
     /// without Grayfin.
     pub fn new(systemctl: Systemctl, stop_limit: Duration) -> Option<Self> {
-        let own = process::cgroups_of(std::process::id()).ok()?;
-        let service = process::service_of(&own).filter(|name| name.contains("grayfin"))?.to_owned();
+        let own = process::read_cgroups(std::process::id()).ok()?;
+        let service =
+            process::service_name(&own).filter(|name| name.contains("grayfin"))?.to_owned();
         let scopes = Self { systemctl, stop_limit, service, names: Vec::new(), pids: Vec::new() };
         Path::new(RUNS).is_dir().then_some(scopes)
     }
 
     /// Moves each of these nodes into its own scope, unless it is in a cgroup of the site's.
-    pub async fn give(&mut self, nodes: &[(NodeSpec, ProcessIdentity)]) -> Result<(), Error> {
+    pub async fn assign(&mut self, nodes: &[(NodeSpec, ProcessIdentity)]) -> Result<(), Error> {
         let earlier = self.names.clone();
         for (spec, node) in nodes {
             let name = format!("{PREFIX}{}-{}.scope", spec.port, node.pid);
             // A node that has just exited needs none.
-            let Ok(groups) = process::cgroups_of(node.pid) else { continue };
-            let group = process::systemds_group(&groups).unwrap_or_default();
+            let Ok(groups) = process::read_cgroups(node.pid) else { continue };
+            let group = process::systemd_cgroup(&groups).unwrap_or_default();
             // A data node starts in the scope of its DolphinDB agent.
-            if process::service_of(&groups) != Some(&self.service) && !group.contains(PREFIX) {
+            if process::service_name(&groups) != Some(&self.service) && !group.contains(PREFIX) {
                 continue;
             }
-            let mut pids = family(node.pid);
+            let mut pids = process_tree(node.pid);
             pids.retain(|pid| !self.pids.contains(pid));
             if !group.ends_with(&name) {
-                self.make(&name, spec, &pids, &earlier).await?;
+                self.create(&name, spec, &pids, &earlier).await?;
                 // With cgroup v1, systemd also moves it out of the site's own cgroups.
-                for file in process::joins(&groups) {
+                for file in process::procs_files(&groups) {
                     pids.iter().for_each(|pid| drop(fs::write(&file, pid.to_string())));
                 }
             }
@@ -78,7 +79,7 @@ impl Scopes {
         Ok(())
     }
 
-    async fn make(
+    async fn create(
         &self,
         name: &str,
         spec: &NodeSpec,
@@ -86,16 +87,16 @@ impl Scopes {
         earlier: &[String],
     ) -> Result<(), Error> {
         let mounts = self.systemctl.call(&["show", "--property=Id", "--", "*.mount"]).await?;
-        write_addition(Path::new(RUNS), name, spec, &mounts)?;
+        write_drop_in(Path::new(RUNS), name, spec, &mounts)?;
         // Systemd caches its unit directories, and rescans them only when it searches for a unit file.
         self.systemctl.call(&["show", "--property=Id", "--", "grayfin-none.service"]).await?;
         let known = ["show", "--property=TasksMax,OOMPolicy", "--", "grayfin-none.scope"];
         let known = self.systemctl.call(&known).await?;
-        let call = start_call(name, pids, earlier, self.stop_limit, &known);
+        let call = start_scope_args(name, pids, earlier, self.stop_limit, &known);
         Systemctl::new("busctl").call(&call.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         let until = Instant::now() + MOVED_MAX;
         let is_there =
-            |pid: &u32| process::cgroups_of(*pid).ok().is_none_or(|groups| groups.contains(name));
+            |pid: &u32| process::read_cgroups(*pid).ok().is_none_or(|groups| groups.contains(name));
         while !pids.iter().all(is_there) {
             if Instant::now() >= until {
                 return Err(Error::Unknown(format!("`{}` is not in `{name}`", spec.alias)));
@@ -111,15 +112,15 @@ impl Scopes {
 }
 
 /// A process and all its descendants.
-fn family(pid: u32) -> Vec<u32> {
+fn process_tree(pid: u32) -> Vec<u32> {
     let pids = process::pids().unwrap_or_default().into_iter();
-    let all: Vec<_> = pids.filter_map(|pid| process::stat(pid).ok().flatten()).collect();
+    let all: Vec<_> = pids.filter_map(|pid| process::read_stat(pid).ok().flatten()).collect();
     with_descendants(&all, vec![pid])
 }
 
 /// Writes whatever may contain `dolphindb` into a drop-in of the scope, and removes the drop-in of the node's previous
 /// process. The scope is stopped before every mount: only the node knows all its directories.
-fn write_addition(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
+fn write_drop_in(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Result<(), Error> {
     let of_node = format!("{PREFIX}{}-", spec.port);
     for old in fs::read_dir(units).into_iter().flatten().flatten() {
         if old.file_name().to_string_lossy().starts_with(&of_node) {
@@ -131,12 +132,12 @@ fn write_addition(units: &Path, name: &str, spec: &NodeSpec, mounts: &str) -> Re
     let text = format!("[Unit]\nDescription={} {}\n{after}", spec.role, spec.alias);
     let folder: PathBuf = units.join(format!("{name}.d"));
     let written = fs::create_dir(&folder).and_then(|()| fs::write(folder.join("node.conf"), text));
-    written.map_err(Error::at("write", folder))
+    written.map_err(Error::io("write", folder))
 }
 
 /// Returns the `busctl` arguments that start the scope. `known` is what systemd shows for any scope: a systemd without
 /// `TasksMax` or `OOMPolicy` kills nothing for these reasons, and would reject the property.
-fn start_call(
+fn start_scope_args(
     name: &str,
     pids: &[u32],
     earlier: &[String],
@@ -174,8 +175,9 @@ mod tests {
 
     #[test]
     fn what_a_systemd_does_not_know_is_left_out() {
-        let call =
-            |known| start_call("n.scope", &[7], &[], Duration::from_secs(600), known).join(" ");
+        let call = |known| {
+            start_scope_args("n.scope", &[7], &[], Duration::from_secs(600), known).join(" ")
+        };
         let (of_219, of_255) = (call(""), call("TasksMax=4915\nOOMPolicy=stop\n"));
         assert!(of_219.contains("fail 3 PIDs au 1 7 After as 4 network.target"), "{of_219}");
         assert!(of_219.ends_with("TimeoutStopUSec t 600000000 0"), "{of_219}");
@@ -189,9 +191,9 @@ mod tests {
     #[test]
     fn each_node_has_one_addition_that_names_the_mounts() {
         let dir = tempfile::tempdir().unwrap();
-        let spec = NodeAddress::parse("h:8920:ctl43").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:8920:ctl43").unwrap().to_spec(NodeRole::Controller);
         for name in ["grayfin-node-8920-5.scope", "grayfin-node-8920-6.scope"] {
-            write_addition(dir.path(), name, &spec, "Id=-.mount\n\nId=opt-dolphindb.mount\n")
+            write_drop_in(dir.path(), name, &spec, "Id=-.mount\n\nId=opt-dolphindb.mount\n")
                 .unwrap();
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -101,11 +101,11 @@ impl UnitState {
     /// Whether disabling the unit keeps it from starting at the next boot, and enabling it reverts that. If the site
     /// has linked the unit into systemd's directory, disabling would remove the symlink, and with it the unit.
     fn can_be_disabled(&self) -> bool {
-        self.file == "enabled" && !is_link(Path::new(OWN_UNITS), &self.name)
+        self.file == "enabled" && !is_linked_unit(Path::new(OWN_UNITS), &self.name)
     }
 
     /// Whether the unit, whose earlier state is `self`, is inhibited in its state `now`, as far as it can be.
-    pub fn is_kept_down(&self, now: &Self) -> bool {
+    pub fn is_inhibited(&self, now: &Self) -> bool {
         now.load == "masked" || now.file != "enabled" || !self.can_be_disabled()
     }
 }
@@ -113,7 +113,7 @@ impl UnitState {
 /// Returns a process and the [`WRAPPERS`] above it, from the inside out. The main process of its unit is one of them.
 fn with_wrappers(pid: u32) -> Vec<u32> {
     let (mut all, mut at) = (vec![pid], pid);
-    while let Ok(Some(stat)) = process::stat(at)
+    while let Ok(Some(stat)) = process::read_stat(at)
         && is_wrapper(stat.parent)
     {
         at = stat.parent;
@@ -123,7 +123,7 @@ fn with_wrappers(pid: u32) -> Vec<u32> {
 }
 
 /// Finds the unit with this main pid in the output of `systemctl show`, which has one paragraph per unit.
-fn name_of_main(units: &str, pid: u32) -> Option<String> {
+fn find_unit_by_main_pid(units: &str, pid: u32) -> Option<String> {
     let main = format!("MainPID={pid}");
     let unit = units.split("\n\n").find(|unit| unit.lines().any(|line| line == main))?;
     unit.lines().find_map(|line| line.strip_prefix("Id=")).map(str::to_owned)
@@ -136,7 +136,7 @@ fn is_wrapper(pid: u32) -> bool {
 }
 
 /// Also tries the name with `.service`, which people omit.
-fn is_link(folder: &Path, unit: &str) -> bool {
+fn is_linked_unit(folder: &Path, unit: &str) -> bool {
     folder.join(unit).is_symlink() || folder.join(format!("{unit}.service")).is_symlink()
 }
 
@@ -148,19 +148,19 @@ impl Systemctl {
 
     /// Finds the unit whose main process is this one, or a wrapper that waits for it; `None` if it does not run under
     /// one.
-    pub async fn unit_of(&self, process: &ProcessIdentity) -> Result<Option<String>, Error> {
-        let text = |pid| process::cgroups_of(pid).unwrap_or_default();
+    pub async fn find_unit(&self, process: &ProcessIdentity) -> Result<Option<String>, Error> {
+        let text = |pid| process::read_cgroups(pid).unwrap_or_default();
         // `su` opens a login session, and leaves the unit's cgroup with all that it starts. Its caller stays there.
         let run_by = with_wrappers(process.pid);
         let groups: Vec<String> = run_by.iter().map(|pid| text(*pid)).collect();
-        let Some(name) = groups.iter().find_map(|group| process::service_of(group)) else {
+        let Some(name) = groups.iter().find_map(|group| process::service_name(group)) else {
             return match run_by.last() {
-                Some(main) if *main != process.pid => self.unit_with_main(*main).await,
+                Some(main) if *main != process.pid => self.unit_by_main_pid(*main).await,
                 Some(_) | None => Ok(None),
             };
         };
         // A node that we started ourselves may live in our own unit's group.
-        if process::service_of(&text(std::process::id())) == Some(name) {
+        if process::service_name(&text(std::process::id())) == Some(name) {
             return Ok(None);
         }
         let unit = self.show(name).await?;
@@ -170,12 +170,12 @@ impl Systemctl {
     }
 
     /// Finds the unit that started `su` directly, which the cgroup no longer shows.
-    async fn unit_with_main(&self, pid: u32) -> Result<Option<String>, Error> {
+    async fn unit_by_main_pid(&self, pid: u32) -> Result<Option<String>, Error> {
         if !Path::new(RUNS).is_dir() {
             return Ok(None);
         }
         let all = self.call(&["show", "--property=Id,MainPID", "--", "*.service"]).await?;
-        Ok(name_of_main(&all, pid))
+        Ok(find_unit_by_main_pid(&all, pid))
     }
 
     /// Queries a unit's state.
@@ -203,20 +203,20 @@ impl Systemctl {
     /// Verifies that `others` keep running when `first` exits. Once its main process has exited, a unit kills the rest
     /// of its cgroup too, after 90 s with SIGKILL, unless its `KillMode` spares them. `configured` is the unit
     /// configured for `first`, or empty. The error says what would be killed, or what is unknown.
-    pub async fn spares(
+    pub async fn verify_survivors(
         &self,
         first: &ProcessIdentity,
         configured: &str,
         others: &[ProcessIdentity],
     ) -> Result<(), String> {
         let group = |pid| {
-            process::cgroups_of(pid)
+            process::read_cgroups(pid)
                 .map_err(|e| format!("the control group of process {pid} is unknown: {e}"))
         };
         let (theirs, own) = (group(first.pid)?, group(std::process::id())?);
         // Our own unit does not stop with a node that was started in it.
-        let ours = process::service_of(&own);
-        let lives_in = process::service_of(&theirs).filter(|unit| ours != Some(*unit));
+        let ours = process::service_name(&own);
+        let lives_in = process::service_name(&theirs).filter(|unit| ours != Some(*unit));
         let unit = lives_in.unwrap_or(configured);
         if unit.is_empty() {
             return Ok(());
@@ -239,7 +239,7 @@ impl Systemctl {
     }
 
     /// Returns a unit's file and its drop-ins; empty if there is no such unit.
-    pub async fn fragment(&self, unit: &str) -> Result<Vec<PathBuf>, Error> {
+    pub async fn unit_files(&self, unit: &str) -> Result<Vec<PathBuf>, Error> {
         let text = self.call(&["show", "--property=FragmentPath,DropInPaths", "--", unit]).await?;
         let of_files =
             |(key, value)| ["FragmentPath", "DropInPaths"].contains(&key).then_some(value);
@@ -257,14 +257,14 @@ impl Systemctl {
             return Ok(InhibitMethod::WasMasked);
         }
         let unit = before.name.as_str();
-        let Err(refused) = self.change("mask", unit, |now| now.load == "masked").await else {
+        let Err(refused) = self.apply_verb("mask", unit, |now| now.load == "masked").await else {
             return Ok(InhibitMethod::Masked);
         };
         if self.can_be_masked(unit).await? {
             return Err(refused);
         }
         if before.can_be_disabled() {
-            self.change("disable", unit, |now| now.file == "disabled").await?;
+            self.apply_verb("disable", unit, |now| now.file == "disabled").await?;
             return Ok(InhibitMethod::Disabled);
         }
         // Harmless, and needs the same permission as stopping: once the nodes are down it is too late to find that
@@ -274,14 +274,15 @@ impl Systemctl {
 
     /// Whether a unit's file is known to be elsewhere than where the mask's symlink goes.
     async fn can_be_masked(&self, unit: &str) -> Result<bool, Error> {
-        let (own, files) = (Path::new(OWN_UNITS), self.fragment(unit).await?);
+        let (own, files) = (Path::new(OWN_UNITS), self.unit_files(unit).await?);
         // A drop-in has its own directory.
         let mut files = files.iter().filter(|file| file.extension().is_some_and(|it| it != "conf"));
-        Ok(files.next().is_some_and(|file| file.parent() != Some(own)) && !is_link(own, unit))
+        Ok(files.next().is_some_and(|file| file.parent() != Some(own))
+            && !is_linked_unit(own, unit))
     }
 
     /// Applies a verb to a unit. A failure counts only if the unit is not as `wanted` afterwards.
-    async fn change(
+    async fn apply_verb(
         &self,
         verb: &str,
         unit: &str,
@@ -302,22 +303,23 @@ impl Systemctl {
     pub async fn unmask(&self, before: &UnitState) -> Result<(), Error> {
         let now = self.show(&before.name).await?;
         if !before.is_masked() && now.is_masked() {
-            self.change("unmask", &before.name, |now| !now.is_masked()).await?;
+            self.apply_verb("unmask", &before.name, |now| !now.is_masked()).await?;
         }
         let now = self.show(&before.name).await?;
         if before.file == "enabled" && now.file == "disabled" {
-            self.change("enable", &before.name, |now| now.file == "enabled").await?;
+            self.apply_verb("enable", &before.name, |now| now.file == "enabled").await?;
         }
         Ok(())
     }
 
     /// Tells systemd that the unit is down. Its processes must be gone already.
     pub async fn stop(&self, unit: &str) -> Result<(), Error> {
-        self.change("stop", unit, |now| matches!(now.active.as_str(), "inactive" | "failed")).await
+        self.apply_verb("stop", unit, |now| matches!(now.active.as_str(), "inactive" | "failed"))
+            .await
     }
 
     /// Lists the other active units that systemd stops when these stop; each before those that need it.
-    pub async fn stopped_with(&self, units: &[String]) -> Result<Vec<String>, Error> {
+    pub async fn active_dependents(&self, units: &[String]) -> Result<Vec<String>, Error> {
         let (mut asked, mut found) = (units.to_vec(), Vec::new());
         let (mut own, mut at) = (Vec::new(), 0);
         while let Some(unit) = asked.get(at).filter(|_| at < TIED_MAX).cloned() {
@@ -349,7 +351,7 @@ impl Systemctl {
 
     /// Starts a unit that was stopped as a dependent. A target is started without its dependencies, or it would also
     /// start units that were not running.
-    pub async fn restart(&self, unit: &str) -> Result<(), Error> {
+    pub async fn start_dependent(&self, unit: &str) -> Result<(), Error> {
         if unit.ends_with(".target") {
             return self.call(&["start", "--ignore-dependencies", "--", unit]).await.map(drop);
         }
@@ -360,7 +362,7 @@ impl Systemctl {
         // A unit that failed too often is refused until its counter is reset.
         // Where that is not possible, it is started all the same.
         drop(self.call(&["reset-failed", "--", unit]).await);
-        self.change("start", unit, |now| now.active == "active" && !now.is_masked()).await
+        self.apply_verb("start", unit, |now| now.active == "active" && !now.is_masked()).await
     }
 
     pub(super) async fn call(&self, arguments: &[&str]) -> Result<String, Error> {
@@ -427,7 +429,7 @@ const VARIABLES_MAX: u64 = 1 << 20;
 impl UnitDefinition {
     /// Returns the environment that its processes would get, except for variables that only systemd can resolve. Reads
     /// files.
-    pub fn variables(&self) -> BTreeMap<String, String> {
+    pub fn effective_environment(&self) -> BTreeMap<String, String> {
         let mut all: BTreeMap<_, _> = self.environment.iter().cloned().collect();
         for file in &self.environment_files {
             let mut text = String::new();
@@ -436,7 +438,7 @@ impl UnitDefinition {
             if read.is_err() {
                 continue;
             }
-            for (name, value) in text.lines().filter_map(variable) {
+            for (name, value) in text.lines().filter_map(parse_env_line) {
                 match value {
                     Some(value) => all.insert(name.to_owned(), value.to_owned()),
                     None => all.remove(name),
@@ -449,7 +451,7 @@ impl UnitDefinition {
 
 /// Parses a line of an environment file; no value if it has quotes or escapes inside. Systemd ignores names with
 /// spaces, such as in `export TZ=UTC`.
-fn variable(line: &str) -> Option<(&str, Option<&str>)> {
+fn parse_env_line(line: &str) -> Option<(&str, Option<&str>)> {
     let (name, value) = line.trim().split_once('=')?;
     let name = name.trim_end();
     if name.starts_with(['#', ';']) || name.contains(char::is_whitespace) {
@@ -465,11 +467,11 @@ impl Systemctl {
     /// Queries what a unit starts; `None` if the query fails.
     pub async fn definition(&self, unit: &str) -> Option<UnitDefinition> {
         let text = self.call(&["show", PROPERTIES, "--", unit]).await.ok()?;
-        Some(UnitDefinition { name: unit.to_owned(), ..read(&text) })
+        Some(UnitDefinition { name: unit.to_owned(), ..parse_definition(&text) })
     }
 }
 
-fn read(text: &str) -> UnitDefinition {
+fn parse_definition(text: &str) -> UnitDefinition {
     let values = |name: &'static str| {
         text.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
     };
@@ -518,8 +520,13 @@ mod tests {
         std::fs::write(dir.path().join("own.service"), "").unwrap();
         std::os::unix::fs::symlink("/opt/ddb/linked.service", dir.path().join("linked.service"))
             .unwrap();
-        assert!(is_link(dir.path(), "linked.service") && is_link(dir.path(), "linked"));
-        assert!(!is_link(dir.path(), "own.service") && !is_link(dir.path(), "none.service"));
+        assert!(
+            is_linked_unit(dir.path(), "linked.service") && is_linked_unit(dir.path(), "linked")
+        );
+        assert!(
+            !is_linked_unit(dir.path(), "own.service")
+                && !is_linked_unit(dir.path(), "none.service")
+        );
     }
 
     #[test]
@@ -541,14 +548,14 @@ mod tests {
     fn the_unit_of_su_is_found_by_its_main_process() {
         let all =
             "MainPID=0\nId=a.service\n\nMainPID=712\nId=ddb.service\n\nId=c.service\nMainPID=71\n";
-        assert_eq!(name_of_main(all, 712).as_deref(), Some("ddb.service"));
-        assert_eq!(name_of_main(all, 71).as_deref(), Some("c.service"));
-        assert_eq!(name_of_main(all, 7), None);
+        assert_eq!(find_unit_by_main_pid(all, 712).as_deref(), Some("ddb.service"));
+        assert_eq!(find_unit_by_main_pid(all, 71).as_deref(), Some("c.service"));
+        assert_eq!(find_unit_by_main_pid(all, 7), None);
     }
 
     #[test]
     fn what_systemd_says_of_a_unit_is_read() {
-        let unit = read(
+        let unit = parse_definition(
             "ExecStart={ path=/bin/sh ; argv[]=/bin/sh controller.sh start ; ignore_errors=no ; pid=0 }\n\
              Environment=TZ=UTC MALLOC_ARENA_MAX=2\n\
              EnvironmentFiles=/etc/default/ddb (ignore_errors=yes)\n\
@@ -563,12 +570,15 @@ mod tests {
         assert_eq!(unit.files.len(), 4, "{:?}", unit.files);
         assert_eq!(unit.environment_files, [PathBuf::from("/etc/default/ddb")]);
         assert!(!unit.is_outdated);
-        let of_219 = read("EnvironmentFile=/etc/sysconfig/ddb (ignore_errors=no)\n");
+        let of_219 = parse_definition("EnvironmentFile=/etc/sysconfig/ddb (ignore_errors=no)\n");
         assert_eq!(of_219.environment_files, [PathBuf::from("/etc/sysconfig/ddb")]);
         assert_eq!(of_219.files, of_219.environment_files);
-        assert_eq!(read("LoadState=masked\nLimitNOFILE=1024\n"), UnitDefinition::default());
         assert_eq!(
-            read("Id=x.service\nLoadState=not-found\nWorkingDirectory=\n"),
+            parse_definition("LoadState=masked\nLimitNOFILE=1024\n"),
+            UnitDefinition::default()
+        );
+        assert_eq!(
+            parse_definition("Id=x.service\nLoadState=not-found\nWorkingDirectory=\n"),
             UnitDefinition::default()
         );
     }
@@ -586,6 +596,6 @@ mod tests {
             ..UnitDefinition::default()
         };
         let expected = [set("HOME", "/opt"), set("LANG", "C"), set("TZ", "Asia/Shanghai")];
-        assert_eq!(unit.variables().into_iter().collect::<Vec<_>>(), expected);
+        assert_eq!(unit.effective_environment().into_iter().collect::<Vec<_>>(), expected);
     }
 }

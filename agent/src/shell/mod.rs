@@ -7,7 +7,7 @@
 
 mod reader;
 
-pub(crate) use reader::read;
+pub(crate) use reader::parse_script;
 
 /// Reserved words of the shell that precede a command.
 const GRAMMAR: [&str; 13] =
@@ -70,12 +70,12 @@ pub(crate) enum WordPart {
 
 impl Word {
     /// Its text, if it needs no expansion.
-    pub(crate) fn text(&self) -> Option<String> {
-        self.with(|_| None)
+    pub(crate) fn literal(&self) -> Option<String> {
+        self.expand(|_| None)
     }
 
     /// Its text, with variables expanded by `value`.
-    pub(crate) fn with(&self, value: impl Fn(&str) -> Option<String>) -> Option<String> {
+    pub(crate) fn expand(&self, value: impl Fn(&str) -> Option<String>) -> Option<String> {
         let text = |part: &WordPart| match part {
             WordPart::Text(text) => Some(text.clone()),
             WordPart::Variable(name) => value(name),
@@ -85,7 +85,7 @@ impl Word {
     }
 
     /// Its text in shell notation. Unexpanded parts have a `$`.
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         let text = |part: &WordPart| match part {
             WordPart::Text(text) => text.clone(),
             WordPart::Variable(name) => format!("${{{name}}}"),
@@ -95,12 +95,12 @@ impl Word {
     }
 
     /// Whether it is exactly this literal.
-    pub(crate) fn is(&self, text: &str) -> bool {
+    pub(crate) fn is_literal(&self, text: &str) -> bool {
         matches!(self.0.as_slice(), [WordPart::Text(own)] if own == text)
     }
 
     /// Its text up to the first expansion.
-    pub(crate) fn beginning(&self) -> &str {
+    pub(crate) fn literal_prefix(&self) -> &str {
         match self.0.first() {
             Some(WordPart::Text(text)) => text,
             Some(WordPart::Variable(_) | WordPart::Output(_) | WordPart::Unknown) | None => "",
@@ -108,10 +108,10 @@ impl Word {
     }
 
     /// The variable that it sets, if it is an assignment.
-    pub(crate) fn assigns(&self) -> Option<&str> {
-        let (name, _) = self.beginning().split_once('=')?;
+    pub(crate) fn assigned_variable(&self) -> Option<&str> {
+        let (name, _) = self.literal_prefix().split_once('=')?;
         let name = name.strip_suffix('+').unwrap_or(name);
-        is_name(name).then_some(name)
+        is_variable_name(name).then_some(name)
     }
 }
 
@@ -119,8 +119,8 @@ impl ShellCommand {
     /// The program with its arguments, without leading reserved words, variable assignments and wrappers.
     pub(crate) fn program(&self) -> &[Word] {
         let stands_before = |word: &Word| {
-            let is_one_of = |names: &[&str]| names.iter().any(|name| word.is(name));
-            is_one_of(&GRAMMAR) || is_one_of(&RUNNERS) || word.assigns().is_some()
+            let is_one_of = |names: &[&str]| names.iter().any(|name| word.is_literal(name));
+            is_one_of(&GRAMMAR) || is_one_of(&RUNNERS) || word.assigned_variable().is_some()
         };
         let at = self.words.iter().position(|word| !stands_before(word));
         at.and_then(|at| self.words.get(at..)).unwrap_or_default()
@@ -128,31 +128,31 @@ impl ShellCommand {
 
     /// The program's basename; `None` if it needs expansion, or if there is none.
     pub(crate) fn name(&self) -> Option<String> {
-        let program = self.program().first()?.text()?;
+        let program = self.program().first()?.literal()?;
         program.rsplit('/').next().map(str::to_owned)
     }
 
     /// The script that it passes to another shell with `-c`.
-    fn given(&self) -> Option<String> {
+    fn inline_script(&self) -> Option<String> {
         self.name().filter(|name| SHELLS.contains(&&**name))?;
         let is_option = |word: &Word| {
-            let text = word.beginning();
+            let text = word.literal_prefix();
             text == "--command"
                 || text.starts_with('-') && !text.starts_with("--") && text.ends_with('c')
         };
         let at = self.words.iter().position(is_option)?;
-        self.words.get(at + 1).map(Word::shown)
+        self.words.get(at + 1).map(Word::render)
     }
 
     /// Whether it is the condition of an `if`, `elif`, `while` or `until`.
     pub(crate) fn is_condition(&self) -> bool {
         let words = ["if", "elif", "while", "until"];
-        self.words.first().is_some_and(|first| words.iter().any(|word| first.is(word)))
+        self.words.first().is_some_and(|first| words.iter().any(|word| first.is_literal(word)))
     }
 }
 
 /// Tells whether a variable can have this name.
-fn is_name(name: &str) -> bool {
+fn is_variable_name(name: &str) -> bool {
     let is_letter = |c: char| c.is_ascii_alphanumeric() || c == '_';
     !name.is_empty()
         && !name.starts_with(|c: char| c.is_ascii_digit())

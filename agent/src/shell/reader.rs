@@ -1,7 +1,9 @@
 //! The shell parser. It makes one pass and does not recurse: accounts other than root can write these files, and one
 //! with a million brackets must not crash the host agent.
 
-use crate::shell::{SUM, Script, ShellCommand, UnsupportedSyntax, Word, WordPart, is_name};
+use crate::shell::{
+    SUM, Script, ShellCommand, UnsupportedSyntax, Word, WordPart, is_variable_name,
+};
 
 /// Maximum bytes of a script that are parsed. No start script is larger; parsed words take much more memory than their
 /// text.
@@ -11,21 +13,21 @@ const BYTES_MAX: usize = 256 << 10;
 const LEVELS_MAX: usize = 50;
 
 /// Parses a script. Never fails, whatever the text.
-pub(crate) fn read(text: &str) -> Script {
+pub(crate) fn parse_script(text: &str) -> Script {
     let known = text.get(..text.floor_char_boundary(BYTES_MAX)).unwrap_or_default();
     let mut reader = ShellParser::new(known, 1);
-    reader.read();
+    reader.parse();
     if known.len() < text.len() {
-        reader.unclear("more than can be read");
+        reader.mark_unsupported("more than can be read");
     }
     let mut quoted = std::mem::take(&mut reader.documents);
     let given = reader.script.commands.iter();
-    quoted.extend(given.filter_map(|command| Some((command.line, command.given()?))));
+    quoted.extend(given.filter_map(|command| Some((command.line, command.inline_script()?))));
     // One level only: no text is parsed more than twice.
     for (line, text) in quoted {
         let mut inner = ShellParser::new(&text, line);
         inner.pipelines = reader.pipelines;
-        inner.read();
+        inner.parse();
         reader.pipelines = inner.pipelines;
         let commands = inner.script.commands.into_iter();
         let commands = commands.map(|command| ShellCommand { is_quoted: true, ..command });
@@ -102,28 +104,28 @@ impl ShellParser {
         }
     }
 
-    fn read(&mut self) {
-        self.open(Nesting::Script);
-        while let Some(letter) = self.next() {
-            let level = self.level();
+    fn parse(&mut self) {
+        self.push_frame(Nesting::Script);
+        while let Some(letter) = self.next_char() {
+            let level = self.current_frame();
             match (level.within, level.quoted) {
-                (Nesting::Sum(open), _) => self.in_sum(letter, open),
-                (_, true) => self.in_quotes(letter),
-                (_, false) => self.plain(letter),
+                (Nesting::Sum(open), _) => self.parse_arithmetic(letter, open),
+                (_, true) => self.parse_double_quoted(letter),
+                (_, false) => self.parse_unquoted(letter),
             }
         }
-        let last = self.level();
+        let last = self.current_frame();
         let is_open = last.quoted || last.list || last.groups > 0;
         if is_open || self.levels.len() > 1 {
-            self.unclear("a quote or bracket that does not end");
+            self.mark_unsupported("a quote or bracket that does not end");
         }
         while self.levels.len() > 1 {
-            self.close();
+            self.pop_frame();
         }
         self.end_command(false);
     }
 
-    fn next(&mut self) -> Option<char> {
+    fn next_char(&mut self) -> Option<char> {
         let letter = self.text.get(self.at).copied()?;
         // A newline belongs to the line that it ends.
         let begins_line = self.at.checked_sub(1).and_then(|at| self.text.get(at)) == Some(&'\n');
@@ -137,31 +139,31 @@ impl ShellParser {
     }
 
     /// Consumes the next character if it is this one.
-    fn passes(&mut self, letter: char) -> bool {
+    fn consume_if(&mut self, letter: char) -> bool {
         let is_next = self.peek() == Some(letter);
         if is_next {
-            self.next();
+            self.next_char();
         }
         is_next
     }
 
-    fn unclear(&mut self, what: &'static str) {
+    fn mark_unsupported(&mut self, what: &'static str) {
         let line = self.line;
         self.script.unclear.get_or_insert(UnsupportedSyntax { line, what });
     }
 
-    fn level(&mut self) -> &mut ParserFrame {
+    fn current_frame(&mut self) -> &mut ParserFrame {
         if self.levels.is_empty() {
-            self.open(Nesting::Script);
+            self.push_frame(Nesting::Script);
         }
         let last = self.levels.len() - 1;
         &mut self.levels[last]
     }
 
-    fn open(&mut self, within: Nesting) {
+    fn push_frame(&mut self, within: Nesting) {
         if self.levels.len() >= LEVELS_MAX {
-            self.unclear("so many brackets");
-            return self.part(WordPart::Unknown);
+            self.mark_unsupported("so many brackets");
+            return self.push_part(WordPart::Unknown);
         }
         self.pipelines += 1;
         self.levels.push(ParserFrame {
@@ -179,10 +181,10 @@ impl ShellParser {
     }
 
     /// Ends a substitution, and adds its output to the enclosing word.
-    fn close(&mut self) {
-        if matches!(self.level().within, Nesting::Sum(_)) {
-            self.level().words.clear();
-            self.level().word = None;
+    fn pop_frame(&mut self) {
+        if matches!(self.current_frame().within, Nesting::Sum(_)) {
+            self.current_frame().words.clear();
+            self.current_frame().word = None;
         }
         self.end_command(false);
         if let Some(inner) = self.levels.pop() {
@@ -190,26 +192,26 @@ impl ShellParser {
                 Nesting::Sum(_) | Nesting::Script => WordPart::Unknown,
                 Nesting::Brackets | Nesting::Backquotes => WordPart::Output(inner.ran),
             };
-            self.part(part);
+            self.push_part(part);
         }
     }
 
     /// The word that is being parsed; starts one if there is none.
-    fn word(&mut self) -> &mut Word {
+    fn current_word(&mut self) -> &mut Word {
         let line = self.line;
-        let level = self.level();
+        let level = self.current_frame();
         if level.words.is_empty() && level.word.is_none() {
             level.line = line;
         }
         level.word.get_or_insert_with(|| Word(Vec::with_capacity(1)))
     }
 
-    fn part(&mut self, part: WordPart) {
-        self.word().0.push(part);
+    fn push_part(&mut self, part: WordPart) {
+        self.current_word().0.push(part);
     }
 
-    fn letter(&mut self, letter: char) {
-        let word = self.word();
+    fn push_char(&mut self, letter: char) {
+        let word = self.current_word();
         if let Some(WordPart::Text(text)) = word.0.last_mut() {
             text.push(letter);
         } else {
@@ -218,7 +220,7 @@ impl ShellParser {
     }
 
     fn end_word(&mut self) {
-        let level = self.level();
+        let level = self.current_frame();
         let Some(mut word) = level.word.take() else { return };
         if word.0.is_empty() {
             word.0.push(WordPart::Text(String::new()));
@@ -227,17 +229,17 @@ impl ShellParser {
             None => {
                 level.words.push(word);
                 if let [first, name] = level.words.as_slice()
-                    && first.is("function")
+                    && first.is_literal("function")
                 {
-                    let name = name.text();
+                    let name = name.literal();
                     level.words.clear();
                     self.script.functions.extend(name);
                 }
             }
             Some(RedirectTarget::File) => {}
-            Some(RedirectTarget::Document(tabs)) => match word.text() {
+            Some(RedirectTarget::Document(tabs)) => match word.literal() {
                 Some(end) => self.expected.push((end, tabs)),
-                None => self.unclear("a here-document whose end only a shell knows"),
+                None => self.mark_unsupported("a here-document whose end only a shell knows"),
             },
         }
     }
@@ -246,7 +248,7 @@ impl ShellParser {
     fn end_command(&mut self, pipe: bool) {
         self.end_word();
         let next = self.pipelines + 1;
-        let level = self.level();
+        let level = self.current_frame();
         level.target = None;
         if level.words.is_empty() {
             return;
@@ -265,12 +267,12 @@ impl ShellParser {
     }
 
     /// Consumes the here-documents that begin here.
-    fn documents(&mut self) {
+    fn read_heredocs(&mut self) {
         for (end, tabs) in std::mem::take(&mut self.expected) {
             let (first, mut body, mut ends) = (self.line + 1, String::new(), false);
             while self.peek().is_some() {
                 let mut line = String::new();
-                while let Some(letter) = self.next().filter(|letter| *letter != '\n') {
+                while let Some(letter) = self.next_char().filter(|letter| *letter != '\n') {
                     line.push(letter);
                 }
                 let own = if tabs { line.trim_start_matches('\t') } else { &line };
@@ -282,7 +284,7 @@ impl ShellParser {
                 body.push('\n');
             }
             if !ends {
-                self.unclear("a here-document that does not end");
+                self.mark_unsupported("a here-document that does not end");
             }
             self.documents.push((first, body));
         }
@@ -290,121 +292,121 @@ impl ShellParser {
 }
 
 impl ShellParser {
-    fn plain(&mut self, letter: char) {
-        let in_list = self.level().list;
+    fn parse_unquoted(&mut self, letter: char) {
+        let in_list = self.current_frame().list;
         match letter {
-            ' ' | '\t' | '\r' | '\n' if in_list => self.letter(' '),
+            ' ' | '\t' | '\r' | '\n' if in_list => self.push_char(' '),
             ' ' | '\t' | '\r' => self.end_word(),
             '\n' => {
                 self.end_command(false);
-                self.documents();
+                self.read_heredocs();
             }
-            '#' if self.level().word.is_none() => {
+            '#' if self.current_frame().word.is_none() => {
                 while self.peek().is_some_and(|next| next != '\n') {
-                    self.next();
+                    self.next_char();
                 }
             }
-            '\\' => self.escaped(),
-            '\'' => self.single_quotes(),
+            '\\' => self.parse_escape(),
+            '\'' => self.parse_single_quoted(),
             '"' => {
-                self.word();
-                self.level().quoted = true;
+                self.current_word();
+                self.current_frame().quoted = true;
             }
-            '$' => self.dollar(),
-            '`' => self.backquote(),
+            '$' => self.parse_dollar(),
+            '`' => self.parse_backquote(),
             ';' => self.end_command(false),
             '&' if self.peek() == Some('>') => self.end_word(),
             '&' => {
-                self.passes('&');
+                self.consume_if('&');
                 self.end_command(false);
             }
             '|' => {
-                let is_or = self.passes('|');
+                let is_or = self.consume_if('|');
                 if !is_or {
-                    self.passes('&');
+                    self.consume_if('&');
                 }
                 self.end_command(!is_or);
             }
-            '<' | '>' => self.redirection(letter),
-            '(' => self.bracket(),
-            ')' => self.end_bracket(),
-            other => self.letter(other),
+            '<' | '>' => self.parse_redirection(letter),
+            '(' => self.parse_open_paren(),
+            ')' => self.parse_close_paren(),
+            other => self.push_char(other),
         }
     }
 
-    fn in_quotes(&mut self, letter: char) {
+    fn parse_double_quoted(&mut self, letter: char) {
         match letter {
-            '"' => self.level().quoted = false,
+            '"' => self.current_frame().quoted = false,
             '\\' => match self.peek() {
-                Some('\n') => drop(self.next()),
+                Some('\n') => drop(self.next_char()),
                 Some(next @ ('$' | '`' | '"' | '\\')) => {
-                    self.next();
-                    self.letter(next);
+                    self.next_char();
+                    self.push_char(next);
                 }
-                Some(_) | None => self.letter('\\'),
+                Some(_) | None => self.push_char('\\'),
             },
-            '$' => self.dollar(),
-            '`' => self.backquote(),
-            other => self.letter(other),
+            '$' => self.parse_dollar(),
+            '`' => self.parse_backquote(),
+            other => self.push_char(other),
         }
     }
 
     /// A backslash outside of quotes.
-    fn escaped(&mut self) {
-        match self.next() {
+    fn parse_escape(&mut self) {
+        match self.next_char() {
             // A line continuation.
             Some('\n') | None => {}
-            Some('\r') if self.passes('\n') => {}
-            Some('`') if self.level().within == Nesting::Backquotes => {
-                self.unclear("backquotes within backquotes");
+            Some('\r') if self.consume_if('\n') => {}
+            Some('`') if self.current_frame().within == Nesting::Backquotes => {
+                self.mark_unsupported("backquotes within backquotes");
             }
-            Some(letter) => self.letter(letter),
+            Some(letter) => self.push_char(letter),
         }
     }
 
-    fn single_quotes(&mut self) {
-        self.word();
-        let in_backquotes = self.level().within == Nesting::Backquotes;
+    fn parse_single_quoted(&mut self) {
+        self.current_word();
+        let in_backquotes = self.current_frame().within == Nesting::Backquotes;
         loop {
-            match self.next() {
+            match self.next_char() {
                 Some('\'') => return,
                 Some('`') if in_backquotes => {
-                    self.unclear("backquotes within backquotes");
+                    self.mark_unsupported("backquotes within backquotes");
                 }
-                Some(letter) => self.letter(letter),
-                None => return self.unclear("a quote or bracket that does not end"),
+                Some(letter) => self.push_char(letter),
+                None => return self.mark_unsupported("a quote or bracket that does not end"),
             }
         }
     }
 
-    fn backquote(&mut self) {
-        if self.level().within != Nesting::Backquotes {
-            return self.open(Nesting::Backquotes);
+    fn parse_backquote(&mut self) {
+        if self.current_frame().within != Nesting::Backquotes {
+            return self.push_frame(Nesting::Backquotes);
         }
-        if self.level().quoted {
-            self.unclear("a quote or bracket that does not end");
+        if self.current_frame().quoted {
+            self.mark_unsupported("a quote or bracket that does not end");
         }
-        self.close();
+        self.pop_frame();
     }
 
-    fn dollar(&mut self) {
-        let is_quoted = self.level().quoted;
+    fn parse_dollar(&mut self) {
+        let is_quoted = self.current_frame().quoted;
         match self.peek() {
             Some('(') => {
-                self.next();
-                if self.passes('(') {
-                    self.open(Nesting::Sum(2));
+                self.next_char();
+                if self.consume_if('(') {
+                    self.push_frame(Nesting::Sum(2));
                 } else {
-                    self.open(Nesting::Brackets);
+                    self.push_frame(Nesting::Brackets);
                 }
             }
             Some('{') => {
-                self.next();
-                self.braces();
+                self.next_char();
+                self.parse_braces();
             }
             Some('\'') if !is_quoted => {
-                self.part(WordPart::Unknown);
-                self.unclear("a quote of the form `$'…'`");
+                self.push_part(WordPart::Unknown);
+                self.mark_unsupported("a quote of the form `$'…'`");
             }
             // A locale-translated string, `$"…"`.
             Some('"') if !is_quoted => {}
@@ -414,31 +416,33 @@ impl ShellParser {
                     self.peek().filter(|c| c.is_ascii_alphanumeric() || *c == '_')
                 {
                     name.push(next);
-                    self.next();
+                    self.next_char();
                 }
-                self.part(WordPart::Variable(name));
+                self.push_part(WordPart::Variable(name));
             }
             Some(letter) if letter.is_ascii_digit() || "@*#?$!-".contains(letter) => {
-                self.next();
-                self.part(WordPart::Variable(letter.into()));
+                self.next_char();
+                self.push_part(WordPart::Variable(letter.into()));
             }
-            Some(_) | None => self.letter('$'),
+            Some(_) | None => self.push_char('$'),
         }
     }
 
     /// `${NAME}`, or another parameter expansion, which only a shell can evaluate.
-    fn braces(&mut self) {
+    fn parse_braces(&mut self) {
         let (mut inside, mut open) = (String::new(), 1);
-        while let Some(letter) = self.next() {
+        while let Some(letter) = self.next_char() {
             match letter {
                 '{' => open += 1,
                 '}' => open -= 1,
-                '`' | '(' | '\'' | '"' | '\\' => self.unclear("what stands between `${` and `}`"),
+                '`' | '(' | '\'' | '"' | '\\' => {
+                    self.mark_unsupported("what stands between `${` and `}`")
+                }
                 _ => {}
             }
             if open == 0 {
-                let is_plain = is_name(&inside);
-                return self.part(if is_plain {
+                let is_plain = is_variable_name(&inside);
+                return self.push_part(if is_plain {
                     WordPart::Variable(inside)
                 } else {
                     WordPart::Unknown
@@ -446,83 +450,83 @@ impl ShellParser {
             }
             inside.push(letter);
         }
-        self.unclear("a quote or bracket that does not end");
+        self.mark_unsupported("a quote or bracket that does not end");
     }
 
     /// A character inside an arithmetic expansion.
-    fn in_sum(&mut self, letter: char, open: usize) {
+    fn parse_arithmetic(&mut self, letter: char, open: usize) {
         match letter {
-            '(' => self.level().within = Nesting::Sum(open + 1),
+            '(' => self.current_frame().within = Nesting::Sum(open + 1),
             ')' if open > 1 => {
-                self.level().within = Nesting::Sum(open - 1);
+                self.current_frame().within = Nesting::Sum(open - 1);
                 // Otherwise these are commands in two pairs of parentheses.
                 if open == 2 && self.peek() != Some(')') {
-                    self.unclear("a sum that does not end with `))`");
+                    self.mark_unsupported("a sum that does not end with `))`");
                 }
             }
-            ')' => self.close(),
-            '$' => self.dollar(),
-            '`' => self.backquote(),
+            ')' => self.pop_frame(),
+            '$' => self.parse_dollar(),
+            '`' => self.parse_backquote(),
             _ => {}
         }
     }
 
     /// A redirection and its target are not arguments.
-    fn redirection(&mut self, sign: char) {
+    fn parse_redirection(&mut self, sign: char) {
         if self.peek() == Some('(') {
-            self.next();
+            self.next_char();
             self.end_word();
-            return self.open(Nesting::Brackets);
+            return self.push_frame(Nesting::Brackets);
         }
-        let level = self.level();
+        let level = self.current_frame();
         // In `2>` the number is a file descriptor.
         let is_number = |word: &Word| {
-            word.text().is_some_and(|text| text.chars().all(|letter| letter.is_ascii_digit()))
+            word.literal().is_some_and(|text| text.chars().all(|letter| letter.is_ascii_digit()))
         };
         if level.word.as_ref().is_some_and(is_number) {
             level.word = None;
         }
         self.end_word();
         let mut target = RedirectTarget::File;
-        if sign == '<' && self.passes('<') && !self.passes('<') {
-            target = RedirectTarget::Document(self.passes('-'));
+        if sign == '<' && self.consume_if('<') && !self.consume_if('<') {
+            target = RedirectTarget::Document(self.consume_if('-'));
         }
         while self.peek().is_some_and(|next| ['>', '&', '|'].contains(&next)) {
-            self.next();
+            self.next_char();
         }
-        self.level().target = Some(target);
+        self.current_frame().target = Some(target);
     }
 
-    fn bracket(&mut self) {
+    fn parse_open_paren(&mut self) {
         let is_list = |word: &Word| matches!(word.0.as_slice(), [WordPart::Text(name)] if name.ends_with('='));
-        if self.level().word.as_ref().is_some_and(is_list) {
-            self.level().list = true;
+        if self.current_frame().word.as_ref().is_some_and(is_list) {
+            self.current_frame().list = true;
             return;
         }
         self.end_word();
-        if self.level().words.len() <= 1 && self.passes(')') {
+        if self.current_frame().words.len() <= 1 && self.consume_if(')') {
             // `stop() {`
-            let words = std::mem::take(&mut self.level().words);
-            self.script.functions.extend(words.first().and_then(Word::text));
-        } else if self.passes('(') {
+            let words = std::mem::take(&mut self.current_frame().words);
+            self.script.functions.extend(words.first().and_then(Word::literal));
+        } else if self.consume_if('(') {
             // `((count += 1))` runs nothing: its word gets this prefix.
-            SUM.chars().for_each(|letter| self.letter(letter));
-            self.open(Nesting::Sum(2));
+            SUM.chars().for_each(|letter| self.push_char(letter));
+            self.push_frame(Nesting::Sum(2));
         } else {
             self.end_command(false);
-            self.level().groups += 1;
+            self.current_frame().groups += 1;
         }
     }
 
-    fn end_bracket(&mut self) {
-        let level = self.level();
+    fn parse_close_paren(&mut self) {
+        let level = self.current_frame();
         if level.list {
             level.list = false;
         } else if level.groups > 0 {
             level.groups -= 1;
             self.end_command(false);
         } else if level.within == Nesting::Brackets {
-            self.close();
+            self.pop_frame();
         } else {
             // `start | restart)`: a `case` pattern.
             level.words.clear();

@@ -11,7 +11,7 @@ fn commands(text: &str) -> Vec<String> {
         WordPart::Unknown => "<?>".to_owned(),
     };
     let word = |word: &Word| word.0.iter().map(part).collect::<String>();
-    let script = read(text);
+    let script = parse_script(text);
     let words =
         |command: &ShellCommand| command.words.iter().map(word).collect::<Vec<_>>().join("_");
     script.commands.iter().map(words).collect()
@@ -49,7 +49,7 @@ fn a_script_is_split_as_a_shell_does_it() {
 fn what_is_not_understood_is_named_with_its_line() {
     let clear = ["a | b", "a $((1 + $(b) + (2)))", "if [ \"$a\" -gt 1 ]; then b; fi", "a <<< b"];
     for text in clear {
-        assert_eq!(read(text).unclear, None, "{text}");
+        assert_eq!(parse_script(text).unclear, None, "{text}");
     }
     for (text, line) in [
         ("a\nb 'c", 2),
@@ -60,14 +60,14 @@ fn what_is_not_understood_is_named_with_its_line() {
         ("a $'b'", 1),
         ("a `b \\`c\\``", 1),
     ] {
-        assert_eq!(read(text).unclear.map(|it| it.line), Some(line), "{text}");
+        assert_eq!(parse_script(text).unclear.map(|it| it.line), Some(line), "{text}");
     }
 }
 
 #[test]
 fn pipelines_are_told_apart() {
     let of = |text: &str| -> Vec<usize> {
-        let script = read(text);
+        let script = parse_script(text);
         let first = script.commands[0].pipeline;
         script.commands.iter().map(|command| command.pipeline - first).collect()
     };
@@ -75,7 +75,7 @@ fn pipelines_are_told_apart() {
     let apart = of("a | b; c && d | e");
     assert_eq!((apart[0], apart[3]), (apart[1], apart[4]));
     assert!(apart[1] != apart[2] && apart[2] != apart[3]);
-    let script = read("a $(b | c; d)");
+    let script = parse_script("a $(b | c; d)");
     let [b, c, d, a] = script.commands.as_slice() else { panic!("{script:?}") };
     assert_eq!(
         (b.pipeline, a.words[1].0.as_slice()),
@@ -92,9 +92,9 @@ fn the_program_stands_behind_what_only_runs_it() {
         ("$A b", None),
         ("A=1", None),
     ] {
-        assert_eq!(read(text).commands[0].name().as_deref(), name, "{text}");
+        assert_eq!(parse_script(text).commands[0].name().as_deref(), name, "{text}");
     }
-    assert!(read("if a; then b; fi").commands[0].is_condition());
+    assert!(parse_script("if a; then b; fi").commands[0].is_condition());
 }
 
 /// Accounts other than root write these files.
@@ -114,7 +114,7 @@ fn every_text_has_an_end_and_loses_no_plain_command() {
     for _ in 0..20_000 {
         let count = dice(24);
         let text: String = (0..count).map(|_| PIECES[dice(PIECES.len())]).collect();
-        let script = read(&text);
+        let script = parse_script(&text);
         let lines = text.lines().count().max(1) + 1;
         assert!(
             script.commands.iter().all(|it| (1..=lines).contains(&it.line) && !it.words.is_empty()),
@@ -122,15 +122,15 @@ fn every_text_has_an_end_and_loses_no_plain_command() {
         );
         // What is read without doubt ends with its line.
         let more = format!("{text}\nkill 5\n");
-        let found = read(&more);
+        let found = parse_script(&more);
         let ends =
             |script: &Script| script.commands.iter().any(|it| it.name().as_deref() == Some("kill"));
         let is_there = found.unclear.is_some() || ends(&found) || text.ends_with('\\');
         assert!(is_there, "{more:?}");
     }
     for piece in PIECES {
-        read(&piece.repeat(50_000));
+        parse_script(&piece.repeat(50_000));
     }
-    let long = read(&"échec\n".repeat(100_000));
+    let long = parse_script(&"échec\n".repeat(100_000));
     assert!(long.unclear.is_some() && long.commands.len() < 40_000);
 }

@@ -9,9 +9,9 @@ use std::path::Path;
 use grayfin_types::Code;
 
 use crate::{
-    checks::account::only_root_writes,
+    checks::account::check_root_command,
     config::Installation,
-    process::{LaunchSpec, Owner, launch::Program, launch_spec::account_environment},
+    process::{LaunchSpec, Owner, launch::Program, launch_spec::with_login_env},
     step_context::{Context, StepError, process_error},
     steps::quiesce::launch_specs,
 };
@@ -19,9 +19,9 @@ use crate::{
 /// The account for one of the site's commands in this lock.
 pub(super) fn script_account(ctx: &Context, command: &[String]) -> Result<Owner, StepError> {
     let (installation, how) = (ctx.installation(), launch_specs(ctx)?);
-    let owner = account_of(installation, &how)?;
-    not_guessed(&owner, installation, &how)?;
-    only_root_writes(&owner, installation, command)?;
+    let owner = choose_account(installation, &how)?;
+    reject_guessed_root(&owner, installation, &how)?;
+    check_root_command(&owner, installation, command)?;
     Ok(owner)
 }
 
@@ -32,31 +32,31 @@ pub(super) fn site_program(
     command: &[String],
     folder: &Path,
 ) -> Program {
-    let program = Program::new(command, folder).with("PATH", &installation.path);
-    let program = account_environment(program.with("TERM", "xterm"), owner.uid);
+    let program = Program::new(command, folder).with_env("PATH", &installation.path);
+    let program = with_login_env(program.with_env("TERM", "xterm"), owner.uid);
     Program { owner: Some(owner), ..program }
 }
 
 /// The configured account; else that of a node, preferably one that was running and not as root; else the executable's
 /// owner.
-pub(super) fn account_of(
+pub(super) fn choose_account(
     installation: &Installation,
     how: &[LaunchSpec],
 ) -> Result<Owner, StepError> {
     let failed = |e: crate::process::Error| process_error(&e, "find the account for scripts");
     if let Some(name) = &installation.user {
-        return Owner::named(name).map_err(failed);
+        return Owner::from_name(name).map_err(failed);
     }
     let best = how.iter().min_by_key(|one| (one.identity.is_none(), one.owner.uid == 0));
     match best {
         Some(how) => Ok(how.owner.clone()),
-        None => Owner::of_file(&installation.executable_path()).map_err(failed),
+        None => Owner::from_file(&installation.executable_path()).map_err(failed),
     }
 }
 
 /// Refuses root if the only evidence for it is the executable's owner. Software is often unpacked by another user than
 /// it runs as, and a node started as root leaves files that the right account cannot use.
-pub(super) fn not_guessed(
+pub(super) fn reject_guessed_root(
     owner: &Owner,
     installation: &Installation,
     how: &[LaunchSpec],
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        checks::account::changes_no_account, host::config_files::NodeAddress, testing::installation,
+        checks::account::check_no_su, host::config_files::NodeAddress, testing::installation,
     };
 
     fn owner(uid: u32) -> Owner {
@@ -91,16 +91,17 @@ mod tests {
     #[test]
     fn who_unpacked_the_software_is_not_taken_for_whom_it_runs_as() {
         let mut site = installation(Path::new("/s"));
-        let spec = NodeAddress::parse("h:1:c1").unwrap().spec(NodeRole::Controller);
-        let down = LaunchSpec::assumed(&spec, owner(0), "boot");
+        let spec = NodeAddress::parse("h:1:c1").unwrap().to_spec(NodeRole::Controller);
+        let down = LaunchSpec::for_stopped_node(&spec, owner(0), "boot");
         let identity = crate::process::identify(std::process::id()).unwrap();
         let runs = LaunchSpec { identity, ..down.clone() };
-        let refused = not_guessed(&owner(0), &site, std::slice::from_ref(&down)).unwrap_err();
+        let refused =
+            reject_guessed_root(&owner(0), &site, std::slice::from_ref(&down)).unwrap_err();
         assert!(refused.message.contains("`user`"), "{refused}");
-        not_guessed(&owner(4321), &site, std::slice::from_ref(&down)).unwrap();
-        not_guessed(&owner(0), &site, &[down.clone(), runs]).unwrap();
+        reject_guessed_root(&owner(4321), &site, std::slice::from_ref(&down)).unwrap();
+        reject_guessed_root(&owner(0), &site, &[down.clone(), runs]).unwrap();
         site.user = Some("root".to_owned());
-        not_guessed(&owner(0), &site, &[down]).unwrap();
+        reject_guessed_root(&owner(0), &site, &[down]).unwrap();
     }
 
     /// As `/etc/rc.local` calls it.
@@ -111,7 +112,7 @@ mod tests {
         fs::create_dir_all(&site.work_dir).unwrap();
         let refused = |script: &str, uid: u32| {
             fs::write(site.work_dir.join("startController.sh"), script).unwrap();
-            changes_no_account(&owner(uid), &site, &site.start_controller).err()
+            check_no_su(&owner(uid), &site, &site.start_controller).err()
         };
         for script in [
             "#!/bin/sh\nsu - ddb -c 'cd /opt/ddb && sh start.sh'\n",
@@ -147,25 +148,25 @@ mod tests {
         let mine = Some(rustix::fs::Uid::from_raw(4321));
         let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
         rustix::fs::chownat(rustix::fs::CWD, &executable, mine, None, flags).unwrap();
-        assert_eq!(account_of(&site, &[]).unwrap().uid, 4321);
+        assert_eq!(choose_account(&site, &[]).unwrap().uid, 4321);
 
         site.user = Some("root".to_owned());
-        let root = account_of(&site, &[]).unwrap();
+        let root = choose_account(&site, &[]).unwrap();
         assert_eq!(root.uid, 0);
         let command = ["bash".to_owned(), "upgrade.sh".to_owned()];
-        only_root_writes(&root, &site, &command).unwrap();
+        check_root_command(&root, &site, &command).unwrap();
         let script = site.work_dir.join("upgrade.sh");
         fs::set_permissions(&script, fs::Permissions::from_mode(0o664)).unwrap();
-        let refused = only_root_writes(&root, &site, &command).unwrap_err();
+        let refused = check_root_command(&root, &site, &command).unwrap_err();
         assert_eq!(refused.code, Code::RootScript);
         assert!(refused.message.contains("upgrade.sh"), "{}", refused.message);
         fs::set_permissions(&script, fs::Permissions::from_mode(0o644)).unwrap();
         chown(&site.work_dir, Some(4321), None).unwrap();
-        only_root_writes(&root, &site, &command).unwrap_err();
-        only_root_writes(&owner(4321), &site, &command).unwrap();
+        check_root_command(&root, &site, &command).unwrap_err();
+        check_root_command(&owner(4321), &site, &command).unwrap();
 
         site.user = Some("nobody-has-this-name".to_owned());
-        let unknown = account_of(&site, &[]).unwrap_err();
+        let unknown = choose_account(&site, &[]).unwrap_err();
         assert!(unknown.message.contains("nobody-has-this-name"), "{}", unknown.message);
     }
 }

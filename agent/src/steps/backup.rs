@@ -12,31 +12,31 @@ use std::{
 
 use grayfin_agent_core::entries::BACKUP_TAKEN;
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, step::Step, text::bytes};
+use grayfin_types::{Code, step::Step, text::format_bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::{
         self, Backup, BackupHeader, BackupRequest, BackupStore, CompletedBackup, MANIFEST,
-        PrecopyRequest, copy_before_stop, create_backup, partial_name, remove_early,
+        PrecopyRequest, create_backup, partial_name, remove_precopies, run_precopy,
     },
     files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably, remove_tree},
     host::state_folders::BackupSource,
     probe::node_control::LocalNode,
     step_context::{Boxed, Context, Key, StepError, StepSummary},
     steps::{
-        HostStep, HostSteps, Precheck, backup_error, control, ensure_nothing_runs, fail_point,
-        file_error,
+        HostStep, HostSteps, Precheck, backup_error, cancellable_control, ensure_nothing_runs,
+        fail_point, file_error,
         guard::check_host,
+        installation_interlock,
         interlock::InterlockState,
-        interlock_of,
         node_identity::unacknowledged,
         quiesce::backup_sources,
         stage::{
-            COPY_PACE, create_backup_dir, is_too_slow, select_parts, silent, too_slow,
-            until_silent, volume_answers,
+            COPY_PACE, ensure_volume_responsive, is_too_slow, prepare_backup_dir, select_parts,
+            slow_backup_error, unresponsive_volume_error, wait_until_unresponsive,
         },
-        stop::put_executable_back,
+        stop::release_executable,
         upgrade::compare_with_backup,
     },
 };
@@ -66,16 +66,16 @@ pub(super) struct BackupStep;
 impl HostStep for BackupStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let this = host.clone();
-        ctx.blocking(move |ctx| {
+        ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
             // Also after a host agent restart that followed a hang on this volume.
-            volume_answers(ctx)?;
-            let lock = interlock_of(ctx);
+            ensure_volume_responsive(ctx)?;
+            let lock = installation_interlock(ctx);
             Ok(match lock.state() {
                 InterlockState::On if has_backup(&this, ctx)? => Precheck::AlreadyDone,
                 InterlockState::On | InterlockState::Off => Precheck::Ready,
-                InterlockState::Both => Precheck::Refused(lock.both()),
-                InterlockState::Neither => Precheck::Refused(lock.neither()),
+                InterlockState::Both => Precheck::Refused(lock.duplicate_executable_error()),
+                InterlockState::Neither => Precheck::Refused(lock.missing_executable_error()),
             })
         })
         .await
@@ -83,7 +83,7 @@ impl HostStep for BackupStep {
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = host.clone();
-        let parts = ctx.blocking(move |ctx| {
+        let parts = ctx.run_blocking(move |ctx| {
             engage_interlock(&this, ctx)?;
             backup_sources(ctx)
         });
@@ -92,9 +92,9 @@ impl HostStep for BackupStep {
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = host.clone();
-        ctx.blocking(move |ctx| {
+        ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
-            if interlock_of(ctx).state() != InterlockState::On {
+            if installation_interlock(ctx).state() != InterlockState::On {
                 let text = "the interlock is not on";
                 return Err(StepError::new(Code::BackupIncomplete, text));
             }
@@ -106,7 +106,7 @@ impl HostStep for BackupStep {
             let BackupProof { name, digest, .. } = backup_proof(ctx)?.ok_or_else(missing)?;
             let store = BackupStore { disk: &*this.disk, folder: &ctx.installation().backup_dir };
             // Its manifest names everything in it, and was written after all of that was verified.
-            let is_there = store.has_manifest(&name, &digest, &control(ctx));
+            let is_there = store.has_manifest(&name, &digest, &cancellable_control(ctx));
             if !is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
                 return Err(missing());
             }
@@ -116,13 +116,13 @@ impl HostStep for BackupStep {
     }
 
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        put_executable_back(host, ctx).await?;
+        release_executable(host, ctx).await?;
         fail_point("step.backup.unlocked");
         let this = host.clone();
-        ctx.blocking(move |ctx| {
-            let names: Vec<String> = ctx.journalled(Step::Backup, &NAME)?;
+        ctx.run_blocking(move |ctx| {
+            let names: Vec<String> = ctx.read_journal(Step::Backup, &NAME)?;
             if !names.is_empty()
-                && let Err(error) = volume_answers(ctx)
+                && let Err(error) = ensure_volume_responsive(ctx)
             {
                 tracing::warn!(%error, "an unfinished backup stays until the next tidying up");
                 return Ok("the interlock is off".into());
@@ -155,14 +155,14 @@ pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, S
     }
     let parts = select_parts(host, ctx).await?;
     let this = host.clone();
-    let copied = ctx.blocking(move |ctx| {
-        volume_answers(ctx)?;
-        create_backup_dir(&this, ctx)?;
+    let copied = ctx.run_blocking(move |ctx| {
+        ensure_volume_responsive(ctx)?;
+        prepare_backup_dir(&this, ctx)?;
         let policy = &ctx.plan().policy;
         let limit = Duration::from_millis(policy.backup_timeout_ms);
         let until = Instant::now() + limit;
-        let (control, expected) = measured(ctx);
-        let done = copy_before_stop(&PrecopyRequest {
+        let (control, expected) = progress_control(ctx);
+        let done = run_precopy(&PrecopyRequest {
             disk: &*this.disk,
             control: &control.with_rate_limit(COPY_PACE).with_burst(UNPACED),
             backup_dir: &ctx.installation().backup_dir,
@@ -178,7 +178,7 @@ pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, S
         // Copied and read back.
         let total = expected.load(Ordering::Relaxed) / 2;
         if Instant::now() >= until && is_too_slow(done.bytes, total, limit) {
-            return Err(too_slow(ctx, done.bytes, total));
+            return Err(slow_backup_error(ctx, done.bytes, total));
         }
         Ok(done)
     });
@@ -186,16 +186,16 @@ pub(super) async fn precopy(host: &HostSteps, ctx: &Context) -> Result<String, S
     fail_point("step.quiesce.copied");
     // That may have taken an hour, and the guard's probe is as old.
     check_host(host, ctx).await?;
-    Ok(format!("{} files, {} copied before", done.files, bytes(done.bytes)))
+    Ok(format!("{} files, {} copied before", done.files, format_bytes(done.bytes)))
 }
 
 /// Removes the precopy of a backup that will not be taken.
 pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
     let this = host.clone();
-    let dropped = ctx.blocking(move |ctx| {
-        volume_answers(ctx)?;
+    let dropped = ctx.run_blocking(move |ctx| {
+        ensure_volume_responsive(ctx)?;
         let owner = (&ctx.input().host, &ctx.installation().cluster);
-        remove_early(&*this.disk, &ctx.installation().backup_dir, owner, None)
+        remove_precopies(&*this.disk, &ctx.installation().backup_dir, owner, None)
             .map_err(|e| file_error(ctx, Code::UndoFailed, &e))
     });
     if let Err(error) = dropped.await {
@@ -206,13 +206,14 @@ pub(super) async fn remove_precopy(host: &HostSteps, ctx: &Context) {
 /// Whether this sequence has a complete, current backup, so that it takes no other one.
 pub(super) fn has_backup(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(false) };
-    Ok(interlock_of(ctx).state() == InterlockState::On && !is_outdated(host, ctx, &proven)?)
+    Ok(installation_interlock(ctx).state() == InterlockState::On
+        && !is_outdated(host, ctx, &proven)?)
 }
 
 /// Keeps everybody from starting a node.
 pub(super) fn engage_interlock(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     ensure_nothing_runs(ctx)?;
-    interlock_of(ctx).turn_on(&*host.disk)?;
+    installation_interlock(ctx).turn_on(&*host.disk)?;
     fail_point("step.backup.locked");
     // A process that started before the interlock is seen now; none can start after it.
     ensure_nothing_runs(ctx)
@@ -228,12 +229,12 @@ async fn back_up_parts(
     let mine = ctx.clone();
     let ask = move || -> Boxed<'static, bool> {
         let ctx = mine.clone();
-        Box::pin(async move { ctx.blocking(volume_answers).await.is_ok() })
+        Box::pin(async move { ctx.run_blocking(ensure_volume_responsive).await.is_ok() })
     };
     tokio::select! {
         biased;
         done = copy_all(host, ctx, parts, key) => done,
-        () = until_silent(&ask) => Err(silent(ctx)),
+        () = wait_until_unresponsive(&ask) => Err(unresponsive_volume_error(ctx)),
     }
 }
 
@@ -244,23 +245,23 @@ async fn copy_all(
     key: &Key<BackupProof>,
 ) -> Result<StepSummary, StepError> {
     let this = host.clone();
-    let name = ctx.blocking(move |ctx| {
-        create_backup_dir(&this, ctx)?;
+    let name = ctx.run_blocking(move |ctx| {
+        prepare_backup_dir(&this, ctx)?;
         backup_name(ctx)
     });
     let name = name.await?;
     let (this, mine) = (host.clone(), ctx.clone());
-    let copying = while_wanted(move |wanted| take_backup(&this, &mine, name, &parts, wanted));
+    let copying = run_cancellable(move |wanted| take_backup(&this, &mine, name, &parts, wanted));
     let taken = copying.await?;
 
     let key = key.clone();
-    ctx.blocking(move |ctx| {
+    ctx.run_blocking(move |ctx| {
         fail_point("step.backup.taken");
         ensure_nothing_runs(ctx)?;
         let name = taken.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let seen = format!("backup `{name}`: {} files, {}", taken.files, bytes(taken.bytes));
+        let seen = format!("backup `{name}`: {} files, {}", taken.files, format_bytes(taken.bytes));
         let proven = BackupProof { name, digest: taken.digest, bytes: taken.bytes };
-        ctx.journal(&key, &proven)?;
+        ctx.append_journal(&key, &proven)?;
         Ok(seen.into())
     })
     .await
@@ -274,9 +275,10 @@ fn take_backup(
     parts: &[BackupSource],
     wanted: Weak<()>,
 ) -> Result<CompletedBackup, StepError> {
-    let (control, expected) = measured(ctx);
+    let (control, expected) = progress_control(ctx);
     let mine = ctx.clone();
-    let control = control.with_cancel(move || wanted.strong_count() == 0 || mine.check().is_err());
+    let control =
+        control.with_cancel(move || wanted.strong_count() == 0 || mine.check_cancelled().is_err());
     let header = BackupHeader {
         name,
         cluster: ctx.plan().cluster.clone(),
@@ -294,11 +296,11 @@ fn take_backup(
         backup_dir: &ctx.installation().backup_dir,
         header,
         parts,
-        moved: &[("executable".to_owned(), interlock_of(ctx).held)],
+        moved: &[("executable".to_owned(), installation_interlock(ctx).held)],
         expect: &|bytes| expected.store(bytes, Ordering::Relaxed),
     });
     let taken = taken.map_err(|e| backup_error(ctx, &e))?;
-    if let Err(error) = keep_manifest(ctx, &taken) {
+    if let Err(error) = store_manifest_copy(ctx, &taken) {
         tracing::warn!(%error, "the way back will need the volume of the backups");
     }
     Ok(taken)
@@ -307,25 +309,25 @@ fn take_backup(
 /// The name of this sequence's backup: chosen once, and unused.
 fn backup_name(ctx: &Context) -> Result<String, StepError> {
     let folder = &ctx.installation().backup_dir;
-    let known: Vec<String> = ctx.journalled(ctx.step(), &NAME)?;
+    let known: Vec<String> = ctx.read_journal(ctx.step(), &NAME)?;
     // One that was completed by an attempt whose proof did not reach the ledger stays as it is;
     // this attempt takes its own.
-    if let Some(name) = known.last().filter(|name| !folder.join(name).is_there()) {
+    if let Some(name) = known.last().filter(|name| !folder.join(name).entry_exists()) {
         return Ok(name.clone());
     }
-    let base = backup::name(&ctx.plan().cluster, ctx.wall_ms(), ctx.token());
+    let base = backup::backup_name(&ctx.plan().cluster, ctx.wall_ms(), ctx.token());
     let mut name = base.clone();
     let mut number = 2_u32;
-    while folder.join(&name).is_there() {
+    while folder.join(&name).entry_exists() {
         name = format!("{base}-{number}");
         number = number.saturating_add(1);
     }
-    ctx.journal(&NAME, &name)?;
+    ctx.append_journal(&NAME, &name)?;
     Ok(name)
 }
 
 fn backup_proof(ctx: &Context) -> Result<Option<BackupProof>, StepError> {
-    Ok(ctx.journalled(Step::Backup, &PROOF)?.pop())
+    Ok(ctx.read_journal(Step::Backup, &PROOF)?.pop())
 }
 
 /// Whether this sequence has verified a backup. Does not access it: its volume may hang.
@@ -336,7 +338,7 @@ pub(super) fn is_backed_up(ctx: &Context) -> Result<bool, StepError> {
 /// Opens the backup that this sequence verified; `None` if there is none, or if its digest differs.
 pub(super) fn open_backup(host: &HostSteps, ctx: &Context) -> Result<Option<Backup>, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
-    volume_answers(ctx)?;
+    ensure_volume_responsive(ctx)?;
     let disk: &dyn Disk = &*host.disk;
     let store = BackupStore { disk, folder: &ctx.installation().backup_dir };
     let backup = store.open(&proven.name).map_err(|e| backup_error(ctx, &e))?;
@@ -347,7 +349,7 @@ pub(super) fn open_backup(host: &HostSteps, ctx: &Context) -> Result<Option<Back
 /// software is intact has to start without it.
 pub(super) fn open_manifest(host: &HostSteps, ctx: &Context) -> Result<Option<Backup>, StepError> {
     let Some(proven) = backup_proof(ctx)? else { return Ok(None) };
-    let folder = manifests(ctx);
+    let folder = manifests_dir(ctx);
     let store = BackupStore { disk: &*host.disk, folder: &folder };
     match store.open(&proven.name) {
         Ok(kept) if kept.digest == proven.digest => Ok(Some(kept)),
@@ -356,20 +358,20 @@ pub(super) fn open_manifest(host: &HostSteps, ctx: &Context) -> Result<Option<Ba
 }
 
 /// The directory with copies of the backups' manifests, in one subdirectory per backup.
-fn manifests(ctx: &Context) -> PathBuf {
+fn manifests_dir(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("manifests")
 }
 
 /// Stores a copy of a backup's manifest next to the ledger. It need not be durable: the ledger has its digest, and
 /// without it the backup's own is read.
-fn keep_manifest(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
+fn store_manifest_copy(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
     let from = taken.path.join(MANIFEST);
     let file = RealDisk.open_read(&from)?;
     let bytes = file.metadata()?.len();
     if bytes > KEPT_MAX {
         return Err(io::Error::other(format!("its manifest has {bytes} bytes")));
     }
-    let to = manifests(ctx).join(taken.path.file_name().unwrap_or_default());
+    let to = manifests_dir(ctx).join(taken.path.file_name().unwrap_or_default());
     create_dirs_durably(&RealDisk, &to, 0o700)?;
     let to = to.join(MANIFEST);
     drop(RealDisk.remove_file(&to));
@@ -380,7 +382,7 @@ fn keep_manifest(ctx: &Context, taken: &CompletedBackup) -> io::Result<()> {
 
 /// Runs blocking work that is abandoned when the returned future is dropped. Its `Weak` then has no owner, which tells
 /// it to stop. A thread that writes to a hung volume cannot be killed, not even with this process.
-async fn while_wanted<T: Send + 'static>(
+async fn run_cancellable<T: Send + 'static>(
     work: impl FnOnce(Weak<()>) -> Result<T, StepError> + Send + 'static,
 ) -> Result<T, StepError> {
     let wanted = Arc::new(());
@@ -394,12 +396,12 @@ async fn while_wanted<T: Send + 'static>(
 }
 
 /// A control that reports progress, and the counter for its expected total in bytes.
-fn measured(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
+fn progress_control(ctx: &Context) -> (IoControl, Arc<AtomicU64>) {
     let expected = Arc::new(AtomicU64::new(0));
     let (told, total) = (ctx.clone(), Arc::clone(&expected));
-    let control = control(ctx).with_progress(move |done| {
+    let control = cancellable_control(ctx).with_progress(move |done| {
         // What has changed since it was copied is copied and read back.
-        told.progress(done, total.load(Ordering::Relaxed).max(done), "bytes");
+        told.report_progress(done, total.load(Ordering::Relaxed).max(done), "bytes");
     });
     (control, expected)
 }
@@ -419,12 +421,12 @@ const REPORTED_MISSING: Key<Vec<String>> = Key::new("told-missing");
 /// Fails if the backup that this sequence verified is gone. Passes if there is none yet. Its volume may be lost for
 /// good: a retry after the report continues without it, and [`Self::back_up_again`] backs up what is there now.
 pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, &PROOF)?;
+    let mut backups: Vec<BackupProof> = ctx.read_journal(Step::Backup, &PROOF)?;
     let Some(BackupProof { name, digest, .. }) = backups.pop() else { return Ok(()) };
-    volume_answers(ctx)?;
+    ensure_volume_responsive(ctx)?;
     let folder = &ctx.installation().backup_dir;
     let store = BackupStore { disk: &*host.disk, folder };
-    let is_there = store.has_manifest(&name, &digest, &control(ctx));
+    let is_there = store.has_manifest(&name, &digest, &cancellable_control(ctx));
     if is_there.map_err(|e| file_error(ctx, Code::BackupIncomplete, &e))? {
         return Ok(());
     }
@@ -444,8 +446,8 @@ pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<()
 /// again.
 pub(super) async fn back_up_again(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let this = host.clone();
-    let parts = ctx.blocking(move |ctx| {
-        if ctx.backup_may_be_old() && interlock_of(ctx).state() == InterlockState::Off {
+    let parts = ctx.run_blocking(move |ctx| {
+        if ctx.is_backup_suspect() && installation_interlock(ctx).state() == InterlockState::Off {
             engage_interlock(&this, ctx)?;
         }
         changed_metadata(&this, ctx)
@@ -463,8 +465,8 @@ pub(super) fn changed_metadata(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Vec<BackupSource>, StepError> {
-    let mut backups: Vec<BackupProof> = ctx.journalled(Step::Backup, &PROOF)?;
-    backups.extend(ctx.journalled(Step::Upgrade, &SECOND_BACKUP)?);
+    let mut backups: Vec<BackupProof> = ctx.read_journal(Step::Backup, &PROOF)?;
+    backups.extend(ctx.read_journal(Step::Upgrade, &SECOND_BACKUP)?);
     let Some(last) = backups.last() else { return Ok(Vec::new()) };
     if !is_outdated(host, ctx, last)? {
         return Ok(Vec::new());
@@ -479,10 +481,10 @@ pub(super) fn changed_metadata(
 /// Whether a backup lacks what nodes have written since, or is gone. That can only be after a failed undo: otherwise
 /// nothing has run, and the comparison is skipped.
 fn is_outdated(host: &HostSteps, ctx: &Context, proven: &BackupProof) -> Result<bool, StepError> {
-    if !ctx.backup_may_be_old() {
+    if !ctx.is_backup_suspect() {
         return Ok(false);
     }
-    volume_answers(ctx)?;
+    ensure_volume_responsive(ctx)?;
     let store = BackupStore { disk: &*host.disk, folder: &ctx.installation().backup_dir };
     let backup = store.open(&proven.name).ok().filter(|it| it.digest == proven.digest);
     let Some(backup) = backup else { return Ok(true) };
@@ -506,14 +508,14 @@ mod tests {
     use super::*;
     use crate::{
         step_context::{Canceller, StepInput},
-        testing::{FakeEnvironment, installation, work},
+        testing::{FakeEnvironment, installation, step_input},
     };
 
     /// The nodes of a host start again while a copy still hangs on a silent volume.
     #[tokio::test]
     async fn a_copy_that_nobody_waits_for_any_more_stops_when_it_can() {
         let (ended, has_ended) = std::sync::mpsc::channel();
-        let copying = while_wanted(move |wanted| {
+        let copying = run_cancellable(move |wanted| {
             while wanted.strong_count() > 0 {
                 std::thread::yield_now();
             }
@@ -523,7 +525,7 @@ mod tests {
         let waited = tokio::time::timeout(Duration::from_millis(20), copying).await;
         assert!(waited.is_err());
         has_ended.recv_timeout(Duration::from_secs(60)).unwrap();
-        assert_eq!(while_wanted(|_| Ok(7)).await, Ok(7));
+        assert_eq!(run_cancellable(|_| Ok(7)).await, Ok(7));
     }
 
     #[tokio::test]
@@ -532,18 +534,18 @@ mod tests {
         let installation = installation(dir.path());
         fs::create_dir(&installation.server_dir).unwrap();
         fs::write(installation.executable_path(), "").unwrap();
-        let work = StepInput { installation: Arc::new(installation.clone()), ..work() };
+        let work = StepInput { installation: Arc::new(installation.clone()), ..step_input() };
         let partial = installation.backup_dir.join(partial_name(&work.host, "b1"));
         // Nothing of ours is as deep, so it is not removed.
         fs::create_dir_all(partial.join("deep/".repeat(70))).unwrap();
         let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Backup);
-        ctx.journal(&NAME, &"b1".to_owned()).unwrap();
+        ctx.append_journal(&NAME, &"b1".to_owned()).unwrap();
         let steps = HostSteps::new(BTreeMap::new());
-        interlock_of(&ctx).turn_on(&*steps.disk).unwrap();
-        assert_eq!(interlock_of(&ctx).state(), InterlockState::On);
+        installation_interlock(&ctx).turn_on(&*steps.disk).unwrap();
+        assert_eq!(installation_interlock(&ctx).state(), InterlockState::On);
 
         BackupStep::undo(&steps, &ctx).await.unwrap();
-        assert_eq!(interlock_of(&ctx).state(), InterlockState::Off);
+        assert_eq!(installation_interlock(&ctx).state(), InterlockState::Off);
         assert!(partial.exists());
     }
 
@@ -570,7 +572,7 @@ mod tests {
             });
             let parts: Vec<BackupSource> = vec![serde_json::from_value(part).unwrap()];
             let work_dir = dir.path().join("work");
-            let work = StepInput { installation: Arc::new(installation), work_dir, ..work() };
+            let work = StepInput { installation: Arc::new(installation), work_dir, ..step_input() };
             let double = Arc::new(FakeEnvironment::default());
             let backup = double.context(work, Step::Backup);
             backup.capture(&Key::new("backup-parts"), &parts).unwrap();
@@ -595,14 +597,20 @@ mod tests {
         let upgrade = host.context(Step::Upgrade);
 
         // Somebody has run the old version by hand.
-        interlock_of(&upgrade).turn_off(&*steps.disk).unwrap();
+        installation_interlock(&upgrade).turn_off(&*steps.disk).unwrap();
         fs::write(raft.join("raftWAL"), "newer").unwrap();
         assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "undoing has not failed");
-        assert_eq!((interlock_of(&upgrade).state(), host.count()), (InterlockState::Off, 1));
+        assert_eq!(
+            (installation_interlock(&upgrade).state(), host.count()),
+            (InterlockState::Off, 1)
+        );
         host.double.set_backup_may_be_old(true);
         let seen = back_up_again(steps, &upgrade).await.unwrap();
         assert!(seen.contains("backup `trade-"), "{seen}");
-        assert_eq!((interlock_of(&upgrade).state(), host.count()), (InterlockState::On, 2));
+        assert_eq!(
+            (installation_interlock(&upgrade).state(), host.count()),
+            (InterlockState::On, 2)
+        );
         assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "it has them now");
 
         // The way back is still open only with the metadata of before.

@@ -8,7 +8,7 @@ use grayfin_types::{
     Code, NodeAlias,
     rule::mutant_active,
     step::Step,
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 use tokio::time::Instant;
 
@@ -18,9 +18,8 @@ use crate::{
         HostStep, HostSteps, Precheck,
         backup::{ensure_backup_exists, is_backed_up},
         guard::config_drift::ensure_no_drift,
-        installation_processes,
+        installation_interlock, installation_processes,
         interlock::InterlockState,
-        interlock_of,
         node_identity::wait_for_volumes,
         start::log_excerpt,
     },
@@ -40,26 +39,26 @@ pub(super) struct GuardStep;
 impl HostStep for GuardStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let this = host.clone();
-        let found = ctx.blocking(move |ctx| {
-            if ctx.left_down().is_some() && installation_processes(ctx)?.is_empty() {
+        let found = ctx.run_blocking(move |ctx| {
+            if ctx.nodes_left_down().is_some() && installation_processes(ctx)?.is_empty() {
                 return Ok(None);
             }
-            match interlock_of(ctx).state() {
+            match installation_interlock(ctx).state() {
                 // The steps that would stop it are done already; the undo verifies what runs.
-                InterlockState::Off if ctx.left_down().is_some() && is_backed_up(ctx)? => {
+                InterlockState::Off if ctx.nodes_left_down().is_some() && is_backed_up(ctx)? => {
                     let text = "somebody has started nodes of this host in the middle of an upgrade. Grayfin \
                         first starts all of them with the old version; retry when they run";
                     Err(StepError::new(Code::ProcessAppeared, text))
                 }
                 // Nothing is stopped before the package is there (S5). `stage`, which the runner verifies first, checks
                 // that it is still intact.
-                InterlockState::Off if this.staged(ctx)?.is_none() => {
+                InterlockState::Off if this.open_staged(ctx)?.is_none() => {
                     let text = "somebody has removed the unpacked package from this host: retry unpacks it again";
                     Err(StepError::new(Code::PackageMissing, text))
                 }
                 InterlockState::Off => Ok(Some(Precheck::Ready)),
                 InterlockState::On | InterlockState::Both | InterlockState::Neither => {
-                    let open = interlock_of(ctx).open;
+                    let open = installation_interlock(ctx).open;
                     let text = format!("the executable is not simply at `{}`", open.display());
                     Err(StepError::new(Code::GuardRefused, text))
                 }
@@ -82,7 +81,7 @@ impl HostStep for GuardStep {
         // If there is a backup, it was verified when the nodes were stopped, perhaps days ago. Once the new version has
         // started, nothing else has the old metadata (S6).
         let this = host.clone();
-        ctx.blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
+        ctx.run_blocking(move |ctx| ensure_backup_exists(&this, ctx)).await?;
         let here = host.local_nodes(ctx, |_| true).await?;
         let running = here.iter().filter(|node| node.process.is_some()).count();
         Ok(format!("{running} of {} nodes run here", here.len()).into())
@@ -93,7 +92,7 @@ impl HostStep for GuardStep {
 /// no other host may go down meanwhile. An operator who retries then wants the host up. It rolls forward, because
 /// perhaps only the new version can read the metadata.
 async fn precheck_stopped_host(ctx: &Context) -> Result<Precheck, StepError> {
-    interlock_of(ctx).ensure_no_partial_restore()?;
+    installation_interlock(ctx).ensure_no_partial_restore()?;
     // Before any means of rollback is given up: a difference may only be an unmounted volume.
     wait_for_volumes(ctx).await?;
     Ok(Precheck::AlreadyDone)
@@ -120,7 +119,7 @@ pub(super) async fn acquire_permit(
             Ok(may) => return Ok(may),
             Err(no) => no,
         };
-        if ctx.with_deadline(host.nodes(ctx).chunks_counted(ctx)).await? {
+        if ctx.with_deadline(host.nodes(ctx).await_chunk_scan(ctx)).await? {
             until = ctx.now() + NO_PATIENCE;
         } else if ctx.now() >= until {
             return Err(no);
@@ -135,13 +134,13 @@ async fn try_acquire_permit(
     ctx: &Context,
     nodes: &[NodeAlias],
 ) -> Result<(StopPermit, StepSummary), StepError> {
-    let permit = ctx.ask_permit(nodes).await?;
+    let permit = ctx.request_permit(nodes).await?;
     if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
         return Ok((permit, StepSummary::default()));
     }
     let began = ctx.now();
     let seen = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
-    Ok((renewed(ctx, nodes, permit, began).await?, seen))
+    Ok((renew_if_stale(ctx, nodes, permit, began).await?, seen))
 }
 
 /// A node that has exited since the rollout was planned may be unable to start again. No other node is stopped, unless
@@ -156,7 +155,7 @@ pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Resul
         .find(|it| it.process.is_none() && !any && !accepted.contains(&it.spec.alias));
     let Some(node) = ended else { return Ok(()) };
     let (alias, said) = (&node.spec.alias, log_excerpt(host, ctx, &node.spec).await);
-    let text = if ctx.left_down().is_some_and(|down| down.contains(alias)) {
+    let text = if ctx.nodes_left_down().is_some_and(|down| down.contains(alias)) {
         format!(
             "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
                  version is started first: retry when all of them run. If one cannot start any more, end all \
@@ -175,7 +174,7 @@ pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Resul
 pub(super) async fn ensure_restartable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let until = ctx.now() + NO_PATIENCE;
     let found = loop {
-        let found = ctx.with_deadline(host.nodes(ctx).obstacles(ctx)).await?;
+        let found = ctx.with_deadline(host.nodes(ctx).restart_blockers(ctx)).await?;
         let unknown = found.iter().any(|problem| problem.code == Code::FactUnknown);
         if !unknown || ctx.now() >= until {
             break found;
@@ -198,7 +197,7 @@ pub(super) fn all_nodes(ctx: &Context) -> Vec<NodeAlias> {
 
 /// Renews a permit that has aged during the probe that started at `began`: otherwise slow controllers would keep a host
 /// from ever going down. The probe has the same maximum age as any other fact.
-async fn renewed(
+async fn renew_if_stale(
     ctx: &Context,
     nodes: &[NodeAlias],
     permit: StopPermit,
@@ -207,15 +206,15 @@ async fn renewed(
     if permit.age() <= PERMIT_FRESH_MAX / 2 {
         return Ok(permit);
     }
-    let permit = ctx.ask_permit(nodes).await?;
+    let permit = ctx.request_permit(nodes).await?;
     let (age, max) = (millis(began.elapsed()), ctx.plan().policy.fact_age_max_ms);
     if age <= max {
         return Ok(permit);
     }
     let text = format!(
         "looking at the cluster took {}, more than {}: see why its controllers answer so slowly",
-        duration(age),
-        duration(max)
+        format_duration(age),
+        format_duration(max)
     );
     Err(StepError::new(Code::NoGo, text))
 }
@@ -225,28 +224,28 @@ mod tests {
     use std::sync::Arc;
 
     use super::{
-        config_drift::{SettingDigests, changes, digests},
+        config_drift::{SettingDigests, describe_changes, digest_values},
         *,
     };
-    use crate::testing::{FakeEnvironment, work};
+    use crate::testing::{FakeEnvironment, step_input};
 
     #[tokio::test(start_paused = true)]
     async fn a_permit_that_grew_old_during_a_slow_look_is_asked_for_again() {
         let double = Arc::new(FakeEnvironment::default());
-        let ctx = double.context(work(), Step::Stop);
+        let ctx = double.context(step_input(), Step::Stop);
         let nodes: [NodeAlias; 1] = ["node43".parse().unwrap()];
         for (look_s, asked) in [(1, 1), (8, 3)] {
-            let permit = ctx.ask_permit(&nodes).await.unwrap();
+            let permit = ctx.request_permit(&nodes).await.unwrap();
             let began = ctx.now();
             tokio::time::advance(Duration::from_secs(look_s)).await;
-            let permit = renewed(&ctx, &nodes, permit, began).await.unwrap();
-            ctx.going_down(permit, Vec::new()).unwrap();
-            assert_eq!(double.asked().len(), asked, "{look_s} s");
+            let permit = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap();
+            ctx.record_going_down(permit, Vec::new()).unwrap();
+            assert_eq!(double.permit_requests().len(), asked, "{look_s} s");
         }
-        let permit = ctx.ask_permit(&nodes).await.unwrap();
+        let permit = ctx.request_permit(&nodes).await.unwrap();
         let began = ctx.now();
         tokio::time::advance(Duration::from_secs(16)).await;
-        let no = renewed(&ctx, &nodes, permit, began).await.unwrap_err();
+        let no = renew_if_stale(&ctx, &nodes, permit, began).await.unwrap_err();
         assert_eq!(no.code, Code::NoGo);
         assert!(no.message.contains("more than 15 s"), "{}", no.message);
     }
@@ -254,19 +253,19 @@ mod tests {
     #[test]
     fn what_was_saved_is_named_by_file_and_key_without_its_value() {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
-        let file = |name: &str, pairs: &[(String, String)]| (name.to_owned(), digests(pairs));
+        let file = |name: &str, pairs: &[(String, String)]| (name.to_owned(), digest_values(pairs));
         let old = SettingDigests::from([
             file("a.cfg", &[pair("x", "1"), pair("gone", "2")]),
             file("b.cfg", &[pair("y", "1")]),
             file("c.cfg", &[]),
         ]);
-        assert!(changes(&old, &old).is_empty());
+        assert!(describe_changes(&old, &old).is_empty());
         let now = SettingDigests::from([
             file("a.cfg", &[pair("x", "hunter2"), pair("new", "3")]),
             file("b.cfg", &[pair("y", " 1 ")]),
             file("d.cfg", &[pair("z", "1")]),
         ]);
-        assert_eq!(changes(&old, &now), ["`gone`, `new`, `x` in a.cfg"]);
+        assert_eq!(describe_changes(&old, &now), ["`gone`, `new`, `x` in a.cfg"]);
         assert!(!serde_json::to_string(&now).unwrap().contains("hunter2"));
     }
 }

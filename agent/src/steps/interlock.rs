@@ -78,7 +78,7 @@ pub(super) enum InterlockState {
 }
 
 impl Interlock {
-    pub(crate) fn of(installation: &Installation) -> Self {
+    pub(crate) fn for_installation(installation: &Installation) -> Self {
         let server = &installation.server_dir;
         Self {
             open: server.join(&installation.executable),
@@ -88,7 +88,7 @@ impl Interlock {
 
     /// Checks where the executable is.
     pub(super) fn state(&self) -> InterlockState {
-        let there = |path: &Path| path.is_there();
+        let there = |path: &Path| path.entry_exists();
         match (there(&self.open), there(&self.held)) {
             (true, false) => InterlockState::Off,
             (false, true) => InterlockState::On,
@@ -110,18 +110,18 @@ impl Interlock {
                 return sync_rename(disk, &self.open, &self.held).map_err(failed);
             }
             InterlockState::Off => {}
-            InterlockState::Both => return Err(self.both()),
-            InterlockState::Neither => return Err(self.neither()),
+            InterlockState::Both => return Err(self.duplicate_executable_error()),
+            InterlockState::Neither => return Err(self.missing_executable_error()),
         }
-        self.close(disk).map_err(failed)
+        self.hold_executable(disk).map_err(failed)
     }
 
     /// Moves the executable into the interlock's directory.
-    fn close(&self, disk: &dyn Disk) -> Result<(), FilesError> {
-        create_dir_durably(disk, self.folder(), 0o755)?;
+    fn hold_executable(&self, disk: &dyn Disk) -> Result<(), FilesError> {
+        create_dir_durably(disk, self.held_dir(), 0o755)?;
         // The README is for whoever finds the directory after a power loss. The interlock works without it.
-        let note = self.folder().join(NOTE_NAME);
-        if !note.is_there() {
+        let note = self.held_dir().join(NOTE_NAME);
+        if !note.entry_exists() {
             drop(write_durably(disk, &note, NOTE.as_bytes(), 0o644));
         }
         rename_durably(disk, &self.open, &self.held)
@@ -140,23 +140,23 @@ impl Interlock {
         match self.state() {
             InterlockState::Off => sync_rename(disk, &self.held, &self.open).map_err(failed)?,
             InterlockState::On => rename_durably(disk, &self.held, &self.open).map_err(failed)?,
-            InterlockState::Both => return Err(self.both()),
-            InterlockState::Neither => return Err(self.neither()),
+            InterlockState::Both => return Err(self.duplicate_executable_error()),
+            InterlockState::Neither => return Err(self.missing_executable_error()),
         }
         // Durably: if the directory reappeared after a crash, it would be misleading.
-        remove_tree(disk, self.folder())
-            .and_then(|()| sync_rename(disk, self.folder(), self.folder()))
+        remove_tree(disk, self.held_dir())
+            .and_then(|()| sync_rename(disk, self.held_dir(), self.held_dir()))
             .map_err(failed)
     }
 
     /// Reads the marker of an interrupted restore.
-    fn interrupted(&self) -> Result<Option<Restore>, StepError> {
-        Ok(self.read_note()?.map(|(restore, _)| restore))
+    fn interrupted_restore(&self) -> Result<Option<Restore>, StepError> {
+        Ok(self.read_marker()?.map(|(restore, _)| restore))
     }
 
     /// The same, and whether our user owns it. The directory is DolphinDB's, whose account could write one too.
-    fn read_note(&self) -> Result<Option<(Restore, bool)>, StepError> {
-        let path = self.note();
+    fn read_marker(&self) -> Result<Option<(Restore, bool)>, StepError> {
+        let path = self.marker_path();
         let read = || -> io::Result<_> {
             let file = open_file(&path)?;
             let is_ours = file.metadata()?.uid() == rustix::process::geteuid().as_raw();
@@ -175,9 +175,9 @@ impl Interlock {
     /// Fails after an interrupted in-place restore, with the command that completes it. An operator types that as root,
     /// so it contains only names that we can have written.
     pub(super) fn ensure_no_partial_restore(&self) -> Result<(), StepError> {
-        let Some((restore, is_ours)) = self.read_note()? else { return Ok(()) };
+        let Some((restore, is_ours)) = self.read_marker()? else { return Ok(()) };
         let text = if is_ours
-            && restore.parts.iter().chain([&restore.backup]).all(|name| is_plain(name))
+            && restore.parts.iter().chain([&restore.backup]).all(|name| is_shell_safe(name))
         {
             let parts: String =
                 restore.parts.iter().map(|part| format!(" --part {part}")).collect();
@@ -191,7 +191,7 @@ impl Interlock {
                 "`{}` says that a restore in place was interrupted, but perhaps Grayfin did not write it. If you \
                  restored a backup here, do it again with the same parts (`grayfin-agent backup list`). If nobody did, \
                  remove this file",
-                self.note().display()
+                self.marker_path().display()
             )
         };
         Err(StepError::new(Code::RestoreUnfinished, text))
@@ -206,13 +206,13 @@ impl Interlock {
             )
         };
         if self.state() == InterlockState::Both {
-            return Err(self.both());
+            return Err(self.duplicate_executable_error());
         }
         let bytes = serde_json::to_vec(what).unwrap_or_default();
-        create_dir_durably(disk, self.folder(), 0o755).map_err(failed)?;
-        write_durably(disk, &self.note(), &bytes, 0o600).map_err(failed)?;
+        create_dir_durably(disk, self.held_dir(), 0o755).map_err(failed)?;
+        write_durably(disk, &self.marker_path(), &bytes, 0o600).map_err(failed)?;
         if self.state() == InterlockState::Off {
-            return self.close(disk).map_err(failed);
+            return self.hold_executable(disk).map_err(failed);
         }
         sync_rename(disk, &self.open, &self.held).map_err(failed)
     }
@@ -222,21 +222,21 @@ impl Interlock {
         if !what.held_before {
             return self.release(disk);
         }
-        remove_tree(disk, &self.note())
-            .and_then(|()| sync_rename(disk, &self.note(), &self.note()))
+        remove_tree(disk, &self.marker_path())
+            .and_then(|()| sync_rename(disk, &self.marker_path(), &self.marker_path()))
             .map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))
     }
 
-    fn note(&self) -> PathBuf {
-        self.folder().join(RESTORE)
+    fn marker_path(&self) -> PathBuf {
+        self.held_dir().join(RESTORE)
     }
 
-    fn folder(&self) -> &Path {
+    fn held_dir(&self) -> &Path {
         self.held.parent().unwrap_or(&self.held)
     }
 
     /// The error for a second executable that somebody put in place.
-    pub(super) fn both(&self) -> StepError {
+    pub(super) fn duplicate_executable_error(&self) -> StepError {
         let (open, held) = (self.open.display(), self.held.display());
         StepError::new(
             Code::ProcessAppeared,
@@ -247,7 +247,7 @@ impl Interlock {
     }
 
     /// The error for no executable at all.
-    pub(super) fn neither(&self) -> StepError {
+    pub(super) fn missing_executable_error(&self) -> StepError {
         let (open, held) = (self.open.display(), self.held.display());
         let text = format!(
             "there is no executable at `{open}`, nor in `{held}`: put it back at `{open}` and retry. If step `start` \
@@ -259,7 +259,7 @@ impl Interlock {
 }
 
 /// Whether a backup or a part can have this name: no shell takes it for more than one word, or for an option.
-fn is_plain(name: &str) -> bool {
+fn is_shell_safe(name: &str) -> bool {
     let is_plain =
         |letter: char| letter.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&letter);
     name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(is_plain)
@@ -274,10 +274,10 @@ mod tests {
 
     fn said(note: &str, uid: Option<u32>) -> String {
         let dir = tempfile::tempdir().unwrap();
-        let lock = Interlock::of(&installation(dir.path()));
-        fs::create_dir_all(lock.folder()).unwrap();
-        fs::write(lock.note(), note).unwrap();
-        chown(lock.note(), uid, None).unwrap();
+        let lock = Interlock::for_installation(&installation(dir.path()));
+        fs::create_dir_all(lock.held_dir()).unwrap();
+        fs::write(lock.marker_path(), note).unwrap();
+        chown(lock.marker_path(), uid, None).unwrap();
         lock.ensure_no_partial_restore().unwrap_err().message
     }
 

@@ -18,16 +18,15 @@ use crate::{
     probe::node_control::{LocalNode, NodeSelfReport},
     step_context::{Context, Key, Poller, StepError, StepSummary},
     steps::{
-        HostStep, HostSteps, Precheck,
+        HostStep, HostSteps, Precheck, is_worker_role,
         join::hooks::put_into_service,
         node_identity::{ensure_same_nodes, unacknowledged},
-        quiesce::{joined, memory_before},
+        quiesce::{captured_memory, join_summaries},
         start::{
-            StartProgress, describe_waiting, log_excerpt, log_marks, may_be,
+            StartProgress, describe_waiting, is_version_match, log_excerpt, log_marks,
             runs_installed_executable,
         },
         systemd::{move_into_scopes, start_dependent_units},
-        works_on_data,
     },
 };
 
@@ -68,8 +67,9 @@ impl HostStep for JoinStep {
         loop {
             let (mut waiting, mut unreadable) = (Vec::new(), 0);
             for node in host.local_nodes(ctx, |_| true).await? {
-                let look =
-                    ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &log_marks(ctx)?)).await?;
+                let look = ctx
+                    .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?))
+                    .await?;
                 match check_node(host, ctx, &node, &look).await? {
                     None if is_loading(host, ctx, &node, &look, &mut loaded).await? => {
                         waiting.push((node, "its startup script has not run yet".to_owned()));
@@ -96,7 +96,7 @@ impl HostStep for JoinStep {
                     describe_waiting(host, ctx, &waiting).await,
                 ));
             }
-            still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+            still.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
             if let Err(stop) = poller.pause(ctx).await {
                 let missing = describe_waiting(host, ctx, &waiting).await;
                 let text = format!("{}; {missing}", stop.message);
@@ -111,14 +111,14 @@ impl HostStep for JoinStep {
         let in_service = put_into_service(host, ctx).await?;
         ensure_nothing_lost(host, ctx).await?;
         let ready = format!("{} nodes run {} and are ready", ready.len(), ctx.plan().target);
-        Ok(joined([ready, scopes, tied, in_service]))
+        Ok(join_summaries([ready, scopes, tied, in_service]))
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let mut count = 0;
         for node in host.local_nodes(ctx, |_| true).await? {
             let look =
-                ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &log_marks(ctx)?)).await?;
+                ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?)).await?;
             if let Some(why) = check_node(host, ctx, &node, &look).await? {
                 let text = format!("`{}`: {why}", node.spec.alias);
                 return Err(StepError::new(Code::JoinFailed, text));
@@ -151,7 +151,7 @@ async fn check_node(
     }
     let target = &ctx.plan().target;
     match &look.version {
-        Observed::Known(version) if may_be(version, target) => {}
+        Observed::Known(version) if is_version_match(version, target) => {}
         Observed::Known(version) => {
             let text = format!(
                 "`{alias}` answers with {version}, not with {target}: the package is not what its name says. \
@@ -192,12 +192,12 @@ async fn is_loading(
     look: &NodeSelfReport,
     loaded: &mut BTreeMap<NodeAlias, Instant>,
 ) -> Result<bool, StepError> {
-    let is_loading = look.start_marker == Observed::Known(false) && works_on_data(node.spec.role);
+    let is_loading = look.start_marker == Observed::Known(false) && is_worker_role(node.spec.role);
     if !is_loading || ctx.remaining() < TELLS_MEMORY * 2 {
         return Ok(false);
     }
     let alias = &node.spec.alias;
-    if ctx.with_deadline(host.nodes(ctx).runs_script(node, &log_marks(ctx)?)).await? {
+    if ctx.with_deadline(host.nodes(ctx).is_running_script(node, &log_marks(ctx)?)).await? {
         loaded.remove(alias);
         return Ok(true);
     }
@@ -212,9 +212,9 @@ pub(super) async fn memory_objects(
 ) -> Result<Option<Vec<MemoryObject>>, StepError> {
     let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
     loop {
-        match ctx.with_deadline(host.nodes(ctx).memory(ctx)).await? {
+        match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
             Err(unknown) if unknown.code == Code::FactUnknown => {
-                if ctx.is_vouched(VouchedFact::Memory) || ignores_memory(ctx) {
+                if ctx.is_vouched(VouchedFact::Memory) || is_memory_overridden(ctx) {
                     return Ok(None);
                 }
                 if ctx.now() >= until {
@@ -230,7 +230,7 @@ pub(super) async fn memory_objects(
 
 /// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it was reported.
 async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let before = memory_before(ctx)?;
+    let before = captured_memory(ctx)?;
     if before.is_empty() {
         return Ok(());
     }
@@ -240,7 +240,9 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
     loop {
         let accepted = &ctx.plan().accepted_losses;
         let now = memory_objects(host, ctx).await;
-        let lost = now.map(|now| now.map(|now| lost(&before, &now, accepted)).unwrap_or_default());
+        let lost = now.map(|now| {
+            now.map(|now| unaccepted_losses(&before, &now, accepted)).unwrap_or_default()
+        });
         if lost.as_ref().is_ok_and(Vec::is_empty) {
             return Ok(());
         }
@@ -264,7 +266,7 @@ async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), Step
 
 /// Fails with what is lost, unless that was reported before and an operator retries.
 fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<(), StepError> {
-    if ignores_memory(ctx) {
+    if is_memory_overridden(ctx) {
         tracing::warn!(?lost, "these were in memory; the check is overridden");
         return Ok(());
     }
@@ -294,17 +296,17 @@ async fn is_script_running(
     still: &mut StartProgress,
 ) -> Result<bool, StepError> {
     let (marks, mut busy) = (log_marks(ctx)?, Vec::new());
-    for node in host.local_nodes(ctx, works_on_data).await? {
-        if ctx.with_deadline(host.nodes(ctx).runs_script(&node, &marks)).await? {
+    for node in host.local_nodes(ctx, is_worker_role).await? {
+        if ctx.with_deadline(host.nodes(ctx).is_running_script(&node, &marks)).await? {
             busy.push(node);
         }
     }
-    still.tell(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
+    still.report_if_due(ctx, busy.iter().map(|node| (node, "its startup script still runs")));
     Ok(!busy.is_empty())
 }
 
 /// Tells whether the rollout was started with `--override memory-loss`.
-fn ignores_memory(ctx: &Context) -> bool {
+fn is_memory_overridden(ctx: &Context) -> bool {
     ctx.plan().overrides.iter().any(|it| it.gate == VouchedFact::Memory.name())
 }
 
@@ -326,7 +328,11 @@ fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
 }
 
 /// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.
-fn lost(before: &[MemoryObject], now: &[MemoryObject], accepted: &[String]) -> Vec<String> {
+fn unaccepted_losses(
+    before: &[MemoryObject],
+    now: &[MemoryObject],
+    accepted: &[String],
+) -> Vec<String> {
     let fine = |one: &String| check_rule("loss-noticed", accepted.contains(one));
     let missing = MemoryObject::missing(before, now).into_iter().map(MemoryObject::loss_name);
     missing.filter(|one| !fine(one)).collect()
@@ -334,7 +340,7 @@ fn lost(before: &[MemoryObject], now: &[MemoryObject], accepted: &[String]) -> V
 
 #[cfg(test)]
 mod tests {
-    use crate::checks::cannot_run;
+    use crate::checks::why_not_runnable;
     use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;
@@ -345,7 +351,7 @@ mod tests {
         for (answered, is_it) in
             [("3.00.4.1_JIT", true), ("3.00.4.1", true), ("3.00.4.1_ABI", false), ("3.00.4", false)]
         {
-            assert_eq!(may_be(&answered.parse().unwrap(), &wanted), is_it, "{answered}");
+            assert_eq!(is_version_match(&answered.parse().unwrap(), &wanted), is_it, "{answered}");
         }
     }
 
@@ -359,8 +365,11 @@ mod tests {
         };
         let before = [object("a"), object("b"), object("c")];
         let accepted = ["node43/stream_table/b".to_owned()];
-        assert_eq!(lost(&before, &[object("a")], &accepted), ["node43/stream_table/c"]);
-        assert!(lost(&[], &before, &[]).is_empty());
+        assert_eq!(
+            unaccepted_losses(&before, &[object("a")], &accepted),
+            ["node43/stream_table/c"]
+        );
+        assert!(unaccepted_losses(&[], &before, &[]).is_empty());
     }
 
     #[test]
@@ -377,7 +386,7 @@ mod tests {
         ];
         let now = [subscription("prod_2/trades/agg"), subscription("10.0.0.2:8902:x/quotes/agg")];
         assert_eq!(
-            lost(&before, &now, &[]),
+            unaccepted_losses(&before, &now, &[]),
             ["node43/subscription/10.0.0.1:8902:node43/quotes/agg"]
         );
     }
@@ -390,7 +399,7 @@ mod tests {
         let mode = |mode| fs::set_permissions(&script, fs::Permissions::from_mode(mode)).unwrap();
         let why = |words: &[&str]| {
             let command: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            cannot_run(&command, dir.path(), "/usr/bin:/bin").unwrap_or_default()
+            why_not_runnable(&command, dir.path(), "/usr/bin:/bin").unwrap_or_default()
         };
         mode(0o644);
         assert!(why(&["./hook.sh"]).starts_with("may not be run: `chmod +x "));

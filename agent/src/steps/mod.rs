@@ -20,16 +20,16 @@
 //!    that is partly done is `Ready` and completes what is missing.
 //! 2. **Write ahead.** What cannot be found out again later is recorded *before* it is changed:
 //!    [`Context::capture`] for original values (once per lock, inherited by retries, S10),
-//!    [`Context::journal`] for the course of one step (each rename, each process to stop). A
+//!    [`Context::append_journal`] for the course of one step (each rename, each process to stop). A
 //!    step's journal is empty again after its undo has finished; captured values stay.
 //! 3. **Down actions** (the DolphinDB agent, data nodes as one, each controller): `let permit =
 //!    ctx.ask_permit(&nodes).await?`, then S4 by direct probes, then `ctx.going_down(…)?` (durable: from
 //!    here on the host counts as disturbed), then act at once, with no other entry in between.
-//! 4. **Stop when told.** Call [`Context::check`] between any two effects and wait with
+//! 4. **Stop when told.** Call [`Context::check_cancelled`] between any two effects and wait with
 //!    [`Context::with_deadline`]; both end with an error when the deadline has passed or an operator aborted.
 //!    A step may block its thread for a look or a small write; a task that it spawns needs `may_block_in` for that.
-//!    Longer work goes through [`Context::blocking`]. A thread that hangs is left behind, so files are changed only
-//!    through the step's own disk, and anything else within [`Context::change`] (see [`crate::io_tracker`]).
+//!    Longer work goes through [`Context::run_blocking`]. A thread that hangs is left behind, so files are changed only
+//!    through the step's own disk, and anything else within [`Context::begin_change`] (see [`crate::io_tracker`]).
 //! 5. **`verify` believes nothing that `execute` returned**; it looks again.
 //! 6. **`undo` is called for a step that began**, also if it did nothing yet, also twice. It ends with
 //!    proof that the step's effects are gone. `undo` of `Stop` starts what `Stop` and `Quiesce`
@@ -70,7 +70,7 @@ use grayfin_types::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::{interlock::Interlock, start::with_accepted, stop::DOWN};
+use self::{interlock::Interlock, start::add_accepted_down_hint, stop::DOWN};
 use crate::{
     config::Installation,
     files::{self, Disk, IoControl, RealDisk},
@@ -79,7 +79,7 @@ use crate::{
     probe::node_control::{LocalNode, NodeControl},
     process::{
         Helper, Scope,
-        installation::{InstallationProcess, members},
+        installation::{InstallationProcess, server_processes},
         launch::Launcher,
         units::Systemctl,
     },
@@ -144,7 +144,7 @@ pub trait Executor: Send + Sync + 'static {
 
     /// Cleans up after the lock was closed, or after a rollout's staging is not needed any more:
     /// retention of backups, unpacked packages. Failures are logged and change nothing.
-    fn tidy(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
+    fn clean_up(&self, ctx: &Context) -> impl Future<Output = Result<(), StepError>> + Send;
 }
 
 /// The implementation of one row of the step table. The methods are those of [`Executor`].
@@ -218,7 +218,7 @@ pub const FAIL_POINTS: [&str; 21] = [
 /// Kills the process if a test has enabled this fail point; see [`FAIL_POINTS`].
 fn fail_point(name: &'static str) {
     debug_assert!(FAIL_POINTS.contains(&name), "{name} is not listed");
-    grayfin_proto::failpoint::pass_fail_point(&[name]);
+    grayfin_proto::failpoint::hit_fail_point(&[name]);
 }
 
 /// The real [`Executor`]. It holds what all steps need: the node clients, the disk and the process launcher.
@@ -266,7 +266,7 @@ impl HostSteps {
         Self { disk, ..self }
     }
 
-    /// Uses another launcher, for tests: see [`Launcher::at`].
+    /// Uses another launcher, for tests: see [`Launcher::from_executable`].
     #[must_use]
     pub fn with_launcher(self, launcher: Launcher) -> Self {
         Self { launcher, ..self }
@@ -274,7 +274,7 @@ impl HostSteps {
 
     /// A copy whose disk rejects changes once this call is over.
     fn for_call(&self, ctx: &Context) -> Self {
-        let (work, installation) = (ctx.files().clone(), Arc::clone(ctx.installation()));
+        let (work, installation) = (ctx.io_tracker().clone(), Arc::clone(ctx.installation()));
         let disk = Arc::new(TrackedDisk { disk: Arc::clone(&self.disk), work, installation });
         Self { disk, ..self.clone() }
     }
@@ -291,7 +291,7 @@ impl HostSteps {
     }
 
     /// Opens the staged package of the plan.
-    fn staged(&self, ctx: &Context) -> Result<Option<StagedPackage>, StepError> {
+    fn open_staged(&self, ctx: &Context) -> Result<Option<StagedPackage>, StepError> {
         let place = stage_dir(ctx);
         let staged =
             StagedPackage::open(&*self.disk, &place).map_err(|e| package_error(ctx, &e))?;
@@ -310,7 +310,7 @@ impl HostSteps {
         let deadline = ctx.now() + if was_stopped { UNCLEAR_DOWN_MAX } else { UNCLEAR_MAX };
         let mut poller = Poller::default();
         loop {
-            match ctx.with_deadline(self.nodes(ctx).here(ctx)).await? {
+            match ctx.with_deadline(self.nodes(ctx).local_nodes(ctx)).await? {
                 Ok(all) => {
                     return Ok(all.into_iter().filter(|node| wanted(node.spec.role)).collect());
                 }
@@ -326,7 +326,7 @@ impl HostSteps {
     /// A poller that wakes when a node of this host writes to its log.
     async fn log_poller(&self, ctx: &Context) -> Result<Poller, StepError> {
         let here = self.local_nodes(ctx, |_| true).await?;
-        Ok(Poller::woken_by_logs(here.iter().filter_map(|node| node.log.as_deref())))
+        Ok(Poller::with_log_wakeup(here.iter().filter_map(|node| node.log.as_deref())))
     }
 
     /// The matching nodes of this host that have a process.
@@ -362,7 +362,7 @@ impl Executor for HostSteps {
         } else {
             dispatch!(step, execute(&host, ctx))
         };
-        done.map_err(|error| with_accepted(ctx, error))
+        done.map_err(|error| add_accepted_down_hint(ctx, error))
     }
 
     async fn verify(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -370,18 +370,19 @@ impl Executor for HostSteps {
             // A turn's steps change nothing, and the tool should not wait after the last check.
             return Ok(StepSummary::default());
         }
-        dispatch!(step, verify(&self.for_call(ctx), ctx)).map_err(|error| with_accepted(ctx, error))
+        dispatch!(step, verify(&self.for_call(ctx), ctx))
+            .map_err(|error| add_accepted_down_hint(ctx, error))
     }
 
     async fn undo(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
-        if ctx.first_start() && !matches!(step.spec().rollback, Rollback::IfUnchanged(_)) {
+        if ctx.has_first_start() && !matches!(step.spec().rollback, Rollback::IfUnchanged(_)) {
             let text = "the new version may have been started: Grayfin cannot go back";
             return Err(StepError::new(Code::UndoImpossible, text));
         }
         dispatch!(step, undo(&self.for_call(ctx), ctx))
     }
 
-    async fn tidy(&self, ctx: &Context) -> Result<(), StepError> {
+    async fn clean_up(&self, ctx: &Context) -> Result<(), StepError> {
         stage::clean_up(&self.for_call(ctx), ctx).await
     }
 }
@@ -389,13 +390,13 @@ impl Executor for HostSteps {
 /// Every process of the installation, known node or not.
 fn installation_processes(ctx: &Context) -> Result<Vec<InstallationProcess>, StepError> {
     let installation = ctx.installation();
-    members(&installation.server_dir, &installation.executable)
+    server_processes(&installation.server_dir, &installation.executable)
         .map_err(|e| process_error(&e, "look for processes of the installation"))
 }
 
 /// Fails if any process of the installation runs (S6), or if a restore in place was interrupted.
 fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
-    interlock_of(ctx).ensure_no_partial_restore()?;
+    installation_interlock(ctx).ensure_no_partial_restore()?;
     let members = installation_processes(ctx)?;
     if check_rule("nothing-runs", members.is_empty()) {
         return Ok(());
@@ -405,11 +406,11 @@ fn ensure_nothing_runs(ctx: &Context) -> Result<(), StepError> {
     Err(StepError::new(Code::ProcessAppeared, text))
 }
 
-fn interlock_of(ctx: &Context) -> Interlock {
-    Interlock::of(ctx.installation())
+fn installation_interlock(ctx: &Context) -> Interlock {
+    Interlock::for_installation(ctx.installation())
 }
 
-fn systemctl_of(ctx: &Context) -> Systemctl {
+fn installation_systemctl(ctx: &Context) -> Systemctl {
     Systemctl::new(&ctx.installation().units.systemctl)
 }
 
@@ -420,21 +421,22 @@ fn stage_dir(ctx: &Context) -> PathBuf {
 }
 
 /// A control for blocking work, cancelled when the step has to stop.
-fn control(ctx: &Context) -> IoControl {
+fn cancellable_control(ctx: &Context) -> IoControl {
     let ctx = ctx.clone();
-    IoControl::default().with_cancel(move || ctx.check().is_err())
+    IoControl::default().with_cancel(move || ctx.check_cancelled().is_err())
 }
 
 /// The same, and it reports progress in bytes out of `total`.
-fn watched(ctx: &Context, total: u64) -> IoControl {
+fn reporting_control(ctx: &Context, total: u64) -> IoControl {
     let watched = ctx.clone();
-    control(ctx).with_progress(move |done| watched.progress(done, total, "bytes"))
+    cancellable_control(ctx)
+        .with_progress(move |done| watched.report_progress(done, total, "bytes"))
 }
 
 /// Converts a file error; for a cancellation, gives its reason.
 fn file_error(ctx: &Context, code: Code, error: &files::Error) -> StepError {
     if matches!(error, files::Error::Stopped) {
-        return stopped(ctx);
+        return cancellation_error(ctx);
     }
     let code = if error.is_no_space() { Code::DiskTooSmall } else { code };
     StepError::new(code, error_chain(error))
@@ -442,29 +444,29 @@ fn file_error(ctx: &Context, code: Code, error: &files::Error) -> StepError {
 
 fn package_error(ctx: &Context, error: &packages::Error) -> StepError {
     if matches!(error, packages::Error::Files(files::Error::Stopped)) {
-        return stopped(ctx);
+        return cancellation_error(ctx);
     }
     StepError::new(error.code(), error_chain(error))
 }
 
 fn backup_error(ctx: &Context, error: &crate::backup::Error) -> StepError {
     if matches!(error, crate::backup::Error::Files(files::Error::Stopped)) {
-        return stopped(ctx);
+        return cancellation_error(ctx);
     }
     StepError::new(error.code(), error_chain(error))
 }
 
-fn stopped(ctx: &Context) -> StepError {
-    ctx.check().err().unwrap_or_else(|| {
+fn cancellation_error(ctx: &Context) -> StepError {
+    ctx.check_cancelled().err().unwrap_or_else(|| {
         StepError::new(Code::Internal, "work was stopped though nobody asked for it")
     })
 }
 
 /// Formats node aliases for a message.
-fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeAlias>) -> String {
+fn format_aliases<'a>(nodes: impl IntoIterator<Item = &'a NodeAlias>) -> String {
     nodes.into_iter().map(|alias| format!("`{alias}`")).collect::<Vec<_>>().join(", ")
 }
 
-fn works_on_data(role: NodeRole) -> bool {
+fn is_worker_role(role: NodeRole) -> bool {
     matches!(role, NodeRole::DataNode | NodeRole::ComputeNode)
 }

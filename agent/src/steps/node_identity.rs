@@ -3,7 +3,7 @@
 //! node's other objects ([`crate::steps::join`]).
 //!
 //! A disk may be lost for good, or data be moved to another one on purpose. Nothing here can tell that from an
-//! unmounted volume, so an operator confirms it with an empty file ([`is_meant`]).
+//! unmounted volume, so an operator confirms it with an empty file ([`has_ack_file`]).
 
 use std::{
     collections::BTreeMap,
@@ -70,7 +70,7 @@ struct Volume {
 
 impl Volume {
     /// Whether this inode and creation time are those of the recorded chunk directory.
-    fn is_still(&self, (inode, made_ms): (Option<u64>, Option<u64>)) -> bool {
+    fn is_same_dir(&self, (inode, made_ms): (Option<u64>, Option<u64>)) -> bool {
         let differs = self.made_ms.zip(made_ms).is_some_and(|(then, now)| then != now);
         self.inode == inode && !differs
     }
@@ -97,7 +97,7 @@ pub(super) async fn capture_identities(host: &HostSteps, ctx: &Context) -> Resul
         let nodes = read_identities(host, ctx).await?;
         let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
         let groups = live.ok().map(|live| live.groups);
-        let chunks = ctx.with_deadline(host.nodes(ctx).chunks(ctx)).await?;
+        let chunks = ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?;
         ctx.capture(&IDENTITIES, &IdentitySnapshot { nodes, groups, chunks, notes_start: true })?;
     }
     Ok(())
@@ -120,14 +120,14 @@ pub(super) async fn wait_for_volumes(ctx: &Context) -> Result<(), StepError> {
     let mut poller = Poller::default();
     loop {
         let all = Arc::clone(&looked_for);
-        let looked = ctx.blocking(move |_| Ok(absent(&all.0, &all.1, token)));
+        let looked = ctx.run_blocking(move |_| Ok(find_missing_dir(&all.0, &all.1, token)));
         let Some(gone) = looked.await? else { return Ok(()) };
         if ctx.now() >= until {
             let text = format!(
                 "`{}` is not there any more, or empty, and a node of this host had its data in it: nothing is \
                      started without them. Is its volume mounted? Mount it and retry. If it is lost for good, {}",
                 gone.display(),
-                if_lost(&gone, token)
+                data_loss_remedy(&gone, token)
             );
             return Err(StepError::new(Code::StartFailed, text));
         }
@@ -140,27 +140,28 @@ pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result
     // The host agent version that stopped them may have recorded only the paths of their metadata.
     let before = ctx.captured(&IDENTITIES)?.unwrap_or_default();
     let token = ctx.token();
-    let mut differ = differences(&before.nodes, &read_identities(host, ctx).await?, token);
-    differ.extend(moved(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
+    let mut differ = identity_changes(&before.nodes, &read_identities(host, ctx).await?, token);
+    differ.extend(moved_metadata(&backup_sources(ctx)?, &select_parts(host, ctx).await?, token));
     let or_meant = if differ.is_empty() {
         String::new()
     } else {
-        let mark = mark(token);
+        let mark = ack_file_name(token);
         format!(
             ". If a folder is meant to be another one, put an empty file `{mark}` into it, and retry"
         )
     };
-    let mut meant = fewer(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunks(ctx)).await?);
+    let mut meant =
+        chunk_losses(&before.chunks, &ctx.with_deadline(host.nodes(ctx).chunk_counts(ctx)).await?);
     // Other nodes have re-replicated its chunks meanwhile, if recovery was allowed.
     if !meant.is_empty()
         && ctx.plan().policy.recovery == RecoveryPolicy::Allow
-        && ctx.with_deadline(host.nodes(ctx).copies_chunks(ctx)).await?
+        && ctx.with_deadline(host.nodes(ctx).is_recovery_enabled(ctx)).await?
     {
         meant.clear();
     }
     if let Some(groups) = &before.groups {
         let own: Vec<&NodeAlias> = before.nodes.iter().map(|node| &node.alias).collect();
-        meant.extend(left(&own, groups, &wait_for_groups(host, ctx).await?));
+        meant.extend(lost_memberships(&own, groups, &wait_for_groups(host, ctx).await?));
     }
     differ.extend(unacknowledged(ctx, &REPORTED_CHANGES, meant)?);
     if check_rule("same-node-again", differ.is_empty()) {
@@ -183,7 +184,7 @@ pub(super) fn unacknowledged(
 ) -> Result<Vec<String>, StepError> {
     let meant = about.with_suffix("-meant");
     let is_last = |key: &Key<Vec<String>>| {
-        let all = ctx.journalled(ctx.step(), key);
+        let all = ctx.read_journal(ctx.step(), key);
         all.map(|all| all.last() == Some(&found))
     };
     if found.is_empty() || is_last(&meant)? {
@@ -191,18 +192,18 @@ pub(super) fn unacknowledged(
     }
     let told = is_last(about)?;
     if told && ctx.is_ordered() {
-        ctx.journal(&meant, &found)?;
+        ctx.append_journal(&meant, &found)?;
         return Ok(Vec::new());
     }
     if !told {
-        ctx.journal(about, &found)?;
+        ctx.append_journal(about, &found)?;
     }
     Ok(found)
 }
 
 async fn read_identities(host: &HostSteps, ctx: &Context) -> Result<Vec<NodeIdentity>, StepError> {
-    let sources = ctx.with_deadline(host.nodes(ctx).sources(ctx)).await??;
-    ctx.blocking(move |_| Ok(sources.iter().map(node).collect())).await
+    let sources = ctx.with_deadline(host.nodes(ctx).node_sources(ctx)).await??;
+    ctx.run_blocking(move |_| Ok(sources.iter().map(read_identity).collect())).await
 }
 
 /// The groups were known before, so they must be known again.
@@ -223,50 +224,50 @@ async fn wait_for_groups(host: &HostSteps, ctx: &Context) -> Result<Vec<RaftGrou
     }
 }
 
-fn node(source: &NodeSource) -> NodeIdentity {
+fn read_identity(source: &NodeSource) -> NodeIdentity {
     let mut all = volumes(source);
     all.retain(|_| source.spec.role == NodeRole::DataNode);
     let volumes = all.into_iter().map(|volume| {
         let chunks = volume.join(CHUNKS);
-        let (inode, made_ms) = identity(&chunks);
+        let (inode, made_ms) = dir_identity(&chunks);
         Volume {
-            path: encode_path(&real(&volume)),
+            path: encode_path(&canonical_path(&volume)),
             inode,
             made_ms,
-            has_chunks: chunks.names().is_ok_and(|mut all| all.next().is_some()),
+            has_chunks: chunks.list_dir().is_ok_and(|mut all| all.next().is_some()),
         }
     });
     NodeIdentity {
         alias: source.spec.alias.clone(),
         site: format!("{}:{}", source.spec.address, source.spec.port),
-        home: encode_path(&real(&source.home)),
+        home: encode_path(&canonical_path(&source.home)),
         volumes: volumes.collect(),
     }
 }
 
 /// A directory's inode and creation time.
-fn identity(folder: &Path) -> (Option<u64>, Option<u64>) {
-    let Ok(found) = folder.look_behind() else { return (None, None) };
+fn dir_identity(folder: &Path) -> (Option<u64>, Option<u64>) {
+    let Ok(found) = folder.stat() else { return (None, None) };
     let made = found.created().ok().and_then(|made| made.duration_since(UNIX_EPOCH).ok());
     (Some(found.ino()), made.map(millis))
 }
 
 /// The name of the empty file with which an operator confirms that a directory has changed on purpose. It is valid for
 /// one lock.
-fn mark(token: Token) -> String {
+fn ack_file_name(token: Token) -> String {
     format!(".grayfin-meant-{token}")
 }
 
 /// Whether an operator has put that file into a directory, or into an ancestor.
-fn is_meant(path: &Path, token: Token) -> bool {
-    let mark = mark(token);
-    path.ancestors().any(|folder| folder.join(&mark).is_there())
+fn has_ack_file(path: &Path, token: Token) -> bool {
+    let mark = ack_file_name(token);
+    path.ancestors().any(|folder| folder.join(&mark).entry_exists())
 }
 
-/// The remedy if the data that [`absent`] reports are lost for good.
-fn if_lost(gone: &Path, token: Token) -> String {
+/// The remedy if the data that [`find_missing_dir`] reports are lost for good.
+fn data_loss_remedy(gone: &Path, token: Token) -> String {
     if gone.ends_with(CHUNKS) {
-        let mark = mark(token);
+        let mark = ack_file_name(token);
         return format!(
             "mount another one there, put an empty file `{mark}` beside `{CHUNKS}`, and retry: the data node then \
              starts without these data, and what has no replica on another host is lost"
@@ -279,13 +280,17 @@ fn if_lost(gone: &Path, token: Token) -> String {
 
 /// Finds a data directory whose volume has gone since it was recorded. It is no loss if somebody has dropped the last
 /// database, or moved a controller's damaged metadata away, as the manual advises: it gets them from the leader.
-fn absent(nodes: &[NodeIdentity], parts: &[BackupSource], token: Token) -> Option<PathBuf> {
+fn find_missing_dir(
+    nodes: &[NodeIdentity],
+    parts: &[BackupSource],
+    token: Token,
+) -> Option<PathBuf> {
     let is_empty =
-        |folder: &Path| folder.names().map_or(true, |mut entries| entries.next().is_none());
+        |folder: &Path| folder.list_dir().map_or(true, |mut entries| entries.next().is_none());
     let lost = |volume: &Volume| {
         let chunks = decode_path(&volume.path)?.join(CHUNKS);
-        let is_still = volume.is_still(identity(&chunks));
-        let is_lost = !is_still && is_empty(&chunks) && !is_meant(&chunks, token);
+        let is_still = volume.is_same_dir(dir_identity(&chunks));
+        let is_lost = !is_still && is_empty(&chunks) && !has_ack_file(&chunks, token);
         is_lost.then_some(chunks)
     };
     let volumes = nodes.iter().flat_map(|node| &node.volumes).filter(|volume| volume.has_chunks);
@@ -293,14 +298,14 @@ fn absent(nodes: &[NodeIdentity], parts: &[BackupSource], token: Token) -> Optio
     volumes.filter_map(lost).chain(parts.iter().map(BackupSource::path).filter(is_gone)).next()
 }
 
-fn real(path: &Path) -> PathBuf {
-    path.real().unwrap_or_else(|_| path.to_path_buf())
+fn canonical_path(path: &Path) -> PathBuf {
+    path.realpath().unwrap_or_else(|_| path.to_path_buf())
 }
 
 /// Describes how nodes differ from their recorded identities.
-fn differences(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
+fn identity_changes(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> Vec<String> {
     let shown = |path: &str| decode_path(path).unwrap_or_default().display().to_string();
-    let meant = |path: &str| decode_path(path).is_some_and(|path| is_meant(&path, token));
+    let meant = |path: &str| decode_path(path).is_some_and(|path| has_ack_file(&path, token));
     let mut all = Vec::new();
     for old in before {
         let alias = &old.alias;
@@ -317,7 +322,7 @@ fn differences(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> V
         }
         let still = |old: &Volume| {
             let is_it =
-                |now: &Volume| now.path == old.path && old.is_still((now.inode, now.made_ms));
+                |now: &Volume| now.path == old.path && old.is_same_dir((now.inode, now.made_ms));
             new.volumes.iter().any(is_it)
         };
         let lost = old.volumes.iter().enumerate().filter(|(at, volume)| {
@@ -336,13 +341,14 @@ fn differences(before: &[NodeIdentity], now: &[NodeIdentity], token: Token) -> V
 }
 
 /// Describes the metadata that are stored elsewhere now.
-fn moved(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<String> {
+fn moved_metadata(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<String> {
     let same_part = |old: &BackupSource| now.iter().find(|new| new.id == old.id);
     let needed = before.iter().filter(|part| part.required && part.is_metadata());
     let pairs = needed.filter_map(|old| Some((old, same_part(old)?)));
     pairs
         .filter(|(old, new)| {
-            real(&old.path()) != real(&new.path()) && !is_meant(&new.path(), token)
+            canonical_path(&old.path()) != canonical_path(&new.path())
+                && !has_ack_file(&new.path(), token)
         })
         .map(|(old, new)| {
             let (node, what) = (&old.node, &old.what);
@@ -357,14 +363,14 @@ fn moved(before: &[BackupSource], now: &[BackupSource], token: Token) -> Vec<Str
 }
 
 /// Describes the data nodes that have lost their chunks.
-fn fewer(before: &BTreeMap<NodeAlias, u64>, now: &BTreeMap<NodeAlias, u64>) -> Vec<String> {
+fn chunk_losses(before: &BTreeMap<NodeAlias, u64>, now: &BTreeMap<NodeAlias, u64>) -> Vec<String> {
     let both = before.iter().filter_map(|(alias, had)| Some((alias, had, now.get(alias)?)));
     let lost = both.filter(|(_, had, has)| **has < had.div_ceil(KEPT));
     lost.map(|(alias, had, has)| format!("`{alias}` has {has} chunks now, and had {had}")).collect()
 }
 
 /// Describes the Raft groups that local nodes are no longer in.
-fn left(own: &[&NodeAlias], before: &[RaftGroup], now: &[RaftGroup]) -> Vec<String> {
+fn lost_memberships(own: &[&NodeAlias], before: &[RaftGroup], now: &[RaftGroup]) -> Vec<String> {
     let mut all = Vec::new();
     for old in before {
         let new = now.iter().find(|new| new.kind == old.kind && new.id == old.id);
@@ -389,31 +395,31 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("v1/CHUNKS/db")).unwrap();
         std::fs::create_dir_all(dir.path().join("v2/CHUNKS")).unwrap();
         let source = |site: &str, home: &str| NodeSource {
-            spec: NodeAddress::parse(site).unwrap().spec(NodeRole::DataNode),
+            spec: NodeAddress::parse(site).unwrap().to_spec(NodeRole::DataNode),
             home: dir.path().join(home),
             config: BTreeMap::from([(
                 "volumes".to_owned(),
                 format!("{0}/v1,{0}/v2", dir.path().display()),
             )]),
         };
-        let before = [node(&source("h:1:n1", "home"))];
+        let before = [read_identity(&source("h:1:n1", "home"))];
         let with_chunks = before[0].volumes.iter().filter(|it| it.has_chunks).count();
         assert_eq!(with_chunks, 1, "an empty one proves nothing");
-        assert!(differences(&before, &before, LOCK).is_empty());
-        let moved = differences(&before, &[node(&source("h:2:n1", "other"))], LOCK);
+        assert!(identity_changes(&before, &before, LOCK).is_empty());
+        let moved = identity_changes(&before, &[read_identity(&source("h:2:n1", "other"))], LOCK);
         assert_eq!(moved.len(), 2, "{moved:?}");
         assert!(
             moved[0].contains("h:2 now, not at h:1") && moved[1].contains("other"),
             "{moved:?}"
         );
-        let again = || differences(&before, &[node(&source("h:1:n1", "home"))], LOCK);
+        let again = || identity_changes(&before, &[read_identity(&source("h:1:n1", "home"))], LOCK);
         std::fs::remove_dir(dir.path().join("v1/CHUNKS/db")).unwrap();
         assert!(again().is_empty(), "somebody has dropped it");
         std::fs::rename(dir.path().join("v1"), dir.path().join("old")).unwrap();
         std::fs::create_dir_all(dir.path().join("v1/CHUNKS/db")).unwrap();
         let empty = again();
         assert!(empty.len() == 1 && empty[0].contains("v1` any more"), "{empty:?}");
-        assert!(differences(&before, &[], LOCK)[0].contains("not there any more"));
+        assert!(identity_changes(&before, &[], LOCK)[0].contains("not there any more"));
     }
 
     #[test]
@@ -422,30 +428,30 @@ mod tests {
         let (volume, other) = (dir.path().join("home/storage"), dir.path().join("other"));
         std::fs::create_dir_all(volume.join("CHUNKS/db")).unwrap();
         let source = |home: &str| NodeSource {
-            spec: NodeAddress::parse("h:1:n1").unwrap().spec(NodeRole::DataNode),
+            spec: NodeAddress::parse("h:1:n1").unwrap().to_spec(NodeRole::DataNode),
             home: dir.path().join(home),
             config: BTreeMap::new(),
         };
-        let before = [node(&source("home"))];
-        assert_eq!(absent(&before, &[], LOCK), None);
+        let before = [read_identity(&source("home"))];
+        assert_eq!(find_missing_dir(&before, &[], LOCK), None);
 
         // Its disk is lost, and an empty one mounted.
         std::fs::rename(&volume, dir.path().join("lost")).unwrap();
         std::fs::create_dir_all(volume.join("CHUNKS")).unwrap();
-        let gone = absent(&before, &[], LOCK).unwrap();
-        assert!(if_lost(&gone, LOCK).contains("`.grayfin-meant-5` beside `CHUNKS`"));
+        let gone = find_missing_dir(&before, &[], LOCK).unwrap();
+        assert!(data_loss_remedy(&gone, LOCK).contains("`.grayfin-meant-5` beside `CHUNKS`"));
         std::fs::write(volume.join(".grayfin-meant-4"), "").unwrap();
-        assert!(absent(&before, &[], LOCK).is_some(), "that was for an earlier upgrade");
-        let again = || differences(&before, &[node(&source("home"))], LOCK);
+        assert!(find_missing_dir(&before, &[], LOCK).is_some(), "that was for an earlier upgrade");
+        let again = || identity_changes(&before, &[read_identity(&source("home"))], LOCK);
         assert_eq!(again().len(), 1);
         std::fs::write(volume.join(".grayfin-meant-5"), "").unwrap();
-        assert_eq!(absent(&before, &[], LOCK), None);
+        assert_eq!(find_missing_dir(&before, &[], LOCK), None);
         assert_eq!(again(), Vec::<String>::new());
 
         // The home has moved to another disk.
         std::fs::remove_file(volume.join(".grayfin-meant-5")).unwrap();
         std::fs::create_dir(&other).unwrap();
-        let elsewhere = || differences(&before, &[node(&source("other"))], LOCK);
+        let elsewhere = || identity_changes(&before, &[read_identity(&source("other"))], LOCK);
         assert_eq!(elsewhere().len(), 2);
         std::fs::write(other.join(".grayfin-meant-5"), "").unwrap();
         assert_eq!(elsewhere(), Vec::<String>::new());
@@ -456,29 +462,29 @@ mod tests {
     fn a_folder_with_the_same_number_is_another_one_if_it_was_made_at_another_time() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("home/storage/CHUNKS/db")).unwrap();
-        let now = [node(&NodeSource {
-            spec: NodeAddress::parse("h:1:n1").unwrap().spec(NodeRole::DataNode),
+        let now = [read_identity(&NodeSource {
+            spec: NodeAddress::parse("h:1:n1").unwrap().to_spec(NodeRole::DataNode),
             home: dir.path().join("home"),
             config: BTreeMap::new(),
         })];
         let mut before = now.clone();
-        assert_eq!(differences(&before, &now, LOCK), Vec::<String>::new());
+        assert_eq!(identity_changes(&before, &now, LOCK), Vec::<String>::new());
         before[0].volumes[0].made_ms = Some(1);
-        assert_eq!(differences(&before, &now, LOCK).len(), 1);
+        assert_eq!(identity_changes(&before, &now, LOCK).len(), 1);
         // As an earlier host agent has written it, or where the file system does not know.
         before[0].volumes[0].made_ms = None;
-        assert_eq!(differences(&before, &now, LOCK), Vec::<String>::new());
+        assert_eq!(identity_changes(&before, &now, LOCK), Vec::<String>::new());
     }
 
     #[test]
     fn a_data_node_without_its_chunks_is_named_and_one_that_lost_a_partition_is_not() {
         let has = |count| BTreeMap::from([("n1".parse().unwrap(), count)]);
-        assert_eq!(fewer(&has(40), &has(3)), ["`n1` has 3 chunks now, and had 40"]);
-        assert_eq!(fewer(&has(1), &has(0)).len(), 1);
+        assert_eq!(chunk_losses(&has(40), &has(3)), ["`n1` has 3 chunks now, and had 40"]);
+        assert_eq!(chunk_losses(&has(1), &has(0)).len(), 1);
         for (had, has_now) in [(40, 38), (40, 20), (0, 0), (1, 1), (3, 90)] {
-            assert!(fewer(&has(had), &has(has_now)).is_empty(), "{had} {has_now}");
+            assert!(chunk_losses(&has(had), &has(has_now)).is_empty(), "{had} {has_now}");
         }
-        assert!(fewer(&has(40), &BTreeMap::new()).is_empty(), "it does not tell");
+        assert!(chunk_losses(&has(40), &BTreeMap::new()).is_empty(), "it does not tell");
     }
 
     #[test]
@@ -492,9 +498,9 @@ mod tests {
         let own = ["n1".parse().unwrap()];
         let own: Vec<&NodeAlias> = own.iter().collect();
         // Others may come and go.
-        assert!(left(&own, &before, &[group("2", &["n1", "n5"])]).is_empty());
-        let gone = left(&own, &before, &[group("2", &["n2", "n3"])]);
+        assert!(lost_memberships(&own, &before, &[group("2", &["n1", "n5"])]).is_empty());
+        let gone = lost_memberships(&own, &before, &[group("2", &["n2", "n3"])]);
         assert_eq!(gone, ["`n1` is not in the streaming Raft group 2 any more"]);
-        assert_eq!(left(&own, &before, &[]).len(), 1);
+        assert_eq!(lost_memberships(&own, &before, &[]).len(), 1);
     }
 }

@@ -14,7 +14,7 @@ use grayfin_types::{
 use serde_json::Value;
 
 use crate::{
-    checks::account::{changes_no_account, only_root_writes},
+    checks::account::{check_no_su, check_root_command},
     config::StopMethod,
     files::write_durably,
     host::state_folders::BackupSource,
@@ -23,29 +23,27 @@ use crate::{
     step_context::{Context, Key, Poller, StepError, StepSummary, StopPermit, process_error},
     steps::{
         HostStep, HostSteps, Precheck,
-        account::{account_of, not_guessed},
+        account::{choose_account, reject_guessed_root},
         backup::{precopy, remove_precopy},
-        fail_point, file_error,
+        fail_point, file_error, format_aliases,
         guard::{acquire_permit, ensure_all_running},
+        installation_systemctl, is_worker_role,
         join::{
-            hooks::{back_into_service, is_out_of_service, take_out_of_service},
+            hooks::{is_out_of_service, return_to_service, take_out_of_service},
             memory_objects,
         },
-        names,
         node_identity::capture_identities,
         stage::select_parts,
         start::{
-            environment_file, start_command, start_controlling_nodes, start_working_nodes,
+            environment_file, start_command, start_controlling_nodes, start_worker_nodes,
             wait_for_old_version,
         },
         stop::{
-            DOWN, ROUNDS_MAX, UndoWait, controls, going_down, hold_executable, put_executable_back,
-            record_stop_intent, settle_units, signal_to_stop, take_down, wait_for_exit,
-            wait_for_signalled,
+            DOWN, ROUNDS_MAX, UndoWait, hold_executable, is_control_role, persist_stop_intent,
+            record_stop_intent, release_executable, signal_to_stop, stop_nodes, stop_units,
+            wait_for_exit, wait_for_signalled,
         },
-        systemctl_of,
         systemd::{capture_dependent_units, move_into_scopes, start_dependent_units},
-        works_on_data,
     },
 };
 
@@ -66,14 +64,14 @@ pub(super) struct QuiesceStep;
 
 impl HostStep for QuiesceStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        let here = host.local_nodes(ctx, goes_first).await?;
+        let here = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
         let prepared = ctx.captured(&LAUNCH_SPECS)?.is_some()
             && ctx.captured(&BACKUP_SOURCES)?.is_some()
             && ctx.captured(&MEMORY)?.is_some();
         let prepared = prepared && is_out_of_service(ctx)?;
         if prepared
             && here.iter().all(|node| node.process.is_none())
-            && units_are_masked(ctx).await?
+            && are_units_masked(ctx).await?
         {
             return Ok(Precheck::AlreadyDone);
         }
@@ -93,20 +91,20 @@ impl HostStep for QuiesceStep {
         capture_dependent_units(ctx).await?;
         mask_units(ctx).await?;
         fail_point("step.quiesce.kept_down");
-        let running = host.running_nodes(ctx, goes_first).await?;
+        let running = host.running_nodes(ctx, is_stopped_in_quiesce).await?;
         let (working, agents): (Vec<_>, Vec<_>) =
-            running.into_iter().partition(|node| works_on_data(node.spec.role));
+            running.into_iter().partition(|node| is_worker_role(node.spec.role));
         if working.is_empty() && agents.is_empty() {
-            return Ok(joined([NOTHING_RUNS.to_owned(), out_of_service]));
+            return Ok(join_summaries([NOTHING_RUNS.to_owned(), out_of_service]));
         }
         let specs: Vec<NodeSpec> = working.iter().map(|node| node.spec.clone()).collect();
         let flushed = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
         seen.extend([out_of_service, flushed.0]);
-        if let Err(why) = survive_agent_stop(ctx, &agents, &working).await? {
+        if let Err(why) = check_workers_survive(ctx, &agents, &working).await? {
             seen.push(format!("the data nodes went before the DolphinDB agent: {why}"));
-            seen.push(take_down(host, ctx, &working).await?);
+            seen.push(stop_nodes(host, ctx, &working).await?);
             seen.push(take_agents_down(host, ctx, &agents).await?);
-        } else if restarts_are_off(host, ctx).await? {
+        } else if is_auto_restart_off(host, ctx).await? {
             seen.push(take_down_with_follower(host, ctx, &working).await?);
             seen.push(take_agents_down(host, ctx, &agents).await?);
             fail_point("step.quiesce.agent_down");
@@ -115,23 +113,23 @@ impl HostStep for QuiesceStep {
             fail_point("step.quiesce.agent_down");
             seen.push(take_down_with_follower(host, ctx, &working).await?);
         }
-        seen.push(take_down_again(host, ctx).await?);
-        Ok(joined(seen))
+        seen.push(take_down_restarted(host, ctx).await?);
+        Ok(join_summaries(seen))
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let here = host.local_nodes(ctx, goes_first).await?;
+        let here = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
         let left = here.iter().filter(|node| node.process.is_some()).map(|node| &node.spec.alias);
-        let left = names(left);
+        let left = format_aliases(left);
         if !left.is_empty() {
             return Err(StepError::new(Code::StopFailed, format!("{left} still run")));
         }
-        if !units_are_masked(ctx).await? {
+        if !are_units_masked(ctx).await? {
             let text = "a systemd unit of this installation can be started again: find out who has unmasked it, \
                 and retry";
             return Err(StepError::new(Code::StopFailed, text));
         }
-        let nodes = names(here.iter().map(|node| &node.spec.alias));
+        let nodes = format_aliases(here.iter().map(|node| &node.spec.alias));
         Ok(format!("down: {nodes}").into())
     }
 
@@ -141,37 +139,37 @@ impl HostStep for QuiesceStep {
         // The nodes first: this may take a while.
         remove_precopy(host, ctx).await;
         let scopes = move_into_scopes(host, ctx).await;
-        let seen = joined([seen.0, scopes, start_dependent_units(ctx).await?]);
-        back_into_service(host, ctx, seen).await
+        let seen = join_summaries([seen.0, scopes, start_dependent_units(ctx).await?]);
+        return_to_service(host, ctx, seen).await
     }
 }
 
 /// Any controller may be the leader by the time a node has exited, so all are queried.
-async fn restarts_are_off(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+async fn is_auto_restart_off(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
     let nodes = ctx.plan().hosts.iter().flat_map(|host| &host.nodes);
     let controllers: Vec<NodeSpec> =
         nodes.filter(|node| node.role == NodeRole::Controller).cloned().collect();
-    ctx.with_deadline(host.nodes(ctx).restarts_are_off(&controllers)).await
+    ctx.with_deadline(host.nodes(ctx).is_auto_restart_off(&controllers)).await
 }
 
 /// Stops nodes that were restarted: a site's watchdog checks every minute, and data nodes may take longer than that to
 /// exit.
-async fn take_down_again(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
+async fn take_down_restarted(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
     let mut seen = Vec::new();
     for _ in 0..ROUNDS_MAX {
-        if host.running_nodes(ctx, goes_first).await?.is_empty() {
+        if host.running_nodes(ctx, is_stopped_in_quiesce).await?.is_empty() {
             break;
         }
         hold_executable(host, ctx).await?;
-        let back = host.running_nodes(ctx, goes_first).await?;
+        let back = host.running_nodes(ctx, is_stopped_in_quiesce).await?;
         if back.is_empty() {
             break;
         }
-        let names = names(back.iter().map(|node| &node.spec.alias));
+        let names = format_aliases(back.iter().map(|node| &node.spec.alias));
         let ended = take_agents_down(host, ctx, &back).await?;
         seen.push(format!("somebody had started {names} again; {ended}"));
     }
-    Ok(joined(seen).0)
+    Ok(join_summaries(seen).0)
 }
 
 /// Stops data and compute nodes and, while they exit, a follower controller: they do not need it, and the host is back
@@ -196,7 +194,7 @@ async fn take_down_with_follower(
     let Some((permit, follower)) = follower else { return ending.await };
     // Both are awaited, even if one of them fails.
     let (ended, with_them) = tokio::join!(ending, stop_follower(ctx, permit, follower));
-    Ok(joined([ended?, with_them?]).0)
+    Ok(join_summaries([ended?, with_them?]).0)
 }
 
 /// Finds a follower controller of this host that may go down now.
@@ -206,8 +204,10 @@ async fn stoppable_follower(host: &HostSteps, ctx: &Context) -> Option<(StopPerm
         return None;
     }
     for controller in host.running_nodes(ctx, |role| role == NodeRole::Controller).await.ok()? {
-        let look =
-            ctx.with_deadline(host.nodes(ctx).look(ctx, &controller, &Value::Null)).await.ok()?;
+        let look = ctx
+            .with_deadline(host.nodes(ctx).probe_node(ctx, &controller, &Value::Null))
+            .await
+            .ok()?;
         let alias = controller.spec.alias.clone();
         if matches!(look.leader, Some(Observed::Known(leader)) if leader != alias) {
             let (permit, _seen) = acquire_permit(host, ctx, &[alias]).await.ok()?;
@@ -224,18 +224,18 @@ async fn stop_follower(
     follower: LocalNode,
 ) -> Result<String, StepError> {
     let follower = [follower];
-    if going_down(ctx, permit, &follower)?.is_err() {
+    if persist_stop_intent(ctx, permit, &follower)?.is_err() {
         return Ok(String::new());
     }
     signal_to_stop(ctx, &follower)?;
     let ended = wait_for_exit(ctx, &follower).await?;
-    settle_units_of(ctx, |one| follower.iter().any(|node| node.spec == one.spec)).await?;
+    settle_node_units(ctx, |one| follower.iter().any(|node| node.spec == one.spec)).await?;
     Ok(ended)
 }
 
 /// Checks that data and compute nodes keep running when their DolphinDB agent exits. The inner error says why that is
 /// not certain.
-async fn survive_agent_stop(
+async fn check_workers_survive(
     ctx: &Context,
     agents: &[LocalNode],
     working: &[LocalNode],
@@ -247,7 +247,9 @@ async fn survive_agent_stop(
         let Some(process) = &agent.process else { continue };
         let how = how.iter().find(|one| one.spec.alias == agent.spec.alias);
         let unit = how.map_or("", |one| one.unit.as_str());
-        let spared = ctx.with_deadline(systemctl_of(ctx).spares(process, unit, &others)).await?;
+        let spared = ctx
+            .with_deadline(installation_systemctl(ctx).verify_survivors(process, unit, &others))
+            .await?;
         if spared.is_err() {
             return Ok(spared);
         }
@@ -262,21 +264,21 @@ async fn take_agents_down(
     ctx: &Context,
     agents: &[LocalNode],
 ) -> Result<String, StepError> {
-    let ended = take_down(host, ctx, agents).await?;
+    let ended = stop_nodes(host, ctx, agents).await?;
     if !agents.is_empty() {
-        settle_units_of(ctx, |one| one.spec.role == NodeRole::DdbAgent).await?;
+        settle_node_units(ctx, |one| one.spec.role == NodeRole::DdbAgent).await?;
     }
     Ok(ended)
 }
 
-async fn settle_units_of(
+async fn settle_node_units(
     ctx: &Context,
     wanted: impl Fn(&LaunchSpec) -> bool,
 ) -> Result<(), StepError> {
     let how = launch_specs(ctx)?;
     let units: Vec<&str> =
         how.iter().filter(|one| wanted(one)).map(|one| one.unit.as_str()).collect();
-    settle_units(ctx, |unit| units.contains(&unit)).await
+    stop_units(ctx, |unit| units.contains(&unit)).await
 }
 
 async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
@@ -284,14 +286,14 @@ async fn restart_nodes(host: &HostSteps, ctx: &Context) -> Result<StepSummary, S
     if is_untouched(host, ctx).await? {
         return Ok("nothing was stopped".into());
     }
-    put_executable_back(host, ctx).await?;
+    release_executable(host, ctx).await?;
     // If `stop` was undone before, these run already. If it never began, they may be down for another
     // reason.
     start_controlling_nodes(host, ctx).await?;
-    start_working_nodes(host, ctx).await?;
+    start_worker_nodes(host, ctx).await?;
     if wait_for_signalled(host, ctx, |_| true, UndoWait::All).await? {
         start_controlling_nodes(host, ctx).await?;
-        start_working_nodes(host, ctx).await?;
+        start_worker_nodes(host, ctx).await?;
     }
     wait_for_old_version(host, ctx).await
 }
@@ -334,8 +336,12 @@ async fn wait_until_ready(host: &HostSteps, ctx: &Context) -> Result<(), StepErr
     let (begun, mut poller) = (ctx.now(), Poller::default());
     loop {
         let mut loading = Vec::new();
-        for node in host.running_nodes(ctx, works_on_data).await? {
-            match ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &Value::Null)).await?.ready {
+        for node in host.running_nodes(ctx, is_worker_role).await? {
+            match ctx
+                .with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null))
+                .await?
+                .ready
+            {
                 Observed::Known(true) => {}
                 Observed::Unknown(_) if ctx.is_vouched(VouchedFact::Readiness) => {}
                 Observed::Known(false) => loading.push(format!("`{}` loads", node.spec.alias)),
@@ -358,35 +364,35 @@ async fn read_launch_specs(host: &HostSteps, ctx: &Context) -> Result<Vec<Launch
     let boot = boot_id().map_err(|e| {
         StepError::new(Code::FactUnknown, format!("read the machine's boot id: {e}"))
     })?;
-    let systemctl = systemctl_of(ctx);
+    let systemctl = installation_systemctl(ctx);
     let (mut all, mut down) = (Vec::new(), Vec::new());
     for (at, node) in host.local_nodes(ctx, |_| true).await?.into_iter().enumerate() {
         let spec = &node.spec;
-        let configured = ctx.installation().units.of(spec).map(str::to_owned);
+        let configured = ctx.installation().units.unit_for(spec).map(str::to_owned);
         let Some(identity) = &node.process else {
             down.push((at, node.spec, configured.unwrap_or_default()));
             continue;
         };
         let unit = match configured {
             Some(unit) => Some(unit),
-            None if works_on_data(spec.role) => None,
-            None => systemctl.unit_of(identity).await.map_err(failed)?,
+            None if is_worker_role(spec.role) => None,
+            None => systemctl.find_unit(identity).await.map_err(failed)?,
         };
-        let how =
-            LaunchSpec::of(spec, identity, &unit.unwrap_or_default(), &boot).map_err(failed)?;
+        let how = LaunchSpec::from_process(spec, identity, &unit.unwrap_or_default(), &boot)
+            .map_err(failed)?;
         save_environment(host, ctx, &how)?;
         all.push(how);
     }
     for (at, spec, unit) in down {
-        let owner = account_of(ctx.installation(), &all)?;
-        all.insert(at, LaunchSpec { unit, ..LaunchSpec::assumed(&spec, owner, &boot) });
+        let owner = choose_account(ctx.installation(), &all)?;
+        all.insert(at, LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, &boot) });
     }
     // Checked before anything is stopped: a script that may not be run could not start the node again.
-    for how in all.iter().filter(|how| how.unit.is_empty() && controls(how.spec.role)) {
+    for how in all.iter().filter(|how| how.unit.is_empty() && is_control_role(how.spec.role)) {
         let command = start_command(ctx.installation(), how.spec.role);
-        not_guessed(&how.owner, ctx.installation(), &all)?;
-        only_root_writes(&how.owner, ctx.installation(), command)?;
-        changes_no_account(&how.owner, ctx.installation(), command)?;
+        reject_guessed_root(&how.owner, ctx.installation(), &all)?;
+        check_root_command(&how.owner, ctx.installation(), command)?;
+        check_no_su(&how.owner, ctx.installation(), command)?;
     }
     Ok(all)
 }
@@ -414,16 +420,16 @@ pub(super) fn backup_sources(ctx: &Context) -> Result<Vec<BackupSource>, StepErr
 }
 
 /// What was in memory only, as captured.
-pub(super) fn memory_before(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
+pub(super) fn captured_memory(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
     Ok(ctx.captured(&MEMORY)?.unwrap_or_default())
 }
 
 async fn mask_units(ctx: &Context) -> Result<(), StepError> {
     let failed = |e: crate::process::Error| process_error(&e, "keep a systemd unit down");
-    let systemctl = systemctl_of(ctx);
+    let systemctl = installation_systemctl(ctx);
     if ctx.captured(&UNITS)?.is_none() {
         let mut before = Vec::new();
-        for unit in units_of(&launch_specs(ctx)?) {
+        for unit in node_units(&launch_specs(ctx)?) {
             let state = ctx.with_deadline(systemctl.show(&unit)).await?.map_err(failed)?;
             if state.load == "not-found" {
                 let text =
@@ -434,23 +440,23 @@ async fn mask_units(ctx: &Context) -> Result<(), StepError> {
         }
         ctx.capture(&UNITS, &before)?;
     }
-    for before in units_before(ctx)? {
+    for before in captured_units(ctx)? {
         ctx.with_deadline(systemctl.mask(&before)).await?.map_err(failed)?;
     }
     Ok(())
 }
 
-pub(super) fn units_before(ctx: &Context) -> Result<Vec<UnitState>, StepError> {
+pub(super) fn captured_units(ctx: &Context) -> Result<Vec<UnitState>, StepError> {
     Ok(ctx.captured(&UNITS)?.unwrap_or_default())
 }
 
 /// Tells whether no unit can bring a node back.
-async fn units_are_masked(ctx: &Context) -> Result<bool, StepError> {
+async fn are_units_masked(ctx: &Context) -> Result<bool, StepError> {
     let Some(units) = ctx.captured(&UNITS)? else { return Ok(false) };
     for before in units {
-        let now = ctx.with_deadline(systemctl_of(ctx).show(&before.name)).await?;
+        let now = ctx.with_deadline(installation_systemctl(ctx).show(&before.name)).await?;
         let now = now.map_err(|e| process_error(&e, "look at a systemd unit"))?;
-        if !before.is_kept_down(&now) {
+        if !before.is_inhibited(&now) {
             return Ok(false);
         }
     }
@@ -459,21 +465,21 @@ async fn units_are_masked(ctx: &Context) -> Result<bool, StepError> {
 
 /// Lets units be started again, as they could be before.
 pub(super) async fn unmask_units(ctx: &Context) -> Result<(), StepError> {
-    for before in units_before(ctx)? {
-        let released = ctx.with_deadline(systemctl_of(ctx).unmask(&before)).await?;
+    for before in captured_units(ctx)? {
+        let released = ctx.with_deadline(installation_systemctl(ctx).unmask(&before)).await?;
         released.map_err(|e| process_error(&e, "release a systemd unit"))?;
     }
     Ok(())
 }
 
 /// Joins the non-empty summaries into one.
-pub(super) fn joined(seen: impl IntoIterator<Item = String>) -> StepSummary {
+pub(super) fn join_summaries(seen: impl IntoIterator<Item = String>) -> StepSummary {
     let seen: Vec<String> = seen.into_iter().filter(|words| !words.is_empty()).collect();
     seen.join("; ").into()
 }
 
 /// The nodes' units, deduplicated.
-pub(super) fn units_of(how: &[LaunchSpec]) -> Vec<String> {
+pub(super) fn node_units(how: &[LaunchSpec]) -> Vec<String> {
     let mut units: Vec<String> =
         how.iter().map(|one| one.unit.clone()).filter(|unit| !unit.is_empty()).collect();
     units.sort();
@@ -482,6 +488,6 @@ pub(super) fn units_of(how: &[LaunchSpec]) -> Vec<String> {
 }
 
 /// All but the controllers go down in this step.
-fn goes_first(role: NodeRole) -> bool {
+fn is_stopped_in_quiesce(role: NodeRole) -> bool {
     role != NodeRole::Controller
 }

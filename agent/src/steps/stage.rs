@@ -7,15 +7,15 @@ use std::{
     time::Duration,
 };
 
-use grayfin_types::{Code, host::BackupClass, packages, plan::UpgradeMode, text::bytes};
+use grayfin_types::{Code, host::BackupClass, packages, plan::UpgradeMode, text::format_bytes};
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
-    backup::{BackupStore, make_folder, required_space},
+    backup::{BackupStore, create_backup_dir, required_space},
     config::Installation,
     files::{
-        self, PathExt, SpaceRequirement, display_path, is_responsive, open_file, remove_tree,
-        shortages, sync_rename,
+        self, PathExt, SpaceRequirement, display_path, find_shortages, is_responsive, open_file,
+        remove_tree, sync_rename,
     },
     host::state_folders::{BackupSource, InstallationSource, find_parts, measure_sizes},
     packages::{Inspection, StagedPackage, UnpackOptions},
@@ -24,12 +24,12 @@ use crate::{
     steps::{
         HostStep, HostSteps, Precheck, VerifiedStage,
         backup::has_backup,
-        backup_error, control, file_error,
+        backup_error, cancellable_control, file_error,
         guard::config_drift::snapshot_settings,
+        installation_interlock, installation_systemctl,
         interlock::Interlock,
-        interlock_of, package_error, stage_dir, systemctl_of,
+        package_error, reporting_control, stage_dir,
         upgrade::{OLD_PREFIX, dry_run_native, old_tree, script::dry_run_script},
-        watched,
     },
 };
 
@@ -57,9 +57,9 @@ impl HostStep for StageStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let this = host.clone();
         let staged = ctx
-            .blocking(move |ctx| {
-                let Some(staged) = this.staged(ctx)? else { return Ok(false) };
-                let Ok(compared) = staged.verify(&*this.disk, &control(ctx)) else {
+            .run_blocking(move |ctx| {
+                let Some(staged) = this.open_staged(ctx)? else { return Ok(false) };
+                let Ok(compared) = staged.verify(&*this.disk, &cancellable_control(ctx)) else {
                     return Ok(false);
                 };
                 // An earlier run of the host agent may have staged it and exited before the rename was durable.
@@ -78,35 +78,35 @@ impl HostStep for StageStep {
         let package = ensure_package(host, ctx).await?;
         let this = host.clone();
         let (file, unpacked) = ctx
-            .blocking(move |ctx| {
+            .run_blocking(move |ctx| {
                 let unpacked = inspect_package(&this, ctx, &package)?.unpacked_bytes;
                 Ok((package, unpacked))
             })
             .await?;
         check_disk_space(host, ctx, Some(unpacked)).await?;
         let this = host.clone();
-        ctx.blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked)).await?;
-        Ok(format!("{} unpacked", bytes(unpacked)).into())
+        ctx.run_blocking(move |ctx| unpack_package(&this, ctx, &file, unpacked)).await?;
+        Ok(format!("{} unpacked", format_bytes(unpacked)).into())
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = host.clone();
         let seen = ctx
-            .blocking(move |ctx| {
-                let Some(mut staged) = this.staged(ctx)? else {
+            .run_blocking(move |ctx| {
+                let Some(mut staged) = this.open_staged(ctx)? else {
                     let text = "the package is not unpacked, or not the plan's";
                     return Err(StepError::new(Code::PackageMissing, text));
                 };
                 let files = match take_cached_verification(&this, ctx) {
                     Some(files) => files,
                     None => {
-                        let control = watched(ctx, ctx.plan().package.bytes);
+                        let control = reporting_control(ctx, ctx.plan().package.bytes);
                         let compared = staged.verify(&*this.disk, &control);
                         compared.map_err(|e| package_error(ctx, &e))?.files
                     }
                 };
-                can_be_loaded(ctx, &staged)?;
-                can_be_replaced(ctx.installation())?;
+                ensure_loadable(ctx, &staged)?;
+                ensure_replaceable(ctx.installation())?;
                 let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
                 let mut change = match ctx.mode() {
                     UpgradeMode::Native => dry_run_native(&this, ctx, &staged)?,
@@ -146,7 +146,7 @@ fn take_cached_verification(host: &HostSteps, ctx: &Context) -> Option<u64> {
 pub(super) async fn unpack_again(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let package = ensure_package(host, ctx).await?;
     let this = host.clone();
-    let unpacked = ctx.blocking(move |ctx| {
+    let unpacked = ctx.run_blocking(move |ctx| {
         let bytes = inspect_package(&this, ctx, &package)?.unpacked_bytes;
         let server = &ctx.installation().server_dir;
         ensure_space(&this, ctx, &[space_requirement(server, "unpacked package", bytes)])?;
@@ -161,7 +161,7 @@ async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, Step
     let wanted = &ctx.plan().package;
     let plain = Path::new(&wanted.file).file_name().is_some_and(|n| *n == *wanted.file);
     if !plain
-        || wanted.file != packages::file_name(&ctx.plan().target, crate::packages::own_platform())
+        || wanted.file != packages::file_name(&ctx.plan().target, crate::packages::local_platform())
     {
         let text = format!(
             "the plan's package `{}` is not the one of {} for this machine",
@@ -171,7 +171,7 @@ async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, Step
         return Err(StepError::new(Code::PackageMissing, text));
     }
     let path = folder.join(&wanted.file);
-    if path.is_plain_file() {
+    if path.is_regular_file() {
         return Ok(path);
     }
     files::create_dirs_durably(&*host.disk, folder, 0o755)
@@ -183,10 +183,10 @@ async fn ensure_package(host: &HostSteps, ctx: &Context) -> Result<PathBuf, Step
 }
 
 fn inspect_package(host: &HostSteps, ctx: &Context, path: &Path) -> Result<Inspection, StepError> {
-    let control = watched(ctx, ctx.plan().package.bytes);
+    let control = reporting_control(ctx, ctx.plan().package.bytes);
     let failed = |e: crate::packages::Error| package_error(ctx, &e);
     let (target, expected) = (&ctx.plan().target, &ctx.plan().package.sha256);
-    let known = host.nodes(ctx).inspected(path, target);
+    let known = host.nodes(ctx).cached_inspection(path, target);
     // A preflight has already inspected the package. If the SHA-256 is unchanged, so is the result.
     let inspection = match known.filter(|it| it.sha256.eq_ignore_ascii_case(expected)) {
         Some(known) => {
@@ -209,16 +209,16 @@ fn unpack_package(
     package: &Path,
     total: u64,
 ) -> Result<StagedPackage, StepError> {
-    let Interlock { open, held } = interlock_of(ctx);
+    let Interlock { open, held } = installation_interlock(ctx);
     // If the host agent exited while swapping executables, the only one may be in the old tree.
     let kept = old_tree(ctx).join(&ctx.installation().executable);
-    let executable = [held, kept].into_iter().find(|path| path.is_plain_file()).unwrap_or(open);
-    let owner = Owner::of_file(&executable)
+    let executable = [held, kept].into_iter().find(|path| path.is_regular_file()).unwrap_or(open);
+    let owner = Owner::from_file(&executable)
         .map_err(|e| process_error(&e, "find the installation's owner"))?;
-    let control = watched(ctx, total).with_rate_limit(UNPACK_PACE);
+    let control = reporting_control(ctx, total).with_rate_limit(UNPACK_PACE);
     let how = UnpackOptions { disk: &*host.disk, control: &control, owner: (owner.uid, owner.gid) };
     let (target, sha256) = (&ctx.plan().target, &ctx.plan().package.sha256);
-    StagedPackage::make(&how, package, sha256, target, &stage_dir(ctx))
+    StagedPackage::create(&how, package, sha256, target, &stage_dir(ctx))
         .map_err(|e| package_error(ctx, &e))
 }
 
@@ -227,11 +227,11 @@ pub(super) async fn select_parts(
     host: &HostSteps,
     ctx: &Context,
 ) -> Result<Vec<BackupSource>, StepError> {
-    let sources = ctx.with_deadline(host.nodes(ctx).sources(ctx)).await??;
+    let sources = ctx.with_deadline(host.nodes(ctx).node_sources(ctx)).await??;
     let installation = ctx.installation();
     let mut unit_files = Vec::new();
     for unit in installation.units.names.values() {
-        let shown = systemctl_of(ctx).fragment(unit).await;
+        let shown = installation_systemctl(ctx).unit_files(unit).await;
         unit_files.extend(shown.map_err(|e| process_error(&e, "ask for a unit"))?);
     }
     let source = InstallationSource {
@@ -243,7 +243,7 @@ pub(super) async fn select_parts(
     };
     let without_should = ctx.plan().overrides.iter().any(|o| o.gate == WITHOUT_SHOULD);
     let least = if without_should { BackupClass::Must } else { BackupClass::Should };
-    ctx.blocking(move |_| {
+    ctx.run_blocking(move |_| {
         Ok(find_parts(&source, &sources).into_iter().filter(|part| part.class <= least).collect())
     })
     .await
@@ -258,8 +258,8 @@ async fn check_disk_space(
 ) -> Result<String, StepError> {
     let parts = select_parts(host, ctx).await?;
     let this = host.clone();
-    ctx.blocking(move |ctx| {
-        volume_answers(ctx)?;
+    ctx.run_blocking(move |ctx| {
+        ensure_volume_responsive(ctx)?;
         let installation = ctx.installation();
         // A host that an earlier attempt left down may already have a backup, which is reused.
         let backup = if has_backup(&this, ctx)? { None } else { Some(backup_bytes(&parts)?) };
@@ -280,7 +280,7 @@ async fn check_disk_space(
         ensure_space(&this, ctx, &needs)?;
         Ok(backup.map_or_else(
             || "the backup is there".to_owned(),
-            |backup| format!("room for a backup of {}", bytes(backup)),
+            |backup| format!("room for a backup of {}", format_bytes(backup)),
         ))
     })
     .await
@@ -296,7 +296,7 @@ fn ensure_space(
     needs: &[SpaceRequirement],
 ) -> Result<(), StepError> {
     let floor = ctx.plan().policy.free_floor_bytes;
-    let short = shortages(&*host.disk, needs, floor)
+    let short = find_shortages(&*host.disk, needs, floor)
         .map_err(|e| file_error(ctx, Code::DiskTooSmall, &e))?;
     if short.is_empty() {
         return Ok(());
@@ -308,15 +308,17 @@ fn ensure_space(
 /// Removes unpacked packages, old trees and old backups once the host is up.
 pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let this = host.clone();
-    ctx.blocking(move |ctx| {
+    ctx.run_blocking(move |ctx| {
         let installation = ctx.installation();
         let disk = &*this.disk;
         let failed = |e: files::Error| file_error(ctx, Code::UndoFailed, &e);
         let (server, cluster) = (&installation.server_dir, installation.cluster.as_str());
         let folders = [server.parent(), Some(server), Some(&ctx.input().state_dir)];
         for folder in folders.into_iter().flatten() {
-            for name in names_in(folder) {
-                if crate::packages::is_stage(server, cluster, &name) || is_older_tree(ctx, &name) {
+            for name in dir_entry_names(folder) {
+                if crate::packages::is_staging_dir_name(server, cluster, &name)
+                    || is_older_tree(ctx, &name)
+                {
                     remove_tree(disk, &folder.join(&name)).map_err(failed)?;
                 }
             }
@@ -324,15 +326,15 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
         if ctx.token().0 == 0 {
             return Ok(());
         }
-        volume_answers(ctx)?;
-        if installation.backup_dir.is_folder() {
+        ensure_volume_responsive(ctx)?;
+        if installation.backup_dir.is_directory() {
             let store = BackupStore { disk, folder: &installation.backup_dir };
             store
                 .apply_retention(
                     (&ctx.input().host, &installation.cluster),
                     (&ctx.input().rollout, ctx.token()),
                     ctx.plan().policy.backups_kept,
-                    &control(ctx),
+                    &cancellable_control(ctx),
                 )
                 .map_err(|e| backup_error(ctx, &e))?;
         }
@@ -341,15 +343,17 @@ pub(super) async fn clean_up(host: &HostSteps, ctx: &Context) -> Result<(), Step
     .await
 }
 
-pub(super) fn create_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+pub(super) fn prepare_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
-    make_folder(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
+    create_backup_dir(&*host.disk, folder).map_err(|e| backup_error(ctx, &e))
 }
 
 /// S14: fails if this system is too old for the new version. After its first start it would be too late to find out.
-fn can_be_loaded(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
+fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
     let aside = ctx.plan().overrides.iter().any(|aside| aside.gate == CHECKS);
-    let Some(why) = crate::packages::too_old_for(staged).filter(|_| !aside) else { return Ok(()) };
+    let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !aside) else {
+        return Ok(());
+    };
     let text = format!(
         "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
          on it; `--override {CHECKS}=REASON` at the start of a rollout goes on all the same"
@@ -370,7 +374,7 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
 }
 
 /// S5: fails if the executable cannot be moved away. With the nodes down it would be too late to find out.
-fn can_be_replaced(installation: &Installation) -> Result<(), StepError> {
+fn ensure_replaceable(installation: &Installation) -> Result<(), StepError> {
     let server = &installation.server_dir;
     let mounted = rustix::fs::statvfs(server);
     let refused = |text: String| Err(StepError::new(Code::UpgradeFailed, text));
@@ -409,8 +413,8 @@ fn is_older_tree(ctx: &Context, name: &str) -> bool {
         .is_some_and(|token| token < ctx.token().0)
 }
 
-fn names_in(folder: &Path) -> Vec<String> {
-    let Ok(all) = folder.names() else { return Vec::new() };
+fn dir_entry_names(folder: &Path) -> Vec<String> {
+    let Ok(all) = folder.list_dir() else { return Vec::new() };
     all.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
@@ -425,13 +429,13 @@ const SILENT: Duration = Duration::from_secs(30);
 const SILENT_TIMES: u64 = 4;
 
 /// Fails if the backup volume is unresponsive, since any access to it would block.
-pub(super) fn volume_answers(ctx: &Context) -> Result<(), StepError> {
+pub(super) fn ensure_volume_responsive(ctx: &Context) -> Result<(), StepError> {
     let folder = &ctx.installation().backup_dir;
-    let _looking = ctx.files().begin_read(folder);
-    if is_responsive(folder, SILENT) { Ok(()) } else { Err(silent(ctx)) }
+    let _looking = ctx.io_tracker().begin_read(folder);
+    if is_responsive(folder, SILENT) { Ok(()) } else { Err(unresponsive_volume_error(ctx)) }
 }
 
-pub(super) fn silent(ctx: &Context) -> StepError {
+pub(super) fn unresponsive_volume_error(ctx: &Context) -> StepError {
     let text = format!(
         "the volume of `{}`, where backups go, does not answer: see whether its server runs and it is mounted. If it \
          never comes back, set `backup_dir` in `agent.toml` to a folder elsewhere and start the host agent again",
@@ -447,7 +451,7 @@ pub(super) const fn is_too_slow(copied: u64, total: u64, limit: Duration) -> boo
     moved < COPY_PACE.saturating_mul(limit.as_secs()) / 2 && moved < total
 }
 
-pub(super) fn too_slow(ctx: &Context, copied: u64, total: u64) -> StepError {
+pub(super) fn slow_backup_error(ctx: &Context, copied: u64, total: u64) -> StepError {
     let text = format!(
         "copying to `{}` is too slow: {} of {} MiB were copied in the time that a backup may take, and with the nodes \
          down it would not be ready in time either. Set `backup_dir` in `agent.toml` to a faster volume, start the \
@@ -461,7 +465,7 @@ pub(super) fn too_slow(ctx: &Context, copied: u64, total: u64) -> StepError {
 }
 
 /// Waits until several consecutive probes of a volume have failed.
-pub(super) async fn until_silent(answers: &(dyn Fn() -> Boxed<'static, bool> + Sync)) {
+pub(super) async fn wait_until_unresponsive(answers: &(dyn Fn() -> Boxed<'static, bool> + Sync)) {
     let mut missed = 0;
     while missed < SILENT_TIMES {
         tokio::time::sleep(SILENT).await;
@@ -504,11 +508,11 @@ mod tests {
         let site = installation(dir.path());
         std::fs::create_dir(&site.server_dir).unwrap();
         std::fs::write(site.executable_path(), "old").unwrap();
-        can_be_replaced(&site).unwrap();
+        ensure_replaceable(&site).unwrap();
         let file = File::open(site.executable_path()).unwrap();
         let before = ioctl_getflags(&file).unwrap();
         ioctl_setflags(&file, before | IFlags::IMMUTABLE).unwrap();
-        let refused = can_be_replaced(&site);
+        let refused = ensure_replaceable(&site);
         ioctl_setflags(&file, before).unwrap();
         assert!(refused.unwrap_err().message.contains("chattr -R -i"));
     }
@@ -520,7 +524,7 @@ mod tests {
             let number = asked.fetch_add(1, Ordering::Relaxed);
             Box::pin(std::future::ready(number == 2))
         };
-        until_silent(&ask).await;
+        wait_until_unresponsive(&ask).await;
         assert_eq!(asked.load(Ordering::Relaxed), 3 + SILENT_TIMES, "one answer counts");
     }
 

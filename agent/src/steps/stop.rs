@@ -8,11 +8,11 @@ use grayfin_types::{
     host_sequence::node_state,
     ids::NodeRole,
     step::Step,
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 
 use crate::{
-    checks::stop_script::ends_only_ours,
+    checks::stop_script::check_scope,
     config::StopMethod,
     probe::node_control::LocalNode,
     process,
@@ -22,12 +22,12 @@ use crate::{
         account::{script_account, site_program},
         ensure_nothing_runs, fail_point,
         guard::{acquire_permit, ensure_restartable},
+        installation_interlock, installation_systemctl,
         interlock::InterlockState,
-        interlock_of,
+        is_worker_role,
         node_identity::wait_for_volumes,
-        quiesce::{is_untouched, units_before, unmask_units},
+        quiesce::{captured_units, is_untouched, unmask_units},
         start::start_controlling_nodes,
-        systemctl_of, works_on_data,
     },
 };
 
@@ -35,8 +35,8 @@ use crate::{
 pub(super) const DOWN: Key<bool> = Key::new("down");
 
 /// Whether the role is neither data node nor compute node.
-pub(super) fn controls(role: NodeRole) -> bool {
-    !works_on_data(role)
+pub(super) fn is_control_role(role: NodeRole) -> bool {
+    !is_worker_role(role)
 }
 
 /// How often processes may reappear during the stop before it fails. A controller's own restart of a data node takes
@@ -66,11 +66,11 @@ impl HostStep for StopStep {
         for _ in 0..ROUNDS_MAX {
             let running = host.running_nodes(ctx, |_| true).await?;
             if running.is_empty() {
-                settle_units(ctx, |_| true).await?;
+                stop_units(ctx, |_| true).await?;
                 if count == 0 {
                     return Ok("no process of the installation runs".into());
                 }
-                let took = duration(millis(ctx.now().duration_since(begun)));
+                let took = format_duration(millis(ctx.now().duration_since(begun)));
                 let what = if count == 1 { "process" } else { "processes" };
                 return Ok(format!("{count} {what} ended after {took}").into());
             }
@@ -98,9 +98,9 @@ impl HostStep for StopStep {
         if is_untouched(host, ctx).await? {
             return Ok("nothing was stopped".into());
         }
-        put_executable_back(host, ctx).await?;
+        release_executable(host, ctx).await?;
         start_controlling_nodes(host, ctx).await?;
-        if wait_for_signalled(host, ctx, controls, UndoWait::Unwatched).await? {
+        if wait_for_signalled(host, ctx, is_control_role, UndoWait::Unwatched).await? {
             start_controlling_nodes(host, ctx).await?;
         }
         fail_point("step.stop.started_again");
@@ -112,19 +112,19 @@ impl HostStep for StopStep {
 /// nodes must be listed again afterwards, because they are also identified by the path of their executable.
 pub(super) async fn hold_executable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let this = host.clone();
-    ctx.blocking(move |ctx| interlock_of(ctx).turn_on(&*this.disk)).await
+    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_on(&*this.disk)).await
 }
 
 /// Turns the interlock off, so that nodes can start.
-pub(super) async fn put_executable_back(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    wait_for_software(ctx).await?;
+pub(super) async fn release_executable(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+    wait_for_server_volume(ctx).await?;
     let this = host.clone();
-    ctx.blocking(move |ctx| interlock_of(ctx).turn_off(&*this.disk)).await
+    ctx.run_blocking(move |ctx| installation_interlock(ctx).turn_off(&*this.disk)).await
 }
 
 /// After a reboot the volume with the server's files may be mounted late.
-pub(super) async fn wait_for_software(ctx: &Context) -> Result<(), StepError> {
-    if interlock_of(ctx).state() == InterlockState::Neither {
+pub(super) async fn wait_for_server_volume(ctx: &Context) -> Result<(), StepError> {
+    if installation_interlock(ctx).state() == InterlockState::Neither {
         wait_for_volumes(ctx).await?;
     }
     Ok(())
@@ -141,19 +141,19 @@ async fn stop_by_signal(
     let role = |wanted: fn(NodeRole) -> bool| -> Vec<LocalNode> {
         running.iter().filter(|node| wanted(node.spec.role)).cloned().collect()
     };
-    take_down(host, ctx, &role(|role| !controls(role))).await?;
+    stop_nodes(host, ctx, &role(|role| !is_control_role(role))).await?;
     let mut first = role(|role| role == NodeRole::DdbAgent);
     let mut controllers = role(|role| role == NodeRole::Controller).into_iter();
     first.extend(controllers.next());
-    take_down(host, ctx, &first).await?;
+    stop_nodes(host, ctx, &first).await?;
     for controller in controllers {
-        take_down(host, ctx, &[controller]).await?;
+        stop_nodes(host, ctx, &[controller]).await?;
     }
     Ok(())
 }
 
 /// One down action: permit, guard, intent, and immediately the signal. Does nothing if `nodes` is empty.
-pub(super) async fn take_down(
+pub(super) async fn stop_nodes(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[LocalNode],
@@ -180,7 +180,7 @@ pub(super) async fn record_stop_intent(
     let mut tries = 1;
     loop {
         let (permit, _seen) = acquire_permit(host, ctx, &aliases(nodes)).await?;
-        match going_down(ctx, permit, nodes)? {
+        match persist_stop_intent(ctx, permit, nodes)? {
             Err(_) if tries < TOO_OLD_MAX => tries += 1,
             fresh => return fresh,
         }
@@ -189,9 +189,9 @@ pub(super) async fn record_stop_intent(
 
 /// Waits until the signalled nodes have exited. Sends SIGKILL only if the policy allows it.
 pub(super) async fn wait_for_exit(ctx: &Context, nodes: &[LocalNode]) -> Result<String, StepError> {
-    let ended = end(ctx, &endings(nodes)).await;
+    let ended = wait_or_kill(ctx, &stop_targets(nodes)).await;
     if ended.as_ref().is_err_and(|error| error.code == Code::StopFailed) {
-        outlived(ctx, nodes)?;
+        record_stop_timeout(ctx, nodes)?;
     }
     let ended = ended?;
     fail_point(if ctx.step() == Step::Quiesce {
@@ -214,7 +214,7 @@ async fn stop_by_script(
     let controllers = running.iter().filter(|node| node.spec.role == NodeRole::Controller);
     let controllers: Vec<u32> =
         controllers.filter_map(|node| Some(node.process.as_ref()?.pid)).collect();
-    ends_only_ours(installation, script, owner.uid, &controllers)?;
+    check_scope(installation, script, owner.uid, &controllers)?;
     let program = site_program(installation, owner, script, &installation.work_dir);
     record_stop_intent(host, ctx, running).await?;
     fail_point("step.stop.going_down");
@@ -223,29 +223,29 @@ async fn stop_by_script(
     ran.map_err(|e| process_error(&e, "run the stop script"))?;
     // The script's exit code is meaningless (123 when there was nothing to do), so its targets are signalled again by
     // identity, and waited for.
-    let what = endings(running);
+    let what = stop_targets(running);
     signal_all(&what)?;
-    end(ctx, &what).await.map(drop)
+    wait_or_kill(ctx, &what).await.map(drop)
 }
 
 /// Stops the units once their processes are gone; otherwise systemd might still restart them.
-pub(super) async fn settle_units(
+pub(super) async fn stop_units(
     ctx: &Context,
     wanted: impl Fn(&str) -> bool,
 ) -> Result<(), StepError> {
-    for unit in units_before(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
-        let stopped = ctx.with_deadline(systemctl_of(ctx).stop(&unit.name)).await?;
+    for unit in captured_units(ctx)?.into_iter().filter(|unit| wanted(&unit.name)) {
+        let stopped = ctx.with_deadline(installation_systemctl(ctx).stop(&unit.name)).await?;
         stopped.map_err(|e| process_error(&e, "tell systemd that a unit is down"))?;
     }
     Ok(())
 }
 
-/// Sends the stop signal. Follows [`going_down`].
+/// Sends the stop signal. Follows [`persist_stop_intent`].
 pub(super) fn signal_to_stop(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     let is_first = ctx.step() == Step::Quiesce;
     fail_point(if is_first { "step.quiesce.going_down" } else { "step.stop.going_down" });
     nodes.iter().for_each(|node| ctx.report_node(&node.spec.alias, node_state::STOPPING));
-    signal_all(&endings(nodes))
+    signal_all(&stop_targets(nodes))
 }
 
 pub(super) fn aliases(nodes: &[LocalNode]) -> Vec<NodeAlias> {
@@ -253,7 +253,7 @@ pub(super) fn aliases(nodes: &[LocalNode]) -> Vec<NodeAlias> {
 }
 
 /// Nodes without a process are skipped.
-fn endings(nodes: &[LocalNode]) -> Vec<StopTarget> {
+fn stop_targets(nodes: &[LocalNode]) -> Vec<StopTarget> {
     let one = |node: &LocalNode| {
         let identity = node.process.clone()?;
         Some(StopTarget { node: node.spec.alias.clone(), identity })
@@ -290,7 +290,7 @@ fn signal_all(processes: &[StopTarget]) -> Result<(), StepError> {
 
 /// Waits up to `stop_timeout_ms` for the signalled processes to exit. Then sends SIGKILL where the plan allows it, or
 /// fails with the names of those that remain.
-async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepError> {
+async fn wait_or_kill(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepError> {
     let begun = ctx.now();
     let failed = |e: process::Error| process_error(&e, "end a process");
     let policy = &ctx.plan().policy;
@@ -299,10 +299,10 @@ async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepErro
     let limit = Duration::from_millis(policy.stop_timeout_ms);
     let limit = if processes.iter().all(deaf) { limit / DEAF_SHARE } else { limit };
     let patience = limit.min(ctx.remaining().saturating_sub(KILL_MARGIN).max(ctx.remaining() / 2));
-    let left = wait_gone(ctx, processes, patience).await?;
+    let left = wait_for_targets(ctx, processes, patience).await?;
     if left.is_empty() {
-        let took = duration(millis(ctx.now().duration_since(begun)));
-        return Ok(format!("{} ended after {took}", names(processes)));
+        let took = format_duration(millis(ctx.now().duration_since(begun)));
+        return Ok(format!("{} ended after {took}", target_names(processes)));
     }
     let outlived: Vec<StopTarget> =
         left.iter().filter(|one| !policy.allow_kill && !deaf(one)).cloned().collect();
@@ -310,16 +310,16 @@ async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepErro
         let text = format!(
             "{} did not end within {} after SIGTERM; SIGKILL is not allowed by the policy \
              (`--allow-kill`): wait for it, or end it by hand, and retry",
-            names(&outlived),
-            duration(millis(patience))
+            target_names(&outlived),
+            format_duration(millis(patience))
         );
         return Err(StepError::new(Code::StopFailed, text));
     }
     for one in &left {
         process::send_signal(&one.identity, process::StopSignal::Kill).map_err(failed)?;
     }
-    let shown = names(&left);
-    let still = wait_gone(ctx, &left, KILL_MARGIN).await?;
+    let shown = target_names(&left);
+    let still = wait_for_targets(ctx, &left, KILL_MARGIN).await?;
     if still.is_empty() {
         return Ok(format!("{shown} ended with SIGKILL, as the plan allows"));
     }
@@ -331,7 +331,7 @@ async fn end(ctx: &Context, processes: &[StopTarget]) -> Result<String, StepErro
 }
 
 /// Waits for each process to exit, periodically reporting which still run. Returns those that remain.
-async fn wait_gone(
+async fn wait_for_targets(
     ctx: &Context,
     processes: &[StopTarget],
     limit: Duration,
@@ -343,7 +343,7 @@ async fn wait_gone(
         let until = deadline.min(ctx.now() + STILL);
         let mut remain = Vec::new();
         for one in left {
-            let waiting = tokio::time::timeout_at(until, process::gone(&one.identity));
+            let waiting = tokio::time::timeout_at(until, process::wait_until_gone(&one.identity));
             match ctx.with_deadline(waiting).await? {
                 Ok(gone) => gone.map_err(|e| process_error(&e, "wait for a process's end"))?,
                 Err(_) => remain.push(one),
@@ -353,15 +353,15 @@ async fn wait_gone(
         if left.is_empty() || ctx.now() >= deadline {
             return Ok(left);
         }
-        let passed = duration(millis(ctx.now().duration_since(begun)));
+        let passed = format_duration(millis(ctx.now().duration_since(begun)));
         for one in &left {
-            let text = format!("is still stopping: {passed} of {}", duration(millis(limit)));
+            let text = format!("is still stopping: {passed} of {}", format_duration(millis(limit)));
             ctx.report_node(&one.node, &text);
         }
     }
 }
 
-fn names(processes: &[StopTarget]) -> String {
+fn target_names(processes: &[StopTarget]) -> String {
     let names: Vec<&str> = processes.iter().map(|one| one.node.as_str()).collect();
     names.join(", ")
 }
@@ -390,14 +390,18 @@ pub(super) enum UndoWait {
 
 /// Captured values belong to one lock. A process of a later boot is distinguished well enough by its start time; at
 /// worst it is waited for in vain.
-fn key(what: &Key<bool>, process: &ProcessIdentity) -> Key<bool> {
+fn process_key(what: &Key<bool>, process: &ProcessIdentity) -> Key<bool> {
     what.with_suffix(&format!("/{}/{}", process.pid, process.start_ticks))
 }
 
 /// Returns the keys that mark a process as signalled, and as not signalled after all. The first captured value wins, so
 /// new keys are derived each time that the signal was not sent.
-fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(Key<bool>, Key<bool>), StepError> {
-    let (mut told, mut spared) = (key(&SIGNALLED, process), key(&NOT_SIGNALLED, process));
+fn signal_keys(
+    ctx: &Context,
+    process: &ProcessIdentity,
+) -> Result<(Key<bool>, Key<bool>), StepError> {
+    let (mut told, mut spared) =
+        (process_key(&SIGNALLED, process), process_key(&NOT_SIGNALLED, process));
     while ctx.captured(&spared)?.is_some() {
         (told, spared) = (told.with_suffix("+"), spared.with_suffix("+"));
     }
@@ -406,21 +410,21 @@ fn keys(ctx: &Context, process: &ProcessIdentity) -> Result<(Key<bool>, Key<bool
 
 /// Persists, in one entry, that these nodes are about to be signalled. The inner error means that the permit has
 /// expired: then they are not signalled.
-pub(super) fn going_down(
+pub(super) fn persist_stop_intent(
     ctx: &Context,
     permit: StopPermit,
     nodes: &[LocalNode],
 ) -> Result<Result<(), StepError>, StepError> {
     let mut untold = Vec::new();
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
-        let (told, spared) = keys(ctx, process)?;
+        let (told, spared) = signal_keys(ctx, process)?;
         if ctx.captured(&told)?.is_none() {
             untold.push((told, spared));
         }
     }
     let marks =
         untold.iter().map(|(told, _)| told.name().to_owned()).chain([DOWN.name().to_owned()]);
-    match ctx.going_down(permit, marks.collect()) {
+    match ctx.record_going_down(permit, marks.collect()) {
         Err(too_old) if too_old.code == Code::NoGo => {
             for (_, spared) in &untold {
                 ctx.capture(spared, &true)?;
@@ -432,9 +436,9 @@ pub(super) fn going_down(
 }
 
 /// Persists that some of these nodes did not exit within the policy's timeout.
-fn outlived(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
+fn record_stop_timeout(ctx: &Context, nodes: &[LocalNode]) -> Result<(), StepError> {
     for process in nodes.iter().filter_map(|node| node.process.as_ref()) {
-        ctx.capture(&key(&TIMED_OUT, process), &true)?;
+        ctx.capture(&process_key(&TIMED_OUT, process), &true)?;
     }
     Ok(())
 }
@@ -451,8 +455,8 @@ pub(super) async fn wait_for_signalled(
     for node in host.local_nodes(ctx, wanted).await? {
         let Some(identity) = node.process else { continue };
         let is = |key: &Key<bool>| ctx.captured(key).map(|found| found.is_some());
-        let is_told = is(&keys(ctx, &identity)?.0)?;
-        if is_told && (whom == UndoWait::All || !is(&key(&TIMED_OUT, &identity))?) {
+        let is_told = is(&signal_keys(ctx, &identity)?.0)?;
+        if is_told && (whom == UndoWait::All || !is(&process_key(&TIMED_OUT, &identity))?) {
             ctx.report_node(&node.spec.alias, "watched: it was told to end");
             told.push(StopTarget { node: node.spec.alias.clone(), identity });
         }
@@ -461,7 +465,7 @@ pub(super) async fn wait_for_signalled(
         return Ok(false);
     }
     let limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
-    let left = wait_gone(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
+    let left = wait_for_targets(ctx, &told, limit.min(ctx.remaining() / 2)).await?;
     Ok(left.len() < told.len())
 }
 
@@ -481,17 +485,17 @@ mod tests {
     /// The clock runs ahead as soon as everybody waits.
     #[tokio::test(start_paused = true)]
     async fn who_takes_long_to_stop_is_named_with_the_time_that_is_left() {
-        let mut child = process::waiting(&mut Command::new("cat"));
+        let mut child = process::spawn_waiting(&mut Command::new("cat"));
         let identity = identify(child.id()).unwrap().unwrap();
         let double = Arc::new(testing::FakeEnvironment::default());
-        let ctx = double.context(testing::work(), Step::Quiesce);
+        let ctx = double.context(testing::step_input(), Step::Quiesce);
         let one = StopTarget { node: "node43".parse().unwrap(), identity };
-        let left = wait_gone(&ctx, &[one], Duration::from_secs(25)).await.unwrap();
+        let left = wait_for_targets(&ctx, &[one], Duration::from_secs(25)).await.unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(left.len(), 1);
         let said: Vec<String> = double
-            .passing()
+            .transient_reports()
             .into_iter()
             .filter_map(|(_, _, happened)| match happened {
                 ReportKind::Node { alias, state } => Some(format!("{alias} {state}")),
@@ -521,8 +525,8 @@ mod tests {
         child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let identity = identify(child.id()).unwrap().unwrap();
         let nodes = [StopTarget { node: "node43".parse().unwrap(), identity }];
-        let ctx =
-            Arc::new(testing::FakeEnvironment::default()).context(testing::work(), Step::Quiesce);
+        let ctx = Arc::new(testing::FakeEnvironment::default())
+            .context(testing::step_input(), Step::Quiesce);
         let limit = Duration::from_secs(1_200);
         let ctx = ctx.for_step(Step::Quiesce, false, limit, Canceller::default());
         let writes_out = async {
@@ -531,7 +535,7 @@ mod tests {
             child.wait().unwrap();
         };
         signal_all(&nodes).unwrap();
-        let (ended, ()) = tokio::join!(end(&ctx, &nodes), writes_out);
+        let (ended, ()) = tokio::join!(wait_or_kill(&ctx, &nodes), writes_out);
         let ended = ended.unwrap();
         assert!(ended.starts_with("node43 ended after 5m"), "{ended}");
     }

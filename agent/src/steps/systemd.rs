@@ -12,9 +12,8 @@ use crate::{
     process::scopes::Scopes,
     step_context::{Context, Key, StepError, process_error},
     steps::{
-        HostSteps,
-        quiesce::{launch_specs, units_of},
-        systemctl_of,
+        HostSteps, installation_systemctl,
+        quiesce::{launch_specs, node_units},
     },
 };
 
@@ -28,11 +27,11 @@ const FAILS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Call before anything is stopped.
 pub(super) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepError> {
-    let own = units_of(&launch_specs(ctx)?);
+    let own = node_units(&launch_specs(ctx)?);
     if own.is_empty() || ctx.captured(&DEPENDENT_UNITS)?.is_some() {
         return Ok(());
     }
-    let tied = ctx.with_deadline(systemctl_of(ctx).stopped_with(&own)).await?;
+    let tied = ctx.with_deadline(installation_systemctl(ctx).active_dependents(&own)).await?;
     let tied = tied.map_err(|e| process_error(&e, "ask which units stop with the nodes"))?;
     if !tied.is_empty() {
         ctx.capture(&DEPENDENT_UNITS, &tied)?;
@@ -43,10 +42,10 @@ pub(super) async fn capture_dependent_units(ctx: &Context) -> Result<(), StepErr
 /// Restarts the dependent units, once the nodes are ready.
 pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepError> {
     let Some(tied) = ctx.captured(&DEPENDENT_UNITS)? else { return Ok(String::new()) };
-    let systemctl = systemctl_of(ctx);
+    let systemctl = installation_systemctl(ctx);
     let starting = async {
         for unit in &tied {
-            if let Err(error) = systemctl.restart(unit).await {
+            if let Err(error) = systemctl.start_dependent(unit).await {
                 tracing::warn!(unit, error = error_chain(&error), "it does not start again");
             }
         }
@@ -60,7 +59,7 @@ pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepE
         if runs { &mut up } else { &mut down }.push(unit);
     }
     // Best effort: nothing depends on this entry.
-    ctx.journal(&FAILED_UNITS, &down).ok();
+    ctx.append_journal(&FAILED_UNITS, &down).ok();
     let said = [("started again", up), ("did not start again", down)].into_iter();
     let said = said.filter(|(_, units)| !units.is_empty());
     Ok(said
@@ -73,7 +72,7 @@ pub(super) async fn start_dependent_units(ctx: &Context) -> Result<String, StepE
 /// steps `quiesce` and `stop`: the DolphinDB agent, its nodes, the controller.
 pub(super) async fn move_into_scopes(host: &HostSteps, ctx: &Context) -> String {
     let stop_limit = Duration::from_millis(ctx.plan().policy.stop_timeout_ms);
-    let Some(mut scopes) = Scopes::new(systemctl_of(ctx), stop_limit) else {
+    let Some(mut scopes) = Scopes::new(installation_systemctl(ctx), stop_limit) else {
         return String::new();
     };
     let given = async {
@@ -85,7 +84,7 @@ pub(super) async fn move_into_scopes(host: &HostSteps, ctx: &Context) -> String 
         ] {
             let wave = nodes.extract_if(.., |node| roles.contains(&node.spec.role));
             let wave: Vec<_> = wave.filter_map(|it| Some((it.spec, it.process?))).collect();
-            let given = ctx.with_deadline(scopes.give(&wave)).await?;
+            let given = ctx.with_deadline(scopes.assign(&wave)).await?;
             given.map_err(|e| process_error(&e, "ask systemd for a scope"))?;
         }
         Ok::<(), StepError>(())

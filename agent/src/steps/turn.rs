@@ -18,9 +18,9 @@ pub(super) async fn execute_step(
     ctx: &Context,
 ) -> Result<StepSummary, StepError> {
     if step == Step::Guard {
-        for other in ctx.beside() {
+        for other in ctx.for_other_installations() {
             let judged = ctx.with_deadline(host.nodes(&other).guard(&other, &[])).await?;
-            judged.map_err(|error| in_cluster(&other, &error))?;
+            judged.map_err(|error| with_cluster_name(&other, &error))?;
         }
         return acquire_permit(host, ctx, &all_nodes(ctx)).await.map(|(_permit, seen)| seen);
     }
@@ -41,12 +41,12 @@ pub(super) async fn execute_step(
 
 async fn ensure_all_up(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     ensure_up(host, ctx, all_nodes(ctx)).await?;
-    for other in ctx.beside() {
+    for other in ctx.for_other_installations() {
         let up = async {
             let here = host.local_nodes(&other, |_| true).await?;
             ensure_up(host, &other, here.into_iter().map(|node| node.spec.alias).collect()).await
         };
-        up.await.map_err(|error| in_cluster(&other, &error))?;
+        up.await.map_err(|error| with_cluster_name(&other, &error))?;
     }
     Ok("the nodes of this host are ready".into())
 }
@@ -63,7 +63,8 @@ async fn ensure_up(
         let why = match node {
             None => "does not run",
             Some(node) => {
-                let look = ctx.with_deadline(host.nodes(ctx).look(ctx, node, &Value::Null)).await?;
+                let look =
+                    ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &Value::Null)).await?;
                 if look.ready == Observed::Known(true) {
                     continue;
                 }
@@ -75,6 +76,6 @@ async fn ensure_up(
     Ok(())
 }
 
-fn in_cluster(ctx: &Context, error: &StepError) -> StepError {
+fn with_cluster_name(ctx: &Context, error: &StepError) -> StepError {
     StepError::new(error.code, format!("in {}, {}", ctx.installation().cluster, error.message))
 }

@@ -27,12 +27,13 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     }
     let token = next_token();
     let order = |task: Task| {
-        ledger.decide(|state| {
+        ledger.decide_and_append(|state| {
             let (authority, cluster) = (authority.clone(), plan.cluster.clone());
-            let number = state.last_order(&cluster).next();
+            let number = state.last_order_number(&cluster).next();
             let rollout = format!("turn-{token}").parse().expect("a good id");
             let order = Order { authority, cluster, number, token, rollout, task };
-            let OrderVerdict::Record(body, answer) = fence::order(state, &order, BOOT_ID) else {
+            let OrderVerdict::Record(body, answer) = fence::check_order(state, &order, BOOT_ID)
+            else {
                 unreachable!("it is the next order");
             };
             assert!(answer.accepted, "{answer:?}");
@@ -47,7 +48,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     while let Some(lock) = ledger.state(|state| state.lock.clone()) {
         let seen = Circumstances { boot_id: BOOT_ID, outcome: outcome.take() };
         let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop);
-        match host_sequence::next(&lock, &seen) {
+        match host_sequence::next_action(&lock, &seen) {
             NextAction::Rest if lock.state() == SequenceState::Lent => drop(order(Task::Retry)?),
             NextAction::Rest => drop(order(Task::Close)?),
             NextAction::Write(event) => write(event)?,

@@ -9,7 +9,7 @@ use crate::double::{self, CLUSTER, HOST, Site, coordinator::Coordinator, plan};
 use grayfin_agent::{
     backup::{BackupHeader, BackupRequest, create_backup},
     files::{IoControl, RealDisk},
-    host::state_folders::{InstallationSource, NodeSource, select},
+    host::state_folders::{InstallationSource, NodeSource, select_parts},
     ledger::{self, Ledger},
 };
 use grayfin_agent_core::{
@@ -105,7 +105,7 @@ fn a_debug_build_says_which_test_switch_is_set() {
     let said = |set: Option<TestSwitch>| {
         let mut command = program();
         for switch in TestSwitch::ALL {
-            command.env(switch.variable(), if Some(switch) == set { "7" } else { "" });
+            command.env(switch.env_var(), if Some(switch) == set { "7" } else { "" });
         }
         String::from_utf8(command.arg("--version").output().unwrap().stderr).unwrap()
     };
@@ -113,7 +113,7 @@ fn a_debug_build_says_which_test_switch_is_set() {
     for switch in TestSwitch::ALL {
         let said = said(Some(switch));
         assert!(said.starts_with("!!! DEBUG BUILD"), "{said}");
-        assert!(said.ends_with(&format!(" {}=7\n", switch.variable())), "{said}");
+        assert!(said.ends_with(&format!(" {}=7\n", switch.env_var())), "{said}");
     }
 }
 
@@ -181,7 +181,8 @@ fn open_lock(site: &Site) {
     let mut outcome = None;
     loop {
         let seen = Circumstances { boot_id: "b", outcome: outcome.take() };
-        match ledger.state(|state| host_sequence::next(state.lock.as_ref().unwrap(), &seen)) {
+        match ledger.state(|state| host_sequence::next_action(state.lock.as_ref().unwrap(), &seen))
+        {
             NextAction::Write(event) => {
                 ledger.append(EntryBody::Sequence { token: Token(5), event }).unwrap();
             }
@@ -243,7 +244,7 @@ fn back_up(site: &Site) -> std::path::PathBuf {
         control: &IoControl::default(),
         backup_dir: site.path(),
         header,
-        parts: &select(&installation, &[controller]),
+        parts: &select_parts(&installation, &[controller]),
         moved: &[],
         expect: &|_| (),
     })

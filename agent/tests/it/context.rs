@@ -7,14 +7,14 @@ use grayfin_agent::{
         CancelReason, Canceller, Context, Coordination, PERMIT_FRESH_MAX, PermitDenied, Records,
         Reporting, StepError,
     },
-    testing::{FakeEnvironment, work},
+    testing::{FakeEnvironment, step_input},
 };
 use grayfin_agent_core::entries::Event;
 use grayfin_types::{Code, NodeAlias, host_sequence::ReportKind, step::Step};
 
 fn start() -> (Arc<FakeEnvironment>, Context) {
     let double = Arc::new(FakeEnvironment::default());
-    let ctx = double.context(work(), Step::Stop);
+    let ctx = double.context(step_input(), Step::Stop);
     (double, ctx)
 }
 
@@ -25,19 +25,19 @@ fn nodes() -> Vec<NodeAlias> {
 #[tokio::test(start_paused = true)]
 async fn a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later() {
     let (double, ctx) = start();
-    let go = ctx.ask_permit(&nodes()).await.unwrap();
+    let go = ctx.request_permit(&nodes()).await.unwrap();
     assert!(double.records().is_empty(), "asking alone disturbs nothing");
     tokio::time::advance(PERMIT_FRESH_MAX).await;
-    ctx.going_down(go, Vec::new()).unwrap();
+    ctx.record_going_down(go, Vec::new()).unwrap();
     assert_eq!(double.records(), [Event::GoingDown { nodes: nodes(), marks: Vec::new() }]);
 
-    let go = ctx.ask_permit(&nodes()).await.unwrap();
+    let go = ctx.request_permit(&nodes()).await.unwrap();
     tokio::time::advance(PERMIT_FRESH_MAX + Duration::from_millis(1)).await;
-    assert_eq!(ctx.going_down(go, Vec::new()).unwrap_err().code, Code::NoGo);
+    assert_eq!(ctx.record_going_down(go, Vec::new()).unwrap_err().code, Code::NoGo);
     assert_eq!(double.records().len(), 1);
 
-    double.deny(PermitDenied { reasons: Vec::new(), why: "no".to_owned() });
-    assert_eq!(ctx.ask_permit(&nodes()).await.unwrap_err().code, Code::NoGo);
+    double.deny_permits(PermitDenied { reasons: Vec::new(), why: "no".to_owned() });
+    assert_eq!(ctx.request_permit(&nodes()).await.unwrap_err().code, Code::NoGo);
 }
 
 #[tokio::test(start_paused = true)]
@@ -45,17 +45,17 @@ async fn nothing_goes_down_after_an_abort_or_the_limit() {
     let (double, whole) = start();
     let stop = Canceller::default();
     let ctx = whole.for_step(Step::Stop, false, Duration::from_secs(3), stop.clone());
-    let go = ctx.ask_permit(&nodes()).await.unwrap();
-    stop.ask(CancelReason::Aborted);
-    stop.ask(CancelReason::Deadline);
-    assert_eq!(stop.asked(), Some(CancelReason::Aborted), "the first reason stays");
-    assert_eq!(ctx.going_down(go, Vec::new()).unwrap_err().code, Code::Aborted);
-    assert_eq!(ctx.ask_permit(&nodes()).await.unwrap_err().code, Code::Aborted);
+    let go = ctx.request_permit(&nodes()).await.unwrap();
+    stop.cancel(CancelReason::Aborted);
+    stop.cancel(CancelReason::Deadline);
+    assert_eq!(stop.reason(), Some(CancelReason::Aborted), "the first reason stays");
+    assert_eq!(ctx.record_going_down(go, Vec::new()).unwrap_err().code, Code::Aborted);
+    assert_eq!(ctx.request_permit(&nodes()).await.unwrap_err().code, Code::Aborted);
 
     let late = whole.for_step(Step::Stop, false, Duration::from_secs(3), Canceller::default());
-    let go = late.ask_permit(&nodes()).await.unwrap();
+    let go = late.request_permit(&nodes()).await.unwrap();
     tokio::time::advance(Duration::from_secs(4)).await;
-    assert_eq!(late.going_down(go, Vec::new()).unwrap_err().code, Code::StepTimeout);
+    assert_eq!(late.record_going_down(go, Vec::new()).unwrap_err().code, Code::StepTimeout);
     assert!(double.records().is_empty());
 }
 
@@ -69,7 +69,7 @@ async fn waiting_ends_with_the_limit_or_the_stop() {
     assert_eq!(error.code, Code::StepTimeout);
     assert!(error.message.contains("undoing step `backup`"), "{error}");
     assert!(ctx.remaining().is_zero());
-    stop.ask(CancelReason::Aborted);
+    stop.cancel(CancelReason::Aborted);
     assert_eq!(
         ctx.with_deadline(std::future::pending::<()>()).await.unwrap_err().code,
         Code::Aborted
@@ -91,24 +91,24 @@ async fn the_first_captured_value_counts_and_a_full_disk_is_told() {
         ctx.captured::<String>(&grayfin_agent::step_context::Key::new("unit")).unwrap_err().code,
         Code::LedgerCorrupt
     );
-    ctx.journal(&grayfin_agent::step_context::Key::new("pid"), &7u32).unwrap();
-    ctx.journal(&grayfin_agent::step_context::Key::new("pid"), &8u32).unwrap();
+    ctx.append_journal(&grayfin_agent::step_context::Key::new("pid"), &7u32).unwrap();
+    ctx.append_journal(&grayfin_agent::step_context::Key::new("pid"), &8u32).unwrap();
     assert_eq!(
-        ctx.journalled::<u32>(Step::Stop, &grayfin_agent::step_context::Key::new("pid")),
+        ctx.read_journal::<u32>(Step::Stop, &grayfin_agent::step_context::Key::new("pid")),
         Ok(vec![7, 8])
     );
     assert_eq!(
-        ctx.journalled::<u32>(Step::Quiesce, &grayfin_agent::step_context::Key::new("pid")),
+        ctx.read_journal::<u32>(Step::Quiesce, &grayfin_agent::step_context::Key::new("pid")),
         Ok(vec![])
     );
-    double.undone(Step::Stop);
+    double.clear_journal(Step::Stop);
     assert_eq!(
-        ctx.journalled::<u32>(Step::Stop, &grayfin_agent::step_context::Key::new("pid")),
+        ctx.read_journal::<u32>(Step::Stop, &grayfin_agent::step_context::Key::new("pid")),
         Ok(vec![])
     );
     double.break_ledger(Some(StepError::new(Code::DiskTooSmall, "full")));
     assert_eq!(
-        ctx.journal(&grayfin_agent::step_context::Key::new("pid"), &9u32).unwrap_err().code,
+        ctx.append_journal(&grayfin_agent::step_context::Key::new("pid"), &9u32).unwrap_err().code,
         Code::DiskTooSmall
     );
     assert_eq!(
@@ -123,7 +123,7 @@ async fn blocking_work_is_waited_for_even_if_its_step_is_dropped() {
     let (end, ended) = std::sync::mpsc::channel::<()>();
     let mine = ctx.clone();
     let step = tokio::spawn(async move {
-        let work = mine.blocking(move |_| {
+        let work = mine.run_blocking(move |_| {
             let Err(_) = ended.recv() else { return Ok(()) };
             Ok(())
         });
@@ -137,7 +137,7 @@ async fn blocking_work_is_waited_for_even_if_its_step_is_dropped() {
     assert!(futures_pending(&ctx).await.is_some(), "the work still runs");
     drop(end);
     ctx.wait_for_blocking().await;
-    assert_eq!(ctx.blocking(|_| Ok(3)).await, Ok(3));
+    assert_eq!(ctx.run_blocking(|_| Ok(3)).await, Ok(3));
 }
 
 /// Some while blocking work runs.
@@ -154,15 +154,15 @@ async fn futures_pending(ctx: &Context) -> Option<()> {
 #[tokio::test]
 async fn reports_name_their_step() {
     let (double, ctx) = start();
-    ctx.progress(1, 2, "files");
+    ctx.report_progress(1, 2, "files");
     ctx.report_node(&nodes()[0], "stopping");
-    let seen = double.passing();
+    let seen = double.transient_reports();
     assert_eq!(seen.len(), 2);
     assert!(seen.iter().all(|(step, undo, _)| (*step, *undo) == (Step::Stop, false)));
     assert!(matches!(&seen[1].2, ReportKind::Node { state, .. } if state == "stopping"));
     let ports: Arc<FakeEnvironment> = double;
     let whole = Context::new(
-        Arc::new(work()),
+        Arc::new(step_input()),
         Arc::clone(&ports) as Arc<dyn Records>,
         Arc::clone(&ports) as Arc<dyn Coordination>,
         ports as Arc<dyn Reporting>,

@@ -26,7 +26,7 @@ async fn a_controller_that_follows_ends_beside_its_data_node() {
     quiesced.unwrap();
     assert_eq!(host.count(), 0);
     // Each had a permit and a guard of its own.
-    let asked: Vec<usize> = host.double.asked().iter().map(Vec::len).collect();
+    let asked: Vec<usize> = host.double.permit_requests().iter().map(Vec::len).collect();
     assert_eq!((asked, host.fake.get(|inner| inner.guards)), (vec![3, 1, 1, 1], 4));
     host.undo_from(Step::Quiesce).await;
     assert_eq!(host.count(), 3);

@@ -33,12 +33,12 @@ async fn without_a_way_back(host: &Host) {
 async fn a_host_that_cannot_go_back_goes_on_to_the_new_version() {
     let host = Host::up().await;
     without_a_way_back(&host).await;
-    let asked = host.double.asked().len();
+    let asked = host.double.permit_requests().len();
     let error = host.run(Step::Guard).await.unwrap_err();
     assert_eq!(error.code, Code::GuardRefused, "this ledger does not say who stopped the nodes");
     left_down(&host);
     host.run(Step::Guard).await.unwrap();
-    assert_eq!(host.double.asked().len(), asked, "nothing is left to be stopped");
+    assert_eq!(host.double.permit_requests().len(), asked, "nothing is left to be stopped");
     host.double.set_left_down(None);
     host.run(Step::Upgrade).await.unwrap();
     host.double.set_first_start(true);
@@ -127,7 +127,8 @@ async fn nothing_is_stopped_beside_a_node_that_could_not_be_started_again() {
     let held = host.installation.server_dir.join(".grayfin-held/testnode");
     fs::rename(held, host.installation.executable_path()).unwrap();
     let words = ["bash", "startController.sh"].map(str::to_owned);
-    let program = Program::new(&words, &host.installation.work_dir).with("PATH", "/usr/bin:/bin");
+    let program =
+        Program::new(&words, &host.installation.work_dir).with_env("PATH", "/usr/bin:/bin");
     launcher().start(&program, &host.path("said")).await.unwrap();
     let controller = host.running("ctl43").await;
     left_down(&host);

@@ -137,7 +137,7 @@ fn a_certificate_that_has_ended_is_told_before_anybody_refuses_it() {
     let terms =
         certificates::CertParams { identity: &identity, clusters: &[], life: Duration::ZERO };
     let out = site.path().join("pki/ended");
-    certificates::issue_as(&site.path().join("pki"), &terms, &out).unwrap();
+    certificates::issue_with_params(&site.path().join("pki"), &terms, &out).unwrap();
     let own = site.files("agent");
     fs::copy(out.with_extension("pem"), &own.cert).unwrap();
     fs::copy(out.with_extension("key"), &own.key).unwrap();

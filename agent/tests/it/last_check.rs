@@ -35,7 +35,7 @@ async fn one_entry_lies_between_the_last_check_and_the_signal() {
         specs().iter().map(|it| host.process(it.alias.as_str()).unwrap()).collect();
     let entries = Arc::new(Mutex::new(Vec::new()));
     let (noted, fake) = (Arc::clone(&entries), Arc::clone(&host.fake));
-    host.double.while_writing(move |event| {
+    host.double.on_append(move |event| {
         let running = processes.iter().filter(|it| is_alive(it).unwrap()).count();
         let goes_down = matches!(event, Event::GoingDown { .. });
         noted.lock().unwrap().push((fake.get(|inner| inner.guards), running, goes_down));
@@ -57,19 +57,19 @@ async fn nobody_gets_a_signal_on_a_permit_that_grew_old_while_its_entry_was_writ
     host.run_to(Step::Guard).await;
     let before = host.process("agent43");
     let double = Arc::downgrade(&host.double);
-    host.double.while_writing(move |event| {
+    host.double.on_append(move |event| {
         if matches!(event, Event::GoingDown { .. }) {
             let (_never, disk) = std::sync::mpsc::channel::<()>();
             disk.recv_timeout(PERMIT_FRESH_MAX + Duration::from_millis(50)).unwrap_err();
             let why = "another host has died meanwhile".to_owned();
-            double.upgrade().unwrap().deny(PermitDenied { reasons: Vec::new(), why });
+            double.upgrade().unwrap().deny_permits(PermitDenied { reasons: Vec::new(), why });
         }
     });
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert!(error.code == Code::NoGo && error.message.contains("died meanwhile"), "{error}");
     host.undo_from(Step::Quiesce).await;
     assert_eq!((host.count(), host.process("agent43")), (3, before));
-    let said = format!("{:?}", host.double.passing());
+    let said = format!("{:?}", host.double.transient_reports());
     assert!(!said.contains("told to end"), "undoing has waited in vain: {said}");
 }
 
@@ -98,12 +98,14 @@ async fn settings_that_nobody_remembers_do_not_count_as_unchanged() {
 /// A ledger whose lock is at step `quiesce`, with a mark.
 fn at_quiesce(folder: &std::path::Path) -> impl Fn(Event) + use<> {
     let host = "host43".parse().unwrap();
-    let ledger = Ledger::open(folder, &host).unwrap().marked([folder.to_owned()], Generation(1));
+    let ledger = Ledger::open(folder, &host)
+        .unwrap()
+        .with_high_water_marks([folder.to_owned()], Generation(1));
     let (cluster, token) = ("trade".parse().unwrap(), Token(5));
-    let plan = Plan::bare(
+    let plan = Plan::minimal(
         "trade".parse().unwrap(),
         "2.00.8.12".parse().unwrap(),
-        vec![HostPlan::bare(host)],
+        vec![HostPlan::minimal(host)],
     );
     let authority = Authority { group: "g".to_owned(), incarnation: Incarnation(1), term: Term(1) };
     let (number, rollout, task) =

@@ -72,7 +72,7 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certificate_that_ends_soon_is_renewed_by_itself() {
     let site = Site::with_certificate_for(Duration::from_secs(10 * 60 * 60));
-    let until_ms = || site.files("agent").lifetime().unwrap().until_ms;
+    let until_ms = || site.files("agent").validity().unwrap().until_ms;
     let before = until_ms();
     let coordinator = Coordinator::start(&site).await;
     let agent = RunningAgent::start(&site.configure(&[coordinator.address()]));
@@ -156,7 +156,8 @@ async fn a_coordinator_whose_certificate_was_revoked_is_not_spoken_to() {
     let serial = site.files("coordinator").serial().unwrap();
     for (revoked, speaks) in [(vec![], true), (vec![serial], false)] {
         let revoked = Arc::new(revoked.into_iter().collect());
-        let channel = site.files("agent").channel_without(&coordinator.address(), revoked).unwrap();
+        let channel =
+            site.files("agent").channel_with_revoked(&coordinator.address(), revoked).unwrap();
         let answer = HostAgentLinkClient::new(channel).renew_certificate(v1::Empty {}).await;
         assert_eq!(answer.is_ok(), speaks, "{answer:?}");
     }
@@ -182,7 +183,7 @@ async fn orders_and_promises_are_answered_again_but_run_once() {
         token: 5,
         kind: OrderKind::Run.into(),
         rollout: "r1".to_owned(),
-        document: Some(documents::wrap(&plan())),
+        document: Some(documents::to_document(&plan())),
     };
     coordinator.send(to_host::Message::Order(again.clone()));
     let answers = coordinator
@@ -231,7 +232,7 @@ async fn commands_of_an_older_or_foreign_authority_are_refused() {
             token: 5,
             kind: OrderKind::Run.into(),
             rollout: "r1".to_owned(),
-            document: Some(documents::wrap(&plan())),
+            document: Some(documents::to_document(&plan())),
         };
         coordinator.send(to_host::Message::Order(order));
         let answer = coordinator.until("answer", |world| world.answers.remove(&50)).await;
@@ -285,7 +286,7 @@ async fn asked(coordinator: &Coordinator, version: u64, lock: Option<u64>) -> Te
     let wire = v1::TemporarySettings {
         authority: Some(coordinator.world(|world| world.authority())),
         cluster: CLUSTER.to_owned(),
-        document: Some(documents::wrap(&asked)),
+        document: Some(documents::to_document(&asked)),
     };
     coordinator.send(to_host::Message::Temporary(wire));
     confirmed(coordinator, version).await
@@ -329,7 +330,7 @@ async fn a_host_agent_sets_and_restores_its_own_controller() {
     coordinator.send(to_host::Message::Temporary(v1::TemporarySettings {
         authority: Some(coordinator.world(|world| world.authority())),
         cluster: CLUSTER.to_owned(),
-        document: Some(documents::wrap(&late)),
+        document: Some(documents::to_document(&late)),
     }));
     coordinator.until("three looks", |world| (world.host_facts.len() > 3).then_some(())).await;
     confirmed(&coordinator, 3).await;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use data_encoding::HEXLOWER;
-use grayfin_agent::packages::own_platform;
+use grayfin_agent::packages::local_platform;
 use grayfin_proto::v1::PackageFile;
 use grayfin_types::packages::Platform;
 use grayfin_types::packages::{TransferState, file_name};
@@ -42,7 +42,7 @@ async fn a_package_is_fetched_in_pieces_and_a_new_host_agent_goes_on_where_the_l
     let (site, coordinator, agent) = connected().await;
     let half = 3 * PIECE as u64;
     coordinator.world(|world| world.shelf.stops_at = Some(half));
-    let (package, bytes) = package(own_platform(), &bytes);
+    let (package, bytes) = package(local_platform(), &bytes);
     offer(&coordinator, Some((package.clone(), bytes.clone())));
     says(&coordinator, "half of it", |it| *it == TransferState::Coming { bytes: half }).await;
     let target = site.path().join(&package.file);
@@ -65,7 +65,7 @@ async fn a_package_is_fetched_in_pieces_and_a_new_host_agent_goes_on_where_the_l
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_was_put_there_by_hand_stays_whatever_is_added_or_removed() {
     let (site, coordinator, agent) = connected().await;
-    let (right, bytes) = package(own_platform(), b"the right one");
+    let (right, bytes) = package(local_platform(), b"the right one");
     let target = site.path().join(&right.file);
     fs::write(&target, "another file").unwrap();
     offer(&coordinator, Some((right.clone(), bytes.clone())));
@@ -77,7 +77,8 @@ async fn a_file_that_was_put_there_by_hand_stays_whatever_is_added_or_removed() 
     .await;
     fs::write(&target, &bytes).unwrap();
     says(&coordinator, "it to be there", |it| *it == TransferState::There).await;
-    let other = if own_platform() == Platform::Arm64 { Platform::Linux64 } else { Platform::Arm64 };
+    let other =
+        if local_platform() == Platform::Arm64 { Platform::Linux64 } else { Platform::Arm64 };
     offer(&coordinator, Some(package(other, b"for others")));
     says(&coordinator, "it to be for others", |it| *it == TransferState::OtherPlatform).await;
     assert_eq!(fs::read(&target).unwrap(), bytes);
@@ -89,7 +90,7 @@ async fn a_file_that_was_put_there_by_hand_stays_whatever_is_added_or_removed() 
 async fn a_package_that_is_removed_while_it_comes_leaves_nothing_behind() {
     let (site, coordinator, agent) = connected().await;
     coordinator.world(|world| world.shelf.stops_at = Some(PIECE as u64));
-    offer(&coordinator, Some(package(own_platform(), &[7; 3 * PIECE])));
+    offer(&coordinator, Some(package(local_platform(), &[7; 3 * PIECE])));
     says(&coordinator, "a piece of it", |it| *it == TransferState::Coming { bytes: PIECE as u64 })
         .await;
     let parts = || {

@@ -18,7 +18,7 @@ use std::{
 
 use crate::common::{Host, NEW};
 use grayfin_agent::{
-    backup::{BackupStore, PrecopyRequest, copy_before_stop, make_folder},
+    backup::{BackupStore, PrecopyRequest, create_backup_dir, run_precopy},
     files::{Attributes, IoControl, RealDisk, walk},
     host::state_folders::BackupSource,
     step_context::{StepError, StepSummary},
@@ -63,7 +63,7 @@ impl Site {
         fs::write(server.join("dolphindb.cfg"), "the site's configuration").unwrap();
         fs::create_dir(host.path("trash")).unwrap();
         let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
-        let disk = Arc::new(disk.with_others(&host.path("others")));
+        let disk = Arc::new(disk.with_external_writes(&host.path("others")));
         host.steps = host.steps.clone().with_disk(disk.clone());
         let own = own_files(&server);
         Self { host, disk, own }
@@ -78,9 +78,9 @@ impl Site {
         between: impl Fn(&str),
         proof: impl AsyncFn(&str),
     ) {
-        self.disk.set(Fault::None);
+        self.disk.set_fault(Fault::None);
         act().await.unwrap();
-        let count = self.disk.operations();
+        let count = self.disk.operation_count();
         proof("at first").await;
         assert!(count > 5, "{count} operations");
         let every = crate::is_every_death_tried();
@@ -97,7 +97,7 @@ impl Site {
             };
             for at in (0..count).filter(is_tried) {
                 let what = format!("{end:?} ends at operation {at} of {count}");
-                self.disk.set(Fault::Crash(at));
+                self.disk.set_fault(Fault::Crash(at));
                 act().await.unwrap_err();
                 match end {
                     End::Power => self.disk.lose_power().unwrap(),
@@ -141,8 +141,8 @@ impl Site {
             ctx.captured(&grayfin_agent::step_context::Key::new("backup-parts"))?.unwrap();
         let failed =
             |e: &dyn std::error::Error| StepError::new(Code::BackupIncomplete, e.to_string());
-        make_folder(&*self.disk, &installation.backup_dir).map_err(|e| failed(&e))?;
-        let copied = copy_before_stop(&PrecopyRequest {
+        create_backup_dir(&*self.disk, &installation.backup_dir).map_err(|e| failed(&e))?;
+        let copied = run_precopy(&PrecopyRequest {
             disk: &*self.disk,
             control: &IoControl::default(),
             backup_dir: &installation.backup_dir,
@@ -161,7 +161,7 @@ impl Site {
 
     async fn undo(&self, step: Step, what: &str) {
         self.host.undo(step).await.unwrap_or_else(|e| panic!("{what}, undone: {e}"));
-        self.host.double.undone(step);
+        self.host.double.clear_journal(step);
     }
 }
 
@@ -178,7 +178,7 @@ fn own_files(server: &Path) -> Files {
         .filter(|f| f.metadata.is_file() && is_own(&f.relative))
         .map(|f| {
             let mode = f.metadata.permissions().mode() & 0o7777;
-            (f.encoded(), (mode, fs::read(server.join(&f.relative)).unwrap()))
+            (f.encoded_path(), (mode, fs::read(server.join(&f.relative)).unwrap()))
         })
         .collect()
 }
@@ -265,7 +265,7 @@ async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
         |_| {},
         async |what| {
             assert_eq!(host.software(), software, "{what}");
-            host.double.undone(Step::Backup);
+            host.double.clear_journal(Step::Backup);
             host.run(Step::Backup).await.unwrap();
         },
     )
@@ -302,7 +302,7 @@ async fn upgrade_at_each_operation(site: &Site) {
         async |what| {
             site.assert_locked(what);
             assert_eq!(host.software(), old, "{what}");
-            host.double.undone(Step::Upgrade);
+            host.double.clear_journal(Step::Upgrade);
             host.run(Step::Upgrade).await.unwrap();
         },
     )
@@ -367,9 +367,9 @@ async fn restore_at_each_operation(site: &Site, held: bool) {
         for at in 0.. {
             let what = format!("{end:?} ends at operation {at}, held before: {held}");
             files.iter().for_each(|path| fs::write(path, "newer").unwrap());
-            site.disk.set(Fault::Crash(at));
+            site.disk.set_fault(Fault::Crash(at));
             let ended = restore(&parts, Some(Token(7)), false);
-            let crashed = site.disk.crashed();
+            let crashed = site.disk.has_crashed();
             if end == End::Power || !crashed {
                 site.disk.lose_power().unwrap();
             } else {
@@ -440,7 +440,7 @@ fn look(root: &Path, skip: &dyn Fn(&Path) -> bool) -> BTreeMap<String, (Attribut
             } else {
                 Vec::new()
             };
-            (f.encoded(), (Attributes::read(&path, &f.metadata).unwrap(), content))
+            (f.encoded_path(), (Attributes::read(&path, &f.metadata).unwrap(), content))
         })
         .collect()
 }
@@ -464,11 +464,11 @@ async fn what_a_host_backed_up_is_restored_as_it_was_and_each_flipped_bit_is_nam
     let backup = store.open(&name).unwrap();
     store.restore_to(&backup, &[], &host.path("scratch"), &control).unwrap();
     let mut names = 0;
-    for (_, copied) in backup.present() {
+    for (_, copied) in backup.present_parts() {
         let part = &copied.part;
         let held = server.join(".grayfin-held/testnode");
         let source = if part.id == "executable" { held } else { part.path() };
-        let before = look(&source, &*part.left_out());
+        let before = look(&source, &*part.exclusions());
         names += before.len();
         let restored = look(&host.path("scratch").join(&part.id), &|_| false);
         assert!(before == restored, "{}: {:?} {:?}", part.id, before.keys(), restored.keys());

@@ -9,11 +9,12 @@ use std::{
 };
 
 use grayfin_agent::process::{
-    Error, Helper, LaunchSpec, Presence, Scope, StopSignal, gone,
-    installation::{members, with_terminals},
+    Error, Helper, LaunchSpec, Presence, Scope, StopSignal,
+    installation::{all_processes, server_processes},
     launch::{Launcher, Program},
     presence, send_signal,
     units::{InhibitMethod, Systemctl},
+    wait_until_gone,
 };
 use grayfin_types::{
     host::{NodeSpec, ProcessIdentity},
@@ -26,7 +27,7 @@ use crate::{
 };
 
 fn launcher() -> Launcher {
-    Launcher::at(Path::new(env!("CARGO_BIN_EXE_grayfin-agent")))
+    Launcher::from_executable(Path::new(env!("CARGO_BIN_EXE_grayfin-agent")))
 }
 
 fn words(all: &[&str]) -> Vec<String> {
@@ -56,22 +57,22 @@ impl Installation {
 
     fn program(&self, arguments: &[&str]) -> Program {
         Program::new(&words(arguments), &self.server().join("work"))
-            .with("PATH", "/usr/bin:/bin")
-            .with("TERM", "xterm")
+            .with_env("PATH", "/usr/bin:/bin")
+            .with_env("TERM", "xterm")
     }
 
     async fn one_member(&self) -> ProcessIdentity {
         let server = self.server();
         wait_for("the node", || {
-            members(&server, "testnode").unwrap().first().map(|m| m.identity.clone())
+            server_processes(&server, "testnode").unwrap().first().map(|m| m.identity.clone())
         })
         .await
     }
 
     async fn end(&self) {
-        for member in members(&self.server(), "testnode").unwrap() {
+        for member in server_processes(&self.server(), "testnode").unwrap() {
             send_signal(&member.identity, StopSignal::Kill).unwrap();
-            gone(&member.identity).await.unwrap();
+            wait_until_gone(&member.identity).await.unwrap();
         }
     }
 }
@@ -124,7 +125,7 @@ async fn a_started_node_is_in_no_way_ours() {
     assert_eq!(fs::read_to_string(mask).unwrap().trim(), "0027");
     assert_eq!(fs::read_to_string(one.server().join("work/files")).unwrap().trim(), "321");
 
-    let how = LaunchSpec::of(&spec(), &node, "", "boot").unwrap();
+    let how = LaunchSpec::from_process(&spec(), &node, "", "boot").unwrap();
     assert_eq!(how.umask, 0o027);
     assert!(how.limits.contains(&("Max open files".into(), Some(321), Some(4321))));
     assert!(how.environment().contains(&("TERM".into(), "xterm".into())));
@@ -157,14 +158,14 @@ async fn a_program_that_is_not_there_says_so_in_its_output() {
 async fn a_terminal_is_no_node_of_the_installation() {
     let one = Installation::new();
     let output = one.dir.path().join("said");
-    let all = || with_terminals(&one.server(), "testnode").unwrap();
+    let all = || all_processes(&one.server(), "testnode").unwrap();
     let waits = "mkfifo fifo; read x < fifo; :";
     let terminal = ["../testnode", "-c", waits, "sh", "-remoteHost", "db1"];
     launcher().start(&one.program(&terminal), &output).await.unwrap();
     let terminal = wait_for("the terminal", || all().into_iter().next()).await;
-    assert_eq!(members(&one.server(), "testnode").unwrap(), []);
+    assert_eq!(server_processes(&one.server(), "testnode").unwrap(), []);
     send_signal(&terminal.identity, StopSignal::Kill).unwrap();
-    gone(&terminal.identity).await.unwrap();
+    wait_until_gone(&terminal.identity).await.unwrap();
 }
 
 /// As a script of the site that is just being saved.
@@ -223,7 +224,7 @@ async fn nothing_that_a_script_started_is_left() {
     let program = one.program(&["bash", "leave.sh"]);
     let outcome = helper(one.dir.path()).run(&program, "", PATIENCE).await.unwrap();
     assert_eq!(outcome.status, "exit 0");
-    assert_eq!(members(&one.server(), "testnode").unwrap(), []);
+    assert_eq!(server_processes(&one.server(), "testnode").unwrap(), []);
 }
 
 /// Some upgrade scripts start the nodes.
@@ -252,7 +253,7 @@ async fn a_script_that_asks_too_much_or_never_ends_is_ended_with_all_its_childre
     let program = one.program(&["bash", "endless.sh"]);
     let result = helper(one.dir.path()).run(&program, "y\n", Duration::from_millis(700)).await;
     assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
-    assert_eq!(members(&one.server(), "testnode").unwrap(), []);
+    assert_eq!(server_processes(&one.server(), "testnode").unwrap(), []);
 }
 
 #[tokio::test]
@@ -331,11 +332,11 @@ async fn a_unit_that_cannot_be_masked_is_disabled() {
         );
         unit_file(dir.path(), "b.service", &text);
         let before = systemctl.show("b.service").await.unwrap();
-        assert!(!before.is_kept_down(&before), "{words}");
+        assert!(!before.is_inhibited(&before), "{words}");
         let kept = systemctl.mask(&before).await.unwrap();
         assert_eq!(kept, InhibitMethod::Disabled, "{words}");
         let now = systemctl.show("b.service").await.unwrap();
-        assert!(now.file == "disabled" && before.is_kept_down(&now), "{now:?}");
+        assert!(now.file == "disabled" && before.is_inhibited(&now), "{now:?}");
         systemctl.unmask(&before).await.unwrap();
         assert_eq!(systemctl.show("b.service").await.unwrap().file, "enabled");
     }
@@ -352,7 +353,7 @@ async fn a_unit_that_no_boot_starts_is_left_as_it_is() {
     let before = systemctl.show("c.service").await.unwrap();
     assert_eq!(systemctl.mask(&before).await.unwrap(), InhibitMethod::Left);
     let now = systemctl.show("c.service").await.unwrap();
-    assert!(now == before && before.is_kept_down(&now), "{now:?}");
+    assert!(now == before && before.is_inhibited(&now), "{now:?}");
     systemctl.unmask(&before).await.unwrap();
     assert_eq!(systemctl.show("c.service").await.unwrap(), before);
 }

@@ -49,14 +49,14 @@ fn systemctl(arguments: &[&str]) -> String {
 async fn inside_the_emulated_machine() {
     assert!(Path::new("/emulated").exists(), "it changes the machine that it runs on");
     let own = Systemctl::new("systemctl");
-    let tied = own.stopped_with(&["db".to_owned()]).await.unwrap();
+    let tied = own.active_dependents(&["db".to_owned()]).await.unwrap();
     assert_eq!(tied, ["feed.service", "bound.service", "part\\x2dof.service"]);
     own.stop("db").await.unwrap();
     let states = || systemctl(&["is-active", "feed", "bound", "part\\x2dof.service", "idle"]);
     crate::wait::wait_for("all to stop", || (states() == "inactive\n".repeat(4)).then_some(()))
         .await;
     for unit in &tied {
-        own.restart(unit).await.unwrap();
+        own.start_dependent(unit).await.unwrap();
     }
     assert_eq!(states(), "active\nactive\nactive\ninactive\n");
 

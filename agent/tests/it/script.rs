@@ -90,7 +90,7 @@ async fn a_script_that_does_what_it_says() {
     fs::remove_dir_all(host.staged()).unwrap();
     host.undo(Step::Upgrade).await.unwrap();
     assert_eq!(host.software(), before);
-    host.double.undone(Step::Upgrade);
+    host.double.clear_journal(Step::Upgrade);
     // Once more, and this time it stays.
     upgrade(&host).await.unwrap();
     let installed = host.installation.server_dir.join("lib200812.so");
@@ -110,7 +110,7 @@ async fn a_package_beside_the_script_stays_there() {
     upgrade(&host).await.unwrap();
     assert_eq!(fs::metadata(&package).unwrap().ino(), inode);
     host.undo(Step::Upgrade).await.unwrap();
-    host.double.undone(Step::Upgrade);
+    host.double.clear_journal(Step::Upgrade);
     upgrade(&host).await.unwrap();
     assert_eq!(fs::metadata(&package).unwrap().ino(), inode);
 }
@@ -169,7 +169,7 @@ async fn no_trap_of_the_script_is_taken_for_success() {
             let undone = host.undo(Step::Upgrade).await;
             undone.unwrap_or_else(|e| panic!("{what}: {e}"));
             assert_eq!(host.software(), before, "{what}");
-            host.double.undone(Step::Upgrade);
+            host.double.clear_journal(Step::Upgrade);
             host.undo(Step::Backup).await.unwrap();
             assert!(host.installation.executable_path().exists(), "{what}");
             let left: Vec<String> = fs::read_dir(&host.installation.work_dir)

@@ -8,7 +8,7 @@ use grayfin_agent::{
     steps::Executor,
     testing::{Fault, FaultyDisk},
 };
-use grayfin_types::{Code, step::Step, text::bytes};
+use grayfin_types::{Code, step::Step, text::format_bytes};
 
 use crate::common::{Host, NEW};
 
@@ -21,7 +21,7 @@ async fn the_package_is_hashed_once() {
     hash_file(&*once, &package.path, &IoControl::default()).unwrap();
     let steps = host.steps.clone().with_disk(staging.clone());
     steps.execute(Step::Stage, &host.context(Step::Stage)).await.unwrap();
-    assert_eq!(staging.reads(), once.reads());
+    assert_eq!(staging.read_count(), once.read_count());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,9 +35,9 @@ async fn what_a_preflight_has_found_counts_only_for_the_same_bytes() {
         host.fake.set(|inner| inner.inspected = Some(Inspection { unpacked_bytes: 7, ..known }));
         host.steps.execute(Step::Stage, &ctx).await.map(|seen| seen.0)
     };
-    assert_eq!(stage(found.clone()).await.unwrap(), format!("{} unpacked", bytes(7)));
+    assert_eq!(stage(found.clone()).await.unwrap(), format!("{} unpacked", format_bytes(7)));
     let of_another = Inspection { sha256: "0".repeat(64), ..found.clone() };
-    let read_anew = format!("{} unpacked", bytes(found.unpacked_bytes));
+    let read_anew = format!("{} unpacked", format_bytes(found.unpacked_bytes));
     assert_eq!(stage(of_another).await.unwrap(), read_anew);
     let mut changed = fs::read(&package.path).unwrap();
     changed[1_000] ^= 1;

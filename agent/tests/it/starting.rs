@@ -12,7 +12,7 @@ use grayfin_agent::{
     checks::{self, StartChecks},
     host::RunningNode,
     probe::node_control::NodeControl,
-    process::{self, installation::members},
+    process::{self, installation::server_processes},
     step_context::{Boxed, Canceller, Context, Coordination, PermitDenied, StepError, StepInput},
     steps::Executor,
     testing::FakeEnvironment,
@@ -30,13 +30,13 @@ struct Again {
 }
 
 impl Coordination for Again {
-    fn ask_permit<'a>(
+    fn request_permit<'a>(
         &'a self,
         work: &'a StepInput,
         nodes: &'a [NodeAlias],
         limit: Duration,
     ) -> Boxed<'a, Result<(), PermitDenied>> {
-        self.double.ask_permit(work, nodes, limit)
+        self.double.request_permit(work, nodes, limit)
     }
 
     fn fetch_package<'a>(
@@ -48,9 +48,9 @@ impl Coordination for Again {
         self.double.fetch_package(work, package, target)
     }
 
-    fn set_again<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
+    fn reapply_settings<'a>(&'a self, work: &'a StepInput) -> Boxed<'a, Result<(), String>> {
         let place = &work.installation;
-        let run = members(&place.server_dir, &place.executable).unwrap();
+        let run = server_processes(&place.server_dir, &place.executable).unwrap();
         let runs = |alias: &String| run.iter().any(|member| member.arguments.contains(alias));
         let aliases = specs().into_iter().map(|spec| spec.alias.to_string());
         let mut ran = self.ran.lock().unwrap();
@@ -92,10 +92,11 @@ async fn a_slow_start_tells_what_the_node_is_doing() {
     host.run(Step::Start).await.unwrap_err();
     tokio::time::resume();
 
-    let said = host.double.passing().into_iter().filter_map(|(_, _, happened)| match happened {
-        ReportKind::Node { alias, state } if alias.as_str() == "ctl43" => Some(state),
-        _ => None,
-    });
+    let said =
+        host.double.transient_reports().into_iter().filter_map(|(_, _, happened)| match happened {
+            ReportKind::Node { alias, state } if alias.as_str() == "ctl43" => Some(state),
+            _ => None,
+        });
     let said: Vec<String> = said.collect();
     let still = said.iter().find(|state| state.starts_with("is still starting, 10 s of 12 s: "));
     let still = still.unwrap_or_else(|| panic!("{said:?}"));
@@ -116,7 +117,7 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
     host.run_to(Step::Start).await;
     let node = host.running("node43").await;
     process::send_signal(&node, process::StopSignal::Kill).unwrap();
-    process::gone(&node).await.unwrap();
+    process::wait_until_gone(&node).await.unwrap();
     // No clock is ahead of this.
     let words = "2100-01-01 00:00:00.000 <ERROR> :The port is taken.\n";
     host.fake.set(|inner| inner.dies_with = Some(words));
@@ -143,14 +144,14 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
 #[tokio::test]
 async fn a_dolphindb_agent_that_may_open_fewer_files_than_its_node_is_found_before_the_stop() {
     let host = Host::up().await;
-    let sources = host.fake.sources(&host.context(Step::Guard)).await.unwrap();
+    let sources = host.fake.node_sources(&host.context(Step::Guard)).await.unwrap();
     let nodes = sources.into_iter().map(|source| {
         let process = host.process(source.spec.alias.as_str()).unwrap();
         RunningNode { source, process, unit: None }
     });
     let nodes: Vec<RunningNode> = nodes.collect();
     let few = || {
-        let found = checks::blockers(&host.installation, &[], &nodes, &StartChecks::default());
+        let found = checks::find_blockers(&host.installation, &[], &nodes, &StartChecks::default());
         found.sure.iter().any(|it| it.subject == "node43" && it.detail.contains("may open only 64"))
     };
     assert!(!few());

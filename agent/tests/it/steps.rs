@@ -61,10 +61,10 @@ async fn a_host_goes_through_the_whole_sequence() {
     store.verify(&listed[0].name, &IoControl::default()).unwrap();
 
     // The guard's own look, and down actions: the agent, the data node, the controller.
-    let asked: Vec<usize> = host.double.asked().iter().map(Vec::len).collect();
+    let asked: Vec<usize> = host.double.permit_requests().iter().map(Vec::len).collect();
     assert_eq!(asked, [3, 1, 1, 1]);
     assert_eq!(host.fake.get(|inner| inner.guards), 4);
-    host.steps.tidy(&host.context(Step::Join)).await.unwrap();
+    host.steps.clean_up(&host.context(Step::Join)).await.unwrap();
     let left: Vec<String> = fs::read_dir(host.path("srv"))
         .unwrap()
         .map(|e| e.unwrap().file_name().into_string().unwrap())
@@ -114,7 +114,7 @@ async fn undoing_after_each_step_brings_the_old_version_back() {
 async fn without_a_go_nothing_is_stopped() {
     let host = Host::up().await;
     host.run_to(Step::Guard).await;
-    host.double.deny(PermitDenied { reasons: vec![], why: "the link is cut".into() });
+    host.double.deny_permits(PermitDenied { reasons: vec![], why: "the link is cut".into() });
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!(error.code, Code::NoGo);
     assert_eq!(host.count(), 3);
@@ -221,9 +221,9 @@ async fn a_stop_script_runs_only_if_it_ends_this_hosts_controller() {
 async fn a_data_node_that_came_back_is_stopped_with_a_permit_or_not_at_all() {
     let host = Host::up().await;
     host.run_to(Step::Quiesce).await;
-    host.fake.ask_start(&host.context(Step::Stop), &[]).await;
+    host.fake.request_start(&host.context(Step::Stop), &[]).await;
     let node = host.running("node43").await;
-    host.double.deny(PermitDenied { reasons: vec![], why: "the link is cut".into() });
+    host.double.deny_permits(PermitDenied { reasons: vec![], why: "the link is cut".into() });
     let error = host.run(Step::Stop).await.unwrap_err();
     assert_eq!(error.code, Code::NoGo);
     assert_eq!(presence(&node).unwrap(), Presence::Same);
@@ -263,7 +263,7 @@ async fn a_process_that_appears_blocks_backup_and_upgrade() {
         launcher().start(&program, &host.path("stray-said")).await.unwrap();
         let server = host.installation.server_dir.clone();
         wait_for("the stray", || {
-            let all = process::installation::members(&server, "testnode").unwrap();
+            let all = process::installation::server_processes(&server, "testnode").unwrap();
             (!all.is_empty()).then_some(())
         })
         .await;
@@ -308,7 +308,7 @@ async fn an_upgrade_that_breaks_at_any_operation_is_undone() {
             assert_eq!(result.unwrap_err().code, Code::DiskTooSmall, "operation {at}");
         }
         host.undo(Step::Upgrade).await.unwrap_or_else(|e| panic!("operation {at}: {e}"));
-        host.double.undone(Step::Upgrade);
+        host.double.clear_journal(Step::Upgrade);
     }
     host.undo_from(Step::Backup).await;
     assert_eq!(host.software(), software);
@@ -365,7 +365,7 @@ async fn an_upgrade_that_was_interrupted_at_any_operation_is_completed() {
         without_executable += usize::from(!held.exists());
         host.run(Step::Upgrade).await.unwrap_or_else(|e| panic!("operation {at}: {e}"));
         host.undo(Step::Upgrade).await.unwrap();
-        host.double.undone(Step::Upgrade);
+        host.double.clear_journal(Step::Upgrade);
         at += 1;
     }
     assert!(without_executable > 0, "the moment between the two executables was never met");
@@ -490,7 +490,7 @@ async fn nothing_is_stopped_beside_a_node_that_has_ended_by_itself() {
     host.run_to(Step::Guard).await;
     let controller = host.running("ctl43").await;
     process::send_signal(&controller, process::StopSignal::Kill).unwrap();
-    process::gone(&controller).await.unwrap();
+    process::wait_until_gone(&controller).await.unwrap();
     let error = host.run(Step::Quiesce).await.unwrap_err();
     assert_eq!(error.code, Code::NodeDown, "{error}");
     assert!(error.message.contains("`ctl43` has ended"), "{error}");
@@ -591,8 +591,8 @@ async fn an_abort_ends_a_wait_at_once() {
     let ctx = ctx.for_step(Step::Quiesce, false, Duration::from_secs(600), stop.clone());
     let steps = host.steps.clone();
     let running = tokio::spawn(async move { steps.execute(Step::Quiesce, &ctx).await });
-    wait_for("the stop", || (!host.double.asked().is_empty()).then_some(())).await;
-    stop.ask(CancelReason::Aborted);
+    wait_for("the stop", || (!host.double.permit_requests().is_empty()).then_some(())).await;
+    stop.cancel(CancelReason::Aborted);
     let error: StepError = running.await.unwrap().unwrap_err();
     assert_eq!(error.code, Code::Aborted);
 }
@@ -617,7 +617,7 @@ async fn what_was_told_to_end_is_up_again_only_after_it_has_ended() {
         let running = tokio::spawn(async move { steps.execute(step, &ctx).await });
         let ending = host.work_file(&format!("ending-{slow}"));
         wait_for("the signal", || ending.exists().then_some(())).await;
-        stop.ask(CancelReason::Aborted);
+        stop.cancel(CancelReason::Aborted);
         assert_eq!(running.await.unwrap().unwrap_err().code, Code::Aborted);
         assert_eq!(presence(&old).unwrap(), Presence::Same, "{slow} is on its way down");
         tokio::join!(host.undo_from(step), host.let_end(slow));
@@ -696,7 +696,7 @@ async fn data_nodes_go_before_an_agent_that_they_would_end_with() {
         under_units(&mut host, unit);
         host.start_all().await;
         host.run_to(Step::Stop).await;
-        let asked = host.double.asked();
+        let asked = host.double.permit_requests();
         let asked: Vec<Vec<&str>> =
             asked.iter().map(|nodes| nodes.iter().map(NodeAlias::as_str).collect()).collect();
         let second = if first == "agent43" { "node43" } else { "agent43" };
@@ -711,7 +711,7 @@ async fn data_nodes_go_before_their_agent_only_where_no_controller_restarts_them
         let host = Host::up().await;
         host.fake.set(|inner| inner.restarts_off = restarts_off);
         host.run_to(Step::Quiesce).await;
-        let asked = host.double.asked();
+        let asked = host.double.permit_requests();
         let stopped: Vec<&str> = asked[1..].iter().flatten().map(NodeAlias::as_str).collect();
         assert_eq!(stopped, order);
         host.undo_from(Step::Quiesce).await;
@@ -742,7 +742,7 @@ async fn a_controller_that_an_operator_gave_up_is_killed_and_nobody_else() {
     .await;
     let node = host.running("node43").await;
     process::send_signal(&node, process::StopSignal::Kill).unwrap();
-    process::gone(&node).await.unwrap();
+    process::wait_until_gone(&node).await.unwrap();
     host.run(Step::Quiesce).await.unwrap();
     host.run(Step::Stop).await.unwrap();
     assert_eq!(host.count(), 0);

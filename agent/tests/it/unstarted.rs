@@ -42,7 +42,7 @@ async fn a_start_that_failed_before_the_program_began_can_be_taken_back() {
     let error = host.run(Step::Start).await.unwrap_err();
     assert_eq!(error.code, Code::StartFailed);
     assert!(error.message.contains("controller.nohup"), "{error}");
-    let told = host.double.passing().into_iter().any(|(_, _, happened)| {
+    let told = host.double.transient_reports().into_iter().any(|(_, _, happened)| {
         matches!(happened, ReportKind::Node { state, .. } if state.contains("controller.nohup"))
     });
     assert!(told, "it is said at once");
@@ -95,7 +95,7 @@ async fn what_passes_after_a_while_keeps_no_node_down() {
     fs::write(&script, text.replacen("#!/bin/sh", fails, 1)).unwrap();
     host.run(Step::Start).await.unwrap();
     let troubles =
-        host.double.passing().into_iter().filter_map(|(_, _, happened)| match happened {
+        host.double.transient_reports().into_iter().filter_map(|(_, _, happened)| match happened {
             ReportKind::Failed { code: Code::StartFailed, message } => Some(message),
             _ => None,
         });

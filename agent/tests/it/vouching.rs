@@ -29,7 +29,10 @@ async fn an_unreadable_answer_passes_only_with_a_word_for_that_fact_and_a_node_t
         host.fake.set(|inner| inner.unreadable = Some(fact));
         let message = verify().await.unwrap_err().message;
         let command = format!("grayfin rollout retry r1 --host host43 --override {}=", fact.name());
-        assert!(["???", fact.query(), &command].iter().all(|it| message.contains(it)), "{message}");
+        assert!(
+            ["???", fact.check_script(), &command].iter().all(|it| message.contains(it)),
+            "{message}"
+        );
         vouch(&host, fact);
         host.run(Step::Join).await.unwrap();
         host.fake.set(|inner| inner.silent = true);

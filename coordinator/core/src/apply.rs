@@ -13,7 +13,7 @@ use grayfin_types::{
     rule::mutant_active,
 };
 
-pub use self::invariants::{ALL, Violation, check_invariants, check_step};
+pub use self::invariants::{ALL, Violation, check_invariants, check_transition};
 use crate::{
     Hasher,
     state::{
@@ -36,7 +36,7 @@ pub struct Applied {
 
 /// Applies a command.
 pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> Applied {
-    change(state, command.at_ms, hasher, |applier| {
+    run_applier(state, command.at_ms, hasher, |applier| {
         applier.signed_with.clone_from(&command.signed_with);
         applier.request_digest.clone_from(&command.request_digest);
         applier.dispatch(&command.cmd)
@@ -44,7 +44,7 @@ pub fn apply(state: &mut State, command: &StampedCmd, hasher: Hasher<'_>) -> App
 }
 
 /// Changes the state, numbers and hash-chains the emitted events, and checks the invariants afterwards.
-fn change(
+fn run_applier(
     state: &mut State,
     at_ms: u64,
     hasher: Hasher<'_>,
@@ -63,7 +63,7 @@ fn change(
     let response = work(&mut applier);
     let (events, forgotten) = (applier.events, applier.forgotten);
     let mut violations = check_invariants(state);
-    violations.extend(check_step(last_token, state));
+    violations.extend(check_transition(last_token, state));
     Applied { response, events, forgotten, violations }
 }
 
@@ -83,39 +83,43 @@ pub(crate) struct Applier<'a> {
 impl Applier<'_> {
     fn dispatch(&mut self, cmd: &Cmd) -> Response {
         match cmd {
-            Cmd::Found { group, incarnation } => self.found(group, *incarnation),
-            Cmd::Lease { coordinator, term } => self.lease(*coordinator, *term),
+            Cmd::Found { group, incarnation } => self.found_group(group, *incarnation),
+            Cmd::Lease { coordinator, term } => self.record_lease(*coordinator, *term),
             Cmd::Coordinators(wish) => {
-                self.idempotent(&wish.request_id, |applier| applier.coordinators(wish))
+                self.run_idempotent(&wish.request_id, |applier| applier.apply_group_change(wish))
             }
-            Cmd::Admission(wish) => self.admission(wish),
+            Cmd::Admission(wish) => self.apply_admission(wish),
             Cmd::Package(wish) => {
-                self.idempotent(&wish.request_id, |applier| applier.package(wish))
+                self.run_idempotent(&wish.request_id, |applier| applier.apply_package(wish))
             }
-            Cmd::Notice(act) => self.notice(act),
-            Cmd::Fleet(cmd) => self.fleet(cmd),
+            Cmd::Notice(act) => self.apply_notice(act),
+            Cmd::Fleet(cmd) => self.apply_fleet_cmd(cmd),
             Cmd::Enrol(enrol) => self.enrol(enrol),
-            Cmd::Start(start) => self.idempotent(&start.request_id, |applier| applier.start(start)),
-            Cmd::Control(control) => {
-                self.idempotent(&control.request_id, |applier| applier.control(control))
+            Cmd::Start(start) => {
+                self.run_idempotent(&start.request_id, |applier| applier.start_rollout(start))
             }
-            Cmd::Trial(seen) => self.trial_seen(seen),
+            Cmd::Control(control) => {
+                self.run_idempotent(&control.request_id, |applier| applier.apply_control(control))
+            }
+            Cmd::Trial(seen) => self.record_trial_observation(seen),
             Cmd::Turn { rollout, change } => self.change_turn(rollout, *change),
-            Cmd::Stage { rollout, hosts, watched } => self.stage(rollout, hosts, watched.as_ref()),
+            Cmd::Stage { rollout, hosts, watched } => {
+                self.order_staging(rollout, hosts, watched.as_ref())
+            }
             Cmd::StagingDisturbed { rollout, watched, reason } => {
-                self.staging_disturbed(rollout, watched, reason)
+                self.halt_disturbed_staging(rollout, watched, reason)
             }
             Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
-            Cmd::AbandonToken { rollout, token } => self.abandon(rollout, *token),
-            Cmd::RecordPromise(answer) => self.promise(answer),
+            Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
+            Cmd::RecordPromise(answer) => self.record_promise(answer),
             Cmd::Grant { rollout, host, token, reason, findings, skipped } => {
-                self.grant(rollout, host, *token, reason, findings, skipped)
+                self.grant_lock(rollout, host, *token, reason, findings, skipped)
             }
             Cmd::OrderAnswered(answer) => self.order_answered(answer),
-            Cmd::Reported { report } => self.reported(report),
+            Cmd::Reported { report } => self.commit_report(report),
             Cmd::Go(decided) => self.record_permit(decided),
             Cmd::Close { rollout, host, token, soaked_ms } => {
-                self.close(rollout, host, *token, *soaked_ms)
+                self.close_lock(rollout, host, *token, *soaked_ms)
             }
             Cmd::CloseBroken { token } => self.close_broken(*token),
             Cmd::SkipDone { rollout, host, reason } => self.skip_done(rollout, host, reason),
@@ -131,33 +135,33 @@ impl Applier<'_> {
                 self.set_temporary(cluster, asked, *copies)
             }
             Cmd::Former {} => Response::ignored("debts are not made any more"),
-            Cmd::LeaderSeen { rollout, leader } => self.leader_seen(rollout, leader),
+            Cmd::LeaderSeen { rollout, leader } => self.record_leader(rollout, leader),
             Cmd::Waiting { rollout, reasons } => {
                 if mutant_active("no-release-by-time") {
                     self.release_overdue(rollout);
                 }
-                self.waiting(rollout, reasons)
+                self.apply_waiting(rollout, reasons)
             }
             Cmd::Halt { rollout, reason } => self.halt_by_decision(rollout, reason),
-            Cmd::Verify { rollout } => self.verify(rollout),
+            Cmd::Verify { rollout } => self.begin_verification(rollout),
             Cmd::Finish { rollout, versions, ok } => self.finish(rollout, versions, *ok),
             Cmd::FinishAbort { rollout } => self.finish_abort(rollout),
         }
     }
 
     /// Appends an operator's action to the log of every unfinished rollout.
-    pub(crate) fn emit_act_everywhere(&mut self, by: &str, body: &EventBody) {
-        for rollout in self.active() {
-            self.emit_act(&rollout, by, body.clone());
+    pub(crate) fn broadcast_action(&mut self, by: &str, body: &EventBody) {
+        for rollout in self.unfinished_ids() {
+            self.emit_action(&rollout, by, body.clone());
         }
     }
 
-    pub(crate) fn active(&self) -> Vec<RolloutId> {
-        self.state.unfinished().map(|rollout| rollout.id.clone()).collect()
+    pub(crate) fn unfinished_ids(&self) -> Vec<RolloutId> {
+        self.state.unfinished_rollouts().map(|rollout| rollout.id.clone()).collect()
     }
 
     /// Appends the requester's action to a rollout's log, with the certificate that was used.
-    pub(crate) fn emit_act(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
+    pub(crate) fn emit_action(&mut self, rollout: &RolloutId, by: &str, body: EventBody) {
         self.append(rollout, by, self.signed_with.clone(), body);
     }
 
@@ -182,7 +186,7 @@ impl Applier<'_> {
             previous: entry.last_hash.clone(),
             hash: String::new(),
         };
-        next.hash = hash(&next, self.hasher);
+        next.hash = event_hash(&next, self.hasher);
         entry.last_seq = next.seq;
         entry.last_hash.clone_from(&next.hash);
         self.events.push(next);
@@ -208,9 +212,9 @@ impl Applier<'_> {
         {
             entry.ended_ms = Some(self.at_ms);
         }
-        self.note_state(rollout, to);
-        self.emit_trial_event(rollout, to);
-        self.emit_campaign_event(rollout, to);
+        self.notify_state_change(rollout, to);
+        self.advance_trial(rollout, to);
+        self.update_campaign_member(rollout, to);
     }
 
     /// Halts the rollout: the lock stays and an operator decides.
@@ -220,7 +224,7 @@ impl Applier<'_> {
             return;
         }
         entry.halted = Some(reason.clone());
-        entry.hosts.iter_mut().for_each(HostRun::fails_check);
+        entry.hosts.iter_mut().for_each(HostRun::on_check_failed);
         self.set_waiting(rollout, vec![reason]);
         self.set_state(rollout, RolloutState::Halted);
     }
@@ -255,7 +259,7 @@ impl Applier<'_> {
         }
         for run in &mut entry.hosts {
             if run.phase() == HostPhase::Granting {
-                run.lock_given_up();
+                run.on_lock_given_up();
             }
         }
         let waiting = self.state.hosts.with_orders().map(|e| e.host.clone());
@@ -267,13 +271,13 @@ impl Applier<'_> {
             });
         }
         if let Some(host) = writer.and_then(|host| self.state.hosts.get_mut(&host)) {
-            host.push(&cluster, Token(0), OrderKind::CanaryStop, rollout, stop);
+            host.push_order(&cluster, Token(0), OrderKind::CanaryStop, rollout, stop);
         }
     }
 }
 
 /// Computes an event's hash, excluding its own `hash` field and the facts of its reasons.
-pub fn hash(event: &Event, hasher: Hasher<'_>) -> String {
+pub fn event_hash(event: &Event, hasher: Hasher<'_>) -> String {
     let mut bare = Event { hash: String::new(), ..event.clone() };
     bare.reasons_mut().into_iter().for_each(|reason| reason.facts = None);
     hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
@@ -309,7 +313,7 @@ pub fn verify(
         if found.checked_sub(1) != Some(before) {
             return Err(Error::Gap { before, found });
         }
-        if event.previous != previous || event.hash != hash(event, hasher) {
+        if event.previous != previous || event.hash != event_hash(event, hasher) {
             return Err(Error::Chain { seq: found });
         }
         before = found;
@@ -338,11 +342,11 @@ pub fn restore(
     at_ms: u64,
     hasher: Hasher<'_>,
 ) -> Applied {
-    change(state, at_ms, hasher, |applier| applier.begin_again(incarnation, why))
+    run_applier(state, at_ms, hasher, |applier| applier.apply_restore(incarnation, why))
 }
 
 impl Applier<'_> {
-    fn begin_again(&mut self, incarnation: Incarnation, why: &str) -> Response {
+    fn apply_restore(&mut self, incarnation: Incarnation, why: &str) -> Response {
         self.state.incarnation = incarnation;
         self.state.lease = None;
         self.state.last_token = Token(self.state.last_token.0.saturating_add(TOKEN_LEAP));
@@ -352,7 +356,7 @@ impl Applier<'_> {
         for held in self.state.locks.values_mut() {
             held.restored_since |= held.stage != LockStage::Asking;
         }
-        for id in self.active() {
+        for id in self.unfinished_ids() {
             let body = EventBody::Operator { action: "abort".to_owned(), reason: why.to_owned() };
             self.emit(&id, "coordinator", body);
             self.abort(&id);

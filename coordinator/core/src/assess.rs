@@ -10,16 +10,19 @@ use grayfin_types::{
 
 use crate::gates::{
     Gate, GateInput,
-    known_problems::{self, WHOLE_CLUSTER, assessed, is_other_line, runs, versions},
-    mismatches, package_of,
+    known_problems::{
+        self, WHOLE_CLUSTER, assess_release_notes, hosts_by_version, is_major_change,
+        running_version_evidence,
+    },
+    mismatched_plugins, package_of,
     proofs::{self, PathEvidence},
 };
 
 type Versions = BTreeMap<DdbVersion, Vec<HostId>>;
 
 /// Servers of different major lines refuse each other's connections.
-fn other_line(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
-    let evidence = hosts(versions, |from| is_other_line(from, to));
+fn major_line_risk(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
+    let evidence = version_evidence(versions, |from| is_major_change(from, to));
     (!evidence.is_empty()).then(|| Risk {
         id: "other-major-line".to_owned(),
         severity: Severity::Blocks,
@@ -35,21 +38,21 @@ fn other_line(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
 
 /// Below level 4 the vendor does not promise that old and new nodes work together, and below level 3 the old version
 /// can read the files only after a graceful stop.
-fn levels(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> {
+fn compatibility_risks(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> {
     let (mut unproven, mut way_back) = (Vec::new(), Vec::new());
     let (mut others, mut proven) = (BTreeMap::new(), false);
     for (from, hosts) in versions {
-        if is_other_line(from, input.target) || from.release() >= input.target.release() {
+        if is_major_change(from, input.target) || from.release() >= input.target.release() {
             continue;
         }
-        let PathEvidence { compatibility, ask, lacking } = proofs::known(input, from);
+        let PathEvidence { compatibility, ask, lacking } = proofs::path_evidence(input, from);
         if compatibility.evidence.is_none() {
-            unproven.extend(runs(from, hosts));
+            unproven.extend(running_version_evidence(from, hosts));
             others.extend(lacking);
             others.extend(ask.map(|cluster| (cluster, "it works there".to_owned())));
             proven |= ask.is_some();
         } else if compatibility.level.is_some_and(|level| level < 3) {
-            way_back.extend(runs(from, hosts));
+            way_back.extend(running_version_evidence(from, hosts));
         }
     }
     let risk = |id: &str, what: &str, effect: &str, evidence: Vec<Evidence>, remedy: &str| {
@@ -95,12 +98,12 @@ fn levels(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> {
 }
 
 /// Nothing is known of releases that are newer than the notes that were read.
-fn unread_notes(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
-    if known_problems::is_read(to) {
+fn unread_notes_risk(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
+    if known_problems::has_release_notes(to) {
         return None;
     }
-    let read = known_problems::read_of_line(to);
-    let evidence = hosts(versions, |from| from.release() <= to.release() && from != to);
+    let read = known_problems::latest_covered_release(to);
+    let evidence = version_evidence(versions, |from| from.release() <= to.release() && from != to);
     let read = read.map_or_else(|| "none of this line".to_owned(), |read| format!("up to {read}"));
     (!evidence.is_empty()).then(|| Risk {
         id: "notes-not-read".to_owned(),
@@ -113,13 +116,13 @@ fn unread_notes(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
     })
 }
 
-fn hosts(versions: &Versions, concerned: impl Fn(&DdbVersion) -> bool) -> Vec<Evidence> {
+fn version_evidence(versions: &Versions, concerned: impl Fn(&DdbVersion) -> bool) -> Vec<Evidence> {
     let versions = versions.iter().filter(|(from, _)| concerned(from));
-    versions.flat_map(|(from, hosts)| runs(from, hosts)).collect()
+    versions.flat_map(|(from, hosts)| running_version_evidence(from, hosts)).collect()
 }
 
 /// Risks that the software checks already find: an older target, another build variant, the licence.
-fn gates(input: &GateInput<'_>) -> Vec<Risk> {
+fn gate_risks(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for gate in [Gate::Downgrade, Gate::Variant, Gate::Licence] {
         for why in gate.evaluate(input).reasons() {
@@ -151,7 +154,7 @@ fn gates(input: &GateInput<'_>) -> Vec<Risk> {
 }
 
 /// The effect and the remedy for a note's code.
-fn consequence(of: Code) -> (&'static str, &'static str) {
+fn effect_and_remedy(of: Code) -> (&'static str, &'static str) {
     if of == Code::MountForgotten {
         (
             "a host that restarts while it is upgraded stays down until somebody mounts the volume",
@@ -182,7 +185,7 @@ fn consequence(of: Code) -> (&'static str, &'static str) {
 }
 
 /// Risks that host agents noted for the next start of the nodes. None of them blocks a rollout.
-fn next_start(input: &GateInput<'_>) -> Vec<Risk> {
+fn restart_risks(input: &GateInput<'_>) -> Vec<Risk> {
     let mut risks: Vec<Risk> = Vec::new();
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
@@ -195,7 +198,7 @@ fn next_start(input: &GateInput<'_>) -> Vec<Risk> {
                 risk.evidence.push(seen);
                 continue;
             }
-            let (effect, remedy) = consequence(note.code);
+            let (effect, remedy) = effect_and_remedy(note.code);
             risks.push(Risk {
                 id: id.to_owned(),
                 severity: Severity::Risk,
@@ -211,19 +214,19 @@ fn next_start(input: &GateInput<'_>) -> Vec<Risk> {
 }
 
 /// Plugins run inside the server, so they must be built for its release.
-fn plugins(input: &GateInput<'_>) -> Vec<Risk> {
+fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
     let (mut wrong, mut open, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for host in input.hosts {
         let Ok(facts) = input.host_facts(host) else { continue };
         if let Observed::Unknown(why) = &facts.plugins {
-            unknown.push(plugin(host, "plugins", why));
+            unknown.push(plugin_evidence(host, "plugins", why));
             continue;
         }
         let package = package_of(facts, input.target);
         let read = package.is_some_and(|package| package.unpacked_bytes.known().is_some());
-        for (name, version) in mismatches(host, facts, input.target) {
+        for (name, version) in mismatched_plugins(host, facts, input.target) {
             let list = if read { &mut wrong } else { &mut open };
-            list.push(plugin(host, name, version));
+            list.push(plugin_evidence(host, name, version));
         }
     }
     let [a, b, c] = input.target.release();
@@ -267,24 +270,24 @@ fn plugins(input: &GateInput<'_>) -> Vec<Risk> {
     .collect()
 }
 
-fn plugin(host: &HostId, name: &str, value: &str) -> Evidence {
+fn plugin_evidence(host: &HostId, name: &str, value: &str) -> Evidence {
     Evidence { host: Some(host.clone()), subject: name.to_owned(), value: value.to_owned() }
 }
 
 /// Assesses the upgrade path from the versions that the input's hosts run to its target.
 pub fn assess(input: &GateInput<'_>) -> Assessment {
-    let (versions, unknown) = versions(input);
+    let (versions, unknown) = hosts_by_version(input);
     let from: Vec<DdbVersion> = versions.keys().cloned().collect();
-    let compatibility = proofs::worst(input);
+    let compatibility = proofs::worst_compatibility(input);
     let mut risks: Vec<Risk> =
-        assessed(input, &versions).into_iter().map(|found| found.risk).collect();
+        assess_release_notes(input, &versions).into_iter().map(|found| found.risk).collect();
     risks.extend(unknown);
-    risks.extend(other_line(&versions, input.target));
-    risks.extend(levels(input, &versions));
-    risks.extend(unread_notes(&versions, input.target));
-    risks.extend(plugins(input));
-    risks.extend(gates(input));
-    risks.extend(next_start(input));
+    risks.extend(major_line_risk(&versions, input.target));
+    risks.extend(compatibility_risks(input, &versions));
+    risks.extend(unread_notes_risk(&versions, input.target));
+    risks.extend(plugin_risks(input));
+    risks.extend(gate_risks(input));
+    risks.extend(restart_risks(input));
     // A stable sort retains the file's order within a severity.
     risks.sort_by_key(|risk| risk.severity);
     let complete = risks.iter().all(|risk| risk.severity != Severity::Unknown);

@@ -36,7 +36,7 @@ impl Rollout {
 
 impl Applier<'_> {
     pub(crate) fn canary_start(&mut self, id: &RolloutId, host: &HostId, idle: bool) -> Response {
-        let held = self.state.in_force(host).is_some();
+        let held = self.state.lock_in_force(host).is_some();
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -45,7 +45,7 @@ impl Applier<'_> {
             entry.canary.idle = idle;
             let body = OrderBody::Canary(CanaryOrder { idle, ..entry.canary_writer() });
             if let Some(enrolment) = self.state.hosts.get_mut(host) {
-                enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
+                enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
             }
             return Response::Done;
         }
@@ -62,8 +62,8 @@ impl Applier<'_> {
         entry.canary.idle = idle;
         let reset = entry.canary.epoch == 1 && !entry.has_begun();
         let body = OrderBody::Canary(CanaryOrder { idle, reset, ..entry.canary_writer() });
-        enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
-        self.tell_canary(id);
+        enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStart, id, body);
+        self.emit_canary_event(id);
         Response::Done
     }
 
@@ -75,7 +75,7 @@ impl Applier<'_> {
             CanaryPhase::Starting { host } | CanaryPhase::Writing { host } => {
                 let body = entry.canary_order();
                 if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                    enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
+                    enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
                 }
                 entry.canary.phase = CanaryPhase::Stopping { host };
             }
@@ -87,7 +87,7 @@ impl Applier<'_> {
             | CanaryPhase::Stopping { .. }
             | CanaryPhase::Ended => return Response::ignored("no writer runs"),
         }
-        self.tell_canary(id);
+        self.emit_canary_event(id);
         Response::Done
     }
 
@@ -103,9 +103,9 @@ impl Applier<'_> {
         if !stopping && let Some(enrolment) = self.state.hosts.get_mut(&host) {
             // When the host agent reconnects, its writer must not run concurrently with the next one.
             let body = entry.canary_order();
-            enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
+            enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryStop, id, body);
         }
-        self.tell_canary(id);
+        self.emit_canary_event(id);
         Response::Done
     }
 
@@ -123,7 +123,8 @@ impl Applier<'_> {
                 &order.rollout == id && order.kind == OrderKind::CanaryCheck
             });
             let body = entry.canary_order();
-            let number = enrolment.push(&entry.cluster, Token(0), OrderKind::CanaryCheck, id, body);
+            let number =
+                enrolment.push_order(&entry.cluster, Token(0), OrderKind::CanaryCheck, id, body);
             let before = before.remove(&host).and_then(|check| check.result.or(check.before));
             entry.canary.checks.insert(host, ReadBackRound { number, result: None, before });
         }
@@ -146,12 +147,12 @@ impl Applier<'_> {
             check.result = Some(report.status.clone());
             data_loss::record(entry);
             let cluster = entry.cluster.clone();
-            let done = entry.canary.checked();
+            let done = entry.canary.is_round_answered();
             if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
                 enrolment.drop_orders(&cluster, |order| order.number == report.order);
             }
             if done {
-                self.tell_canary(&report.rollout);
+                self.emit_canary_event(&report.rollout);
             }
             return Response::Done;
         }
@@ -159,7 +160,7 @@ impl Applier<'_> {
             .state
             .hosts
             .get(&report.host)
-            .and_then(|e| e.pending(&entry.cluster, report.order))
+            .and_then(|e| e.pending_order(&entry.cluster, report.order))
             .is_some_and(|order| order.kind == OrderKind::CanaryStop);
         if stop {
             if let Some(enrolment) = self.state.hosts.get_mut(&report.host) {
@@ -186,11 +187,11 @@ impl Applier<'_> {
                 writers.sort_by_key(|w| w.epoch);
             }
         }
-        self.tell_canary(&report.rollout);
+        self.emit_canary_event(&report.rollout);
         Response::Done
     }
 
-    fn tell_canary(&mut self, id: &RolloutId) {
+    fn emit_canary_event(&mut self, id: &RolloutId) {
         if let Some(entry) = self.state.rollouts.get(id) {
             let canary = entry.canary_status(None);
             self.emit(id, "coordinator", EventBody::Canary { canary });
@@ -200,18 +201,18 @@ impl Applier<'_> {
 
 impl RolloutDecider<'_> {
     /// Keeps a writer running at the full rate, on a host that is neither held nor about to be.
-    pub(crate) fn canary(&mut self, avoid: Option<&HostId>) {
-        self.keep_writer(avoid, false);
+    pub(crate) fn run_canary(&mut self, avoid: Option<&HostId>) {
+        self.ensure_writer(avoid, false);
     }
 
     /// Slows the writer down while no host will begin soon. Before the first host it stops the writer, since there is
     /// nothing to prove.
-    pub(crate) fn canary_waits(&mut self, avoid: Option<&HostId>) {
+    pub(crate) fn idle_canary(&mut self, avoid: Option<&HostId>) {
         if self.rollout.has_begun() {
-            self.keep_writer(avoid, true);
+            self.ensure_writer(avoid, true);
         } else if let Some(host) = self.rollout.canary.phase.host() {
             let rollout = self.rollout.id.clone();
-            if self.lost(host) {
+            if self.is_writer_lost(host) {
                 self.commands.push(Cmd::CanaryGiveUp { rollout });
             } else if matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. }) {
                 self.commands.push(Cmd::CanaryStop { rollout, end: false });
@@ -220,20 +221,22 @@ impl RolloutDecider<'_> {
     }
 
     /// For when no next host can be chosen. That is no reason to wake the canary, but maintenance windows still apply.
-    pub(crate) fn canary_without_next_host(&mut self) {
+    pub(crate) fn maintain_canary(&mut self) {
         let canary = &self.rollout.canary;
         let rests = canary.phase == CanaryPhase::Idle && !self.rollout.has_begun();
-        let findings =
-            gates::ask([Gate::Window, Gate::Campaign], &self.input(GatePhase::Grant, None));
+        let findings = gates::evaluate_gates(
+            [Gate::Window, Gate::Campaign],
+            &self.gate_input(GatePhase::Grant, None),
+        );
         if rests || canary.idle || is_postponed(&gates::failures(&findings)) {
-            self.canary_waits(None);
+            self.idle_canary(None);
         } else {
-            self.canary(None);
+            self.run_canary(None);
         }
     }
 
     /// Changes the rate of a running writer. Never starts or moves one.
-    pub(crate) fn canary_rate(&mut self, idle: bool) {
+    pub(crate) fn set_canary_rate(&mut self, idle: bool) {
         if let CanaryPhase::Writing { host } = &self.rollout.canary.phase
             && self.rollout.canary.idle != idle
         {
@@ -242,28 +245,28 @@ impl RolloutDecider<'_> {
         }
     }
 
-    fn keep_writer(&mut self, avoid: Option<&HostId>, idle: bool) {
+    fn ensure_writer(&mut self, avoid: Option<&HostId>, idle: bool) {
         let rollout = self.rollout.id.clone();
         match &self.rollout.canary.phase {
             CanaryPhase::Off | CanaryPhase::Ended => {}
             CanaryPhase::Idle => {
                 let may =
                     matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused);
-                if may && let Some(host) = self.writer(avoid) {
+                if may && let Some(host) = self.choose_writer(avoid) {
                     self.commands.push(Cmd::CanaryStart { rollout, host, idle });
                 }
             }
             CanaryPhase::Writing { host } => {
-                if self.lost(host) {
+                if self.is_writer_lost(host) {
                     self.commands.push(Cmd::CanaryGiveUp { rollout });
-                } else if Some(host) == avoid || self.state.in_force(host).is_some() {
+                } else if Some(host) == avoid || self.state.lock_in_force(host).is_some() {
                     self.commands.push(Cmd::CanaryStop { rollout, end: false });
                 } else {
-                    self.canary_rate(idle);
+                    self.set_canary_rate(idle);
                 }
             }
             CanaryPhase::Starting { host } | CanaryPhase::Stopping { host } => {
-                if self.lost(host) {
+                if self.is_writer_lost(host) {
                     self.commands.push(Cmd::CanaryGiveUp { rollout });
                 }
             }
@@ -271,7 +274,7 @@ impl RolloutDecider<'_> {
     }
 
     /// Drives the canary towards its end. Returns true once no writer runs.
-    pub(crate) fn canary_ended(&mut self) -> bool {
+    pub(crate) fn end_canary(&mut self) -> bool {
         let rollout = self.rollout.id.clone();
         match &self.rollout.canary.phase {
             CanaryPhase::Off | CanaryPhase::Ended => return true,
@@ -279,7 +282,7 @@ impl RolloutDecider<'_> {
                 self.commands.push(Cmd::CanaryStop { rollout, end: true });
             }
             CanaryPhase::Starting { host } | CanaryPhase::Stopping { host } => {
-                if self.lost(host) {
+                if self.is_writer_lost(host) {
                     self.commands.push(Cmd::CanaryGiveUp { rollout });
                 } else if matches!(self.rollout.canary.phase, CanaryPhase::Starting { .. }) {
                     self.commands.push(Cmd::CanaryStop { rollout, end: true });
@@ -290,19 +293,19 @@ impl RolloutDecider<'_> {
     }
 
     /// Prefers a host that is done, since the writer need not move again; otherwise the host that is upgraded last.
-    fn writer(&self, avoid: Option<&HostId>) -> Option<HostId> {
+    fn choose_writer(&self, avoid: Option<&HostId>) -> Option<HostId> {
         let fit = |host: &HostId| {
             Some(host) != avoid
                 && self.view.is_connected(host)
-                && self.state.in_force(host).is_none()
+                && self.state.lock_in_force(host).is_none()
                 && !self.rollout.canary.refused.contains_key(host)
                 && self.state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_none())
         };
         let hosts = &self.rollout.hosts;
         hosts
             .iter()
-            .filter(|run| run.ended())
-            .chain(hosts.iter().rev().filter(|run| !run.ended()))
+            .filter(|run| run.has_ended())
+            .chain(hosts.iter().rev().filter(|run| !run.has_ended()))
             .map(|run| &run.host)
             .find(|host| fit(host))
             .cloned()
@@ -311,7 +314,7 @@ impl RolloutDecider<'_> {
     /// Whether a writer has been silent for so long that another must take over. Its host agent is disconnected, is
     /// connected but silent, or will never get the order: one with a stale ledger gets no orders, and one that
     /// re-enrolled has lost the earlier ones.
-    fn lost(&self, host: &HostId) -> bool {
+    fn is_writer_lost(&self, host: &HostId) -> bool {
         let patience_ms = self.rollout.plan.policy.fact_age_max_ms.saturating_mul(2);
         let phase = self.view.canary_phases.get(&self.rollout.id);
         let since = phase.map_or(self.now_ms, |seen| seen.at_ms);
@@ -328,7 +331,7 @@ impl RolloutDecider<'_> {
         let away = self.view.hosts.get(host).is_none_or(|h| h.connection.is_none());
         let awaits = |kind| {
             let (cluster, id) = (&self.rollout.cluster, &self.rollout.id);
-            enrolment.is_some_and(|e| e.awaits(cluster, id, kind))
+            enrolment.is_some_and(|e| e.is_order_pending(cluster, id, kind))
         };
         let silent = match self.rollout.canary.phase {
             CanaryPhase::Writing { .. } => true,

@@ -16,12 +16,12 @@ use crate::{
     operator_actions,
     state::{
         CloseAs, HostRun, LockStage, OrderBody, OrderKind, StagingProgress,
-        commands::{Control, ControlAction, Response, wrong},
+        commands::{Control, ControlAction, Response, wrong_state},
     },
 };
 
 impl Applier<'_> {
-    pub(crate) fn control(&mut self, control: &Control) -> Response {
+    pub(crate) fn apply_control(&mut self, control: &Control) -> Response {
         if let ControlAction::AttestPoweredOff { host, token } = &control.action {
             return self.declare_dead(control, host, *token);
         }
@@ -30,7 +30,7 @@ impl Applier<'_> {
         }
         let id = &control.rollout;
         let Some(entry) = self.state.rollouts.get(id) else {
-            return no_rollout(id);
+            return no_such_rollout(id);
         };
         if control.action == ControlAction::AcknowledgeLoss {
             return self.acknowledge_loss(control);
@@ -57,7 +57,7 @@ impl Applier<'_> {
             } else {
                 &again
             };
-            return wrong(format!("rollout `{id}` has ended ({ended}): {next}"));
+            return wrong_state(format!("rollout `{id}` has ended ({ended}): {next}"));
         }
         let answer = match &control.action {
             ControlAction::Pause => self.pause(id),
@@ -65,33 +65,33 @@ impl Applier<'_> {
             ControlAction::Abort => self.abort(id),
             ControlAction::Retry => self.retry(id),
             ControlAction::GiveBack => self.give_back(id),
-            ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => {
-                wrong(format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"))
-            }
+            ControlAction::Skip { .. } | ControlAction::RollbackHost if is_turn => wrong_state(
+                format!("a turn upgrades nothing: `grayfin explain {id}` names the commands"),
+            ),
             ControlAction::Skip { host } => self.skip(id, host.as_ref(), control),
             ControlAction::RollbackHost => self.rollback_host(id),
             ControlAction::BreakLock { token } => return self.break_lock(id, *token, control),
             ControlAction::Vouch { host, vouches, resume } => {
-                return self.vouch_and_go_on(control, host, vouches, *resume);
+                return self.vouch_and_continue(control, host, vouches, *resume);
             }
             ControlAction::AttestPoweredOff { .. }
             | ControlAction::Readmit { .. }
             | ControlAction::AcknowledgeLoss => Response::Done,
         };
         if answer == Response::Done {
-            self.tell(control);
+            self.emit_control_event(control);
         }
         answer
     }
 
-    fn tell(&mut self, control: &Control) {
+    fn emit_control_event(&mut self, control: &Control) {
         let action = control.action.label().to_owned();
         let body = EventBody::Operator { action, reason: control.reason.clone() };
-        self.emit_act(&control.rollout, &control.by, body);
+        self.emit_action(&control.rollout, &control.by, body);
     }
 
     /// The vouches are ordered first, so that the host agent has them before it retries.
-    fn vouch_and_go_on(
+    fn vouch_and_continue(
         &mut self,
         control: &Control,
         host: &HostId,
@@ -104,12 +104,12 @@ impl Applier<'_> {
             return Response::refused(Code::NoSuchObject, why);
         };
         let state = entry.state;
-        let busy = entry.host_in_turn().filter(|run| operator_actions::is_busy(run));
+        let busy = entry.current_host().filter(|run| operator_actions::is_busy(run));
         if let Some(run) = busy.filter(|_| state == RolloutState::Halted) {
-            return still_busy(&run.host);
+            return refuse_busy(&run.host);
         }
         for vouch in vouches {
-            self.vouch(id, host, vouch);
+            self.record_vouch(id, host, vouch);
         }
         let action = if resume { ControlAction::Resume } else { ControlAction::Retry };
         let answer = match state {
@@ -125,7 +125,7 @@ impl Applier<'_> {
             | RolloutState::Aborted
             | RolloutState::Failed => return Response::Done,
         };
-        self.tell(&Control { action, ..control.clone() });
+        self.emit_control_event(&Control { action, ..control.clone() });
         answer
     }
 
@@ -135,30 +135,31 @@ impl Applier<'_> {
                 self.set_state(id, RolloutState::Paused);
                 Response::Done
             }
-            other => {
-                wrong(format!("only a running rollout can be paused; this one is {}", word(other)))
-            }
+            other => wrong_state(format!(
+                "only a running rollout can be paused; this one is {}",
+                state_label(other)
+            )),
         }
     }
 
     fn resume(&mut self, id: &RolloutId) -> Response {
         match self.state_of(id) {
             Some(RolloutState::Paused) => {
-                self.go_on(id);
+                self.continue_rollout(id);
                 Response::Done
             }
             Some(RolloutState::Halted) => match self.held_sequence(id) {
                 Some(Some(SequenceState::Up)) | None => self.retry(id),
-                Some(_) => wrong(format!(
+                Some(_) => wrong_state(format!(
                     "say first what becomes of the host that failed: `grayfin explain {id}` names the commands"
                 )),
             },
-            other => wrong(format!("the rollout is not paused but {}", word(other))),
+            other => wrong_state(format!("the rollout is not paused but {}", state_label(other))),
         }
     }
 
     /// Continues after a pause or a halt.
-    pub(crate) fn go_on(&mut self, id: &RolloutId) {
+    pub(crate) fn continue_rollout(&mut self, id: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         // An earlier release recorded a loss only in the checks, which are cleared below.
         entry.loss = entry.data_loss();
@@ -166,7 +167,7 @@ impl Applier<'_> {
         entry.canary.checks.clear();
         entry.canary.purpose.clear();
         for run in &mut entry.hosts {
-            if run.in_turn() {
+            if run.is_current() {
                 run.attempt = run.attempt.saturating_add(1);
             }
         }
@@ -177,27 +178,28 @@ impl Applier<'_> {
 
     fn retry(&mut self, id: &RolloutId) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id) else {
-            return no_rollout(id);
+            return no_such_rollout(id);
         };
         if entry.state != RolloutState::Halted {
-            return wrong(format!("nothing failed: the rollout is {}", entry.state));
+            return wrong_state(format!("nothing failed: the rollout is {}", entry.state));
         }
-        if let Some(run) = entry.hosts.iter().find(|h| h.in_turn() && operator_actions::is_busy(h))
+        if let Some(run) =
+            entry.hosts.iter().find(|h| h.is_current() && operator_actions::is_busy(h))
         {
-            return still_busy(&run.host);
+            return refuse_busy(&run.host);
         }
         let cluster = entry.cluster.clone();
         let held = self.state.locks.get(&cluster).filter(|h| h.stage == LockStage::Held);
         if held.is_some_and(|held| held.restored_since) {
             // The restore aborted the rollout, so the retry only brings this host up.
-            return self.end(id, &ControlAction::Retry);
+            return self.begin_abort(id, &ControlAction::Retry);
         }
         let held = held.map(|h| (h.host.clone(), h.token));
         for run in &mut entry.hosts {
-            if matches!(run.staging, StagingProgress::Failed { .. }) && !run.ended() {
+            if matches!(run.staging, StagingProgress::Failed { .. }) && !run.has_ended() {
                 run.staging = StagingProgress::Ordered;
                 if let Some(enrolment) = self.state.hosts.get_mut(&run.host) {
-                    enrolment.push(&cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+                    enrolment.push_order(&cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
                 }
             }
         }
@@ -205,21 +207,21 @@ impl Applier<'_> {
             && let Some(run) = entry.host_mut(&host)
             && run.phase() == HostPhase::Failed
         {
-            run.retried(failed_step(run.sequence()), operator_actions::is_as_before(run));
+            run.on_retried(failed_step(run.sequence()), operator_actions::is_on_old_version(run));
             if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                enrolment.push(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
+                enrolment.push_order(&cluster, token, OrderKind::Retry, id, OrderBody::Plan);
             }
         }
-        self.go_on(id);
+        self.continue_rollout(id);
         Response::Done
     }
 
     pub(crate) fn abort(&mut self, id: &RolloutId) -> Response {
-        self.end(id, &ControlAction::Abort)
+        self.begin_abort(id, &ControlAction::Abort)
     }
 
     /// Starts aborting a rollout. It ends once its locked host is up.
-    fn end(&mut self, id: &RolloutId, action: &ControlAction) -> Response {
+    fn begin_abort(&mut self, id: &RolloutId, action: &ControlAction) -> Response {
         if self.state_of(id) == Some(RolloutState::Aborting) {
             return Response::Done;
         }
@@ -245,10 +247,10 @@ impl Applier<'_> {
             // An untrusted host agent's last report does not count. The order waits until it may receive orders again,
             // and its response gives its state then.
             None | Some(_) => {
-                let (kind, body) = order_up(run, action);
-                run.ordered(failed_step(run.sequence()));
+                let (kind, body) = bring_up_order(run, action);
+                run.on_ordered(failed_step(run.sequence()));
                 if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-                    enrolment.push(&cluster, token, kind, id, body);
+                    enrolment.push_order(&cluster, token, kind, id, body);
                 }
             }
         }
@@ -257,23 +259,28 @@ impl Applier<'_> {
 
     fn skip(&mut self, id: &RolloutId, named: Option<&HostId>, control: &Control) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id) else {
-            return no_rollout(id);
+            return no_such_rollout(id);
         };
         if entry.state == RolloutState::Aborting || entry.state == RolloutState::Verifying {
-            return wrong(format!("the rollout is {}: there is no host to leave out", entry.state));
+            return wrong_state(format!(
+                "the rollout is {}: there is no host to leave out",
+                entry.state
+            ));
         }
         let chosen = named.cloned().or_else(|| {
             let failed = |h: &&HostRun| matches!(h.staging, StagingProgress::Failed { .. });
-            let in_turn = entry.host_in_turn();
+            let in_turn = entry.current_host();
             in_turn.or_else(|| entry.hosts.iter().find(failed)).map(|h| h.host.clone())
         });
         let Some(host) = chosen else {
-            return wrong("no host failed: name the one to leave out with `--host`".to_owned());
+            return wrong_state(
+                "no host failed: name the one to leave out with `--host`".to_owned(),
+            );
         };
         let reason = format!("{} (`{}`)", control.reason, control.by);
         let cluster = entry.cluster.clone();
         let against = is_untrusted(self.state, &host)
-            .then(|| operator_actions::why_read_only(self.state, &cluster, &host, true))
+            .then(|| operator_actions::read_only_reason(self.state, &cluster, &host, true))
             .flatten();
         let entry = self.state.rollouts.get_mut(id);
         let Some(run) = entry.and_then(|entry| entry.host_mut(&host)) else {
@@ -283,10 +290,10 @@ impl Applier<'_> {
             );
         };
         match (run.phase(), run.sequence()) {
-            (HostPhase::Waiting | HostPhase::Staged, _) => self.leave_out(id, &host, reason),
+            (HostPhase::Waiting | HostPhase::Staged, _) => self.mark_skipped(id, &host, reason),
             (HostPhase::Granting, _) => {
                 self.drop_pending(id);
-                self.leave_out(id, &host, reason);
+                self.mark_skipped(id, &host, reason);
             }
             (HostPhase::Failed, _) if against.is_some() => {
                 let why = against.map(|why| format!("{}: {}", why.evidence, why.remedy));
@@ -297,35 +304,35 @@ impl Applier<'_> {
                 Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }),
             ) => {
                 self.order_close(id, &host, CloseAs::Skipped { reason });
-                self.go_on(id);
+                self.continue_rollout(id);
             }
             (HostPhase::Recovering | HostPhase::Closing, _) => {
-                return wrong(format!(
+                return wrong_state(format!(
                     "`{host}` is up, so there is nothing to leave out: `grayfin explain {id}` says what it waits for"
                 ));
             }
             (HostPhase::Failed | HostPhase::Working { .. }, _) => {
-                return wrong(format!(
+                return wrong_state(format!(
                     "nodes of `{host}` may be down, so it cannot be left out: bring it up first with `grayfin rollout rollback-host {id}` or `grayfin rollout abort {id}`"
                 ));
             }
             (HostPhase::Done | HostPhase::Skipped, _) => {
-                return wrong(format!("`{host}` is done or left out already"));
+                return wrong_state(format!("`{host}` is done or left out already"));
             }
         }
         Response::Done
     }
 
-    fn leave_out(&mut self, id: &RolloutId, host: &HostId, reason: String) {
+    fn mark_skipped(&mut self, id: &RolloutId, host: &HostId, reason: String) {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         let cluster = entry.cluster.clone();
         let failed = |run: &HostRun| matches!(run.staging, StagingProgress::Failed { .. });
         let mut was_why = false;
         if let Some(run) = entry.host_mut(host) {
-            run.left_out();
+            run.on_left_out();
             was_why = failed(run);
         }
-        let others_failed = entry.hosts.iter().any(|run| !run.ended() && failed(run));
+        let others_failed = entry.hosts.iter().any(|run| !run.has_ended() && failed(run));
         let halted = entry.state == RolloutState::Halted;
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.drop_orders(&cluster, |o| &o.rollout == id && o.kind == OrderKind::Stage);
@@ -333,32 +340,32 @@ impl Applier<'_> {
         self.emit(id, "coordinator", EventBody::Skipped { host: host.clone(), reason });
         // Skipping a host does not clear a halt with another cause.
         if halted && was_why && !others_failed && self.state.lock_of(id).is_none() {
-            self.go_on(id);
+            self.continue_rollout(id);
         }
-        self.staging_over(id);
+        self.finish_staging_if_done(id);
     }
 
     fn rollback_host(&mut self, id: &RolloutId) -> Response {
         if self.state_of(id) != Some(RolloutState::Halted) {
-            return wrong(
+            return wrong_state(
                 "no host failed: only one that did can go back to the old version".to_owned(),
             );
         }
         let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
         let Some((host, token)) = held.map(|h| (h.host.clone(), h.token)) else {
-            return wrong("no host is locked, so none can go back".to_owned());
+            return wrong_state("no host is locked, so none can go back".to_owned());
         };
         let Some(entry) = self.state.rollouts.get_mut(id) else {
-            return no_rollout(id);
+            return no_such_rollout(id);
         };
         let cluster = entry.cluster.clone();
         let remains = entry
             .host(&host)
-            .map(|run| operator_actions::forward(entry, run).join("; "))
+            .map(|run| operator_actions::fix_forward_advice(entry, run).join("; "))
             .unwrap_or_default();
-        let Some(run) = entry.host_mut(&host) else { return no_rollout(id) };
+        let Some(run) = entry.host_mut(&host) else { return no_such_rollout(id) };
         if operator_actions::is_busy(run) {
-            return still_busy(&host);
+            return refuse_busy(&host);
         }
         let step = match run.sequence() {
             Some(SequenceState::Failed { step, first_start: false, .. }) => *step,
@@ -371,16 +378,16 @@ impl Applier<'_> {
                 );
             }
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => {
-                return wrong(format!("`{host}` runs the old version already"));
+                return wrong_state(format!("`{host}` runs the old version already"));
             }
             Some(SequenceState::Running { .. } | SequenceState::Lent | SequenceState::Closed)
             | None => {
-                return still_busy(&host);
+                return refuse_busy(&host);
             }
         };
-        run.ordered(step);
+        run.on_ordered(step);
         if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-            enrolment.push(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
+            enrolment.push_order(&cluster, token, OrderKind::Undo, id, OrderBody::Nothing);
         }
         Response::Done
     }
@@ -397,21 +404,23 @@ impl Applier<'_> {
     }
 }
 
-fn no_rollout(id: &RolloutId) -> Response {
+fn no_such_rollout(id: &RolloutId) -> Response {
     Response::refused(Code::NoSuchObject, format!("there is no rollout `{id}`"))
 }
 
-fn still_busy(host: &HostId) -> Response {
-    wrong(format!("the host agent still works on `{host}`: wait until it has finished or failed"))
+fn refuse_busy(host: &HostId) -> Response {
+    wrong_state(format!(
+        "the host agent still works on `{host}`: wait until it has finished or failed"
+    ))
 }
 
-fn word(state: Option<RolloutState>) -> String {
+fn state_label(state: Option<RolloutState>) -> String {
     state.map_or_else(|| "gone".to_owned(), |s| s.to_string())
 }
 
 /// The order that brings up a host whose rollout is ending or has ended. An abort rolls back if the new version was not
 /// started, even after an operator has made rollback possible again. Only a retry continues without a rollback.
-pub(crate) fn order_up(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
+pub(crate) fn bring_up_order(run: &HostRun, action: &ControlAction) -> (OrderKind, OrderBody) {
     if matches!(action, ControlAction::Retry) && operator_actions::is_left_down(run) {
         (OrderKind::Retry, OrderBody::Plan)
     } else {

@@ -6,14 +6,14 @@ use grayfin_types::{
     ClusterId, Code, RolloutId,
     reason::Reason,
     rollout::{DataLoss, LossAcknowledgement},
-    text::count,
+    text::format_count,
 };
 
 use crate::{
     apply::Applier,
     state::{
         HostRun, ReadBackRound, Rollout, State,
-        commands::{Control, Response, wrong},
+        commands::{Control, Response, wrong_state},
     },
 };
 
@@ -25,9 +25,11 @@ pub(crate) fn record(rollout: &mut Rollout) {
             if rollout.loss.as_ref().is_none_or(|known| known.rows < found.rows) {
                 rollout.loss = Some(found);
             }
-            rollout.hosts.iter_mut().for_each(HostRun::fails_check);
+            rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
         }
-        None if canary.checked() && canary.checks.values().all(ReadBackRound::complete) => {
+        None if canary.is_round_answered()
+            && canary.checks.values().all(ReadBackRound::is_complete) =>
+        {
             rollout.loss = None;
         }
         None => {}
@@ -36,11 +38,11 @@ pub(crate) fn record(rollout: &mut Rollout) {
 
 /// A label with the number of lost rows.
 pub fn summary(loss: &DataLoss) -> String {
-    format!("ROWS LOST: {}", count(loss.rows))
+    format!("ROWS LOST: {}", format_count(loss.rows))
 }
 
 /// The CLI command that acknowledges a rollout's data loss.
-pub fn command(id: &RolloutId) -> String {
+pub fn acknowledge_command(id: &RolloutId) -> String {
     format!("grayfin rollout acknowledge-loss {id} --reason REASON")
 }
 
@@ -54,28 +56,31 @@ pub fn unacknowledged(rollout: &Rollout) -> Option<Reason> {
             format!(
                 "rollout {} found {} row(s) missing that DolphinDB had acknowledged: {}",
                 rollout.id,
-                count(loss.rows),
+                format_count(loss.rows),
                 loss.examples.join(", ")
             ),
             format!(
                 "stop all maintenance, and find out what became of them. No host of this cluster goes down before `{}`",
-                command(&rollout.id)
+                acknowledge_command(&rollout.id)
             ),
         )
     })
 }
 
 /// Lists the losses that block a cluster.
-pub fn of_cluster<'a>(state: &'a State, cluster: &'a ClusterId) -> impl Iterator<Item = Reason> {
+pub fn blocking_losses<'a>(
+    state: &'a State,
+    cluster: &'a ClusterId,
+) -> impl Iterator<Item = Reason> {
     let own = state.rollouts.values().filter(move |rollout| rollout.cluster == *cluster);
     own.filter_map(unacknowledged)
 }
 
 /// Whether a host is on the new version, but its check has failed.
-pub(crate) fn check_failed(rollout: &Rollout, run: &HostRun) -> bool {
+pub(crate) fn has_failed_check(rollout: &Rollout, run: &HostRun) -> bool {
     // An earlier release recorded only the host after which the rows were read back.
     let checked = rollout.canary.purpose.split_once(':').map(|(host, _)| host);
-    run.check_failed() || checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
+    run.has_failed_check() || checked == Some(run.host.as_str()) && rollout.canary.loss().is_some()
 }
 
 impl Applier<'_> {
@@ -83,10 +88,10 @@ impl Applier<'_> {
         let id = &control.rollout;
         let entry = self.state.rollouts.get_mut(id).filter(|it| it.has_open_loss());
         let Some(entry) = entry else {
-            return wrong(format!("rollout `{id}` has no lost rows to acknowledge"));
+            return wrong_state(format!("rollout `{id}` has no lost rows to acknowledge"));
         };
         if !entry.state.is_final() {
-            return wrong(format!(
+            return wrong_state(format!(
                 "the rollout has not ended: `grayfin rollout resume {id}` reads the rows again, `grayfin rollout abort {id}` ends it"
             ));
         }

@@ -7,7 +7,7 @@ use grayfin_types::{
     plan::{HostPlan, Plan},
     rollout::HostPhase,
     status_view::Estimate,
-    text::some,
+    text::pluralize,
 };
 
 use crate::state::{HostRun, Rollout, State};
@@ -49,24 +49,24 @@ impl<'a> Forecast<'a> {
         Self {
             plan,
             mean: mean.map(|mean| (mean, took.len())),
-            earlier: earlier(state, &plan.cluster, own),
+            earlier: earlier_rollouts(state, &plan.cluster, own),
         }
     }
 
     /// Returns how long a host takes in all, in milliseconds.
     pub(crate) fn host_ms(&self, host: &HostPlan) -> u64 {
-        self.of(host).0
+        self.estimate_host(host).0
     }
 
     /// Sums the hosts' durations, minus the time that has already passed.
-    pub(crate) fn sum<'h>(
+    pub(crate) fn estimate_remaining<'h>(
         &self,
         hosts: impl IntoIterator<Item = &'h HostPlan>,
         passed_ms: u64,
     ) -> Estimate {
         let (mut ms, mut bases): (u64, Vec<EstimateSource>) = Default::default();
         for host in hosts {
-            let (own_ms, basis) = self.of(host);
+            let (own_ms, basis) = self.estimate_host(host);
             ms = ms.saturating_add(own_ms);
             if !bases.contains(&basis) {
                 bases.push(basis);
@@ -76,7 +76,7 @@ impl<'a> Forecast<'a> {
         Estimate { ms: ms.saturating_sub(passed_ms), basis: words.join("; ") }
     }
 
-    fn of(&self, host: &HostPlan) -> (u64, EstimateSource) {
+    fn estimate_host(&self, host: &HostPlan) -> (u64, EstimateSource) {
         if let Some((mean, many)) = self.mean {
             return (mean, EstimateSource::Others(many));
         }
@@ -89,13 +89,13 @@ impl<'a> Forecast<'a> {
         }
         let policy = &self.plan.policy;
         let waits_ms = policy.leader_settled_ms.max(policy.soak_ms);
-        (down_ms(&host.backup).saturating_add(waits_ms), EstimateSource::Sizes)
+        (downtime_ms(&host.backup).saturating_add(waits_ms), EstimateSource::Sizes)
     }
 
     fn describe(&self, basis: &EstimateSource) -> String {
         match basis {
             EstimateSource::Others(many) => {
-                format!("as long as {} of this rollout took", some(*many, "host"))
+                format!("as long as {} of this rollout took", pluralize(*many, "host"))
             }
             EstimateSource::Before(id) => format!("as long as the same hosts took in rollout {id}"),
             EstimateSource::Sizes => {
@@ -106,7 +106,7 @@ impl<'a> Forecast<'a> {
 }
 
 /// Predicts how long a host will be down, in milliseconds, from what is to be backed up.
-pub(crate) fn down_ms(backup: &[BackupPart]) -> u64 {
+pub(crate) fn downtime_ms(backup: &[BackupPart]) -> u64 {
     let bytes = backup
         .iter()
         .filter_map(|part| part.bytes.known().copied().flatten())
@@ -120,7 +120,11 @@ fn took_ms(run: &HostRun) -> Option<u64> {
     smoothly.then(|| Some(run.ended_ms?.saturating_sub(run.started_ms?))).flatten()
 }
 
-fn earlier<'a>(state: &'a State, cluster: &ClusterId, own: Option<&RolloutId>) -> Vec<&'a Rollout> {
+fn earlier_rollouts<'a>(
+    state: &'a State,
+    cluster: &ClusterId,
+    own: Option<&RolloutId>,
+) -> Vec<&'a Rollout> {
     let mut all: Vec<&Rollout> = state
         .rollouts
         .values()

@@ -24,7 +24,7 @@ use crate::{
 };
 
 impl Applier<'_> {
-    pub(crate) fn found(&mut self, group: &str, incarnation: Incarnation) -> Response {
+    pub(crate) fn found_group(&mut self, group: &str, incarnation: Incarnation) -> Response {
         if !self.state.group.is_empty() && incarnation <= self.state.incarnation {
             return Response::ignored("the group has a name");
         }
@@ -36,36 +36,36 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn lease(&mut self, coordinator: u64, term: Term) -> Response {
+    pub(crate) fn record_lease(&mut self, coordinator: u64, term: Term) -> Response {
         if self.state.lease.as_ref().is_some_and(|lease| lease.term >= term) {
             return Response::ignored("a newer lease is known");
         }
         self.state.lease = Some(Lease { coordinator, term });
-        for rollout in self.active() {
+        for rollout in self.unfinished_ids() {
             self.emit(&rollout, "coordinator", EventBody::Lease { coordinator, term: term.0 });
         }
         Response::Done
     }
 
     pub(crate) fn enrol(&mut self, hello: &Enrol) -> Response {
-        let refusal = self.refuse_spent(hello).or_else(|| self.refuse_enrolment(hello));
+        let refusal = self.refuse_superseded(hello).or_else(|| self.refuse_enrolment(hello));
         if let Some(refusal) = refusal {
             return refusal;
         }
-        self.take_witness(hello);
+        self.record_witnesses(hello);
         let known = self.state.hosts.get(&hello.host);
         // This scans every host's floor, so it is done only for a new enrolment.
         let anew = known.is_none_or(|known| hello.generation > known.generation);
         let floor = if anew { self.highest_floor(&hello.host) } else { Token(0) };
         let witness = self.state.witnessed.get(&hello.host).cloned();
         if self.state.hosts.get(&hello.host).is_some_and(|e| hello.generation > e.generation) {
-            self.forgotten_lock(hello);
+            self.mark_forgotten_locks(hello);
         }
         let hosts = &mut self.state.hosts;
         let entry = hosts.get_or_enrol(&hello.host, || {
             let before = self.state.joining.hosts.get(&hello.host);
             let allotted = before.map(|it| it.allotted).unwrap_or_default();
-            Enrolment { allotted, ..fresh(hello, floor, BTreeMap::new()) }
+            Enrolment { allotted, ..new_enrolment(hello, floor, BTreeMap::new()) }
         });
         entry.clusters.clone_from(&hello.clusters);
         if hello.generation > entry.generation {
@@ -74,7 +74,7 @@ impl Applier<'_> {
             let (allotted, own) = (entry.allotted, entry.own);
             let given =
                 outboxes.iter().map(|(cluster, sent)| (cluster.clone(), sent.last)).collect();
-            *entry = Enrolment { outboxes, allotted, own, ..fresh(hello, floor, given) };
+            *entry = Enrolment { outboxes, allotted, own, ..new_enrolment(hello, floor, given) };
             for outbox in entry.outboxes.values_mut() {
                 // The pending orders were meant for the old ledger.
                 outbox.pending.clear();
@@ -82,16 +82,17 @@ impl Applier<'_> {
         }
         self.accept_readmission(hello);
         if anew {
-            self.stage_again(&hello.host);
+            self.restage(&hello.host);
         }
         let Some(entry) = self.state.hosts.get_mut(&hello.host) else {
             return Response::ignored("the host is not enrolled");
         };
         // Take the current ledger's value, not that of an earlier copy.
         entry.own = hello.ledger.as_ref().map_or(entry.own, |said| said.own);
-        entry.stale_ledger = amnesia(entry, hello).or_else(|| unaccounted(entry, witness.as_ref()));
+        entry.stale_ledger = detect_stale_ledger(entry, hello)
+            .or_else(|| unaccounted_token(entry, witness.as_ref()));
         if entry.stale_ledger.is_none() {
-            entry.heard(hello.ledger_position, ledger_hash(hello));
+            entry.record_ledger_position(hello.ledger_position, ledger_hash(hello));
             entry.floor = hello.ledger.as_ref().map_or(entry.floor, |said| said.floor);
             hello.agent_version.clone_into(&mut entry.agent_version);
             for (cluster, last) in &hello.last_orders {
@@ -112,7 +113,7 @@ impl Applier<'_> {
 
     /// Marks the locks of a host that was re-enrolled meanwhile: its new ledger does not know them, so only an operator
     /// can end them.
-    fn forgotten_lock(&mut self, hello: &Enrol) {
+    fn mark_forgotten_locks(&mut self, hello: &Enrol) {
         let open = hello.ledger.as_ref().and_then(|said| said.open_lock);
         for held in self.state.locks.values_mut().filter(|held| held.host == hello.host) {
             held.forgotten = held.stage != LockStage::Asking && open != Some(held.token);
@@ -121,7 +122,7 @@ impl Applier<'_> {
 
     /// Records the fencing tokens that a host agent has promised for other hosts, and rechecks those hosts. Promises
     /// from a stale ledger count too.
-    fn take_witness(&mut self, hello: &Enrol) {
+    fn record_witnesses(&mut self, hello: &Enrol) {
         let Some(said) = &hello.ledger else { return };
         for (host, token) in said.promised_for.iter().filter(|(host, _)| **host != hello.host) {
             let word = Witness { token: *token, by: hello.host.clone() };
@@ -132,7 +133,7 @@ impl Applier<'_> {
             if let Some(known) = self.state.hosts.get_mut(host)
                 && known.stale_ledger.is_none()
             {
-                known.stale_ledger = unaccounted(known, Some(&*kept));
+                known.stale_ledger = unaccounted_token(known, Some(&*kept));
             }
         }
     }
@@ -171,7 +172,7 @@ impl Applier<'_> {
         }
         // These coordinators may know nothing of a lock that is open there.
         let open = hello.ledger.as_ref().is_some_and(|said| said.open_lock.is_some());
-        if known.clusters != hello.clusters && (open || self.covering(host)) {
+        if known.clusters != hello.clusters && (open || self.is_locked(host)) {
             return Some(Response::refused(
                 Code::LockOpen,
                 format!(
@@ -182,8 +183,9 @@ impl Applier<'_> {
         None
     }
 
-    fn covering(&self, host: &HostId) -> bool {
-        self.state.in_force(host).is_some() || self.state.broken.iter().any(|b| &b.host == host)
+    fn is_locked(&self, host: &HostId) -> bool {
+        self.state.lock_in_force(host).is_some()
+            || self.state.broken.iter().any(|b| &b.host == host)
     }
 
     /// Updates the locks that are still being requested to match the enrolled hosts.
@@ -191,14 +193,14 @@ impl Applier<'_> {
         let mut wanted: BTreeMap<ClusterId, _> = BTreeMap::new();
         let asking = self.state.locks.iter().filter(|(_, held)| held.stage == LockStage::Asking);
         for (cluster, held) in asking {
-            let covers = locks::covers(self.state, &held.host, cluster);
-            let required = locks::required(self.state, &held.host, &covers);
+            let covers = locks::covered_clusters(self.state, &held.host, cluster);
+            let required = locks::required_promises(self.state, &held.host, &covers);
             wanted.insert(cluster.clone(), (covers, required));
         }
         for (cluster, (covers, required)) in wanted {
             if let Some(held) = self.state.locks.get_mut(&cluster) {
                 held.covers = covers;
-                locks::refresh(held, required);
+                locks::sync_promises(held, required);
             }
         }
     }
@@ -206,7 +208,11 @@ impl Applier<'_> {
 
 /// Creates a host's enrolment. A host with a new ledger first adopts the token floor of the others, and the order
 /// numbers that it was `given`: orders for its previous ledger may still be in flight.
-fn fresh(hello: &Enrol, floor: Token, given: BTreeMap<ClusterId, OrderNumber>) -> Enrolment {
+fn new_enrolment(
+    hello: &Enrol,
+    floor: Token,
+    given: BTreeMap<ClusterId, OrderNumber>,
+) -> Enrolment {
     let known = |cluster| hello.last_orders.get(cluster).copied().unwrap_or_default();
     let behind = given.iter().any(|(cluster, last)| known(cluster) < *last);
     let takes_floor = hello.ledger.as_ref().is_some_and(|said| behind || said.floor < floor)
@@ -244,7 +250,7 @@ fn ledger_hash(hello: &Enrol) -> &str {
 
 /// Explains why a host is untrusted that was to be held under a fencing token unknown to both these coordinators and
 /// its own ledger (S8): one of them was restored, and the host may be disturbed.
-fn unaccounted(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
+fn unaccounted_token(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
     let witness = witness.filter(|w| w.token > known.allotted.max(known.own))?;
     (!mutant_active("witnesses-heard")).then(|| {
         format!(
@@ -254,7 +260,7 @@ fn unaccounted(known: &Enrolment, witness: Option<&Witness>) -> Option<String> {
     })
 }
 
-fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
+fn detect_stale_ledger(known: &Enrolment, hello: &Enrol) -> Option<String> {
     if mutant_active("ledger-not-older") {
         return None;
     }
@@ -289,7 +295,8 @@ fn amnesia(known: &Enrolment, hello: &Enrol) -> Option<String> {
     }
     // An intact ledger with an open lock that the coordinators do not know: its host agent first finishes the host's
     // sequence, and then closes the lock.
-    let pending = known.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.proven());
+    let pending =
+        known.readmission.as_ref().filter(|it| it.readmit.forget || !it.readmit.is_proven());
     pending.map(|_| "its ledger has not taken the token floor yet".to_owned())
 }
 
@@ -301,17 +308,17 @@ impl Applier<'_> {
         if enrolment.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
-        let Some(order) = enrolment.pending(&answer.cluster, answer.number).cloned() else {
+        let Some(order) = enrolment.pending_order(&answer.cluster, answer.number).cloned() else {
             return Response::ignored("the order is answered already");
         };
         if order.token != answer.token {
             return Response::ignored("the answer names another token");
         }
-        enrolment.heard(answer.ledger_position, &answer.chain);
+        enrolment.record_ledger_position(answer.ledger_position, &answer.chain);
         enrolment.drop_orders(&answer.cluster, |o| o.number == answer.number);
         match order.kind {
-            OrderKind::Stage => self.stage_answered(&order, answer),
-            OrderKind::Vouch => self.vouch_answered(&order, answer),
+            OrderKind::Stage => self.handle_stage_response(&order, answer),
+            OrderKind::Vouch => self.handle_vouch_response(&order, answer),
             OrderKind::Run | OrderKind::Retry | OrderKind::Undo | OrderKind::Abort => {
                 self.work_answered(&order, answer);
             }
@@ -324,9 +331,9 @@ impl Applier<'_> {
     }
 
     fn work_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
-        if !self.works_under(&order.rollout, &answer.host, order.token) {
+        if !self.is_lock_in_force(&order.rollout, &answer.host, order.token) {
             if !answer.accepted && answer.code == Some(Code::TokenStale) {
-                self.never_opened(order.token);
+                self.settle_unopened(order.token);
             }
             return;
         }
@@ -343,7 +350,7 @@ impl Applier<'_> {
                     | SequenceState::Refused { .. }
                     | SequenceState::Undone { .. }
                     | SequenceState::Failed { .. }),
-                ) => self.sequence(&order.rollout, &answer.host, order.token, state),
+                ) => self.apply_sequence_state(&order.rollout, &answer.host, order.token, state),
             }
             return;
         }
@@ -357,26 +364,26 @@ impl Applier<'_> {
                 return;
             }
             let state = SequenceState::Refused { step: Step::Guard, code, message };
-            self.sequence(&order.rollout, &answer.host, order.token, &state);
+            self.apply_sequence_state(&order.rollout, &answer.host, order.token, &state);
             return;
         }
         let retried = order.kind == OrderKind::Retry && code == Code::TokenStale;
-        if retried && self.never_began(&order.rollout, &answer.host) {
+        if retried && self.was_refused(&order.rollout, &answer.host) {
             // There is nothing to retry under this lock. The host will be granted a new one.
             self.order_close(&order.rollout, &answer.host, None);
             return;
         }
         let early_retry = order.kind == OrderKind::Retry && code == Code::WrongState;
         let run = self.run_mut(&order.rollout, &answer.host);
-        if run.is_some_and(|run| !run.order_refused(early_retry)) {
+        if run.is_some_and(|run| !run.on_order_refused(early_retry)) {
             return;
         }
-        let halted = self.held_reason(&order.rollout, &answer.host, code, &message);
+        let halted = self.held_host_reason(&order.rollout, &answer.host, code, &message);
         self.halt(&order.rollout, halted);
     }
 
     /// Whether a host that is being retried was refused before, according to a trusted host agent.
-    fn never_began(&self, rollout: &RolloutId, host: &HostId) -> bool {
+    fn was_refused(&self, rollout: &RolloutId, host: &HostId) -> bool {
         let run = self.state.rollouts.get(rollout).and_then(|entry| entry.host(host));
         let refused = run.is_some_and(|run| {
             matches!(run.phase(), HostPhase::Working { .. })
@@ -388,14 +395,14 @@ impl Applier<'_> {
     fn close_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         let closed = answer.accepted && matches!(answer.state, None | Some(SequenceState::Closed));
         if closed {
-            self.released(&order.rollout, &answer.host, order.token);
+            self.release_lock(&order.rollout, &answer.host, order.token);
             return;
         }
         if answer.accepted {
             // Accepted but not done yet: its `closed` report settles it.
             return;
         }
-        if !self.works_under(&order.rollout, &answer.host, order.token) {
+        if !self.is_lock_in_force(&order.rollout, &answer.host, order.token) {
             return;
         }
         let Some(entry) = self.state.rollouts.get_mut(&order.rollout) else { return };
@@ -403,12 +410,12 @@ impl Applier<'_> {
             held.stage = LockStage::Held;
         }
         let at_work = answer.code == Some(Code::WrongState);
-        if entry.host_mut(&answer.host).is_some_and(|run| !run.close_refused(at_work)) {
+        if entry.host_mut(&answer.host).is_some_and(|run| !run.on_close_refused(at_work)) {
             return;
         }
         let code = answer.code.unwrap_or(Code::LockOpen);
         let message = format!("the host agent did not close the lock: {}", answer.why);
-        let halted = self.held_reason(&order.rollout, &answer.host, code, &message);
+        let halted = self.held_host_reason(&order.rollout, &answer.host, code, &message);
         self.halt(&order.rollout, halted);
     }
 
@@ -456,14 +463,19 @@ impl Applier<'_> {
     }
 
     /// Whether this rollout's lock with this fencing token is in force on this host.
-    pub(crate) fn works_under(&self, rollout: &RolloutId, host: &HostId, token: Token) -> bool {
+    pub(crate) fn is_lock_in_force(
+        &self,
+        rollout: &RolloutId,
+        host: &HostId,
+        token: Token,
+    ) -> bool {
         self.state.lock_of(rollout).is_some_and(|held| {
             held.token == token && &held.host == host && held.stage != LockStage::Asking
         })
     }
 
     /// Builds the reason for a halt on a held host, with the commands to proceed.
-    pub(crate) fn held_reason(
+    pub(crate) fn held_host_reason(
         &self,
         rollout: &RolloutId,
         host: &HostId,
@@ -475,7 +487,7 @@ impl Applier<'_> {
         let sequence = upgrade.and_then(|r| r.host(host)).and_then(|run| run.sequence());
         let cluster = entry.map(|r| &r.cluster);
         let read_only =
-            cluster.and_then(|c| operator_actions::why_read_only(self.state, c, host, true));
+            cluster.and_then(|c| operator_actions::read_only_reason(self.state, c, host, true));
         let remedy = read_only
             .map_or_else(|| operator_actions::next_action(rollout, sequence), |why| why.remedy);
         Reason::new(code, host.to_string(), message, remedy)

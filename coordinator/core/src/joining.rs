@@ -18,11 +18,11 @@ use crate::{
 /// The message for both an unknown token and a wrong secret, so that the caller cannot tell which it was.
 const UNKNOWN: &str = "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one";
 
-fn refused(why: impl Into<String>) -> Response {
+fn join_refusal(why: impl Into<String>) -> Response {
     Response::refused(Code::JoinRefused, why)
 }
 
-fn locked(held: &HostLock) -> Response {
+fn lock_refusal(held: &HostLock) -> Response {
     let HostLock { host, rollout, token, .. } = held;
     let why = format!(
         "rollout `{rollout}` upgrades `{host}` now, under token {token}: wait for its end (`grayfin rollout watch {rollout}`)"
@@ -31,12 +31,12 @@ fn locked(held: &HostLock) -> Response {
 }
 
 impl Applier<'_> {
-    pub(crate) fn admission(&mut self, wish: &Admission) -> Response {
+    pub(crate) fn apply_admission(&mut self, wish: &Admission) -> Response {
         match wish {
             Admission::Offer { id, secret, admits, until_ms, by } => {
-                self.forget_old_tokens();
+                self.evict_old_tokens();
                 if self.state.joining.tokens.len() >= TOKENS_KEPT {
-                    return refused(format!(
+                    return join_refusal(format!(
                         "there are {TOKENS_KEPT} tokens already: `grayfin token revoke` those that nobody needs"
                     ));
                 }
@@ -62,7 +62,7 @@ impl Applier<'_> {
         }
     }
 
-    fn forget_old_tokens(&mut self) {
+    fn evict_old_tokens(&mut self) {
         let now_ms = self.at_ms;
         let shown = |ended_ms: u64| now_ms < ended_ms.saturating_add(TOKEN_SHOWN_MS);
         self.state.joining.tokens.retain(|_, token| {
@@ -72,28 +72,30 @@ impl Applier<'_> {
 
     fn join(&mut self, join: &Join) -> Response {
         let Some(token) = self.state.joining.tokens.get(&join.token) else {
-            return refused(UNKNOWN);
+            return join_refusal(UNKNOWN);
         };
         if token.secret != join.secret {
-            return refused(UNKNOWN);
+            return join_refusal(UNKNOWN);
         }
         if let Some(used) = &token.used {
-            if self.asks_again(token, used, join) {
+            if self.is_join_retry(token, used, join) {
                 return Response::Done;
             }
-            return refused(format!(
+            return join_refusal(format!(
                 "the token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
                 used.by
             ));
         }
         if self.at_ms >= token.until_ms {
-            return refused("the token has expired: `grayfin token create` makes a new one");
+            return join_refusal("the token has expired: `grayfin token create` makes a new one");
         }
         let admits = token.admits.clone();
         let joined = match (&join.party, admits) {
             (Joiner::Host { name, machine, addresses, replace }, TokenScope::Host(only)) => {
                 if let Some(only) = only.filter(|only| only != name) {
-                    return refused(format!("the token is for host `{only}`, not for `{name}`"));
+                    return join_refusal(format!(
+                        "the token is for host `{only}`, not for `{name}`"
+                    ));
                 }
                 let next = match self.next_generation(name, machine, *replace) {
                     Ok(next) => next,
@@ -111,15 +113,15 @@ impl Applier<'_> {
                 if !self.state.joining.coordinators.insert(*id) {
                     return Response::ignored("the number was given to another one meanwhile");
                 }
-                TokenUse::by_coordinator(*id)
+                TokenUse::coordinator_name(*id)
             }
             (Joiner::Host { .. }, TokenScope::Coordinator) => {
-                return refused(
+                return join_refusal(
                     "the token is for a coordinator: `grayfin setup --join HOST:PORT` takes it",
                 );
             }
             (Joiner::Coordinator(_), TokenScope::Host(_)) => {
-                return refused(
+                return join_refusal(
                     "the token is for a host: `grayfin token create --coordinator` makes one for a coordinator",
                 );
             }
@@ -133,7 +135,7 @@ impl Applier<'_> {
 
     /// A joiner that lost the response retries with the same key. That is accepted for the same place, before the token
     /// expires, and until another machine has taken that place.
-    fn asks_again(&self, token: &JoinToken, used: &TokenUse, join: &Join) -> bool {
+    fn is_join_retry(&self, token: &JoinToken, used: &TokenUse, join: &Join) -> bool {
         let same = match &join.party {
             Joiner::Host { name, .. } => used.by == name.as_str(),
             Joiner::Coordinator(_) => used.coordinator().is_some(),
@@ -155,19 +157,19 @@ impl Applier<'_> {
             *host != name && !it.left && !machine.is_empty() && it.machine == machine
         });
         if let Some((twin, _)) = twin {
-            return Err(refused(format!(
+            return Err(join_refusal(format!(
                 "this machine has the same /etc/machine-id as `{twin}`, which has joined: one is a copy of the other. Give the copy an id of its own (`sudo rm -f /etc/machine-id /var/lib/dbus/machine-id`, then `sudo systemd-machine-id-setup`); if it is `{twin}` itself, `grayfin-agent leave` comes first"
             )));
         }
         let Some(known) = self.state.generation_of(name) else { return Ok(Generation(1)) };
         let has_left = joined.get(name).is_some_and(|it| it.left);
         if !has_left && !replace {
-            return Err(refused(format!(
+            return Err(join_refusal(format!(
                 "there is a host `{name}` already: if it is this one, installed anew, add `--replace`; otherwise choose another name with `--host`"
             )));
         }
-        if let Some(held) = self.state.in_force(name) {
-            return Err(locked(held));
+        if let Some(held) = self.state.lock_in_force(name) {
+            return Err(lock_refusal(held));
         }
         Ok(known.next())
     }
@@ -183,8 +185,8 @@ impl Applier<'_> {
             let why = format!("there is no host `{host}`: `grayfin hosts` lists all");
             return Response::refused(Code::NoSuchObject, why);
         };
-        if let Some(held) = self.state.in_force(host) {
-            return locked(held);
+        if let Some(held) = self.state.lock_in_force(host) {
+            return lock_refusal(held);
         }
         if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
             let why = format!(
@@ -193,7 +195,7 @@ impl Applier<'_> {
             );
             return Response::refused(Code::LockOpen, why);
         }
-        let busy = known.clusters.iter().find_map(|cluster| self.state.active(cluster));
+        let busy = known.clusters.iter().find_map(|cluster| self.state.active_rollout(cluster));
         if let Some(busy) = busy {
             return Response::refused(
                 Code::ClusterBusy,
@@ -203,7 +205,7 @@ impl Applier<'_> {
                 ),
             );
         }
-        let owes = known.clusters.iter().any(|it| !self.state.to_be_restored(it).is_empty());
+        let owes = known.clusters.iter().any(|it| !self.state.settings_to_restore(it).is_empty());
         if owes {
             let why = "a setting of its cluster is not restored yet: wait a minute and try again";
             return Response::refused(Code::DebtOpen, why);
@@ -215,12 +217,12 @@ impl Applier<'_> {
         self.state.hosts.remove(host);
         self.refresh_promises();
         let (action, reason) = (format!("remove host {host}"), reason.to_owned());
-        self.emit_act_everywhere(by, &EventBody::Operator { action, reason });
+        self.broadcast_action(by, &EventBody::Operator { action, reason });
         Response::Done
     }
 
     /// Refuses a host agent whose host has left, or has a newer certificate.
-    pub(crate) fn refuse_spent(&self, hello: &Enrol) -> Option<Response> {
+    pub(crate) fn refuse_superseded(&self, hello: &Enrol) -> Option<Response> {
         let joined = self.state.joining.hosts.get(&hello.host)?;
         let (host, known) = (&hello.host, joined.generation);
         let why = if joined.left && hello.generation <= known {
@@ -235,7 +237,7 @@ impl Applier<'_> {
 }
 
 impl Applier<'_> {
-    pub(crate) fn coordinators(&mut self, wish: &GroupChangeRequest) -> Response {
+    pub(crate) fn apply_group_change(&mut self, wish: &GroupChangeRequest) -> Response {
         let group = &mut self.state.coordinators;
         match wish.what {
             GroupAction::Add if group.removed.contains(&wish.id) => {
@@ -255,7 +257,7 @@ impl Applier<'_> {
                 group.revoked.extend(both.into_iter().filter(|it| !it.is_empty()).cloned());
                 // What a stolen certificate's holder reported about other ledgers proves nothing. The host's real agent
                 // reports it again.
-                let host = host_of(&wish.holder);
+                let host = holder_host(&wish.holder);
                 self.state.witnessed.retain(|_, word| Some(word.by.as_str()) != host);
             }
             GroupAction::Add | GroupAction::TransferLead => {}
@@ -280,13 +282,13 @@ impl Applier<'_> {
             format!("coordinator {} {}", wish.what, wish.id)
         };
         let body = EventBody::Operator { action, reason: wish.reason.clone() };
-        self.emit_act_everywhere(&wish.by, &body);
+        self.broadcast_action(&wish.by, &body);
         Response::Done
     }
 }
 
 /// Returns the host whose agent is the holder of a certificate.
-fn host_of(holder: &str) -> Option<&str> {
+fn holder_host(holder: &str) -> Option<&str> {
     let (host, _generation) = holder.strip_prefix("urn:grayfin:agent:")?.split_once(':')?;
     Some(host)
 }

@@ -25,7 +25,7 @@ use crate::{
 
 /// Returns every cluster that would be disturbed with a host: a machine that serves two clusters
 /// has one lock over both.
-pub fn covers(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
+pub fn covered_clusters(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<ClusterId> {
     let mut covers: BTreeSet<ClusterId> =
         state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
     if mutant_active("one-lock-over-both-clusters") {
@@ -37,7 +37,7 @@ pub fn covers(state: &State, host: &HostId, cluster: &ClusterId) -> BTreeSet<Clu
 
 /// Returns who must promise before a lock over `covers` takes effect on `host`: every other enrolled host of each of
 /// those clusters, once per cluster. Hosts that were declared dead do not count; they must enrol again.
-pub fn required(
+pub fn required_promises(
     state: &State,
     host: &HostId,
     covers: &BTreeSet<ClusterId>,
@@ -52,7 +52,7 @@ pub fn required(
 }
 
 /// Finds a lock that conflicts with one over `covers` for a rollout of `cluster`.
-pub fn conflict<'a>(
+pub fn conflicting_lock<'a>(
     state: &'a State,
     cluster: &ClusterId,
     covers: &BTreeSet<ClusterId>,
@@ -66,13 +66,13 @@ pub fn conflict<'a>(
 }
 
 /// Returns the hosts whose promises are missing, including hosts that enrolled after the promises were requested.
-pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
+pub fn missing_promises(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
     if mutant_active("every-promise-needed") {
         return Vec::new();
     }
     let promised: BTreeSet<(&HostId, &ClusterId)> =
         lock.promises.iter().filter(|p| p.promised).map(|p| (&p.host, &p.cluster)).collect();
-    required(state, &lock.host, &lock.covers)
+    required_promises(state, &lock.host, &lock.covers)
         .into_iter()
         .filter(|(host, cluster)| !promised.contains(&(host, cluster)))
         .filter(|(host, _)| {
@@ -84,7 +84,7 @@ pub fn missing(state: &State, lock: &HostLock) -> Vec<(HostId, ClusterId)> {
 
 /// Returns why nothing may be stopped under a lock that this state holds to be in force. The lock may have been closed
 /// since, if the coordinators' state was restored or copied after the grant.
-pub fn outdated(state: &State, lock: &HostLock) -> Option<String> {
+pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
     if lock.restored_since {
         return Some("the coordinators' state was restored after this lock was granted: it may have been closed since".to_owned());
     }
@@ -103,7 +103,7 @@ pub fn outdated(state: &State, lock: &HostLock) -> Option<String> {
 }
 
 /// Syncs the list of promises with the enrolled hosts.
-pub(crate) fn refresh(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
+pub(crate) fn sync_promises(lock: &mut HostLock, required: Vec<(HostId, ClusterId)>) {
     if lock.stage != LockStage::Asking {
         return;
     }
@@ -134,13 +134,13 @@ impl Applier<'_> {
         if self.state.locks.contains_key(&cluster) {
             return Response::ignored("the cluster has a lock");
         }
-        let covers = covers(self.state, host, &cluster);
-        if let Some(other) = conflict(self.state, &cluster, &covers) {
+        let covers = covered_clusters(self.state, host, &cluster);
+        if let Some(other) = conflicting_lock(self.state, &cluster, &covers) {
             return Response::ignored(format!("a lock on `{}` covers the machine", other.host));
         }
         let token = self.state.last_token.next();
         self.state.last_token = token;
-        let required = required(self.state, host, &covers);
+        let required = required_promises(self.state, host, &covers);
         let mut held = HostLock {
             token,
             host: host.clone(),
@@ -153,19 +153,19 @@ impl Applier<'_> {
             restored_since: false,
             forgotten: false,
         };
-        refresh(&mut held, required);
+        sync_promises(&mut held, required);
         self.state.locks.insert(cluster, held);
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
             enrolment.allotted = token;
         }
         if let Some(run) = self.run_mut(rollout, host) {
-            run.lock_asked(token);
+            run.on_lock_asked(token);
         }
         self.emit(rollout, "coordinator", EventBody::TokenAllotted { host: host.clone(), token });
         Response::Allotted { token }
     }
 
-    pub(crate) fn abandon(&mut self, rollout: &RolloutId, token: Token) -> Response {
+    pub(crate) fn abandon_token(&mut self, rollout: &RolloutId, token: Token) -> Response {
         let fits = self
             .state
             .lock_of(rollout)
@@ -185,7 +185,7 @@ impl Applier<'_> {
         let host = held.host.clone();
         self.state.locks.remove(&entry.cluster);
         if let Some(run) = entry.host_mut(&host) {
-            run.lock_given_up();
+            run.on_lock_given_up();
         }
     }
 
@@ -196,14 +196,14 @@ impl Applier<'_> {
         rollouts.iter().for_each(|rollout| self.drop_pending(rollout));
     }
 
-    pub(crate) fn promise(&mut self, answer: &PromiseAnswered) -> Response {
+    pub(crate) fn record_promise(&mut self, answer: &PromiseAnswered) -> Response {
         let Some(enrolment) = self.state.hosts.get_mut(&answer.host) else {
             return Response::ignored("the host is not enrolled");
         };
         if enrolment.stale_ledger.is_some() {
             return Response::ignored("the host agent is read-only");
         }
-        enrolment.heard(answer.ledger_position, &answer.chain);
+        enrolment.record_ledger_position(answer.ledger_position, &answer.chain);
         if answer.promised {
             enrolment.floor = enrolment.floor.max(answer.token);
         }
@@ -230,7 +230,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn grant(
+    pub(crate) fn grant_lock(
         &mut self,
         rollout: &RolloutId,
         host: &HostId,
@@ -249,7 +249,7 @@ impl Applier<'_> {
             return Response::ignored("the rollout does not run");
         }
         // A problem may have been observed in another cluster since this was decided.
-        if windows::held(self.state, entry).is_some() {
+        if windows::hold_reason(self.state, entry).is_some() {
             return Response::ignored("its campaign is held");
         }
         let Some(held) = self.state.locks.get(&cluster) else {
@@ -259,23 +259,23 @@ impl Applier<'_> {
             && &held.host == host
             && held.token == token
             && held.stage == LockStage::Asking;
-        if !fits || !missing(self.state, held).is_empty() {
+        if !fits || !missing_promises(self.state, held).is_empty() {
             return Response::ignored("the lock changed, or promises are missing");
         }
-        if conflict(self.state, &cluster, &held.covers).is_some() {
+        if conflicting_lock(self.state, &cluster, &held.covers).is_some() {
             return Response::ignored("another lock covers the machine");
         }
         let Some(enrolment) = self.state.hosts.get_mut(host).filter(|e| e.stale_ledger.is_none())
         else {
             return Response::ignored("the host agent may not work");
         };
-        enrolment.push(&cluster, token, OrderKind::Run, rollout, OrderBody::Plan);
+        enrolment.push_order(&cluster, token, OrderKind::Run, rollout, OrderBody::Plan);
         if let Some(held) = self.state.locks.get_mut(&cluster) {
             held.stage = LockStage::Held;
             held.granted_ms = Some(self.at_ms);
         }
         if let Some(run) = self.state.rollouts.get_mut(rollout).and_then(|r| r.host_mut(host)) {
-            run.granted(self.at_ms);
+            run.on_granted(self.at_ms);
         }
         self.order_vouches(rollout, host);
         let findings = findings.to_vec();
@@ -316,8 +316,8 @@ impl Applier<'_> {
             return denied("the host is not part of the rollout");
         };
         let repeat = run.last_go.as_ref() == Some(&record);
-        let too_late = decided.reasons.iter().any(|why| windows::is_for_later(why.code));
-        run.permit_answered(record, too_late);
+        let too_late = decided.reasons.iter().any(|why| windows::is_postponement(why.code));
+        run.on_permit_answered(record, too_late);
         if !repeat {
             let body = EventBody::Go {
                 host: decided.host.clone(),
@@ -331,7 +331,7 @@ impl Applier<'_> {
         Response::Go { allowed: decided.allowed, reasons: decided.reasons.clone() }
     }
 
-    pub(crate) fn close(
+    pub(crate) fn close_lock(
         &mut self,
         rollout: &RolloutId,
         host: &HostId,
@@ -378,10 +378,10 @@ impl Applier<'_> {
         held.stage = LockStage::Closing;
         let token = held.token;
         if let Some(run) = entry.host_mut(host) {
-            run.close_ordered(close_as.into());
+            run.on_close_ordered(close_as.into());
         }
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
-            enrolment.push(&cluster, token, OrderKind::Close, rollout, OrderBody::Nothing);
+            enrolment.push_order(&cluster, token, OrderKind::Close, rollout, OrderBody::Nothing);
         }
     }
 
@@ -397,13 +397,13 @@ impl Applier<'_> {
         let (host, cluster, rollout) =
             (broken.host.clone(), broken.cluster.clone(), broken.rollout.clone());
         if let Some(enrolment) = self.state.hosts.get_mut(&host) {
-            enrolment.push(&cluster, token, OrderKind::Close, &rollout, OrderBody::Nothing);
+            enrolment.push_order(&cluster, token, OrderKind::Close, &rollout, OrderBody::Nothing);
         }
         Response::Done
     }
 
     /// Removes a broken lock whose token is closed, along with any abort still to be sent under it.
-    pub(crate) fn forget_broken(&mut self, token: Token) {
+    pub(crate) fn remove_broken(&mut self, token: Token) {
         let hosts = &mut self.state.hosts;
         self.state.broken.retain(|broken| {
             if broken.token == token
@@ -416,9 +416,9 @@ impl Applier<'_> {
     }
 
     /// Releases the lock once the host's agent has durably closed the token (S3).
-    pub(crate) fn released(&mut self, rollout: &RolloutId, host: &HostId, token: Token) {
-        self.forget_broken(token);
-        if !self.works_under(rollout, host, token) {
+    pub(crate) fn release_lock(&mut self, rollout: &RolloutId, host: &HostId, token: Token) {
+        self.remove_broken(token);
+        if !self.is_lock_in_force(rollout, host, token) {
             return;
         }
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
@@ -431,7 +431,7 @@ impl Applier<'_> {
             // Whatever was still to be sent under this token would be refused.
             enrolment.drop_orders(&cluster, |order| order.token == token);
         }
-        let skipped = entry.host_mut(host).and_then(|run| run.released(self.at_ms));
+        let skipped = entry.host_mut(host).and_then(|run| run.on_released(self.at_ms));
         self.emit(rollout, "coordinator", EventBody::Released { host: host.clone(), token });
         if let Some(reason) = skipped {
             self.emit(rollout, "coordinator", EventBody::Skipped { host: host.clone(), reason });
@@ -444,7 +444,7 @@ impl Applier<'_> {
         let Some(held) = self.state.lock_of(rollout) else { return };
         let (host, token) = (held.host.clone(), held.token);
         if held.granted_ms.is_some_and(|at_ms| self.at_ms > at_ms.saturating_add(500)) {
-            self.released(rollout, &host, token);
+            self.release_lock(rollout, &host, token);
         }
     }
 

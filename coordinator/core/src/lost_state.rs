@@ -12,24 +12,24 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::RolloutState,
     rule::{check_rule, mutant_active},
-    text::duration,
+    text::format_duration,
 };
 
 use crate::{
     apply::Applier,
-    control::order_up,
-    operator_actions::{self, reprobes, start_agent},
+    control::bring_up_order,
+    operator_actions::{self, reprobe_remedy, start_agent_remedy},
     state::{
         BrokenLock, CanaryPhase, DeadHostRecord, Enrolment, LockStage, OrderBody, OrderKind,
         Readmission, StagingProgress, State,
-        commands::{Control, ControlAction, Enrol, Response, wrong},
+        commands::{Control, ControlAction, Enrol, Response, wrong_state},
     },
     view::View,
 };
 
 /// Checks whether a host can be readmitted now. Returns the operator action to propose, or the reasons against it.
 /// Before it applies the action, the host agent itself verifies that nothing it began is still running.
-pub fn prove(
+pub fn check_readmission(
     state: &State,
     view: &View,
     cluster: &ClusterId,
@@ -46,18 +46,18 @@ pub fn prove(
         )]);
     };
     let Some(connection) = view.hosts.get(host).and_then(|h| h.connection.as_ref()) else {
-        return Err(vec![not_connected(state, host, "so the state of its nodes is unknown")]);
+        return Err(vec![disconnected_reason(state, host, "so the state of its nodes is unknown")]);
     };
     let mut against = Vec::new();
     for own in &enrolment.clusters {
-        against.extend(unproven(view, enrolment, own, now_ms));
+        against.extend(unproven_nodes(view, enrolment, own, now_ms));
     }
     let mut floor = state.last_token;
-    for other in others(state, enrolment) {
-        match floor_of(view, other) {
+    for other in peer_agents(state, enrolment) {
+        match token_floor(view, other) {
             Some(of_other) => floor = floor.max(of_other),
             None => {
-                against.push(not_connected(
+                against.push(disconnected_reason(
                     state,
                     &other.host,
                     "so the tokens that it refuses are unknown",
@@ -73,7 +73,7 @@ pub fn prove(
     Ok(ControlAction::Readmit { host, ledger, floor, closes })
 }
 
-pub fn refusal(host: &HostId, against: &[Reason]) -> Response {
+pub fn readmission_refusal(host: &HostId, against: &[Reason]) -> Response {
     let code = against.first().map_or(Code::FactUnknown, |why| why.code);
     let words: Vec<String> = against
         .iter()
@@ -83,7 +83,7 @@ pub fn refusal(host: &HostId, against: &[Reason]) -> Response {
 }
 
 /// Returns the other host agents that share a cluster with this one.
-fn others<'a>(state: &'a State, of: &'a Enrolment) -> impl Iterator<Item = &'a Enrolment> {
+fn peer_agents<'a>(state: &'a State, of: &'a Enrolment) -> impl Iterator<Item = &'a Enrolment> {
     state
         .hosts
         .values()
@@ -91,14 +91,19 @@ fn others<'a>(state: &'a State, of: &'a Enrolment) -> impl Iterator<Item = &'a E
 }
 
 /// Returns the largest token that a connected host agent refuses or works under.
-fn floor_of(view: &View, of: &Enrolment) -> Option<Token> {
+fn token_floor(view: &View, of: &Enrolment) -> Option<Token> {
     let fences = &view.hosts.get(&of.host)?.connection.as_ref()?.fences;
     let said = fences.values().map(|fence| fence.floor.max(fence.open_lock.unwrap_or_default()));
     said.max()
 }
 
 /// Returns the reasons why a host's nodes in one cluster are not proven to be up.
-fn unproven(view: &View, enrolment: &Enrolment, cluster: &ClusterId, now_ms: u64) -> Vec<Reason> {
+fn unproven_nodes(
+    view: &View,
+    enrolment: &Enrolment,
+    cluster: &ClusterId,
+    now_ms: u64,
+) -> Vec<Reason> {
     let host = &enrolment.host;
     let limit_ms = Policy::default().fact_age_max_ms;
     let seen = view.facts(host, cluster);
@@ -106,14 +111,17 @@ fn unproven(view: &View, enrolment: &Enrolment, cluster: &ClusterId, now_ms: u64
         return vec![Reason::new(
             Code::FactStale,
             host.to_string(),
-            format!("its host agent has not looked at `{cluster}` for {}", duration(limit_ms)),
-            reprobes(Some(host)),
+            format!(
+                "its host agent has not looked at `{cluster}` for {}",
+                format_duration(limit_ms)
+            ),
+            reprobe_remedy(Some(host)),
         )];
     };
-    nodes_of(&seen.value)
+    node_down_reasons(&seen.value)
 }
 
-fn nodes_of(facts: &HostFacts) -> Vec<Reason> {
+fn node_down_reasons(facts: &HostFacts) -> Vec<Reason> {
     let host = &facts.host;
     let mut against = Vec::new();
     let mut down = |alias: &str, evidence: String| {
@@ -130,22 +138,24 @@ fn nodes_of(facts: &HostFacts) -> Vec<Reason> {
             (ProcessState::Running(_), Observed::Unknown(why)) => {
                 down(alias, format!("it does not answer: {why}"));
             }
-            (ProcessState::Absent, _) => down(alias, format!("it has {}", node.no_process())),
+            (ProcessState::Absent, _) => {
+                down(alias, format!("it has {}", node.no_process_message()))
+            }
             (ProcessState::Unknown(why), _) => down(alias, format!("it may not run: {why}")),
         }
     }
     against
 }
 
-fn not_connected(state: &State, host: &HostId, what: &str) -> Reason {
+fn disconnected_reason(state: &State, host: &HostId, what: &str) -> Reason {
     Reason::new(
         Code::AgentMissing,
         host.to_string(),
         format!("its host agent is not connected, {what}"),
         format!(
             "{}; only if it is switched off for good, `{}`",
-            start_agent(host),
-            operator_actions::declare_dead(state, host)
+            start_agent_remedy(host),
+            operator_actions::declare_dead_command(state, host)
         ),
     )
 }
@@ -161,14 +171,14 @@ impl Applier<'_> {
         floor: Token,
         closes: Option<Token>,
     ) -> Response {
-        if let Some(refusal) = without_reason(control) {
+        if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
         }
         let Some(enrolment) = self.state.hosts.get(host).filter(|e| e.gone.is_none()) else {
             let why = format!("no host agent `{host}` is enrolled");
             return Response::refused(Code::NoSuchObject, why);
         };
-        if let Some(held) = self.state.in_force(host) {
+        if let Some(held) = self.state.lock_in_force(host) {
             return Response::refused(
                 Code::LockOpen,
                 format!(
@@ -180,7 +190,7 @@ impl Applier<'_> {
         let stale_ledger = enrolment.stale_ledger.is_some();
         let foreign = closes.is_some_and(|token| !self.state.knows_lock(host, token));
         if !stale_ledger && !foreign {
-            return wrong(format!("`{host}` needs no readmission: its ledger is the newest"));
+            return wrong_state(format!("`{host}` needs no readmission: its ledger is the newest"));
         }
         // The agent will refuse a token that is still pending.
         self.drop_all_pending(host);
@@ -203,11 +213,11 @@ impl Applier<'_> {
         };
         enrolment.readmission = Some(Readmission { ledger: ledger.clone(), readmit });
         self.refresh_promises();
-        self.tell_readmitted(control, host, floor, closes);
+        self.emit_readmitted(control, host, floor, closes);
         Response::Done
     }
 
-    fn tell_readmitted(
+    fn emit_readmitted(
         &mut self,
         control: &Control,
         host: &HostId,
@@ -217,7 +227,7 @@ impl Applier<'_> {
         let closed = closes.map(|token| format!(", lock {token} closed")).unwrap_or_default();
         let reason = format!("`{host}` with token floor {floor}{closed}: {}", control.reason);
         let action = control.action.label().to_owned();
-        self.emit_act_everywhere(&control.by, &EventBody::Operator { action, reason });
+        self.broadcast_action(&control.by, &EventBody::Operator { action, reason });
     }
 
     /// Handles a host agent's hello: if the agent has applied its readmission, it is trusted again from here on.
@@ -229,7 +239,7 @@ impl Applier<'_> {
                 && said.readmitted.as_ref() == Some(&pending.readmit.act)
         });
         let Some(taken) = taken else { return };
-        if taken.readmit.proven() {
+        if taken.readmit.is_proven() {
             entry.own = entry.own.max(taken.readmit.floor);
         }
         if !taken.readmit.forget {
@@ -239,19 +249,19 @@ impl Applier<'_> {
         entry.mark = None;
         entry.ledger_position = hello.ledger_position;
         entry.committed_position = hello.ledger_position;
-        self.stage_again(&hello.host);
+        self.restage(&hello.host);
     }
 
     /// What a stale ledger reported about staging, or would have reported, does not count; nor does an order that was
     /// meant for it.
-    pub(crate) fn stage_again(&mut self, host: &HostId) {
+    pub(crate) fn restage(&mut self, host: &HostId) {
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
         for rollout in self.state.rollouts.values().filter(|r| !r.state.is_final()) {
             let (id, cluster) = (&rollout.id, &rollout.cluster);
             let waits =
                 rollout.host(host).is_some_and(|run| run.staging == StagingProgress::Ordered);
-            if waits && !enrolment.awaits(cluster, id, OrderKind::Stage) {
-                enrolment.push(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
+            if waits && !enrolment.is_order_pending(cluster, id, OrderKind::Stage) {
+                enrolment.push_order(cluster, Token(0), OrderKind::Stage, id, OrderBody::Plan);
             }
         }
     }
@@ -275,11 +285,11 @@ impl Applier<'_> {
         token: Token,
         control: &Control,
     ) -> Response {
-        if let Some(refusal) = without_reason(control) {
+        if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
         }
         let Some(held) = self.state.lock_of(id) else {
-            return wrong(format!("rollout `{id}` has no lock"));
+            return wrong_state(format!("rollout `{id}` has no lock"));
         };
         if !check_rule("break-names-token", held.token == token) {
             return Response::refused(
@@ -297,7 +307,7 @@ impl Applier<'_> {
             action: control.action.label().to_owned(),
             reason: format!("token {token} of `{host}`: {}", control.reason),
         };
-        self.emit_act(id, &control.by, body);
+        self.emit_action(id, &control.by, body);
         let halted = Reason::new(
             Code::LockBroken,
             host.to_string(),
@@ -321,7 +331,7 @@ impl Applier<'_> {
             Some(SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. })
         );
         if let Some(run) = entry.host_mut(host) {
-            run.lock_broken();
+            run.on_lock_broken();
         }
         self.state.locks.remove(&cluster);
         if let Some(enrolment) = self.state.hosts.get_mut(host) {
@@ -339,22 +349,22 @@ impl Applier<'_> {
         action: &ControlAction,
     ) -> Option<Response> {
         let broken = self.state.broken.iter().find(|b| &b.rollout == id && !b.settled)?.clone();
-        let (kind, body) = order_up(self.state.rollouts.get(id)?.host(&broken.host)?, action);
+        let (kind, body) = bring_up_order(self.state.rollouts.get(id)?.host(&broken.host)?, action);
         let enrolment = self.state.hosts.get_mut(&broken.host)?;
-        if !enrolment.awaits(&broken.cluster, id, kind) {
+        if !enrolment.is_order_pending(&broken.cluster, id, kind) {
             // The operator's latest command wins.
             enrolment.drop_orders(&broken.cluster, |order| {
                 order.token == broken.token
                     && matches!(order.kind, OrderKind::Abort | OrderKind::Retry)
             });
-            enrolment.push(&broken.cluster, broken.token, kind, id, body);
+            enrolment.push_order(&broken.cluster, broken.token, kind, id, body);
         }
         Some(Response::Done)
     }
 
     /// If the agent of a broken lock's host does not have the token open, it was never ordered to run and has nothing
     /// to bring up: the token may be closed. The host agent verifies that again.
-    pub(crate) fn never_opened(&mut self, token: Token) {
+    pub(crate) fn settle_unopened(&mut self, token: Token) {
         if let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) {
             broken.settled = true;
         }
@@ -368,7 +378,7 @@ impl Applier<'_> {
         host: &HostId,
         token: Token,
     ) -> Response {
-        if let Some(refusal) = without_reason(control) {
+        if let Some(refusal) = refuse_without_reason(control) {
             return refusal;
         }
         let Some(enrolment) = self.state.hosts.get(host) else {
@@ -378,10 +388,10 @@ impl Applier<'_> {
             );
         };
         if let Some(gone) = &enrolment.gone {
-            return wrong(format!("`{}` declared `{host}` dead already", gone.by));
+            return wrong_state(format!("`{}` declared `{host}` dead already", gone.by));
         }
         if let Some(held) =
-            self.state.in_force(host).filter(|_| !mutant_active("attested-host-not-held"))
+            self.state.lock_in_force(host).filter(|_| !mutant_active("attested-host-not-held"))
         {
             return Response::refused(
                 Code::LockOpen,
@@ -391,7 +401,7 @@ impl Applier<'_> {
                 ),
             );
         }
-        let known = operator_actions::tokens_of(self.state, host);
+        let known = operator_actions::known_tokens(self.state, host);
         if !check_rule("attestation-names-token", known.contains(&token)) {
             let words: Vec<String> = known.iter().map(ToString::to_string).collect();
             return Response::refused(
@@ -402,11 +412,11 @@ impl Applier<'_> {
                 ),
             );
         }
-        self.take_for_gone(host, control);
+        self.mark_dead(host, control);
         Response::Done
     }
 
-    fn take_for_gone(&mut self, host: &HostId, control: &Control) {
+    fn mark_dead(&mut self, host: &HostId, control: &Control) {
         // A pending token for this host will never be used.
         self.drop_all_pending(host);
         let Some(enrolment) = self.state.hosts.get_mut(host) else { return };
@@ -419,19 +429,19 @@ impl Applier<'_> {
         self.refresh_promises();
         let touched: Vec<RolloutId> = self
             .state
-            .unfinished()
+            .unfinished_rollouts()
             .filter(|r| r.host(host).is_some())
             .map(|r| r.id.clone())
             .collect();
         for id in touched {
-            self.forget_writer(&id, host);
+            self.remove_canary_writer(&id, host);
             self.emit_host_gone(&id, host);
         }
     }
 
     /// The canary's rows that a dead host wrote stay counted as acknowledged, but nobody can
     /// read its journal: they are not waited for.
-    fn forget_writer(&mut self, id: &RolloutId, host: &HostId) {
+    fn remove_canary_writer(&mut self, id: &RolloutId, host: &HostId) {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
         let canary = &mut entry.canary;
         canary.wrote.remove(host);
@@ -452,7 +462,7 @@ impl Applier<'_> {
 }
 
 /// Refuses an operator action that comes without a reason.
-fn without_reason(control: &Control) -> Option<Response> {
+fn refuse_without_reason(control: &Control) -> Option<Response> {
     let lacks = control.reason.trim().is_empty();
     lacks.then(|| Response::refused(Code::BadRequest, "this needs a reason: `--reason TEXT`"))
 }

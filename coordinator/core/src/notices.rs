@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Returns whether a wait with this code resolves automatically, however long it takes.
-const fn ends_by_itself(code: Code) -> bool {
+const fn is_self_resolving(code: Code) -> bool {
     matches!(
         code,
         Code::Soaking
@@ -33,8 +33,8 @@ const fn ends_by_itself(code: Code) -> bool {
 }
 
 /// Returns whether the reason persists until an operator acts.
-fn needs_person(reason: &Reason) -> bool {
-    reason.code.who() != Responsible::Itself
+fn needs_operator(reason: &Reason) -> bool {
+    reason.code.responsible() != Responsible::Itself
 }
 
 /// Tracks since when each rollout has needed an operator, as observed by the leader.
@@ -52,13 +52,18 @@ impl WaitTracker {
     /// Returns the waits that have lasted for `after_ms` and were not yet notified. A later wait of the same rollout is
     /// notified once it has lasted as long. Call it periodically while this coordinator is the leader; `now_ms` is
     /// wall-clock time, as in the state.
-    pub fn overdue(&mut self, state: &State, now_ms: u64, after_ms: u64) -> Vec<NoticeAction> {
+    pub fn overdue_waits(
+        &mut self,
+        state: &State,
+        now_ms: u64,
+        after_ms: u64,
+    ) -> Vec<NoticeAction> {
         let mut needed = BTreeMap::new();
         let mut late = Vec::new();
         for rollout in state.rollouts.values() {
-            let Some(since_ms) = stands_since(rollout) else { continue };
+            let Some(since_ms) = blocked_since(rollout) else { continue };
             let mut first_ms = since_ms;
-            if rollout.waiting.iter().any(needs_person) {
+            if rollout.waiting.iter().any(needs_operator) {
                 let known = self.since_ms.get(&rollout.id).copied();
                 first_ms = known.unwrap_or(since_ms).min(since_ms);
                 needed.insert(rollout.id.clone(), first_ms);
@@ -78,9 +83,14 @@ impl WaitTracker {
 
     /// Returns the notification for a fleet rollout that has needed an operator for `after_ms`, for as long as it does.
     /// It is not persisted: the next leader sends it again, with the same id.
-    pub fn of_campaign(&mut self, state: &State, now_ms: u64, after_ms: u64) -> Option<Notice> {
+    pub fn overdue_fleet_notice(
+        &mut self,
+        state: &State,
+        now_ms: u64,
+        after_ms: u64,
+    ) -> Option<Notice> {
         let known = self.campaign.take();
-        let notice = state.fleet.active().and_then(of_campaign)?;
+        let notice = state.fleet.active().and_then(fleet_notice)?;
         let known = known.filter(|(id, _)| *id == notice.id);
         let since_ms = known.map_or(now_ms, |(_, since_ms)| since_ms);
         self.campaign = Some((notice.id.clone(), since_ms));
@@ -90,7 +100,7 @@ impl WaitTracker {
 }
 
 /// Builds the notification of why a fleet rollout needs an operator. Its id changes with each operator action.
-fn of_campaign(campaign: &Campaign) -> Option<Notice> {
+fn fleet_notice(campaign: &Campaign) -> Option<Notice> {
     let lacks_package = |it: &CampaignMember| {
         it.state == ClusterState::Waiting && it.found.blocked && !it.found.supplied
     };
@@ -106,12 +116,16 @@ fn of_campaign(campaign: &Campaign) -> Option<Notice> {
     };
     let (code, why, remedy) = if stands {
         let seen = campaign.against.as_ref().map_or_else(String::new, |against| {
-            format!(": {}: {}", against.cluster, grayfin_types::text::cut(&against.reason.evidence))
+            format!(
+                ": {}: {}",
+                against.cluster,
+                grayfin_types::text::truncate_foreign(&against.reason.evidence)
+            )
         });
         let remedy = "`grayfin fleet status` says why, and which command helps";
         (Code::CampaignHeld, format!("does not go on and needs you{seen}"), remedy)
     } else {
-        let wave = &campaign.planned(campaign.to_approve()?)?.name;
+        let wave = &campaign.planned_wave(campaign.wave_awaiting_approval()?)?.name;
         let why = format!("waits for your approval of wave `{wave}`");
         (Code::ApprovalMissing, why, "`grayfin fleet approve`")
     };
@@ -134,18 +148,18 @@ fn of_campaign(campaign: &Campaign) -> Option<Notice> {
 
 /// Returns since when a rollout has waited for the same reasons; `None` if it is progressing or will resume
 /// automatically.
-fn stands_since(rollout: &Rollout) -> Option<u64> {
+fn blocked_since(rollout: &Rollout) -> Option<u64> {
     // A halt was notified when it happened.
     let counts = !rollout.state.is_final() && rollout.state != RolloutState::Halted;
-    let stands = rollout.waiting.iter().any(|reason| !ends_by_itself(reason.code));
+    let stands = rollout.waiting.iter().any(|reason| !is_self_resolving(reason.code));
     rollout.waiting_since_ms.filter(|_| counts && stands)
 }
 
 /// Builds the notification for what has just happened to a rollout.
-fn of(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
+fn rollout_notice(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
     let loss = crate::data_loss::unacknowledged(rollout);
-    let reason = loss.as_ref().or_else(|| reason(rollout, event));
-    let host = rollout.host_in_turn().map(|run| run.host.clone());
+    let reason = loss.as_ref().or_else(|| blocking_reason(rollout, event));
+    let host = rollout.current_host().map(|run| run.host.clone());
     Notice {
         form: NOTICE_FORM,
         // The event log's sequence number is unique and increasing; a wait is notified between two events.
@@ -156,7 +170,7 @@ fn of(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
             }
         },
         event,
-        text: text(rollout, event, reason),
+        text: notice_text(rollout, event, reason),
         remedy: reason.map(|reason| reason.remedy.clone()).unwrap_or_default(),
         cluster: Some(rollout.cluster.clone()),
         rollout: Some(rollout.id.clone()),
@@ -169,20 +183,22 @@ fn of(rollout: &Rollout, event: NoticeKind, at_ms: u64) -> Notice {
 }
 
 /// Returns what blocks the rollout. For a wait, that is the first reason that needs an operator, if any.
-fn reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
+fn blocking_reason(rollout: &Rollout, event: NoticeKind) -> Option<&Reason> {
     match event {
         NoticeKind::Halted | NoticeKind::Ended => rollout.halted.as_ref(),
         NoticeKind::Waiting => {
             let all = &rollout.waiting;
-            let stays = || all.iter().find(|reason| !ends_by_itself(reason.code));
-            all.iter().find(|reason| needs_person(reason)).or_else(stays).or_else(|| all.first())
+            let stays = || all.iter().find(|reason| !is_self_resolving(reason.code));
+            all.iter().find(|reason| needs_operator(reason)).or_else(stays).or_else(|| all.first())
         }
         NoticeKind::Test => None,
     }
 }
 
 /// Names the units that went down with nodes and did not restart, as a sentence suffix.
-pub(crate) fn units_down<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a [String])>) -> String {
+pub(crate) fn units_down_suffix<'a>(
+    hosts: impl Iterator<Item = (&'a HostId, &'a [String])>,
+) -> String {
     let hosts = hosts.filter(|(_, units)| !units.is_empty());
     let down: Vec<String> =
         hosts.map(|(host, units)| format!("{} on {host}", units.join(", "))).collect();
@@ -194,7 +210,7 @@ pub(crate) fn units_down<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a [Strin
 }
 
 /// Names the hosts on which an operator vouched for what Grayfin could not verify, as a sentence suffix.
-pub(crate) fn vouched<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
+pub(crate) fn vouched_suffix<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
     let hosts: Vec<&str> = hosts.map(HostId::as_str).collect();
     if hosts.is_empty() {
         return String::new();
@@ -202,16 +218,17 @@ pub(crate) fn vouched<'a>(hosts: impl Iterator<Item = &'a HostId>) -> String {
     format!("; an operator vouched for {}", hosts.join(", "))
 }
 
-fn text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
+fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String {
     let what = match &rollout.plan.turn {
         Some(turn) => format!("In {}, the {turn}", rollout.cluster),
         None => format!("The upgrade of {} to {}", rollout.cluster, rollout.plan.target),
     };
-    let units = units_down(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
+    let units =
+        units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
-    let units = units + &vouched(with_vouches.map(|run| &run.host));
+    let units = units + &vouched_suffix(with_vouches.map(|run| &run.host));
     let because = reason.map_or_else(String::new, |reason| {
-        let evidence = grayfin_types::text::cut(&reason.evidence);
+        let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
         if reason.subject.is_empty() {
             format!(": {evidence}")
         } else {
@@ -247,9 +264,9 @@ fn text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) -> String
 }
 
 impl Applier<'_> {
-    pub(crate) fn notice(&mut self, act: &NoticeAction) -> Response {
+    pub(crate) fn apply_notice(&mut self, act: &NoticeAction) -> Response {
         match act {
-            NoticeAction::Overdue { rollout, since_ms } => self.overdue(rollout, *since_ms),
+            NoticeAction::Overdue { rollout, since_ms } => self.notify_overdue(rollout, *since_ms),
             NoticeAction::Told { ids } => {
                 self.state.notices.pending.retain(|notice| !ids.contains(&notice.id));
                 Response::Done
@@ -258,16 +275,16 @@ impl Applier<'_> {
     }
 
     /// Queues a notification if the state that a rollout has just entered warrants one.
-    pub(crate) fn note_state(&mut self, rollout: &RolloutId, to: RolloutState) {
+    pub(crate) fn notify_state_change(&mut self, rollout: &RolloutId, to: RolloutState) {
         if to == RolloutState::Halted {
-            self.tell_site(rollout, NoticeKind::Halted);
+            self.queue_notice(rollout, NoticeKind::Halted);
         } else if to.is_final() {
-            self.tell_site(rollout, NoticeKind::Ended);
+            self.queue_notice(rollout, NoticeKind::Ended);
             self.state.notices.waits.remove(rollout);
         }
     }
 
-    fn overdue(&mut self, id: &RolloutId, since_ms: u64) -> Response {
+    fn notify_overdue(&mut self, id: &RolloutId, since_ms: u64) -> Response {
         let waits = self.state.rollouts.get(id).is_some_and(|rollout| {
             !rollout.state.is_final() && rollout.waiting_since_ms == Some(since_ms)
         });
@@ -275,13 +292,13 @@ impl Applier<'_> {
             return Response::ignored("it does not wait any more, or that was told");
         }
         self.state.notices.waits.insert(id.clone(), since_ms);
-        self.tell_site(id, NoticeKind::Waiting);
+        self.queue_notice(id, NoticeKind::Waiting);
         Response::Done
     }
 
-    fn tell_site(&mut self, id: &RolloutId, event: NoticeKind) {
+    fn queue_notice(&mut self, id: &RolloutId, event: NoticeKind) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
-        let notice: Notice = of(rollout, event, self.at_ms);
+        let notice: Notice = rollout_notice(rollout, event, self.at_ms);
         let pending = &mut self.state.notices.pending;
         pending.push_back(notice);
         while pending.len() > WAITING_MAX {

@@ -41,14 +41,14 @@ pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> Str
 }
 
 /// Returns the command that declares a host dead. It includes the fencing token, so that nobody types it from memory.
-pub(crate) fn declare_dead(state: &State, host: &HostId) -> String {
-    let token = tokens_of(state, host).pop_first().unwrap_or(state.last_token);
+pub(crate) fn declare_dead_command(state: &State, host: &HostId) -> String {
+    let token = known_tokens(state, host).pop_first().unwrap_or(state.last_token);
     format!("grayfin host declare-dead {host} --token {token}")
 }
 
 /// Returns the fencing tokens that an operator may have seen for a host. For each of its clusters: those of the current
 /// lock and of broken locks, or the last one allotted if there is neither.
-pub fn tokens_of(state: &State, host: &HostId) -> BTreeSet<Token> {
+pub fn known_tokens(state: &State, host: &HostId) -> BTreeSet<Token> {
     let mut tokens = BTreeSet::new();
     let clusters = state.hosts.get(host).map(|e| e.clusters.clone()).unwrap_or_default();
     for cluster in clusters {
@@ -84,7 +84,7 @@ pub enum RolloutAction {
 
 impl RolloutAction {
     /// Returns the subcommand's name.
-    pub const fn word(self) -> &'static str {
+    pub const fn subcommand(self) -> &'static str {
         match self {
             Self::Watch => "watch",
             Self::Pause => "pause",
@@ -98,7 +98,7 @@ impl RolloutAction {
 }
 
 /// Returns the actions that are accepted now, the most likely first.
-pub fn possible(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
+pub fn possible_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     match rollout.state {
         RolloutState::Staging | RolloutState::Running => {
             vec![RolloutAction::Watch, RolloutAction::Pause, RolloutAction::Abort]
@@ -113,7 +113,7 @@ pub fn possible(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
             // The host whose lock was broken is ordered to come up; then its lock is closed.
             match open.next().map(|broken| rollout.host(&broken.host)) {
                 None => Vec::new(),
-                Some(run) if run.is_some_and(cannot_go_back) => {
+                Some(run) if run.is_some_and(is_undo_impossible) => {
                     vec![RolloutAction::Retry, RolloutAction::Abort]
                 }
                 Some(run) if run.is_some_and(is_left_down) => {
@@ -122,22 +122,22 @@ pub fn possible(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
                 Some(_) => vec![RolloutAction::Abort],
             }
         }
-        RolloutState::Halted => halted(state, rollout),
+        RolloutState::Halted => halted_actions(state, rollout),
     }
 }
 
-fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
+fn halted_actions(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
     let unstaged = rollout
         .hosts
         .iter()
-        .any(|h| !h.ended() && matches!(h.staging, StagingProgress::Failed { .. }));
-    match rollout.host_in_turn() {
+        .any(|h| !h.has_ended() && matches!(h.staging, StagingProgress::Failed { .. }));
+    match rollout.current_host() {
         Some(run) if is_busy(run) => vec![RolloutAction::Watch, RolloutAction::Abort],
         Some(run) => match run.sequence() {
             Some(SequenceState::Up) => vec![RolloutAction::Resume, RolloutAction::Abort],
             _ if rollout.plan.turn.is_some() => vec![RolloutAction::Retry, RolloutAction::Abort],
             // Nothing else brings this host up; an abort then ends the rollout.
-            _ if cannot_go_back(run) => vec![RolloutAction::Retry],
+            _ if is_undo_impossible(run) => vec![RolloutAction::Retry],
             Some(SequenceState::Failed { first_start: false, .. }) => {
                 vec![RolloutAction::Retry, RolloutAction::RollbackHost, RolloutAction::Abort]
             }
@@ -146,7 +146,7 @@ fn halted(state: &State, rollout: &Rollout) -> Vec<RolloutAction> {
             }
             // Skipping the host closes its lock, which must not rest on the report of a read-only agent (S8).
             Some(SequenceState::Refused { .. } | SequenceState::Undone { .. })
-                if why_read_only(state, &rollout.cluster, &run.host, true).is_some() =>
+                if read_only_reason(state, &rollout.cluster, &run.host, true).is_some() =>
             {
                 vec![RolloutAction::Retry, RolloutAction::Abort]
             }
@@ -171,13 +171,13 @@ pub fn is_busy(run: &HostRun) -> bool {
 }
 
 /// Returns whether a host runs the old version, or its changes were undone.
-pub(crate) const fn is_as_before(run: &HostRun) -> bool {
+pub(crate) const fn is_on_old_version(run: &HostRun) -> bool {
     matches!(run.sequence(), Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }))
 }
 
 /// Returns whether a host is down and cannot be rolled back because its metadata differs from its backup. An operator's
 /// retry finishes the upgrade there.
-pub(crate) const fn cannot_go_back(run: &HostRun) -> bool {
+pub(crate) const fn is_undo_impossible(run: &HostRun) -> bool {
     matches!(
         run.sequence(),
         Some(SequenceState::Failed { code: Code::UndoImpossible, first_start: false, .. })
@@ -191,21 +191,24 @@ pub(crate) const fn is_left_down(run: &HostRun) -> bool {
 }
 
 /// Renders the possible actions as command lines.
-pub fn commands(state: &State, rollout: &Rollout) -> Vec<String> {
+pub fn suggested_commands(state: &State, rollout: &Rollout) -> Vec<String> {
     let id = &rollout.id;
     if let Some(held) = state.lock_of(id).filter(|held| held.forgotten) {
         // The rollout actions would be orders to a host agent that knows nothing of this lock.
-        return vec![break_of(&rollout.cluster, held)];
+        return vec![format_break_command(&rollout.cluster, held)];
     }
     if let Some(lent) = rollout.hosts.iter().find(|run| run.is_lent()) {
-        return vec![end_turn(&lent.host)];
+        return vec![end_turn_command(&lent.host)];
     }
-    let verbs = possible(state, rollout);
+    let verbs = possible_actions(state, rollout);
     if !verbs.is_empty() {
-        return verbs.iter().map(|verb| format!("grayfin rollout {} {id}", verb.word())).collect();
+        return verbs
+            .iter()
+            .map(|verb| format!("grayfin rollout {} {id}", verb.subcommand()))
+            .collect();
     }
     if rollout.has_open_loss() {
-        return vec![data_loss::command(id)];
+        return vec![data_loss::acknowledge_command(id)];
     }
     if rollout.state == RolloutState::Succeeded || rollout.plan.turn.is_some() {
         return vec![format!("grayfin rollout status {id}")];
@@ -214,12 +217,12 @@ pub fn commands(state: &State, rollout: &Rollout) -> Vec<String> {
 }
 
 /// Returns the command that ends the turn of a tool that is gone.
-pub(crate) fn end_turn(host: &HostId) -> String {
+pub(crate) fn end_turn_command(host: &HostId) -> String {
     format!("grayfin turn {host} --end")
 }
 
 /// Describes how to recover a host whose agent has an unknown lock open (S8).
-pub fn unknown_lock(cluster: &ClusterId, host: &HostId) -> String {
+pub fn unknown_lock_remedy(cluster: &ClusterId, host: &HostId) -> String {
     format!(
         "wait: the agent of `{host}` finishes or undoes its work by itself, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
     )
@@ -228,16 +231,19 @@ pub fn unknown_lock(cluster: &ClusterId, host: &HostId) -> String {
 /// Returns the command that breaks a lock.
 pub(crate) fn break_command(state: &State, held: &HostLock) -> String {
     let rollout = state.rollouts.get(&held.rollout);
-    rollout.map_or_else(|| "grayfin lock show".to_owned(), |it| break_of(&it.cluster, held))
+    rollout.map_or_else(
+        || "grayfin lock show".to_owned(),
+        |it| format_break_command(&it.cluster, held),
+    )
 }
 
-fn break_of(cluster: &ClusterId, held: &HostLock) -> String {
+fn format_break_command(cluster: &ClusterId, held: &HostLock) -> String {
     format!("grayfin lock break {cluster} --token {}", held.token)
 }
 
 /// Returns why a host's agent is read-only, and how to recover the host (S8); `None` if it may work. `held` means that
 /// the host is locked: a host that has rejoined since may work, but not under that lock.
-pub(crate) fn why_read_only(
+pub(crate) fn read_only_reason(
     state: &State,
     cluster: &ClusterId,
     host: &HostId,
@@ -254,14 +260,15 @@ pub(crate) fn why_read_only(
             ),
             format!(
                 "start every node of `{host}`, check that nothing is half done there, then `{}`",
-                break_of(cluster, lock)
+                format_break_command(cluster, lock)
             ),
         ));
     }
     let why = state.hosts.get(host)?.stale_ledger.as_ref()?;
     let lock = state.locks.get(cluster).filter(|lock| held && &lock.host == host);
     // A lock in force there must be broken first.
-    let first = lock.map_or_else(String::new, |lock| format!("`{}`, ", break_of(cluster, lock)));
+    let first = lock
+        .map_or_else(String::new, |lock| format!("`{}`, ", format_break_command(cluster, lock)));
     Some(Reason::new(
         Code::StaleLedger,
         host.as_str(),
@@ -274,7 +281,7 @@ pub(crate) fn why_read_only(
 
 /// Returns whether the new version may have been started on a host, which rules out a rollback (S12). A restored ledger
 /// may not know of the start, but rewritten metadata shows it.
-pub fn started_new(run: &HostRun) -> bool {
+pub fn may_have_started_new(run: &HostRun) -> bool {
     matches!(
         run.sequence(),
         Some(
@@ -286,13 +293,13 @@ pub fn started_new(run: &HostRun) -> bool {
 }
 
 /// Describes what remains possible after the first start, node by node (S12).
-pub fn forward(rollout: &Rollout, run: &HostRun) -> Vec<String> {
-    repair(rollout, run, &|_, _| true)
+pub fn fix_forward_advice(rollout: &Rollout, run: &HostRun) -> Vec<String> {
+    repair_advice(rollout, run, &|_, _| true)
 }
 
 /// Describes how to fix forward only the nodes that are down and will not come up automatically, so that healthy nodes
 /// raise no alarm.
-pub fn repair(
+pub fn repair_advice(
     rollout: &Rollout,
     run: &HostRun,
     is_down: &dyn Fn(&HostId, &NodeAlias) -> bool,
@@ -304,7 +311,7 @@ pub fn repair(
         .iter()
         .flat_map(|host| &host.nodes)
         .filter(|node| !goes_on && is_down(&run.host, &node.alias))
-        .map(|node| format!("{} `{}`: {}", node.role, node.alias, of_role(node.role)))
+        .map(|node| format!("{} `{}`: {}", node.role, node.alias, role_advice(node.role)))
         .collect();
     let backup = run.backup.as_ref().filter(|(name, _)| !name.is_empty() && !lines.is_empty());
     if let Some((name, _)) = backup {
@@ -316,7 +323,7 @@ pub fn repair(
     lines
 }
 
-const fn of_role(role: NodeRole) -> &'static str {
+const fn role_advice(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Controller => {
             "fix the cause and retry; if its metadata cannot be read, it can be rebuilt from the leading DolphinDB controller (never tried on a real server)"
@@ -331,14 +338,14 @@ const fn of_role(role: NodeRole) -> &'static str {
 }
 
 /// Describes how to bring back a disconnected host agent.
-pub(crate) fn start_agent(host: &HostId) -> String {
+pub(crate) fn start_agent_remedy(host: &HostId) -> String {
     format!(
         "`systemctl start grayfin-agent` on {host}; if it ends again or is not let in, `sudo grayfin-agent check-config` there says why"
     )
 }
 
 /// Describes where to look when a host agent stops probing.
-pub(crate) fn reprobes(host: Option<&HostId>) -> String {
+pub(crate) fn reprobe_remedy(host: Option<&HostId>) -> String {
     let place = host.map_or_else(
         || "`grayfin hosts`".to_owned(),
         |host| format!("`journalctl -u grayfin-agent` on {host}"),

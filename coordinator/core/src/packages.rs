@@ -11,7 +11,7 @@ use crate::{
     apply::Applier,
     gates::{
         GateInput,
-        software::{arrival, is_needed, of_version},
+        software::{added_packages, is_needed, transfer_state},
     },
     state::{
         PackageRecord, State,
@@ -33,7 +33,7 @@ pub struct PackageOffer {
 }
 
 /// Returns all packages, for each cluster of a host.
-pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
+pub fn offers_for(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
     let clusters = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
     let mut all = Vec::new();
     for cluster in clusters.into_iter().flatten() {
@@ -47,7 +47,7 @@ pub fn offered(state: &State, view: &View, host: &HostId) -> Vec<PackageOffer> {
 }
 
 /// Lists every package with its transfer state on each host. The coordinators' own copies are not known here.
-pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
+pub fn package_lines(state: &State, view: &View) -> Vec<PackageLine> {
     let line = |(file, package): (&String, &PackageRecord)| {
         let (_, version) = parse_name(file)?;
         let hosts = state.hosts.values().filter(|enrolment| enrolment.gone.is_none());
@@ -56,7 +56,7 @@ pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
                 host: enrolment.host.clone(),
                 cluster: cluster.clone(),
                 connected: view.is_connected(&enrolment.host),
-                arrival: arrival(view, &enrolment.host, cluster, file),
+                arrival: transfer_state(view, &enrolment.host, cluster, file),
             })
         });
         Some(PackageLine {
@@ -74,14 +74,14 @@ pub fn lines(state: &State, view: &View) -> Vec<PackageLine> {
 }
 
 /// Returns the package that a plan will have once it is on the hosts.
-pub(crate) fn coming(input: &GateInput<'_>) -> Option<Package> {
+pub(crate) fn incoming_package(input: &GateInput<'_>) -> Option<Package> {
     let fits = |file: &str| {
         let mut hosts = input.hosts.iter();
         hosts.any(|host| {
-            arrival(input.view, host, input.cluster, file) != TransferState::OtherPlatform
+            transfer_state(input.view, host, input.cluster, file) != TransferState::OtherPlatform
         })
     };
-    let (file, added) = of_version(input.state, input.target).find(|(file, _)| fits(file))?;
+    let (file, added) = added_packages(input.state, input.target).find(|(file, _)| fits(file))?;
     Some(Package { file: file.clone(), sha256: added.sha256.clone(), bytes: added.bytes })
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn coming(input: &GateInput<'_>) -> Option<Package> {
 const ADDED_MAX: usize = 50;
 
 impl Applier<'_> {
-    pub(crate) fn package(&mut self, wish: &PackageRequest) -> Response {
+    pub(crate) fn apply_package(&mut self, wish: &PackageRequest) -> Response {
         let file = &wish.file;
         let (word, done) = match &wish.what {
             PackageAction::Add { sha256, bytes } => ("add", self.add_package(wish, sha256, *bytes)),
@@ -97,7 +97,7 @@ impl Applier<'_> {
         };
         if done == Response::Done {
             let (action, reason) = (format!("package {word} {file}"), wish.reason.clone());
-            self.emit_act_everywhere(&wish.by, &EventBody::Operator { action, reason });
+            self.broadcast_action(&wish.by, &EventBody::Operator { action, reason });
         }
         done
     }
@@ -136,7 +136,8 @@ impl Applier<'_> {
         if !self.state.packages.contains_key(file) {
             return Response::refused(Code::NoSuchObject, format!("no package `{file}` was added"));
         }
-        let user = self.state.unfinished().find(|rollout| rollout.plan.package.file == file);
+        let user =
+            self.state.unfinished_rollouts().find(|rollout| rollout.plan.package.file == file);
         if let Some(user) = user {
             return Response::refused(
                 Code::WrongState,

@@ -14,7 +14,7 @@ use crate::{
         HostLock, LockStage, Rollout, State,
         commands::{Cmd, PermitDecision},
     },
-    temporary_settings::unprotected,
+    temporary_settings::missing_protection,
     turns,
     view::View,
 };
@@ -55,14 +55,17 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
     });
     let rollout = held.and_then(|held| state.rollouts.get(&held.rollout));
     let (Some(held), Some(rollout)) = (held, rollout) else {
-        let why = no_go(ask, "no lock with this token is in force on this host");
+        let why = denial_reason(ask, "no lock with this token is in force on this host");
         return Permit { allowed: false, reasons: vec![why], wait: false, record: None };
     };
     let stale_ledger = state.hosts.get(&ask.host).and_then(|e| e.stale_ledger.as_ref());
     let reasons = if let Some(why) = stale_ledger {
-        vec![no_go(ask, &format!("its host agent is read-only until it is readmitted: {why}"))]
-    } else if let Some(why) = locks::outdated(state, held) {
-        vec![no_go(ask, &why)]
+        vec![denial_reason(
+            ask,
+            &format!("its host agent is read-only until it is readmitted: {why}"),
+        )]
+    } else if let Some(why) = locks::outdated_reason(state, held) {
+        vec![denial_reason(ask, &why)]
     } else {
         evaluate(state, view, held, rollout, ask, now_ms)
     };
@@ -71,7 +74,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
         host: ask.host.clone(),
         token: ask.token,
         request: ask.request,
-        action: action(rollout, ask),
+        action: describe_action(rollout, ask),
         allowed: reasons.is_empty(),
         reasons: reasons.clone(),
     });
@@ -105,7 +108,7 @@ fn evaluate(
 ) -> Vec<Reason> {
     match rollout.state {
         RolloutState::Paused if mutant_active("pause-lets-host-finish") => {
-            return vec![no_go(ask, "the rollout is paused")];
+            return vec![denial_reason(ask, "the rollout is paused")];
         }
         RolloutState::Running | RolloutState::Paused => {}
         RolloutState::Aborting if mutant_active("abort-stops-nothing-more") => {}
@@ -121,11 +124,11 @@ fn evaluate(
         | RolloutState::Incomplete
         | RolloutState::Aborted
         | RolloutState::Failed => {
-            return vec![no_go(ask, &format!("the rollout is {}", rollout.state))];
+            return vec![denial_reason(ask, &format!("the rollout is {}", rollout.state))];
         }
     }
     let mut input =
-        GateInput::of_rollout(state, view, rollout, GatePhase::Permit, Some(&held.host), now_ms);
+        GateInput::for_rollout(state, view, rollout, GatePhase::Permit, Some(&held.host), now_ms);
     let own = match input.nodes_of(&ask.host) {
         Ok(own) => own,
         Err(why) => return vec![why],
@@ -145,16 +148,16 @@ fn evaluate(
         !nodes.iter().any(|n| n.spec.alias == **alias && n.spec.role == NodeRole::DdbAgent)
     };
     let untouched =
-        input.alive().is_ok_and(|alive| own.iter().filter(serves).all(|n| alive.contains(n)));
+        input.live_nodes().is_ok_and(|alive| own.iter().filter(serves).all(|n| alive.contains(n)));
     let run = rollout.host(&ask.host);
     // Some of its nodes may be down though Grayfin has stopped none yet: they died, or somebody stopped them.
-    let disturbed = run.is_none_or(|run| run.disturbed());
+    let disturbed = run.is_none_or(|run| run.is_disturbed());
     let begins = !disturbed || untouched && !follows_data_nodes(nodes, &own, &ask.nodes);
     if begins {
         input.moment = GatePhase::FirstPermit;
     }
-    let mut against = gates::failures(&gates::ask_all(&input));
-    against.extend(turns::not_renewed(view, rollout, now_ms));
+    let mut against = gates::failures(&gates::evaluate_all(&input));
+    against.extend(turns::unrenewed_reason(view, rollout, now_ms));
     if begins && !mutant_active("promise-gone-with-ledger") {
         against.extend(lost_promises(state, held));
     }
@@ -162,7 +165,7 @@ fn evaluate(
     // alone and is being retried.
     let again = run.is_some_and(|run| run.last_go.as_ref().is_none_or(|last| !last.allowed));
     if (begins || again) && !mutant_active("settings-before-stop") {
-        against.extend(unprotected(state, view, rollout, held.token, now_ms));
+        against.extend(missing_protection(state, view, rollout, held.token, now_ms));
     }
     against
 }
@@ -187,17 +190,17 @@ fn follows_data_nodes(
 /// A host agent that lost its ledger has forgotten its promise (S2). It could obey another copy of these
 /// coordinators.
 pub(crate) fn lost_promises(state: &State, held: &HostLock) -> Vec<Reason> {
-    let mut promised = locks::required(state, &held.host, &held.covers);
+    let mut promised = locks::required_promises(state, &held.host, &held.covers);
     // A host may have promised for several clusters.
     promised.dedup_by(|(one, _), (next, _)| one == next);
     let lost = promised.iter();
     lost.filter_map(|(other, cluster)| {
-        operator_actions::why_read_only(state, cluster, other, false)
+        operator_actions::read_only_reason(state, cluster, other, false)
     })
     .collect()
 }
 
-fn no_go(ask: &Request, evidence: &str) -> Reason {
+fn denial_reason(ask: &Request, evidence: &str) -> Reason {
     Reason::new(
         Code::NoGo,
         ask.host.to_string(),
@@ -207,7 +210,7 @@ fn no_go(ask: &Request, evidence: &str) -> Reason {
 }
 
 /// Describes what would go down: `data node node43`, `controller HActl43`.
-fn action(rollout: &Rollout, ask: &Request) -> String {
+fn describe_action(rollout: &Rollout, ask: &Request) -> String {
     let planned = rollout.plan.host(&ask.host);
     let roles: BTreeMap<&NodeAlias, NodeRole> =
         planned.iter().flat_map(|h| &h.nodes).map(|n| (&n.alias, n.role)).collect();

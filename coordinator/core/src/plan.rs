@@ -19,10 +19,10 @@ use crate::{
     Hasher, assess,
     decide::next_host,
     gates::{
-        self, Gate, GateInput, GatePhase, WITHOUT_SHOULD, is_target, known_problems, package_of,
-        proofs, version_of,
+        self, Gate, GateInput, GatePhase, WITHOUT_SHOULD, host_version, is_target, known_problems,
+        package_of, proofs,
     },
-    operator_actions::start_agent,
+    operator_actions::start_agent_remedy,
     packages,
     state::State,
     status_view::lists,
@@ -42,14 +42,14 @@ pub fn build(
     hasher: Hasher<'_>,
     now_ms: u64,
 ) -> PlanResponse {
-    let target = match target_of(state, view, request) {
+    let target = match resolve_target(state, view, request) {
         Ok(target) => target,
-        Err(why) => return stopped("target", why),
+        Err(why) => return blocked_response("target", why),
     };
     if state.hosts_of(&request.cluster).next().is_none() {
         return unknown_cluster(state, request);
     }
-    let policy = merged(policy, request, view);
+    let policy = effective_policy(policy, request, view);
     let overrides: Vec<Override> = request
         .overrides
         .iter()
@@ -59,7 +59,7 @@ pub fn build(
             by: request.by.clone(),
         })
         .collect();
-    let (done, todo) = split(state, view, request, &target);
+    let (done, todo) = partition_hosts(state, view, request, &target);
     let input = GateInput {
         state,
         view,
@@ -77,22 +77,26 @@ pub fn build(
         turn: request.turn.as_ref(),
         rollout: None,
     };
-    let mut findings = gates::ask_all(&input);
-    findings.extend(wrong_overrides(request));
-    let plan = make(&input, request, &overrides, &done, hasher);
+    let mut findings = gates::evaluate_all(&input);
+    findings.extend(invalid_overrides(request));
+    let plan = assemble_plan(&input, request, &overrides, &done, hasher);
     let ready = plan.is_some() && findings.iter().all(gates::allows_start);
     let assessment = request.turn.is_none().then(|| assess::assess(&input));
     let answer = PlanResponse { plan, findings, ready, assessment, preflight: None };
     let preflight =
-        Preflight { notes: noticed_meanwhile(&input), ..lists::preflight_of(state, &answer) };
+        Preflight { notes: impact_notes(&input), ..lists::preflight_with_forecast(state, &answer) };
     PlanResponse { preflight: Some(preflight), ..answer }
 }
 
 /// Returns the requested version; for a turn, the version that its host runs.
-pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<DdbVersion, Reason> {
+pub fn resolve_target(
+    state: &State,
+    view: &View,
+    request: &PlanRequest,
+) -> Result<DdbVersion, Reason> {
     let Some(MaintenanceTurn { host, .. }) = &request.turn else {
         return request.target.parse::<DdbVersion>().map_err(|error| {
-            let remedy = name_a_version(state, view, request);
+            let remedy = suggest_version(state, view, request);
             Reason::new(Code::UnknownVersion, &request.target, error.to_string(), remedy)
         });
     };
@@ -102,9 +106,14 @@ pub fn target_of(state: &State, view: &View, request: &PlanRequest) -> Result<Dd
         return Err(Reason::new(Code::BadRequest, host.as_str(), evidence, remedy));
     }
     let seen = view.facts(host, &request.cluster).ok_or_else(|| {
-        Reason::new(Code::AgentMissing, host.as_str(), "nothing is known of it", start_agent(host))
+        Reason::new(
+            Code::AgentMissing,
+            host.as_str(),
+            "nothing is known of it",
+            start_agent_remedy(host),
+        )
     });
-    version_of(host, &seen?.value)
+    host_version(host, &seen?.value)
 }
 
 /// Computes a plan's hash. It excludes the hash itself, the sizes of the backup's parts, and directories that are
@@ -120,7 +129,7 @@ pub fn hash(plan: &Plan, hasher: Hasher<'_>) -> String {
     hasher(&serde_json::to_vec(&bare).expect("plain data types always serialise"))
 }
 
-fn merged(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
+fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
     let mut policy = policy.clone();
     if let Some(soak_ms) = request.soak_ms {
         policy.soak_ms = soak_ms;
@@ -141,7 +150,7 @@ fn merged(policy: &Policy, request: &PlanRequest, view: &View) -> Policy {
 }
 
 /// Suggests a version: the newest one for which a host has a package.
-fn name_a_version(state: &State, view: &View, request: &PlanRequest) -> String {
+fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String {
     let hosts = state.hosts_of(&request.cluster);
     let packages = hosts.flat_map(|enrolment| {
         let seen = view.facts(&enrolment.host, &request.cluster);
@@ -166,16 +175,16 @@ fn unknown_cluster(state: &State, request: &PlanRequest) -> PlanResponse {
     let evidence = format!("no host agent has an installation of this cluster; {known}");
     let clears = "name another cluster, or start a host agent on each of its hosts; \
                   `grayfin hosts` shows what is known";
-    stopped(
+    blocked_response(
         Gate::AgentsConnected.name(),
         Reason::new(Code::AgentMissing, request.cluster.as_str(), &evidence, clears),
     )
 }
 
-fn blocks(gate: &str, reason: Reason) -> Finding {
+fn blocking_finding(gate: &str, reason: Reason) -> Finding {
     Finding {
         gate: gate.to_owned(),
-        rule: Gate::named(gate).map_or("S9", Gate::rule).to_owned(),
+        rule: Gate::from_name(gate).map_or("S9", Gate::rule).to_owned(),
         decision: Decision::Block { reasons: vec![reason] },
         overridden: None,
         note: None,
@@ -183,21 +192,21 @@ fn blocks(gate: &str, reason: Reason) -> Finding {
 }
 
 /// Builds a response with no plan and a single blocking reason.
-fn stopped(gate: &str, reason: Reason) -> PlanResponse {
-    let findings = vec![blocks(gate, reason)];
+fn blocked_response(gate: &str, reason: Reason) -> PlanResponse {
+    let findings = vec![blocking_finding(gate, reason)];
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
-    PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer }
+    PlanResponse { preflight: Some(lists::preflight_summary(&answer)), ..answer }
 }
 
 /// An override must name a check that can be overridden. Otherwise an operator would believe that a rule no longer
 /// applies.
-fn wrong_overrides(request: &PlanRequest) -> Vec<Finding> {
+fn invalid_overrides(request: &PlanRequest) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, why) in &request.overrides {
-        let evidence = match Gate::named(name) {
+        let evidence = match Gate::from_name(name) {
             None if name != WITHOUT_SHOULD => "there is no check of this name".to_owned(),
-            Some(gate) if !gate.overridable() => {
+            Some(gate) if !gate.is_overridable() => {
                 format!("this check serves rule {} and cannot be overridden", gate.rule())
             }
             None | Some(_) if why.trim().is_empty() => {
@@ -206,13 +215,16 @@ fn wrong_overrides(request: &PlanRequest) -> Vec<Finding> {
             None | Some(_) => continue,
         };
         let remedy = "see `grayfin rollout start --help`";
-        findings.push(blocks("overrides", Reason::new(Code::BadRequest, name, evidence, remedy)));
+        findings.push(blocking_finding(
+            "overrides",
+            Reason::new(Code::BadRequest, name, evidence, remedy),
+        ));
     }
     findings
 }
 
 /// Splits the cluster's hosts into those that are on the target already and those that are not.
-fn split(
+fn partition_hosts(
     state: &State,
     view: &View,
     request: &PlanRequest,
@@ -234,7 +246,7 @@ fn is_done(facts: &HostFacts, target: &DdbVersion) -> bool {
         && facts.installed.known().is_none_or(|v| is_target(v, target))
 }
 
-fn make(
+fn assemble_plan(
     input: &GateInput<'_>,
     request: &PlanRequest,
     overrides: &[Override],
@@ -246,13 +258,14 @@ fn make(
     let leads = leader.and_then(|alias| topology.host_of(alias)).cloned();
     let mut todo: Vec<&HostId> = input.hosts.iter().collect();
     todo.sort_by_cached_key(|host| {
-        (input.given_up(host).is_empty(), Some(*host) == leads.as_ref())
+        (input.accepted_exited_nodes(host).is_empty(), Some(*host) == leads.as_ref())
     });
     let ordered: Vec<&HostId> = done.iter().chain(todo).collect();
     let nodes: Vec<_> =
         ordered.iter().map(|host| input.nodes_of(host).unwrap_or_default()).collect();
-    let alive = input.alive().unwrap_or_default();
-    let kept = input.chunks().map(|chunks| chunks.least_kept(|n| alive.contains(n), &nodes));
+    let alive = input.live_nodes().unwrap_or_default();
+    let kept =
+        input.chunks().map(|chunks| chunks.min_surviving_replicas(|n| alive.contains(n), &nodes));
     let mut kept = kept.unwrap_or_default().into_iter();
     let mut hosts = Vec::new();
     for host in ordered {
@@ -270,8 +283,11 @@ fn make(
         cluster: input.cluster.clone(),
         target: input.target.clone(),
         mode: request.mode,
-        package: pinned(input, done)?,
-        compatibility: known_problems::accepted(proofs::worst(input), request),
+        package: pinned_package(input, done)?,
+        compatibility: known_problems::with_accepted_risk(
+            proofs::worst_compatibility(input),
+            request,
+        ),
         hosts,
         overrides: overrides.to_vec(),
         down: accepted_down(input),
@@ -281,7 +297,7 @@ fn make(
         windows: Vec::new(),
         pause_after: request.pause_after,
         point_of_no_return: POINT_OF_NO_RETURN.to_owned(),
-        turn: request.turn.as_ref().map(|turn| turns::planned(input.view, turn)),
+        turn: request.turn.as_ref().map(|turn| turns::planned_turn(input.view, turn)),
     };
     plan.hash = hash(&plan, hasher);
     Some(plan)
@@ -296,7 +312,7 @@ fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
 }
 
 /// Returns the package whose digest every host must match.
-fn pinned(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
+fn pinned_package(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
     let none = Package { file: String::new(), sha256: String::new(), bytes: 0 };
     if input.turn.is_some() {
         return Some(none);
@@ -314,7 +330,7 @@ fn pinned(input: &GateInput<'_>, done: &[HostId]) -> Option<Package> {
         // Everything is done: no package is needed to prove that.
         return Some(none);
     }
-    found.or_else(|| packages::coming(input))
+    found.or_else(|| packages::incoming_package(input))
 }
 
 fn host_plan(
@@ -329,11 +345,11 @@ fn host_plan(
     let reason = match leader {
         _ if already_done && input.turn.is_some() => "it stays up".to_owned(),
         _ if already_done => format!("it is on {} already: verified and skipped", input.target),
-        _ if !input.given_up(host).is_empty() => first(input, host),
+        _ if !input.accepted_exited_nodes(host).is_empty() => goes_first_reason(input, host),
         None => "which DolphinDB controller leads is not known now".to_owned(),
         Some(leader) => {
             let left = if has_leader { 1 } else { input.hosts.len() };
-            next_host::why_in_order(has_leader, leader, left)
+            next_host::explain_position(has_leader, leader, left)
         }
     };
     let backup_dir = facts
@@ -351,15 +367,15 @@ fn host_plan(
     Some(HostPlan {
         host: host.clone(),
         reason,
-        from: version_of(host, facts).ok(),
+        from: host_version(host, facts).ok(),
         already_done,
         nodes: facts.nodes.iter().map(|n| n.spec.clone()).collect(),
         has_leader,
-        stays: stays(input, host),
+        stays: remaining_capacity(input, host),
         backup,
         backup_dir,
         memory: facts.memory.known().cloned().unwrap_or_default(),
-        may_kill: gates::may_kill(input, host),
+        may_kill: gates::killable_controllers(input, host),
         mode: match facts.upgrade_mode.as_str() {
             "native" => Some(UpgradeMode::Native),
             "script" => Some(UpgradeMode::Script),
@@ -369,18 +385,18 @@ fn host_plan(
 }
 
 /// Explains why a host that is upgraded as it is comes first, and what is at stake there.
-fn first(input: &GateInput<'_>, host: &HostId) -> String {
-    if input.has_ended_data_nodes(host) && gates::copies_are_down(input) {
-        format!("{}. {}", next_host::DOWN, gates::at_stake(input, host))
+fn goes_first_reason(input: &GateInput<'_>, host: &HostId) -> String {
+    if input.has_exited_data_nodes(host) && gates::has_unavailable_chunks(input) {
+        format!("{}. {}", next_host::DOWN, gates::last_copy_warning(input, host))
     } else {
         next_host::DOWN.to_owned()
     }
 }
 
 /// Counts what stays up while a host is down; 0 where that is unknown.
-fn stays(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
+fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     let nodes = input.nodes().unwrap_or_default();
-    let alive = input.alive().unwrap_or_default();
+    let alive = input.live_nodes().unwrap_or_default();
     let own = input.nodes_of(host).unwrap_or_default();
     let stays = |alias: &NodeAlias| alive.contains(alias) && !own.contains(alias);
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -393,7 +409,7 @@ fn stays(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity {
     let (data_nodes, data_nodes_of) = count(NodeRole::DataNode);
     let groups = input.cluster_facts().ok().and_then(|facts| facts.raft_groups.known());
     let groups = groups.into_iter().flatten().map(|group| {
-        let left = Outage { up: &alive, gone: &own }.raft_group(group);
+        let left = Outage { up: &alive, gone: &own }.raft_group_margin(group);
         (format!("{} {}", group.kind, group.id), number(left.stay), number(left.of))
     });
     // Replicas are counted for all hosts at once.
@@ -416,20 +432,20 @@ const CLIENTS: &str = "programs that know only one node fail while its host is d
 const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";
 
 /// Describes the impact on users, one sentence per item.
-fn noticed_meanwhile(input: &GateInput<'_>) -> Vec<String> {
+fn impact_notes(input: &GateInput<'_>) -> Vec<String> {
     let mut notes = vec![CLIENTS.to_owned()];
-    notes.extend(tied_units(input));
+    notes.extend(tied_unit_notes(input));
     let Ok(facts) = input.cluster_facts() else { return notes };
     if !facts.zones.is_empty() {
         notes.push(ZONES.to_owned());
     }
-    notes.extend(compute_groups(input));
-    notes.extend(unseen_members(facts));
+    notes.extend(compute_group_notes(input));
+    notes.extend(raft_progress_notes(facts));
     notes
 }
 
 /// Units that systemd stops together with nodes; hosts with the same ones share a sentence.
-fn tied_units(input: &GateInput<'_>) -> Vec<String> {
+fn tied_unit_notes(input: &GateInput<'_>) -> Vec<String> {
     let mut hosts: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
     for host in input.hosts {
         let notes = input.host_facts(host).into_iter().flat_map(|facts| &facts.notes);
@@ -451,8 +467,8 @@ fn tied_units(input: &GateInput<'_>) -> Vec<String> {
 
 /// Compute groups whose nodes are all on one host. A query runs on the nodes of one group, and users may be bound to
 /// it.
-fn compute_groups(input: &GateInput<'_>) -> Vec<String> {
-    let owners = input.hosts_of_nodes();
+fn compute_group_notes(input: &GateInput<'_>) -> Vec<String> {
+    let owners = input.node_owners();
     let mut groups: BTreeMap<&str, BTreeSet<Option<&HostId>>> = BTreeMap::new();
     for node in input.nodes().unwrap_or_default() {
         let (role, group) = (node.spec.role, node.spec.compute_group.as_str());
@@ -470,7 +486,7 @@ fn compute_groups(input: &GateInput<'_>) -> Vec<String> {
 }
 
 /// Raft groups for which it cannot be observed whether a member has caught up after its restart.
-fn unseen_members(facts: &ClusterFacts) -> Vec<String> {
+fn raft_progress_notes(facts: &ClusterFacts) -> Vec<String> {
     let groups = facts.raft_groups.known().map_or(0, Vec::len);
     let Some(progress) = &facts.group_progress else {
         let old = "whether members of Raft groups have caught up after a restart is not seen: upgrade the host agents";

@@ -8,7 +8,7 @@ use grayfin_types::{
     proofs::{EvidenceKind, FeaturesInUse},
     rollout::RolloutState,
     rule::mutant_active,
-    text::duration,
+    text::format_duration,
 };
 
 use crate::{
@@ -43,18 +43,18 @@ impl Applier<'_> {
             proofs.trials.remove(cluster);
         }
         if kind == Some(EvidenceKind::Operator) {
-            proofs.trials.insert(plan.cluster.clone(), proofs::trial(plan, rollout));
+            proofs.trials.insert(plan.cluster.clone(), proofs::begin_trial(plan, rollout));
         } else if proofs.trials.get(&plan.cluster).is_some_and(Trial::is_open) {
-            self.void(&plan.cluster, "its next upgrade began");
+            self.void_trial(&plan.cluster, "its next upgrade began");
         }
     }
 
     /// Records that a trial proves nothing, and how much of its day of observation had passed.
-    pub(crate) fn void(&mut self, cluster: &ClusterId, why: &str) {
+    pub(crate) fn void_trial(&mut self, cluster: &ClusterId, why: &str) {
         let Some(trial) = self.state.proofs.trials.get_mut(cluster) else { return };
         let why = match trial.stage {
             TrialStage::Watched => {
-                format!("{why} {} after the upgrade", duration(trial.watched_ms))
+                format!("{why} {} after the upgrade", format_duration(trial.watched_ms))
             }
             TrialStage::Upgrading | TrialStage::Void { .. } => why.to_owned(),
         };
@@ -63,25 +63,29 @@ impl Applier<'_> {
     }
 
     /// Handles a rollout's state change, which may end its trial or begin its day of observation.
-    pub(crate) fn emit_trial_event(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn advance_trial(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(cluster) = self.state.proofs.cluster_of(id).cloned() else { return };
         match to {
             RolloutState::Staging
             | RolloutState::Running
             | RolloutState::Paused
             | RolloutState::Verifying => {}
-            RolloutState::Halted => self.void(&cluster, "its rollout halted"),
+            RolloutState::Halted => self.void_trial(&cluster, "its rollout halted"),
             RolloutState::Aborting
             | RolloutState::Aborted
             | RolloutState::Incomplete
-            | RolloutState::Failed => self.void(&cluster, "its rollout did not upgrade every host"),
+            | RolloutState::Failed => {
+                self.void_trial(&cluster, "its rollout did not upgrade every host")
+            }
             RolloutState::Succeeded => {
                 let trial = self.state.proofs.trials.get(&cluster);
                 let lacking = trial
                     .zip(self.state.rollouts.get(id))
-                    .and_then(|(trial, rollout)| proofs::lacking(trial, rollout));
+                    .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
                 match lacking {
-                    Some(why) if !mutant_active("proof-lacks-nothing") => self.void(&cluster, &why),
+                    Some(why) if !mutant_active("proof-lacks-nothing") => {
+                        self.void_trial(&cluster, &why)
+                    }
                     Some(_) | None => {
                         if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {
                             trial.stage = TrialStage::Watched;
@@ -92,7 +96,7 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn trial_seen(&mut self, seen: &TrialObservation) -> Response {
+    pub(crate) fn record_trial_observation(&mut self, seen: &TrialObservation) -> Response {
         let Some(cluster) = self.state.proofs.cluster_of(&seen.rollout).cloned() else {
             return Response::ignored("this rollout proves nothing any more");
         };
@@ -104,18 +108,18 @@ impl Applier<'_> {
             TrialFact::SideBySide { ms, uses } if !watched => {
                 trial.side_by_side_ms = trial.side_by_side_ms.saturating_add(*ms);
                 if let Some(uses) = uses {
-                    trial.uses = Some(all_along(trial.uses.take(), uses));
+                    trial.uses = Some(intersect_features(trial.uses.take(), uses));
                 }
             }
-            TrialFact::Run { processes } => run(trial, processes),
+            TrialFact::Run { processes } => record_processes(trial, processes),
             TrialFact::Watched { ms } if watched => {
                 let watched_ms = trial.watched_ms.saturating_add(*ms);
                 trial.watched_ms = watched_ms.min(proofs::WATCHED_MS);
             }
             TrialFact::Same if watched && trial.watched_ms >= proofs::WATCHED_MS => {
-                self.prove(&cluster);
+                self.record_proof(&cluster);
             }
-            TrialFact::Void { why } => self.void(&cluster, why),
+            TrialFact::Void { why } => self.void_trial(&cluster, why),
             TrialFact::SideBySide { .. } | TrialFact::Watched { .. } | TrialFact::Same => {
                 return Response::ignored("the trial is not there now");
             }
@@ -123,7 +127,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn prove(&mut self, cluster: &ClusterId) {
+    fn record_proof(&mut self, cluster: &ClusterId) {
         let (proofs, at_ms) = (&mut self.state.proofs, self.at_ms);
         let Some(trial) = proofs.trials.get(cluster).cloned() else { return };
         let FeaturesInUse { engines, features, .. } = trial.uses.unwrap_or_default();
@@ -140,13 +144,13 @@ impl Applier<'_> {
 
 /// Records the processes that run after the upgrade. If some are reported again, their machine was rebooted, and the
 /// day of observation restarts.
-fn run(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
+fn record_processes(trial: &mut Trial, processes: &BTreeMap<HostId, Processes>) {
     trial.watched_ms = 0;
     trial.processes.extend(processes.clone());
 }
 
 /// Returns the features that were in use at every probe.
-fn all_along(before: Option<FeaturesInUse>, now: &FeaturesInUse) -> FeaturesInUse {
+fn intersect_features(before: Option<FeaturesInUse>, now: &FeaturesInUse) -> FeaturesInUse {
     let Some(before) = before else { return now.clone() };
     FeaturesInUse {
         engines: before.engines.intersection(&now.engines).cloned().collect(),

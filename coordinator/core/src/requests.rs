@@ -18,7 +18,7 @@ use crate::{
 pub const ID_REUSED: &str =
     "this request ID was used for something else before: choose another one";
 
-fn digest_of(request: impl Serialize, hasher: Hasher<'_>) -> String {
+fn json_digest(request: impl Serialize, hasher: Hasher<'_>) -> String {
     hasher(&serde_json::to_vec(&request).expect("plain data types always serialise"))
 }
 
@@ -31,22 +31,22 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
         if let ControlAction::Readmit { host, .. } | ControlAction::AttestPoweredOff { host, .. } =
             &control.action
         {
-            return digest_of((asked, host), hasher);
+            return json_digest((asked, host), hasher);
         }
         if let ControlAction::Vouch { host, vouches, resume } = &control.action {
             let facts: Vec<_> = vouches.iter().map(|it| (it.fact, &it.reason)).collect();
-            return digest_of((asked, &control.rollout, host, facts, resume), hasher);
+            return json_digest((asked, &control.rollout, host, facts, resume), hasher);
         }
-        digest_of((asked, &control.rollout, &control.action), hasher)
+        json_digest((asked, &control.rollout, &control.action), hasher)
     } else if let Cmd::Coordinators(wish) = command {
         if wish.what == GroupAction::TransferLead {
             return transfer_digest(hasher);
         }
-        digest_of((wish.what, wish.id, &wish.address, &wish.certificate, &wish.holder), hasher)
+        json_digest((wish.what, wish.id, &wish.address, &wish.certificate, &wish.holder), hasher)
     } else if let Cmd::Package(wish) = command {
-        digest_of((&wish.what, &wish.file), hasher)
+        json_digest((&wish.what, &wish.file), hasher)
     } else if let Cmd::Fleet(FleetCmd::Wish(wish)) = command {
-        digest_of((&wish.act, &wish.reason), hasher)
+        json_digest((&wish.act, &wish.reason), hasher)
     } else {
         String::new()
     }
@@ -54,21 +54,26 @@ pub fn digest(command: &Cmd, hasher: Hasher<'_>) -> String {
 
 /// Returns the digest of a request to transfer the leadership.
 pub fn transfer_digest(hasher: Hasher<'_>) -> String {
-    digest_of(GroupAction::TransferLead, hasher)
+    json_digest(GroupAction::TransferLead, hasher)
 }
 
 /// Returns the digest of a request to start a rollout, regardless of its sender.
 pub fn start_digest(request: &PlanRequest, hasher: Hasher<'_>) -> String {
-    digest_of(PlanRequest { by: String::new(), ..request.clone() }, hasher)
+    json_digest(PlanRequest { by: String::new(), ..request.clone() }, hasher)
 }
 
 /// Returns whether a request ID belongs to a request other than this start.
-pub fn is_other_start(state: &State, id: &str, request: &PlanRequest, hasher: Hasher<'_>) -> bool {
+pub fn is_start_id_reused(
+    state: &State,
+    id: &str,
+    request: &PlanRequest,
+    hasher: Hasher<'_>,
+) -> bool {
     if let Some(first) = state.request_digests.get(id) {
         return *first != start_digest(request, hasher);
     }
     // An earlier release recorded no digest: compare with its rollout instead.
-    let Some(Response::Started { rollout }) = state.remembered(id) else { return false };
+    let Some(Response::Started { rollout }) = state.cached_response(id) else { return false };
     let target = request.target.parse().ok();
     state.rollouts.get(rollout).is_none_or(|first| {
         first.cluster != request.cluster
@@ -79,7 +84,7 @@ pub fn is_other_start(state: &State, id: &str, request: &PlanRequest, hasher: Ha
 
 impl Applier<'_> {
     /// Runs an operator's request once; a retry gets the same response.
-    pub(crate) fn idempotent(
+    pub(crate) fn run_idempotent(
         &mut self,
         id: &str,
         run: impl FnOnce(&mut Self) -> Response,

@@ -20,13 +20,13 @@ use crate::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
         StagingProgress, TURNS_KEPT, commands::Response, rollout::RolloutStart,
     },
-    windows::partner_busy,
+    windows::partner_busy_reason,
 };
 
 impl Applier<'_> {
-    pub(crate) fn start(&mut self, start: &RolloutStart) -> Response {
+    pub(crate) fn start_rollout(&mut self, start: &RolloutStart) -> Response {
         let cluster = &start.plan.cluster;
-        if let Some(active) = self.state.active(cluster) {
+        if let Some(active) = self.state.active_rollout(cluster) {
             return Response::refused(
                 Code::ClusterBusy,
                 format!(
@@ -36,11 +36,12 @@ impl Applier<'_> {
             );
         }
         let busy = |partner: &&ClusterId| {
-            self.state.active(partner).is_some() || self.state.left_broken(partner).is_some()
+            self.state.active_rollout(partner).is_some()
+                || self.state.unsettled_broken_lock(partner).is_some()
         };
         let partner = self.state.fleet.partners(cluster).find(busy);
         if let Some(partner) = partner {
-            let why = partner_busy(self.state, cluster, partner);
+            let why = partner_busy_reason(self.state, cluster, partner);
             return Response::refused(why.code, format!("{}: {}", why.evidence, why.remedy));
         }
         if self.state.rollouts.contains_key(&start.rollout) {
@@ -59,16 +60,16 @@ impl Applier<'_> {
             self.begin_trial(&start.plan, &start.rollout);
         }
         let plan = Box::new(start.plan.clone());
-        self.emit_act(&start.rollout, &start.by, EventBody::Started { plan });
+        self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
         let findings = start.findings.clone();
         self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });
         let state = RolloutState::Staging;
         self.emit(&start.rollout, "coordinator", EventBody::State { state });
-        for host in self.state.gone_from(cluster) {
+        for host in self.state.dead_hosts(cluster) {
             self.emit_host_gone(&start.rollout, &host);
         }
-        self.staging_over(&start.rollout);
-        self.forget_old();
+        self.finish_staging_if_done(&start.rollout);
+        self.evict_old_rollouts();
         Response::Started { rollout: start.rollout.clone() }
     }
 
@@ -84,7 +85,7 @@ impl Applier<'_> {
         let mut hosts: Vec<HostRun> = start.plan.hosts.iter().map(run).collect();
         if let Some(turn) = &start.plan.turn {
             hosts.retain(|run| run.host == turn.host);
-            hosts.iter_mut().for_each(HostRun::prepared);
+            hosts.iter_mut().for_each(HostRun::on_prepared);
         }
         let rollout = Rollout {
             id: start.rollout.clone(),
@@ -114,7 +115,7 @@ impl Applier<'_> {
     /// Evicts the oldest finished rollouts beyond the limits, so that the state stays bounded. Turns have their own
     /// limit: there may be several each night. Turns of older builds share the limit of upgrades, and are evicted
     /// first.
-    fn forget_old(&mut self) {
+    fn evict_old_rollouts(&mut self) {
         let pinned: BTreeSet<RolloutId> =
             self.state.broken.iter().map(|b| b.rollout.clone()).collect();
         for (tracked, kept) in [(false, FINISHED_KEPT), (true, TURNS_KEPT)] {
@@ -123,7 +124,7 @@ impl Applier<'_> {
                 .rollouts
                 .values()
                 .filter(|r| r.state.is_final() && !pinned.contains(&r.id) && !r.has_open_loss())
-                .filter(|r| r.hosts.iter().any(|run| run.loan().is_some()) == tracked)
+                .filter(|r| r.hosts.iter().any(|run| run.handover().is_some()) == tracked)
                 .map(|r| (r.plan.turn.is_none(), r.started_ms, r.id.clone()))
                 .collect();
             finished.sort();
@@ -146,7 +147,7 @@ impl Applier<'_> {
         let Some(run) = fits else {
             return Response::ignored("the host's turn is not now");
         };
-        run.left_out();
+        run.on_left_out();
         let body = EventBody::Skipped { host: host.clone(), reason: why.to_owned() };
         self.emit(id, "coordinator", body);
         Response::Done
@@ -172,7 +173,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn leader_seen(&mut self, id: &RolloutId, leader: &NodeAlias) -> Response {
+    pub(crate) fn record_leader(&mut self, id: &RolloutId, leader: &NodeAlias) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
@@ -187,7 +188,7 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn waiting(&mut self, id: &RolloutId, reasons: &[Reason]) -> Response {
+    pub(crate) fn apply_waiting(&mut self, id: &RolloutId, reasons: &[Reason]) -> Response {
         self.set_waiting(id, reasons.to_vec());
         Response::Done
     }
@@ -215,7 +216,7 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn verify(&mut self, id: &RolloutId) -> Response {
+    pub(crate) fn begin_verification(&mut self, id: &RolloutId) -> Response {
         let ready = self
             .state
             .rollouts
@@ -238,7 +239,7 @@ impl Applier<'_> {
         if self.state_of(id) != Some(RolloutState::Verifying) {
             return Response::ignored("the rollout is not at its final check");
         }
-        let left_out = self.state.rollouts.get(id).map(Rollout::left_out).unwrap_or_default();
+        let left_out = self.state.rollouts.get(id).map(Rollout::skipped_hosts).unwrap_or_default();
         let complete = ok && left_out.is_empty();
         let versions = versions.to_vec();
         let is_upgrade = self.state.rollouts.get(id).is_some_and(|r| r.plan.turn.is_none());
@@ -292,7 +293,7 @@ impl Applier<'_> {
 const UNITS_MAX: usize = 16;
 
 impl Applier<'_> {
-    pub(crate) fn reported(&mut self, report: &Report) -> Response {
+    pub(crate) fn commit_report(&mut self, report: &Report) -> Response {
         let Some(enrolment) = self.state.hosts.get_mut(&report.host) else {
             return Response::ignored("the host is not enrolled");
         };
@@ -305,23 +306,24 @@ impl Applier<'_> {
         }
         if durable {
             enrolment.committed_position = report.position;
-            enrolment.heard(report.position, &report.chain);
+            enrolment.record_ledger_position(report.position, &report.chain);
         }
         let position = enrolment.committed_position;
-        if let Some(rollout) = self.rollout_of(report) {
+        if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
             let mut kept = report.clone();
-            if self.run_mut(&rollout, &report.host).is_some_and(|run| run.keeps(&mut kept)) {
+            if self.run_mut(&rollout, &report.host).is_some_and(|run| run.charge_report(&mut kept))
+            {
                 self.emit(&rollout, &by, EventBody::Reported { report: kept });
             }
-            self.take_report(&rollout, report);
+            self.apply_report(&rollout, report);
         }
         Response::Committed { position }
     }
 
     /// Finds the rollout that a report is about. A fencing token identifies one; staging has no token, and belongs to
     /// the rollout of its cluster that ordered it.
-    fn rollout_of(&self, report: &Report) -> Option<RolloutId> {
+    fn rollout_for_report(&self, report: &Report) -> Option<RolloutId> {
         let about = |r: &&Rollout| {
             r.host(&report.host).is_some_and(|run| {
                 if report.token == Token(0) {
@@ -340,17 +342,17 @@ impl Applier<'_> {
             .map(|r| r.id.clone())
     }
 
-    fn take_report(&mut self, rollout: &RolloutId, report: &Report) {
+    fn apply_report(&mut self, rollout: &RolloutId, report: &Report) {
         let (host, token) = (&report.host, report.token);
         if token == Token(0) {
-            self.take_staging(rollout, report);
+            self.apply_staging_report(rollout, report);
             return;
         }
         match &report.happened {
-            ReportKind::State { state } => self.sequence(rollout, host, token, state),
-            ReportKind::Started if self.works_under(rollout, host, token) => {
+            ReportKind::State { state } => self.apply_sequence_state(rollout, host, token, state),
+            ReportKind::Started if self.is_lock_in_force(rollout, host, token) => {
                 if let Some(run) = self.run_mut(rollout, host) {
-                    run.step_began(report.step, report.undo);
+                    run.on_step_began(report.step, report.undo);
                 }
             }
             ReportKind::Progress { done, total, .. } => {
@@ -379,22 +381,22 @@ impl Applier<'_> {
         }
     }
 
-    pub(crate) fn sequence(
+    pub(crate) fn apply_sequence_state(
         &mut self,
         rollout: &RolloutId,
         host: &HostId,
         token: Token,
         state: &SequenceState,
     ) {
-        if self.turn_reported(rollout, token, state) {
+        if self.handle_turn_report(rollout, token, state) {
             return;
         }
         self.settle_broken(token, state);
-        if !self.works_under(rollout, host, token) {
+        if !self.is_lock_in_force(rollout, host, token) {
             return;
         }
         if *state == SequenceState::Closed {
-            self.released(rollout, host, token);
+            self.release_lock(rollout, host, token);
             return;
         }
         let Some(entry) = self.state.rollouts.get_mut(rollout) else { return };
@@ -407,14 +409,14 @@ impl Applier<'_> {
         let Some(run) = entry.host_mut(host) else { return };
         if closing {
             // The close was ordered on what was known then; the response to it decides.
-            run.noted(state);
+            run.record_sequence(state);
             return;
         }
-        let wish = run.reported(state);
+        let wish = run.on_reported(state);
         match state {
             SequenceState::Up if mutant_active("close-before-release") => {
-                run.close_ordered(Some(CloseAs::Done));
-                self.released(rollout, host, token);
+                run.on_close_ordered(Some(CloseAs::Done));
+                self.release_lock(rollout, host, token);
             }
             SequenceState::Up if run.must_soak() => {}
             SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. }
@@ -430,7 +432,7 @@ impl Applier<'_> {
                 }
                 Some(PendingHostAction::Again) => self.order_close(rollout, host, None),
                 None => {
-                    let halted = self.held_reason(rollout, host, *code, message);
+                    let halted = self.held_host_reason(rollout, host, *code, message);
                     self.halt(rollout, halted);
                 }
             },
@@ -444,7 +446,7 @@ impl Applier<'_> {
     /// Once a broken lock's host is up, undone or untouched, its token may be closed.
     fn settle_broken(&mut self, token: Token, state: &SequenceState) {
         if *state == SequenceState::Closed {
-            self.forget_broken(token);
+            self.remove_broken(token);
             return;
         }
         let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else { return };
@@ -460,7 +462,7 @@ impl Applier<'_> {
         // The operator's options for the host depend on this state, even after the rollout has ended.
         let (rollout, host) = (broken.rollout.clone(), broken.host.clone());
         if let Some(run) = self.run_mut(&rollout, &host).filter(|run| run.token == Some(token)) {
-            run.noted(state);
+            run.record_sequence(state);
         }
     }
 

@@ -10,7 +10,7 @@ use grayfin_types::{
     rollout::RolloutState,
     rule::mutant_active,
     step::Step,
-    text::time,
+    text::format_time_progress,
 };
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl Applier<'_> {
-    pub(crate) fn stage(
+    pub(crate) fn order_staging(
         &mut self,
         rollout: &RolloutId,
         hosts: &[HostId],
@@ -40,21 +40,21 @@ impl Applier<'_> {
             entry.watched = Some(watched.clone());
         }
         for host in hosts {
-            let run = entry.host_mut(host).filter(|run| !run.ended());
+            let run = entry.host_mut(host).filter(|run| !run.has_ended());
             let Some(run) = run.filter(|run| run.staging == StagingProgress::Waiting) else {
                 continue;
             };
             run.staging = StagingProgress::Ordered;
             if let Some(enrolment) = self.state.hosts.get_mut(host) {
                 let kind = OrderKind::Stage;
-                enrolment.push(&cluster, Token(0), kind, rollout, OrderBody::Plan);
+                enrolment.push_order(&cluster, Token(0), kind, rollout, OrderBody::Plan);
             }
         }
         self.set_waiting(rollout, Vec::new());
         Response::Done
     }
 
-    pub(crate) fn staging_disturbed(
+    pub(crate) fn halt_disturbed_staging(
         &mut self,
         rollout: &RolloutId,
         watched: &StagingWatch,
@@ -69,19 +69,20 @@ impl Applier<'_> {
         Response::Done
     }
 
-    pub(crate) fn stage_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+    pub(crate) fn handle_stage_response(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         if answer.accepted {
             // The agent's reports show how staging continues.
             return;
         }
         let code = answer.code.unwrap_or(Code::PackageMissing);
-        self.staging_failed(&order.rollout, &answer.host, code, &answer.why);
+        self.fail_staging(&order.rollout, &answer.host, code, &answer.why);
     }
 
     /// Records that a host could not be staged. Nothing is disturbed; an operator decides.
-    fn staging_failed(&mut self, rollout: &RolloutId, host: &HostId, code: Code, message: &str) {
+    fn fail_staging(&mut self, rollout: &RolloutId, host: &HostId, code: Code, message: &str) {
         let Some(run) = self.run_mut(rollout, host) else { return };
-        if run.ended() || matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded)
+        if run.has_ended()
+            || matches!(run.staging, StagingProgress::Done | StagingProgress::NotNeeded)
         {
             return;
         }
@@ -96,20 +97,20 @@ impl Applier<'_> {
         self.halt(rollout, Reason::new(code, host.to_string(), message, remedy));
     }
 
-    pub(crate) fn take_staging(&mut self, rollout: &RolloutId, report: &Report) {
+    pub(crate) fn apply_staging_report(&mut self, rollout: &RolloutId, report: &Report) {
         let host = &report.host;
         match &report.happened {
             ReportKind::Finished { .. } if report.step == Step::Stage && !report.undo => {
-                self.staged(rollout, host);
+                self.mark_staged(rollout, host);
             }
-            ReportKind::State { state: SequenceState::Up } => self.staged(rollout, host),
+            ReportKind::State { state: SequenceState::Up } => self.mark_staged(rollout, host),
             ReportKind::Failed { code, message }
             | ReportKind::State {
                 state:
                     SequenceState::Refused { code, message, .. }
                     | SequenceState::Undone { code, message, .. }
                     | SequenceState::Failed { code, message, .. },
-            } => self.staging_failed(rollout, host, *code, message),
+            } => self.fail_staging(rollout, host, *code, message),
             ReportKind::Progress { .. } => {
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.progress_ms = run.progress_ms.max(report.at_ms);
@@ -124,17 +125,17 @@ impl Applier<'_> {
         }
     }
 
-    fn staged(&mut self, rollout: &RolloutId, host: &HostId) {
+    fn mark_staged(&mut self, rollout: &RolloutId, host: &HostId) {
         let Some(run) = self.run_mut(rollout, host) else { return };
         if run.staging != StagingProgress::Ordered {
             return;
         }
-        run.prepared();
-        self.staging_over(rollout);
+        run.on_prepared();
+        self.finish_staging_if_done(rollout);
     }
 
     /// Moves the rollout on to upgrading hosts once the last one is staged.
-    pub(crate) fn staging_over(&mut self, rollout: &RolloutId) {
+    pub(crate) fn finish_staging_if_done(&mut self, rollout: &RolloutId) {
         let Some(entry) = self.state.rollouts.get(rollout) else { return };
         if entry.state == RolloutState::Staging && entry.all_staged() {
             self.set_waiting(rollout, Vec::new());
@@ -147,26 +148,26 @@ impl Applier<'_> {
 // and only then are the others staged.
 
 impl RolloutDecider<'_> {
-    pub(crate) fn staging(&mut self) {
+    pub(crate) fn decide_staging(&mut self) {
         let rollout = self.rollout;
         let open = |staging: StagingProgress| {
-            rollout.hosts.iter().filter(move |run| !run.ended() && run.staging == staging)
+            rollout.hosts.iter().filter(move |run| !run.has_ended() && run.staging == staging)
         };
         let left: Vec<&HostRun> = open(StagingProgress::Waiting).collect();
-        if !left.is_empty() && self.was_disturbed() {
+        if !left.is_empty() && self.halt_if_disturbed() {
             return;
         }
         let ordered: Vec<&HostRun> = open(StagingProgress::Ordered).collect();
         for run in &ordered {
-            if !self.wait_to_leave_out(&run.host) && !self.view.is_connected(&run.host) {
+            if !self.wait_if_dead(&run.host) && !self.view.is_connected(&run.host) {
                 self.wait_for_agent(&run.host, "its package is to be checked and unpacked");
             }
         }
         if left.is_empty() || !ordered.is_empty() {
             return;
         }
-        for run in rollout.hosts.iter().filter(|run| !run.ended()) {
-            self.wait_to_leave_out(&run.host);
+        for run in rollout.hosts.iter().filter(|run| !run.has_ended()) {
+            self.wait_if_dead(&run.host);
         }
         if !self.waiting.is_empty() {
             return;
@@ -175,39 +176,42 @@ impl RolloutDecider<'_> {
             self.take_baseline();
             return;
         }
-        if let Err(why) = self.watched_for_long_enough() {
+        if let Err(why) = self.check_watch_elapsed() {
             self.wait(why);
             return;
         }
-        let up = gates::ask([Gate::NodesUp], &self.input(GatePhase::Grant, None));
+        let up = gates::evaluate_gates([Gate::NodesUp], &self.gate_input(GatePhase::Grant, None));
         self.waiting = gates::failures(&up);
         if self.waiting.is_empty() {
-            self.prepare(&left);
+            self.stage_next(&left);
         }
     }
 
     /// Stages one host with its nodes watched, or all remaining hosts if that went well.
-    fn prepare(&mut self, left: &[&HostRun]) {
-        let before =
-            self.rollout.watched.as_ref().filter(|watched| self.is_prepared(&watched.host));
+    fn stage_next(&mut self, left: &[&HostRun]) {
+        let before = self.rollout.watched.as_ref().filter(|watched| self.is_staged(&watched.host));
         let restarted = self.rollout.watched.as_ref().is_some_and(|watched| watched.restarted);
         let alone = (before.is_none() || restarted)
             && left.len() > 1
             && self.rollout.plan.policy.stage_watch_ms > 0
             && !mutant_active("one-host-prepared-first");
         let rollout = self.rollout.id.clone();
-        let tells =
-            |run: &&&HostRun| !self.was_prepared_before(&run.host) && !self.runs_nothing(&run.host);
+        let tells = |run: &&&HostRun| {
+            !self.was_staged_before(&run.host) && !self.has_no_running_nodes(&run.host)
+        };
         let Some(first) = left.iter().find(tells).or_else(|| left.first()).filter(|_| alone) else {
             let hosts = left.iter().map(|run| run.host.clone()).collect();
             self.commands.push(Cmd::Stage { rollout, hosts, watched: None });
             return;
         };
-        match self.input(GatePhase::Grant, None).host_facts(&first.host) {
+        match self.gate_input(GatePhase::Grant, None).host_facts(&first.host) {
             Ok(facts) => {
                 let host = first.host.clone();
-                let watched =
-                    StagingWatch { host: host.clone(), processes: processes(facts), restarted };
+                let watched = StagingWatch {
+                    host: host.clone(),
+                    processes: running_processes(facts),
+                    restarted,
+                };
                 let (hosts, watched) = (vec![host], Some(watched));
                 self.commands.push(Cmd::Stage { rollout, hosts, watched });
             }
@@ -217,7 +221,7 @@ impl RolloutDecider<'_> {
 
     /// Returns whether an earlier rollout may have unpacked this package on the host: then staging writes nothing, and
     /// watching it shows nothing.
-    fn was_prepared_before(&self, host: &HostId) -> bool {
+    fn was_staged_before(&self, host: &HostId) -> bool {
         let (own, package) = (&self.rollout.id, &self.rollout.plan.package.sha256);
         let earlier = self.state.rollouts.values().filter(|other| {
             other.id != *own
@@ -231,29 +235,30 @@ impl RolloutDecider<'_> {
     }
 
     /// Returns whether no node of a host is observed running: then a disturbance could not be detected.
-    fn runs_nothing(&self, host: &HostId) -> bool {
-        let facts = self.input(GatePhase::Grant, None).host_facts(host);
-        facts.is_ok_and(|facts| processes(facts).is_empty())
+    fn has_no_running_nodes(&self, host: &HostId) -> bool {
+        let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
+        facts.is_ok_and(|facts| running_processes(facts).is_empty())
     }
 
-    fn is_prepared(&self, host: &HostId) -> bool {
+    fn is_staged(&self, host: &HostId) -> bool {
         let run = self.rollout.host(host);
-        run.is_some_and(|run| !run.ended() && run.staging == StagingProgress::Done)
+        run.is_some_and(|run| !run.has_ended() && run.staging == StagingProgress::Done)
     }
 
     /// Fails while the host that was staged alone still has to be watched.
-    fn watched_for_long_enough(&self) -> Result<(), Reason> {
+    fn check_watch_elapsed(&self) -> Result<(), Reason> {
         let Some(watched) = &self.rollout.watched else { return Ok(()) };
         // Its nodes may be down for a moment, even though an operator has skipped the host since.
         let left_out = self.rollout.host(&watched.host).is_some_and(|run| {
-            run.ended() && matches!(run.staging, StagingProgress::Ordered | StagingProgress::Done)
+            run.has_ended()
+                && matches!(run.staging, StagingProgress::Ordered | StagingProgress::Done)
         });
-        if !left_out && !self.is_prepared(&watched.host) {
+        if !left_out && !self.is_staged(&watched.host) {
             return Ok(());
         }
         let mut seen_ms = self.now_ms;
         if !left_out {
-            self.processes_are_known(watched)?;
+            self.check_processes_known(watched)?;
             let seen = self.view.facts(&watched.host, &self.rollout.cluster);
             seen_ms = seen.map_or(0, |seen| seen.at_ms);
         }
@@ -268,15 +273,15 @@ impl RolloutDecider<'_> {
             watched.host.to_string(),
             format!(
                 "it is prepared; its nodes are watched for {} before other hosts are prepared",
-                time(self.now_ms.saturating_sub(since_ms), needed_ms)
+                format_time_progress(self.now_ms.saturating_sub(since_ms), needed_ms)
             ),
             "it goes on by itself; `stage_watch_ms` in the coordinator's policy says how long",
         ))
     }
 
     /// Fails if it is unknown whether the nodes of a watched host are still the same processes.
-    fn processes_are_known(&self, watched: &StagingWatch) -> Result<(), Reason> {
-        let facts = self.input(GatePhase::Grant, None).host_facts(&watched.host)?;
+    fn check_processes_known(&self, watched: &StagingWatch) -> Result<(), Reason> {
+        let facts = self.gate_input(GatePhase::Grant, None).host_facts(&watched.host)?;
         for alias in watched.processes.keys() {
             let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
             let why = match node.map(|node| &node.process) {
@@ -285,20 +290,21 @@ impl RolloutDecider<'_> {
                 Some(ProcessState::Running(_) | ProcessState::Absent) => continue,
             };
             let what = format!("whether `{alias}` was restarted");
-            return Err(GateInput::unknown_at(&watched.host, &what, why));
+            return Err(GateInput::unknown_host_fact(&watched.host, &what, why));
         }
         Ok(())
     }
 
     /// Halts if nodes of the host that is or was staged alone are no longer the same processes.
-    fn was_disturbed(&mut self) -> bool {
+    fn halt_if_disturbed(&mut self) -> bool {
         let Some(watched) = &self.rollout.watched else { return false };
         let (host, id) = (&watched.host, &self.rollout.id);
-        let facts = self.input(GatePhase::Grant, None).host_facts(host);
-        let (Ok(facts), Some(false)) = (facts, self.rollout.host(host).map(HostRun::ended)) else {
+        let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
+        let (Ok(facts), Some(false)) = (facts, self.rollout.host(host).map(HostRun::has_ended))
+        else {
             return false;
         };
-        let now = processes(facts);
+        let now = running_processes(facts);
         let absent = |alias: &NodeAlias| {
             let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
             node.is_some_and(|node| node.process == ProcessState::Absent)
@@ -337,10 +343,10 @@ impl RolloutDecider<'_> {
 }
 
 /// Identifies the processes of a host's nodes, where its agent sees them.
-fn processes(facts: &HostFacts) -> BTreeMap<NodeAlias, String> {
+fn running_processes(facts: &HostFacts) -> BTreeMap<NodeAlias, String> {
     let running = |node: &grayfin_types::host::NodeFacts| match &node.process {
         ProcessState::Running(id) => {
-            Some((node.spec.alias.clone(), View::process(&facts.boot_id, id)))
+            Some((node.spec.alias.clone(), View::process_key(&facts.boot_id, id)))
         }
         ProcessState::Absent | ProcessState::Unknown(_) => None,
     };

@@ -24,7 +24,11 @@ use crate::{
 pub(crate) const CANCEL: &str = "getRecoveryTaskStatus() on the leading DolphinDB controller lists the copies, and `cancelRecoveryTask(TaskId)` cancels one that is not needed";
 
 /// Returns the settings that must be changed while a host of a rollout is down.
-pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<TemporarySetting> {
+pub(crate) fn needed_settings(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+) -> Vec<TemporarySetting> {
     if mutant_active("settings-before-lock") || rollout.plan.turn.is_some() {
         return Vec::new();
     }
@@ -42,32 +46,32 @@ pub(crate) fn needed(state: &State, view: &View, rollout: &Rollout) -> Vec<Tempo
 }
 
 /// Returns what a lock lacks before its host may go down; empty if every controller has its settings.
-pub(crate) fn unprotected(
+pub(crate) fn missing_protection(
     state: &State,
     view: &View,
     rollout: &Rollout,
     token: Token,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let asked = state.asked(&rollout.cluster);
-    if asked.changes.is_empty() && needed(state, view, rollout).is_empty() {
+    let asked = state.requested_settings(&rollout.cluster);
+    if asked.changes.is_empty() && needed_settings(state, view, rollout).is_empty() {
         return Vec::new();
     }
-    open(state, view, &rollout.cluster, Some(token), now_ms)
+    outstanding_settings(state, view, &rollout.cluster, Some(token), now_ms)
 }
 
 /// Returns which controllers of a cluster do not have a lock's settings yet or, without a lock, are not restored.
-pub(crate) fn open(
+pub(crate) fn outstanding_settings(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     lock: Option<Token>,
     now_ms: u64,
 ) -> Vec<Reason> {
-    let asked = state.asked(cluster);
+    let asked = state.requested_settings(cluster);
     let hosts = state.hosts_of(cluster).filter(|_| !asked.changes.is_empty());
     let mut reasons: Vec<Reason> =
-        hosts.filter_map(|host| missing(state, view, cluster, host, now_ms)).collect();
+        hosts.filter_map(|host| unconfirmed_reason(state, view, cluster, host, now_ms)).collect();
     if asked.lock != lock && reasons.is_empty() {
         let (evidence, remedy) = if asked.lock.is_some() {
             (
@@ -87,7 +91,7 @@ pub(crate) fn open(
         reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));
     }
     if lock.is_none() && asked.lock.is_none() && asked.changes.is_empty() {
-        let again = |host| made_again(state, view, cluster, host);
+        let again = |host| reapplied_reason(state, view, cluster, host);
         reasons.extend(state.hosts_of(cluster).filter_map(again));
     }
     reasons
@@ -95,19 +99,20 @@ pub(crate) fn open(
 
 /// Lists the settings that a host agent has confirmed without applying them: its controller lacks the function, or has
 /// it only as the leader.
-pub(crate) fn skipped(
+pub(crate) fn skipped_settings(
     state: &State,
     view: &View,
     cluster: &ClusterId,
 ) -> Vec<(NodeAlias, TemporarySetting)> {
-    let asked = state.asked(cluster);
+    let asked = state.requested_settings(cluster);
     let facts = state.hosts_of(cluster).filter_map(|host| view.facts(&host.host, cluster));
     let said = facts.filter_map(|seen| seen.value.temporary.as_ref());
     let mut skipped = Vec::new();
     for said in said.filter(|said| said.version == asked.version && said.since_ms.is_some()) {
         let Some(controller) = &said.controller else { continue };
-        let lacks =
-            |effect: &&TemporarySetting| !said.changed.iter().any(|made| made.is_alike(**effect));
+        let lacks = |effect: &&TemporarySetting| {
+            !said.changed.iter().any(|made| made.is_same_setting(**effect))
+        };
         skipped.extend(asked.changes.iter().filter(lacks).map(|it| (controller.clone(), *it)));
     }
     skipped
@@ -115,14 +120,14 @@ pub(crate) fn skipped(
 
 /// A host agent with an older copy of its ledger may have reapplied settings that were restored since. It restores them
 /// when its host is readmitted; until then its reports are ignored.
-fn made_again(
+fn reapplied_reason(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     enrolment: &Enrolment,
 ) -> Option<Reason> {
     let host = &enrolment.host;
-    let stale = operator_actions::why_read_only(state, cluster, host, false)?;
+    let stale = operator_actions::read_only_reason(state, cluster, host, false)?;
     let said = view.facts(host, cluster)?.value.temporary.as_ref()?;
     if said.changed.is_empty() {
         return None;
@@ -135,21 +140,22 @@ fn made_again(
     Some(Reason::new(Code::DebtOpen, &subject, evidence, stale.remedy))
 }
 
-fn missing(
+fn unconfirmed_reason(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     enrolment: &Enrolment,
     now_ms: u64,
 ) -> Option<Reason> {
-    let (host, asked) = (&enrolment.host, state.asked(cluster));
+    let (host, asked) = (&enrolment.host, state.requested_settings(cluster));
     let seen = view.facts(host, cluster);
     let fresh = seen.filter(|seen| now_ms.saturating_sub(seen.at_ms) <= OBSERVER_SILENT_MS);
     let said = fresh.and_then(|seen| seen.value.temporary.as_ref());
     let confirms = |said: &TemporaryFacts| {
         (said.version, said.lock) == (asked.version, asked.lock) && said.since_ms.is_some()
     };
-    let stays_down = asked.lock.is_some() && fresh.is_some_and(|seen| is_down(&seen.value));
+    let stays_down =
+        asked.lock.is_some() && fresh.is_some_and(|seen| is_controller_down(&seen.value));
     let planned = state.temporary.get(cluster).and_then(|it| it.rollout.as_ref());
     let planned = planned.and_then(|id| state.rollouts.get(id)?.plan.host(host));
     let seen_nodes = seen.into_iter().flat_map(|seen| &seen.value.nodes);
@@ -174,7 +180,7 @@ fn missing(
     let subject = controller.map_or_else(|| host.to_string(), |node| node.alias.to_string());
     let state_of =
         if asked.lock.is_some() { "lacks what was asked" } else { "is not restored yet" };
-    let by_hand: Vec<String> = asked.changes.iter().map(|it| it.undone_by_hand()).collect();
+    let by_hand: Vec<String> = asked.changes.iter().map(|it| it.undo_script()).collect();
     let evidence = format!(
         "the DolphinDB controller of `{host}` {state_of}: {}; {why}",
         describe_changes(&asked.changes)
@@ -182,7 +188,7 @@ fn missing(
     let remedy = format!(
         "its host agent does that as soon as it can: start it, and fix what it names. By hand, `{}` on `{subject}` restores it. If `{host}` is switched off for good, `{}`",
         by_hand.join("; "),
-        operator_actions::declare_dead(state, host)
+        operator_actions::declare_dead_command(state, host)
     );
     Some(Reason::new(Code::DebtOpen, &subject, evidence, remedy))
 }
@@ -192,7 +198,7 @@ fn describe_changes(changes: &[TemporarySetting]) -> String {
     words.join(", ")
 }
 
-fn is_down(facts: &HostFacts) -> bool {
+fn is_controller_down(facts: &HostFacts) -> bool {
     let own = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
     let mut own = own.peekable();
     own.peek().is_some() && own.all(|node| node.process == ProcessState::Absent)
@@ -219,7 +225,12 @@ pub(crate) fn copies_elsewhere(view: &View, cluster: &ClusterId, host: &HostId) 
 
 /// Returns whether the other hosts are known to lack the disk space for a host's replicas: DolphinDB would copy them
 /// until those volumes are full and their data nodes exit.
-pub(crate) fn fills_others(state: &State, view: &View, cluster: &ClusterId, host: &HostId) -> bool {
+pub(crate) fn would_fill_others(
+    state: &State,
+    view: &View,
+    cluster: &ClusterId,
+    host: &HostId,
+) -> bool {
     let volumes = |host: &HostId| {
         let volumes = view.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.volumes);
         volumes.filter(|volume| volume.purpose == VolumeFacts::DATA)
@@ -248,23 +259,23 @@ impl Applier<'_> {
         let rollout = now.rollout.clone();
         self.state.temporary.insert(cluster.clone(), now);
         let new = |all: &[TemporarySetting], one: &TemporarySetting| {
-            !all.iter().any(|known| known.is_alike(*one))
+            !all.iter().any(|known| known.is_same_setting(*one))
         };
         let (old, changes) = (before.asked.changes, &asked.changes);
         for effect in changes.iter().filter(|one| new(&old, one)) {
             let detail = "each host agent sets the controller of its host, and restores it when the host that is held is up";
-            self.tell_temporary(rollout.as_ref(), *effect, "recorded", detail);
+            self.emit_temporary(rollout.as_ref(), *effect, "recorded", detail);
         }
         let suspended =
-            changes.iter().find(|one| one.is_alike(TemporarySetting::SuspendedRecovery));
+            changes.iter().find(|one| one.is_same_setting(TemporarySetting::SuspendedRecovery));
         if let Some(effect) = suspended.filter(|_| copies > 0) {
             let detail = format!(
                 "{copies} copies of chunks to other hosts wait, and begin now. The host is up again, so DolphinDB may not need them: {CANCEL}"
             );
-            self.tell_temporary(rollout.as_ref(), *effect, "ends", &detail);
+            self.emit_temporary(rollout.as_ref(), *effect, "ends", &detail);
         }
         for effect in old.iter().filter(|one| new(changes, one)) {
-            self.tell_temporary(rollout.as_ref(), *effect, "paid", "every controller is as before");
+            self.emit_temporary(rollout.as_ref(), *effect, "paid", "every controller is as before");
         }
         Response::Done
     }
@@ -276,19 +287,19 @@ impl Applier<'_> {
         cluster: &ClusterId,
         skipped: &[(NodeAlias, TemporarySetting)],
     ) {
-        for effect in self.state.asked(cluster).changes {
-            let without = skipped.iter().filter(|(_, one)| one.is_alike(effect));
+        for effect in self.state.requested_settings(cluster).changes {
+            let without = skipped.iter().filter(|(_, one)| one.is_same_setting(effect));
             let without: Vec<String> = without.map(|(node, _)| format!("`{node}`")).collect();
             if without.is_empty() {
-                self.tell_temporary(Some(rollout), effect, "in force", "every controller has it");
+                self.emit_temporary(Some(rollout), effect, "in force", "every controller has it");
             } else {
                 let detail = format!("it is not supported by {}", without.join(", "));
-                self.tell_temporary(Some(rollout), effect, "skipped", &detail);
+                self.emit_temporary(Some(rollout), effect, "skipped", &detail);
             }
         }
     }
 
-    fn tell_temporary(
+    fn emit_temporary(
         &mut self,
         rollout: Option<&RolloutId>,
         effect: TemporarySetting,

@@ -23,15 +23,15 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
     rule::{check_rule, mutant_active},
     step::Step,
-    text::duration,
+    text::format_duration,
 };
 
 use crate::{
     apply::Applier,
-    operator_actions::end_turn,
+    operator_actions::end_turn_command,
     state::{
         HostRun, OrderBody, OrderKind, Rollout, State, TurnHandover,
-        commands::{Cmd, Response, TurnChange, wrong},
+        commands::{Cmd, Response, TurnChange, wrong_state},
     },
     view::View,
 };
@@ -54,7 +54,7 @@ pub enum ToolExit {
 impl ToolExit {
     /// Returns whether this exit proves that the tool's work is over. What the tool began elsewhere outlives a signal
     /// or a lost connection.
-    pub fn is_proof(self, tool: &str) -> bool {
+    pub fn proves_completion(self, tool: &str) -> bool {
         let by_itself = match self {
             // `timeout` and shells report a signal with these codes, and `ssh` a lost connection with 255.
             Self::Signalled | Self::Code(124 | 129..) => false,
@@ -70,12 +70,12 @@ impl Applier<'_> {
     pub(crate) fn change_turn(&mut self, id: &RolloutId, change: TurnChange) -> Response {
         // The abort of a turn that has ended would drop the token of the next rollout.
         let unfinished = self.state_of(id).is_some_and(|state| !state.is_final());
-        let Some(run) = self.run_of_turn(id) else {
+        let Some(run) = self.turn_run_mut(id) else {
             return Response::ignored("there is no such rollout");
         };
         let (action, reason) = match change {
             TurnChange::Track => {
-                run.tracked();
+                run.on_tracked();
                 return Response::Done;
             }
             TurnChange::Withdraw if unfinished && is_requested(run) => {
@@ -98,19 +98,19 @@ impl Applier<'_> {
     pub(crate) fn give_back(&mut self, id: &RolloutId) -> Response {
         let halted = self.state_of(id) == Some(RolloutState::Halted);
         let locked = self.state.lock_of(id).is_some();
-        let Some(run) = self.run_of_turn(id) else {
-            return wrong(format!("rollout `{id}` is not the turn of another tool"));
+        let Some(run) = self.turn_run_mut(id) else {
+            return wrong_state(format!("rollout `{id}` is not the turn of another tool"));
         };
-        let resumes = halted && run.loan().is_some() && run.disturbed();
+        let resumes = halted && run.handover().is_some() && run.is_disturbed();
         let Some(token) = run.token.filter(|_| run.is_lent() || resumes) else {
-            return wrong(format!("no tool has `{}` now", run.host));
+            return wrong_state(format!("no tool has `{}` now", run.host));
         };
-        let (up, host) = (run.given_back(locked), run.host.clone());
+        let (up, host) = (run.on_given_back(locked), run.host.clone());
         if resumes {
-            self.go_on(id);
+            self.continue_rollout(id);
         }
         if up {
-            self.sequence(id, &host, token, &SequenceState::Up);
+            self.apply_sequence_state(id, &host, token, &SequenceState::Up);
         } else {
             self.order_join(id);
         }
@@ -118,7 +118,7 @@ impl Applier<'_> {
     }
 
     /// Handles a host agent's report in a turn. Returns true if nothing else follows from it.
-    pub(crate) fn turn_reported(
+    pub(crate) fn handle_turn_report(
         &mut self,
         id: &RolloutId,
         token: Token,
@@ -126,7 +126,7 @@ impl Applier<'_> {
     ) -> bool {
         let locked = self.state.lock_of(id).is_some_and(|lock| lock.token == token);
         let open = locked || self.state.broken.iter().any(|broken| broken.token == token);
-        let Some(run) = self.run_of_turn(id).filter(|run| open && run.token == Some(token)) else {
+        let Some(run) = self.turn_run_mut(id).filter(|run| open && run.token == Some(token)) else {
             return false;
         };
         if run.phase() == HostPhase::Closing || *state == SequenceState::Closed {
@@ -136,7 +136,7 @@ impl Applier<'_> {
         let follows_loan =
             matches!(state, SequenceState::Lent | SequenceState::Up | SequenceState::Failed { .. });
         if run.awaits_tool() && (run.is_lent() || follows_loan) {
-            run.lent(*state == SequenceState::Up, locked);
+            run.on_lent(*state == SequenceState::Up, locked);
             if let Some(broken) = self.state.broken.iter_mut().find(|it| it.token == token) {
                 broken.settled = false;
             }
@@ -149,11 +149,11 @@ impl Applier<'_> {
         // `Lent` is an old report, or the order that gave the host back was dropped with a broken lock.
         let again =
             *state == SequenceState::Lent || timed_out && !mutant_active("turn-never-times-out");
-        if run.loan() != Some(TurnHandover::Returned) || !again {
+        if run.handover() != Some(TurnHandover::Returned) || !again {
             return false;
         }
-        run.noted(&SequenceState::Running { step: Step::Join });
-        run.given_back(locked);
+        run.record_sequence(&SequenceState::Running { step: Step::Join });
+        run.on_given_back(locked);
         self.order_join(id);
         true
     }
@@ -167,11 +167,11 @@ impl Applier<'_> {
         // A host that was readmitted or declared dead has no lock to work under (I8).
         let open = self.state.knows_lock(&run.host, token);
         if let Some(enrolment) = self.state.hosts.get_mut(&run.host).filter(|_| open) {
-            enrolment.push(&entry.cluster, token, OrderKind::Retry, id, OrderBody::Nothing);
+            enrolment.push_order(&entry.cluster, token, OrderKind::Retry, id, OrderBody::Nothing);
         }
     }
 
-    fn run_of_turn(&mut self, id: &RolloutId) -> Option<&mut HostRun> {
+    fn turn_run_mut(&mut self, id: &RolloutId) -> Option<&mut HostRun> {
         let entry = self.state.rollouts.get_mut(id)?;
         let host = entry.plan.turn.as_ref()?.host.clone();
         entry.host_mut(&host)
@@ -179,7 +179,7 @@ impl Applier<'_> {
 }
 
 /// Returns a turn as its plan stores it. Cloned machines and containers can share a boot ID, which then proves nothing.
-pub(crate) fn planned(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
+pub(crate) fn planned_turn(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
     let is_local = |boot_id: &String| {
         view.hosts.keys().filter(|host| view.boot_id(host) == Some(boot_id)).eq([&asked.host])
     };
@@ -188,16 +188,16 @@ pub(crate) fn planned(view: &View, asked: &MaintenanceTurn) -> MaintenanceTurn {
 
 /// Returns whether the host of a turn is still to be lent.
 const fn is_requested(run: &HostRun) -> bool {
-    !run.disturbed() && !run.ended()
+    !run.is_disturbed() && !run.has_ended()
 }
 
 /// Returns the command that the coordinators issue about a turn before anything else.
-pub(crate) fn change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd> {
+pub(crate) fn decide_change(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Cmd> {
     let (turn, run) = (rollout.plan.turn.as_ref()?, rollout.hosts.first()?);
     let boots = turn.boot_id.as_deref().zip(view.boot_id(&turn.host));
     let ends = rollout.state == RolloutState::Aborting || rollout.state.is_final();
     let is_silent = silence_ms(view, rollout, now_ms) > RENEWAL_TIMEOUT_MS;
-    let change = if run.loan().is_none() {
+    let change = if run.handover().is_none() {
         TurnChange::Track
     } else if run.is_lent() && boots.is_some_and(|(then, now)| then != now) {
         TurnChange::Rebooted
@@ -217,7 +217,7 @@ fn silence_ms(view: &View, rollout: &Rollout, now_ms: u64) -> u64 {
 
 /// Returns a reason if no client has renewed a turn both recently and since its token was allotted. `None` for an
 /// upgrade.
-pub(crate) fn not_renewed(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Reason> {
+pub(crate) fn unrenewed_reason(view: &View, rollout: &Rollout, now_ms: u64) -> Option<Reason> {
     let turn = rollout.plan.turn.as_ref()?;
     let allotted_ms = view.held.get(&rollout.id).map_or(0, |seen| seen.at_ms);
     let since_ms = allotted_ms.max(now_ms.saturating_sub(RENEWAL_FRESH_MS));
@@ -227,24 +227,27 @@ pub(crate) fn not_renewed(view: &View, rollout: &Rollout, now_ms: u64) -> Option
             Code::TurnNotRenewed,
             turn.host.to_string(),
             "the `grayfin turn` that asked for it is silent",
-            format!("the turn is withdrawn after {} of silence", duration(RENEWAL_TIMEOUT_MS)),
+            format!(
+                "the turn is withdrawn after {} of silence",
+                format_duration(RENEWAL_TIMEOUT_MS)
+            ),
         )
     })
 }
 
 /// Returns the turn whose host is lent under this token, even if its lock was broken.
-pub(crate) fn lent_under(state: &State, token: Token) -> Option<&Rollout> {
+pub(crate) fn find_lent_turn(state: &State, token: Token) -> Option<&Rollout> {
     let lent = |run: &HostRun| run.is_lent() && run.token == Some(token);
     state.rollouts.values().find(|rollout| rollout.hosts.iter().any(lent))
 }
 
 /// Describes who has the turn, its state, and what ends it. Empty for an upgrade.
-pub(crate) fn taken(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> {
+pub(crate) fn taken_reasons(view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> {
     let (Some(turn), Some(run)) = (&rollout.plan.turn, rollout.hosts.first()) else {
         return Vec::new();
     };
     let MaintenanceTurn { host, tool, .. } = turn;
-    let (by, id, end) = (&rollout.by, &rollout.id, end_turn(host));
+    let (by, id, end) = (&rollout.by, &rollout.id, end_turn_command(host));
     let why = |code, evidence, remedy| Reason::new(code, host.to_string(), evidence, remedy);
     if !run.is_lent() {
         let now = headline(rollout.state, run.phase(), run.sequence());
@@ -274,11 +277,11 @@ pub(crate) fn headline(
 ) -> String {
     match state {
         RolloutState::Staging | RolloutState::Running | RolloutState::Verifying => {
-            step(phase, sequence).to_owned()
+            describe_step(phase, sequence).to_owned()
         }
         RolloutState::Succeeded => "over, every node is up".to_owned(),
         RolloutState::Paused | RolloutState::Halted | RolloutState::Aborting => {
-            format!("{state}, {}", step(phase, sequence))
+            format!("{state}, {}", describe_step(phase, sequence))
         }
         RolloutState::Incomplete | RolloutState::Aborted | RolloutState::Failed => {
             state.to_string()
@@ -287,7 +290,10 @@ pub(crate) fn headline(
 }
 
 /// Describes the state of a turn's host.
-pub(crate) const fn step(phase: HostPhase, sequence: Option<&SequenceState>) -> &'static str {
+pub(crate) const fn describe_step(
+    phase: HostPhase,
+    sequence: Option<&SequenceState>,
+) -> &'static str {
     match (phase, sequence) {
         (_, Some(SequenceState::Lent)) => "the tool has the host",
         (HostPhase::Waiting | HostPhase::Staged, _) => "waiting until the host may go down",

@@ -9,7 +9,7 @@ use grayfin_types::{
     rollout::HostPhase,
     rule::mutant_active,
     step::Step,
-    text::cut,
+    text::truncate_foreign,
     vouch::{Vouch, VouchedFact},
 };
 
@@ -18,7 +18,7 @@ use crate::{
     gates::{GateInput, GatePhase},
     state::{
         HostRun, LockStage, OrderBody, OrderEntry, OrderKind, Rollout, State,
-        commands::{ControlAction, OrderAnswered, Response, wrong},
+        commands::{ControlAction, OrderAnswered, Response, wrong_state},
     },
     view::View,
 };
@@ -48,11 +48,11 @@ pub fn review(
     let bad = |why: String| Response::refused(Code::BadRequest, why);
     if rollout.plan.turn.is_some() {
         let id = &rollout.id;
-        return Err(wrong(format!(
+        return Err(wrong_state(format!(
             "a turn upgrades nothing: `grayfin explain {id}` names the commands"
         )));
     }
-    let locked = rollout.host_in_turn().map(|run| &run.host);
+    let locked = rollout.current_host().map(|run| &run.host);
     let Some(host) = request.host.as_ref().or(locked) else {
         return Err(bad("no host is locked: name the one that you mean with `--host`".to_owned()));
     };
@@ -63,13 +63,13 @@ pub fn review(
     if request.overrides.is_empty() {
         return Err(bad("it needs a reason: `--override CHECK=REASON`".to_owned()));
     }
-    let input = GateInput::of_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
+    let input = GateInput::for_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
     let vouch = |(name, reason): (&String, &String)| {
-        let Some(fact) = VouchedFact::named(name) else {
+        let Some(fact) = VouchedFact::from_name(name) else {
             let names = VouchedFact::ALL.map(VouchedFact::name).join(", ");
             return Err(bad(format!(
                 "`{}` cannot be overridden while a rollout runs; these can, if they are unknown: {names}",
-                cut(name)
+                truncate_foreign(name)
             )));
         };
         if reason.trim().is_empty() {
@@ -78,8 +78,9 @@ pub fn review(
         // A retried request finds the host at work, and its nodes perhaps down.
         let earlier = || run.vouches.iter().find(|it| it.fact == fact).map(|it| it.answer.clone());
         let unseen = || mutant_active("vouch-needs-unknown").then(String::new);
-        let Some(answer) = input.unreadable(host, fact).or_else(earlier).or_else(unseen) else {
-            return Err(wrong(format!(
+        let Some(answer) = input.unreadable_response(host, fact).or_else(earlier).or_else(unseen)
+        else {
+            return Err(wrong_state(format!(
                 "there is nothing to vouch for: `{name}` is known on `{host}`, or one of its nodes does not answer"
             )));
         };
@@ -90,28 +91,33 @@ pub fn review(
 }
 
 /// Lists the unknown facts of the locked host that nobody has vouched for yet, each with its nodes' response.
-pub(crate) fn open(
+pub(crate) fn unvouched_facts(
     state: &State,
     view: &View,
     rollout: &Rollout,
     now_ms: u64,
 ) -> Vec<(VouchedFact, String)> {
-    let run = rollout.host_in_turn().filter(|_| rollout.plan.turn.is_none());
+    let run = rollout.current_host().filter(|_| rollout.plan.turn.is_none());
     let Some(host) = run.map(|run| &run.host) else { return Vec::new() };
-    let input = GateInput::of_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
+    let input = GateInput::for_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
     let is_open = |fact: &VouchedFact| {
         let overridden = rollout.plan.overrides.iter().any(|it| it.gate == fact.name());
         !overridden && !input.is_vouched(host, *fact)
     };
     let open = VouchedFact::ALL.into_iter().filter(is_open);
-    open.filter_map(|fact| Some((fact, input.unreadable(host, fact)?))).collect()
+    open.filter_map(|fact| Some((fact, input.unreadable_response(host, fact)?))).collect()
 }
 
 /// Reports the unknown facts that keep a host from joining. Its agent retries for many minutes before it gives up, and
 /// an operator need not wait for that.
-pub(crate) fn awaited(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> Vec<Reason> {
+pub(crate) fn join_blockers(
+    state: &State,
+    view: &View,
+    rollout: &Rollout,
+    now_ms: u64,
+) -> Vec<Reason> {
     let joins = |run: &&HostRun| run.phase() == HostPhase::Working { step: Step::Join };
-    let Some(HostRun { host, .. }) = rollout.host_in_turn().filter(joins) else {
+    let Some(HostRun { host, .. }) = rollout.current_host().filter(joins) else {
         return Vec::new();
     };
     let reason = |(fact, answer): (VouchedFact, String)| {
@@ -119,20 +125,24 @@ pub(crate) fn awaited(state: &State, view: &View, rollout: &Rollout, now_ms: u64
         Reason::new(Code::FactUnknown, host.as_str(), evidence, fact.remedy(&rollout.id, host))
     };
     // Nodes list their memory only after their startup script.
-    let open = open(state, view, rollout, now_ms).into_iter();
+    let open = unvouched_facts(state, view, rollout, now_ms).into_iter();
     open.filter(|(fact, _)| *fact != VouchedFact::Memory).map(reason).collect()
 }
 
 impl Applier<'_> {
     /// Records a vouch, and sends it to the host's agent if the host is locked already.
-    pub(crate) fn vouch(&mut self, id: &RolloutId, host: &HostId, vouch: &Vouch) {
+    pub(crate) fn record_vouch(&mut self, id: &RolloutId, host: &HostId, vouch: &Vouch) {
         let Some(run) = self.run_mut(id, host) else { return };
         run.vouches.retain(|earlier| earlier.fact != vouch.fact);
         run.vouches.push(vouch.clone());
         let action = format!("vouches for `{}` on {host} ({})", vouch.fact.name(), vouch.answer);
-        self.emit_act(id, &vouch.by, EventBody::Operator { action, reason: vouch.reason.clone() });
+        self.emit_action(
+            id,
+            &vouch.by,
+            EventBody::Operator { action, reason: vouch.reason.clone() },
+        );
         if let Some(cluster) = self.state.proofs.cluster_of(id).cloned() {
-            self.void(&cluster, "an operator had to vouch for a host");
+            self.void_trial(&cluster, "an operator had to vouch for a host");
         }
         self.order_vouch(id, host, vouch);
     }
@@ -152,14 +162,20 @@ impl Applier<'_> {
         if let Some((token, cluster)) = lock.map(|lock| lock.token).zip(cluster)
             && let Some(enrolment) = self.state.hosts.get_mut(host)
         {
-            enrolment.push(&cluster, token, OrderKind::Vouch, id, OrderBody::Vouch(vouch.clone()));
+            enrolment.push_order(
+                &cluster,
+                token,
+                OrderKind::Vouch,
+                id,
+                OrderBody::Vouch(vouch.clone()),
+            );
         }
     }
 
     /// A host agent that is too old cannot read the order. Then the vouch does not count here either.
-    pub(crate) fn vouch_answered(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
+    pub(crate) fn handle_vouch_response(&mut self, order: &OrderEntry, answer: &OrderAnswered) {
         let (id, host) = (&order.rollout, &answer.host);
-        if answer.code != Some(Code::BadRequest) || !self.works_under(id, host, order.token) {
+        if answer.code != Some(Code::BadRequest) || !self.is_lock_in_force(id, host, order.token) {
             return;
         }
         if let Some(run) = self.run_mut(id, host) {

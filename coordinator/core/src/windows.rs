@@ -12,14 +12,14 @@ use crate::{
 };
 
 /// Returns why the fleet rollout that a rollout belongs to holds back its next host.
-pub(crate) fn held(state: &State, rollout: &Rollout) -> Option<Reason> {
+pub(crate) fn hold_reason(state: &State, rollout: &Rollout) -> Option<Reason> {
     let campaign = state.fleet.active()?;
     let member = campaign.members.get(&rollout.cluster)?;
-    if member.rollout.as_ref() == Some(&rollout.id) { held_all(campaign) } else { None }
+    if member.rollout.as_ref() == Some(&rollout.id) { fleet_hold_reason(campaign) } else { None }
 }
 
 /// Returns why no host of any cluster may begin, including those of rollouts in progress.
-pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
+pub(crate) fn fleet_hold_reason(campaign: &Campaign) -> Option<Reason> {
     if let Some(against) = &campaign.against {
         let evidence = format!(
             "{} speaks against {}: {}",
@@ -36,16 +36,16 @@ pub(crate) fn held_all(campaign: &Campaign) -> Option<Reason> {
 }
 
 /// Reports which clusters failed, if that is more than a wave tolerates.
-pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
+pub(crate) fn wave_failure_reason(campaign: &Campaign) -> Option<Reason> {
     let now = campaign.wave()?;
-    let wave = (0..=now).find(|wave| campaign.too_many_failed(*wave))?;
+    let wave = (0..=now).find(|wave| campaign.has_too_many_failures(*wave))?;
     let failed: Vec<(&ClusterId, &CampaignMember)> =
-        campaign.of_wave(wave).filter(|(_, member)| member.has_failed()).collect();
+        campaign.wave_members(wave).filter(|(_, member)| member.has_failed()).collect();
     let (first, member) = failed.first()?;
     let names: Vec<&str> = failed.iter().take(5).map(|(cluster, _)| cluster.as_str()).collect();
-    let tolerated = campaign.planned(wave).map_or(0, |planned| planned.tolerate);
+    let tolerated = campaign.planned_wave(wave).map_or(0, |planned| planned.tolerate);
     // A cluster with an unfinished rollout cannot be skipped.
-    let rollout = member.rollout.as_ref().filter(|_| member.is_under_way());
+    let rollout = member.rollout.as_ref().filter(|_| member.is_in_progress());
     let abort =
         rollout.map_or_else(String::new, |id| format!("`grayfin rollout abort {id}`, then "));
     Some(Reason::new(
@@ -61,13 +61,18 @@ pub(crate) fn too_many_failed(campaign: &Campaign) -> Option<Reason> {
 /// Returns a wave's display name.
 pub(crate) fn wave_name(campaign: &Campaign, wave: usize) -> String {
     campaign
-        .planned(wave)
+        .planned_wave(wave)
         .map_or_else(|| wave.saturating_add(1).to_string(), |planned| planned.name.clone())
 }
 
 /// Reports that a partner is being upgraded, or that one of its hosts may be down since its lock was broken.
-pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &ClusterId) -> Reason {
-    let broken = state.left_broken(partner).filter(|_| state.active(partner).is_none());
+pub(crate) fn partner_busy_reason(
+    state: &State,
+    cluster: &ClusterId,
+    partner: &ClusterId,
+) -> Reason {
+    let broken =
+        state.unsettled_broken_lock(partner).filter(|_| state.active_rollout(partner).is_none());
     if let Some(broken) = broken {
         return Reason::new(
             Code::LockBroken,
@@ -83,38 +88,40 @@ pub(crate) fn partner_busy(state: &State, cluster: &ClusterId, partner: &Cluster
         Code::PartnerBusy,
         cluster.as_str(),
         format!("`{partner}` is being upgraded, and the two never are at the same time"),
-        format!("it can begin when that has ended: `{}`", shown_by(state, partner)),
+        format!("it can begin when that has ended: `{}`", status_command(state, partner)),
     )
 }
 
 /// Returns the command that shows the progress of a cluster's rollout.
-pub(crate) fn shown_by(state: &State, cluster: &ClusterId) -> String {
+pub(crate) fn status_command(state: &State, cluster: &ClusterId) -> String {
     let list = || "grayfin rollout list".to_owned();
-    state.active(cluster).map_or_else(list, |it| format!("grayfin rollout status {}", it.id))
+    state
+        .active_rollout(cluster)
+        .map_or_else(list, |it| format!("grayfin rollout status {}", it.id))
 }
 
 /// Returns when a host that takes `host_ms` may be taken down. `None` if the windows of its cluster are not known yet.
-pub(crate) fn opens(
+pub(crate) fn next_opening(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     host_ms: u64,
 ) -> Option<WindowFit> {
-    if !state.fleet.is_bounded(cluster) {
+    if !state.fleet.has_time_limits(cluster) {
         return Some(WindowFit::Now);
     }
     let spans = view.fleet.openings.get(cluster)?.iter().map(|opening| opening.span);
-    Some(fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
+    Some(first_fit(spans, view.fleet.wall_ms, with_margin(host_ms)))
 }
 
 /// Returns why a host that takes `host_ms` may not be taken down now, and until when. `None` if it may.
-pub(crate) fn closed(
+pub(crate) fn closed_reason(
     state: &State,
     view: &View,
     cluster: &ClusterId,
     host_ms: u64,
 ) -> Option<(Reason, Option<u64>)> {
-    let opens = opens(state, view, cluster, host_ms);
+    let opens = next_opening(state, view, cluster, host_ms);
     if opens == Some(WindowFit::Now) {
         return None;
     }
@@ -131,11 +138,11 @@ pub(crate) fn closed(
     };
     let now_ms = view.fleet.wall_ms;
     let open = |span: Span| span.from_ms <= now_ms && now_ms < span.until_ms;
-    let freeze = frozen(state, cluster, now_ms);
+    let freeze = active_freeze(state, cluster, now_ms);
     let closed = match freeze {
         _ if openings.iter().any(|opening| open(opening.span)) => format!(
             "the next host takes about {}, which does not fit into what is left of the maintenance window",
-            grayfin_types::text::about(host_ms)
+            grayfin_types::text::format_estimate(host_ms)
         ),
         Some(freeze) => format!("freeze {} is in force: {}", freeze.id, freeze.reason),
         None => "no maintenance window is open".to_owned(),
@@ -153,15 +160,15 @@ pub(crate) fn closed(
         return Some((why(format!("{closed}; {none}")), None));
     }
     let none = format!("{closed}; none opens in the next two months");
-    let calendar = needed(&state.fleet, cluster).filter(|_| freeze.is_none());
+    let calendar = required_coverage(&state.fleet, cluster).filter(|_| freeze.is_none());
     let Some(CalendarCoverage { text, remedy }) = calendar else { return Some((why(none), None)) };
     Some((Reason { remedy, ..why(format!("{none}, and {text}")) }, None))
 }
 
 /// Explains that the known maintenance windows do not suffice for every host of a cluster.
-pub(crate) fn never(state: &State, cluster: &ClusterId) -> Reason {
+pub(crate) fn insufficient_reason(state: &State, cluster: &ClusterId) -> Reason {
     let few = "its maintenance windows of the next two months do not suffice";
-    let (evidence, remedy) = match needed(&state.fleet, cluster) {
+    let (evidence, remedy) = match required_coverage(&state.fleet, cluster) {
         Some(CalendarCoverage { text, remedy }) => (format!("{few}, and {text}"), remedy),
         None => (
             few.to_owned(),
@@ -171,12 +178,12 @@ pub(crate) fn never(state: &State, cluster: &ClusterId) -> Reason {
     Reason::new(Code::WindowClosed, cluster.as_str(), evidence, remedy)
 }
 
-fn frozen<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a Freeze> {
+fn active_freeze<'a>(state: &'a State, cluster: &ClusterId, now_ms: u64) -> Option<&'a Freeze> {
     state.fleet.freezes_of(cluster).find(|it| it.from_ms <= now_ms && now_ms < it.until_ms)
 }
 
 /// Returns whether a code only postpones a host. That may last for days, and the host is queued again automatically.
-pub(crate) const fn is_for_later(code: Code) -> bool {
+pub(crate) const fn is_postponement(code: Code) -> bool {
     matches!(
         code,
         Code::WindowClosed
@@ -189,7 +196,7 @@ pub(crate) const fn is_for_later(code: Code) -> bool {
 
 /// Returns whether a rollout that waits for these reasons may wait for days.
 pub(crate) fn is_postponed(reasons: &[Reason]) -> bool {
-    reasons.iter().any(|why| is_for_later(why.code))
+    reasons.iter().any(|why| is_postponement(why.code))
 }
 
 /// The safety margin on a predicted time, as a divisor: a quarter.
@@ -211,7 +218,7 @@ pub const fn with_margin(predicted_ms: u64) -> u64 {
 }
 
 /// Finds the first span from `now_ms` on that is long enough. Spans are in order and do not overlap.
-pub fn fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> WindowFit {
+pub fn first_fit(spans: impl IntoIterator<Item = Span>, now_ms: u64, needs_ms: u64) -> WindowFit {
     for span in spans {
         let from_ms = span.from_ms.max(now_ms);
         // Nothing begins at a span's very end, however short it is.
@@ -230,7 +237,7 @@ struct CalendarCoverage {
 }
 
 /// Describes the market calendar that a cluster's own DolphinDB supplies; `None` if it is not meant to supply one.
-fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
+fn market_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let market = fleet.market(cluster)?;
     let Some(MarketCalendar { problem, trading_days, .. }) = fleet.market_calendar(cluster) else {
         return Some(CalendarCoverage {
@@ -264,7 +271,7 @@ fn of_market(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
 /// Describes a cluster's market calendar in one text, with the remedy if something is wrong.
 pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
     let is_well = fleet.market_calendar(cluster).is_some_and(|calendar| calendar.problem.is_none());
-    match of_market(fleet, cluster) {
+    match market_coverage(fleet, cluster) {
         Some(CalendarCoverage { text, .. }) if is_well => text,
         Some(CalendarCoverage { text, remedy }) => format!("{text}; {remedy}"),
         None => String::new(),
@@ -275,14 +282,14 @@ pub(crate) fn describe_calendar(fleet: &Fleet, cluster: &ClusterId) -> String {
 const LISTED: &str = "fix that, or list the trading days in a `[calendar]` of the settings";
 
 /// Describes how far the calendar that a cluster's windows depend on reaches; `None` if they depend on none.
-fn needed(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
+fn required_coverage(fleet: &Fleet, cluster: &ClusterId) -> Option<CalendarCoverage> {
     let settings = fleet.settings()?;
     let declared = settings.clusters.get(cluster)?;
     let mut days = declared.windows.iter().flat_map(|window| &window.days);
     if !days.any(|day| day.needs_calendar()) {
         return None;
     }
-    of_market(fleet, cluster).or_else(|| {
+    market_coverage(fleet, cluster).or_else(|| {
         let name = declared.calendar.as_ref()?;
         let day = settings.calendars.get(name)?.trading_days.last()?;
         Some(CalendarCoverage {

@@ -47,7 +47,7 @@ impl LimitedBody {
 
     /// Tracks message boundaries in the data. Returns false if a large message begins and its sender is at the limit
     /// already.
-    pub(super) fn takes(&mut self, mut data: &[u8]) -> bool {
+    pub(super) fn admit_data(&mut self, mut data: &[u8]) -> bool {
         while !data.is_empty() {
             let wanted = if self.left == 0 { HEAD - self.head.len() } else { self.left };
             let (part, rest) = data.split_at(wanted.min(data.len()));
@@ -63,7 +63,7 @@ impl LimitedBody {
             // No more data is polled before the last message was read.
             self.place = None;
             if self.left > LARGE {
-                self.place = self.large.take(&self.who, AT_ONCE);
+                self.place = self.large.try_acquire(&self.who, AT_ONCE);
                 if self.place.is_none() {
                     return false;
                 }
@@ -89,7 +89,7 @@ impl Frames for LimitedBody {
             && let Some(data) = frame.data_mut()
         {
             let begins = self.left == 0 && self.head.is_empty();
-            if !self.takes(data) {
+            if !self.admit_data(data) {
                 let why =
                     format!("`{}` sends {AT_ONCE} large messages already: try again", self.who);
                 return Poll::Ready(Some(Err(Status::unavailable(why))));

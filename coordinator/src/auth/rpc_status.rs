@@ -36,7 +36,8 @@ pub(crate) fn bad_request(why: &str) -> Status {
 
 /// Describes why a coordinator did not respond, or the error that it returned.
 pub(crate) fn describe_status(status: &Status) -> String {
-    ConnectError::find(status).map_or_else(|| status.message().to_owned(), ToString::to_string)
+    ConnectError::find_in_chain(status)
+        .map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 /// Returns whether a status carries this error code.
@@ -51,7 +52,7 @@ pub(crate) fn is_refusal(status: &Status) -> bool {
 }
 
 /// Builds the status for a command or read that the store refused.
-pub fn refused(refused: &StoreRefusal) -> Status {
+pub fn refusal_status(refused: &StoreRefusal) -> Status {
     let kind = match refused {
         StoreRefusal::NotLeader { .. } | StoreRefusal::Group(_) => tonic::Code::FailedPrecondition,
         StoreRefusal::NoQuorum => tonic::Code::Unavailable,

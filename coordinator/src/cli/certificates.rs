@@ -67,25 +67,28 @@ pub(crate) fn run(pki: &PkiCommand, output: Output) -> Result<Exit, Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
     match pki {
         PkiCommand::Init { dir } => {
-            certificates::make_ca(dir).map_err(failed)?;
+            certificates::create_ca(dir).map_err(failed)?;
             let text = format!("made `{0}/ca.pem` and `{0}/ca.key`\n", dir.display());
-            output.either(&json!({ "dir": dir }), || text)?;
-            output.note("Keep ca.key secret, and not on the hosts: with it, anybody can act as an operator.");
+            output.print_json_or_text(&json!({ "dir": dir }), || text)?;
+            output.print_note("Keep ca.key secret, and not on the hosts: with it, anybody can act as an operator.");
         }
         PkiCommand::Issue { dir, out, days, party } => {
-            let identity = identity(party)?;
+            let identity = subject_identity(party)?;
             let life = Duration::from_secs(u64::from(*days) * 24 * 60 * 60);
-            let clusters = clusters(party);
+            let clusters = subject_clusters(party);
             let terms = certificates::CertParams { identity: &identity, clusters: &clusters, life };
-            certificates::issue_as(dir, &terms, out).map_err(failed)?;
+            certificates::issue_with_params(dir, &terms, out).map_err(failed)?;
             let text = format!("made `{0}.pem` and `{0}.key` for {identity}\n", out.display());
-            output.either(&json!({ "identity": identity.to_string(), "out": out }), || text)?;
+            output.print_json_or_text(
+                &json!({ "identity": identity.to_string(), "out": out }),
+                || text,
+            )?;
         }
     }
     Ok(Exit::Done)
 }
 
-fn clusters(party: &CertSubject) -> Vec<String> {
+fn subject_clusters(party: &CertSubject) -> Vec<String> {
     match party {
         CertSubject::Agent { clusters, .. } => clusters.iter().map(ToString::to_string).collect(),
         CertSubject::Coordinator { .. }
@@ -94,7 +97,7 @@ fn clusters(party: &CertSubject) -> Vec<String> {
     }
 }
 
-fn identity(party: &CertSubject) -> Result<Identity, Error> {
+fn subject_identity(party: &CertSubject) -> Result<Identity, Error> {
     let named = |name: &str| {
         let fine = !name.is_empty()
             && name.len() <= grayfin_types::ids::MAX_ID_BYTES
@@ -145,16 +148,16 @@ mod tests {
             key: out.with_extension("key"),
         };
         assert_eq!(files.own_identity().unwrap().to_string(), "urn:grayfin:agent:host43:2");
-        let lifetime = files.lifetime().unwrap();
+        let lifetime = files.validity().unwrap();
         let now_ms = grayfin_proto::clock::system_ms();
-        assert_eq!((lifetime.days_left(now_ms), lifetime.is_late(now_ms)), (29, false));
+        assert_eq!((lifetime.days_left(now_ms), lifetime.is_renewal_due(now_ms)), (29, false));
     }
 
     #[test]
     fn a_name_that_would_change_the_identity_is_refused() {
         for bad in ["", "a:b", "a b", &"x".repeat(200)] {
             let party = CertSubject::Operator { name: bad.to_owned() };
-            assert_eq!(identity(&party).unwrap_err().exit, Exit::Usage, "{bad}");
+            assert_eq!(subject_identity(&party).unwrap_err().exit, Exit::Usage, "{bad}");
         }
     }
 }

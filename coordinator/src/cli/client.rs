@@ -31,8 +31,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 
-pub(crate) use self::config::{ClientConfig, UnixAccount, certificates};
-use self::config::{load, refresh};
+pub(crate) use self::config::{ClientConfig, UnixAccount, load_tls_files};
+use self::config::{load_revocations, refresh_revocations};
 use crate::{
     auth::{CODE, LEADER, STALE},
     cli::output::{Error, Exit, Output},
@@ -71,9 +71,10 @@ pub(super) const SERVICE: Service = Service {
 };
 
 /// Describes how to start this machine's coordinator, if there is one and it is not running.
-fn how_to_start() -> Option<String> {
-    let service = SERVICE.here().filter(|_| Path::new("/etc/grayfin/coordinator.toml").exists())?;
-    (!service.is_active()).then(|| service.how_to_start())
+fn local_start_command() -> Option<String> {
+    let service =
+        SERVICE.if_supported().filter(|_| Path::new("/etc/grayfin/coordinator.toml").exists())?;
+    (!service.is_active()).then(|| service.start_command())
 }
 
 /// The overall retry deadline. A failover takes 1 to 3 s with the default timing; this allows for five.
@@ -147,18 +148,18 @@ struct NoResponse {
 impl Client {
     /// Creates a client from the command line, the environment and the caller's own configuration directory.
     pub(crate) fn new(common: &ConnectionArgs) -> Result<Self, Error> {
-        Self::with(ClientConfig::of(common)?, Output::new(common.json, common.quiet))
+        Self::from_config(ClientConfig::from_args(common)?, Output::new(common.json, common.quiet))
     }
 
     /// Creates a client from a known configuration.
-    pub(crate) fn with(access: ClientConfig, output: Output) -> Result<Self, Error> {
+    pub(crate) fn from_config(access: ClientConfig, output: Output) -> Result<Self, Error> {
         let ClientConfig { addresses, files } = access;
-        files.check().map_err(|e| misfit(&e))?;
+        files.check().map_err(|e| cert_mismatch_error(&e))?;
         let own = files.own_identity().map_err(|e| {
             Error::from_chain(Exit::Usage, &e).hint("`grayfin pki issue` makes one")
         })?;
-        let caller = files.caller().map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-        let revoked = load(&files.ca);
+        let caller = files.connector().map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+        let revoked = load_revocations(&files.ca);
         let preferred = Mutex::new(addresses.first().cloned().unwrap_or_default());
         let (learned, worked, silent) =
             (Mutex::default(), AtomicBool::new(false), AtomicBool::new(false));
@@ -182,13 +183,13 @@ impl Client {
     }
 
     /// Suppresses retry messages: a live view shows that itself.
-    pub(crate) fn quiet(&self) {
+    pub(crate) fn silence_retries(&self) {
         self.silent.store(true, Ordering::Relaxed);
     }
 
     /// Returns a warning if the caller's own certificate expires soon, or has expired.
-    pub(crate) fn ending(&self) -> Option<String> {
-        let (life, now_ms) = (self.files.lifetime().ok()?, system_ms());
+    pub(crate) fn expiry_warning(&self) -> Option<String> {
+        let (life, now_ms) = (self.files.validity().ok()?, system_ms());
         let how = if life.until_ms <= now_ms {
             "has expired".to_owned()
         } else {
@@ -196,7 +197,7 @@ impl Client {
         };
         let (code, file) = (Code::CertificateEnds, self.files.cert.display());
         let text = format!("{code}: your certificate `{file}` {how}; {RENEW}");
-        life.is_late(now_ms).then_some(text)
+        life.is_renewal_due(now_ms).then_some(text)
     }
 
     /// Calls the leader, with a timeout for each attempt, and retries until there is a response.
@@ -211,7 +212,7 @@ impl Client {
         // In a log, the final error says the same.
         let mut told = !self.output.is_interactive();
         loop {
-            let mut queue = self.in_order();
+            let mut queue = self.candidates();
             lost.clear();
             let mut old = None;
             while !queue.is_empty() {
@@ -228,7 +229,7 @@ impl Client {
                     Attempt::Elsewhere(leader) => {
                         self.worked.store(true, Ordering::Relaxed);
                         let loss =
-                            NoResponse::passing(&address, &format!("`{address}` does not lead"));
+                            NoResponse::transient(&address, &format!("`{address}` does not lead"));
                         lost.push((address, loss));
                         if let Some(leader) = leader
                             && !lost.iter().any(|(tried, _)| *tried == leader)
@@ -247,24 +248,25 @@ impl Client {
                 || lost.iter().all(|(_, loss)| loss.lasts);
             let hopeless = hopeless && !self.worked.load(Ordering::Relaxed);
             if Instant::now() >= ends || hopeless {
-                return Err(unreachable(&lost));
+                return Err(unreachable_error(&lost));
             }
             if !told && !self.silent.load(Ordering::Relaxed) && began.elapsed() >= TOLD_AFTER {
                 told = true;
                 let whys: Vec<&str> = lost.iter().map(|(_, loss)| loss.why.as_str()).collect();
                 let (whys, rest) =
                     (whys.join("; "), ends.saturating_duration_since(Instant::now()));
-                let start =
-                    how_to_start().map(|start| format!(" To start the one here: `{start}`."));
+                let start = local_start_command()
+                    .map(|start| format!(" To start the one here: `{start}`."));
                 let start = start.unwrap_or_default();
-                self.output.note(&format!("{whys}. Trying for {} s more.{start}", rest.as_secs()));
+                self.output
+                    .print_note(&format!("{whys}. Trying for {} s more.{start}", rest.as_secs()));
             }
             sleep(ROUND).await;
         }
     }
 
     /// Calls the leader and parses the document that comes back.
-    pub(crate) async fn document<T: DeserializeOwned>(
+    pub(crate) async fn fetch_document<T: DeserializeOwned>(
         &self,
         what: &'static str,
         limit: Duration,
@@ -290,13 +292,13 @@ impl Client {
         let asked = async { AdmissionClient::new(channel).greet(Empty {}).await };
         let Ok(Err(status)) = timeout(GREETING_MAX, asked).await else { return false };
         matches!(
-            ConnectError::find(&status),
+            ConnectError::find_in_chain(&status),
             Some(ConnectError::Refused { why: CertRejection::Revoked, .. })
         )
     }
 
     /// Returns the coordinators to try, the preferred one first.
-    pub(crate) fn in_order(&self) -> Vec<String> {
+    pub(crate) fn candidates(&self) -> Vec<String> {
         let preferred = self.preferred.lock().map(|p| p.clone()).unwrap_or_default();
         let mut all = vec![preferred.clone()];
         all.extend(self.addresses.iter().filter(|a| **a != preferred).cloned());
@@ -306,7 +308,7 @@ impl Client {
     }
 
     /// Remembers coordinators beyond those that were named.
-    pub(crate) fn learn(&self, addresses: impl IntoIterator<Item = String>) {
+    pub(crate) fn learn_addresses(&self, addresses: impl IntoIterator<Item = String>) {
         if let Ok(mut learned) = self.learned.lock() {
             for address in addresses {
                 let known = self.addresses.contains(&address) || learned.contains(&address);
@@ -318,22 +320,22 @@ impl Client {
     }
 
     /// Creates a gRPC client for one coordinator.
-    pub(crate) fn to(&self, address: &str) -> Result<Operator, Error> {
-        self.channel(address).map(operator)
+    pub(crate) fn operator_at(&self, address: &str) -> Result<Operator, Error> {
+        self.channel(address).map(operator_client)
     }
 
     /// Creates a channel to one coordinator.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, Error> {
-        let revoked = self.revoked.as_ref().map(RevocationFile::names).transpose();
+        let revoked = self.revoked.as_ref().map(RevocationFile::revoked_names).transpose();
         let revoked = revoked.map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-        let channel = self.caller.channel_without(address, revoked.unwrap_or_default());
+        let channel = self.caller.channel_with_revoked(address, revoked.unwrap_or_default());
         channel.map_err(|e| Error::from_chain(Exit::Usage, &e))
     }
 
     /// Refreshes the list of revoked certificates, if that is due.
-    pub(crate) async fn refresh(&self) {
+    pub(crate) async fn refresh_revocations(&self) {
         if let Some(revoked) = &self.revoked {
-            refresh(self, revoked).await;
+            refresh_revocations(self, revoked).await;
         }
     }
 
@@ -355,7 +357,7 @@ impl Client {
             Err(error) => return Attempt::Refused(error),
         };
         match timeout(limit, call(channel)).await {
-            Err(_) => Attempt::Lost(NoResponse::passing(
+            Err(_) => Attempt::Lost(NoResponse::transient(
                 address,
                 &format!("no answer in {} s", limit.as_secs()),
             )),
@@ -363,25 +365,25 @@ impl Client {
                 Attempt::Old(response.into_inner())
             }
             Ok(Ok(response)) => Attempt::Answer(response.into_inner()),
-            Ok(Err(status)) => evaluate(address, &status),
+            Ok(Err(status)) => classify_status(address, &status),
         }
     }
 }
 
 /// Generates a request id: a request that is lost is retried under the same one.
-pub(crate) fn new_id() -> String {
+pub(crate) fn new_request_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
 /// Creates a client of the operators' service on a channel.
-pub(crate) fn operator(channel: Channel) -> Operator {
+pub(crate) fn operator_client(channel: Channel) -> Operator {
     OperatorClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
 /// Classifies an error status.
-fn evaluate<T>(address: &str, status: &Status) -> Attempt<T> {
-    if let Some(trouble) = ConnectError::find(status) {
-        return Attempt::Lost(NoResponse::of(trouble));
+fn classify_status<T>(address: &str, status: &Status) -> Attempt<T> {
+    if let Some(trouble) = ConnectError::find_in_chain(status) {
+        return Attempt::Lost(NoResponse::from_connect_error(trouble));
     }
     match code_of(status) {
         Some(Code::NotLeader) => {
@@ -389,7 +391,7 @@ fn evaluate<T>(address: &str, status: &Status) -> Attempt<T> {
             Attempt::Elsewhere(leader.map(str::to_owned))
         }
         Some(Code::NoQuorum) => {
-            Attempt::Lost(NoResponse::passing(address, &describe_status(status)))
+            Attempt::Lost(NoResponse::transient(address, &describe_status(status)))
         }
         Some(code) => Attempt::Refused(Error::refused(code, describe_status(status))),
         None => match status.code() {
@@ -398,7 +400,7 @@ fn evaluate<T>(address: &str, status: &Status) -> Attempt<T> {
             | tonic::Code::Cancelled
             | tonic::Code::DeadlineExceeded
             | tonic::Code::Aborted => {
-                Attempt::Lost(NoResponse::passing(address, &status_chain(status)))
+                Attempt::Lost(NoResponse::transient(address, &status_chain(status)))
             }
             tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => {
                 Attempt::Refused(Error::refused(Code::NotAllowed, describe_status(status)))
@@ -435,7 +437,7 @@ fn describe_status(status: &Status) -> String {
 
 /// Returns a status's message with its causes: a refused connection hides behind "transport error".
 pub(crate) fn status_chain(status: &Status) -> String {
-    if let Some(trouble) = ConnectError::find(status) {
+    if let Some(trouble) = ConnectError::find_in_chain(status) {
         return trouble.to_string();
     }
     let mut text = status.message().to_owned();
@@ -452,17 +454,17 @@ pub(crate) fn status_chain(status: &Status) -> String {
 }
 
 /// Prefixes a message with the coordinator's address, unless it names it already.
-pub(crate) fn named(address: &str, why: &str) -> String {
+pub(crate) fn prefix_address(address: &str, why: &str) -> String {
     let name = format!("`{address}`");
     if why.contains(&name) { why.to_owned() } else { format!("{name}: {why}") }
 }
 
 impl NoResponse {
-    fn passing(address: &str, why: &str) -> Self {
-        Self { why: named(address, why), lasts: false, refused: false, hint: None }
+    fn transient(address: &str, why: &str) -> Self {
+        Self { why: prefix_address(address, why), lasts: false, refused: false, hint: None }
     }
 
-    fn of(trouble: &ConnectError) -> Self {
+    fn from_connect_error(trouble: &ConnectError) -> Self {
         let hint = match trouble {
             ConnectError::Nameless { .. } | ConnectError::Other { .. } => {
                 Some("check the address in `GRAYFIN_COORDINATORS` or `~/.config/grayfin`")
@@ -478,13 +480,13 @@ impl NoResponse {
             | ConnectError::Revoked { .. }
             | ConnectError::Closed { .. } => None,
         };
-        let lasts = trouble.lasts();
+        let lasts = trouble.is_permanent();
         let refused = lasts && matches!(trouble, ConnectError::Refused { .. });
         Self { why: trouble.to_string(), lasts, refused, hint }
     }
 }
 
-fn misfit(misfit: &CertMismatch) -> Error {
+fn cert_mismatch_error(misfit: &CertMismatch) -> Error {
     let error = Error::from_chain(Exit::Usage, misfit);
     match misfit {
         CertMismatch::Files(_) => error.hint("`grayfin pki issue` makes certificate and key"),
@@ -497,7 +499,7 @@ fn misfit(misfit: &CertMismatch) -> Error {
     }
 }
 
-fn unreachable(lost: &[(String, NoResponse)]) -> Error {
+fn unreachable_error(lost: &[(String, NoResponse)]) -> Error {
     // A failure that is decisive on its own is reported as the error.
     let only = match lost {
         [(_, only)] if only.lasts => Some(only),
@@ -522,12 +524,12 @@ fn unreachable(lost: &[(String, NoResponse)]) -> Error {
     }
     error
         .hint("`grayfin coordinators` shows which coordinators answer; a majority must run")
-        .hint(start())
+        .hint(start_hint())
 }
 
 /// Describes how to start a coordinator that is not running.
-pub(crate) fn start() -> String {
-    how_to_start().map_or_else(
+pub(crate) fn start_hint() -> String {
+    local_start_command().map_or_else(
         || {
             "if one does not run: `sudo systemctl start grayfin-coordinator` on its machine"
                 .to_owned()

@@ -14,11 +14,13 @@ use serde_json::json;
 
 use crate::{
     cli::{
-        client::{Client, named, new_id, operator, start, status_chain},
+        client::{
+            Client, new_request_id, operator_client, prefix_address, start_hint, status_chain,
+        },
         lost_state::RecoveryArgs,
-        output::{Error, Exit, Output, accepted},
+        output::{Error, Exit, Output, ensure_accepted},
         show::READ_MAX,
-        text::{TableRow, Text, Tone, clock},
+        text::{TableRow, Text, Tone, format_time},
     },
     raft::is_restored,
 };
@@ -102,61 +104,65 @@ pub(crate) async fn run(
         }
         CoordinatorCommand::TransferLead { asked } => (CoordinatorsAction::TransferLead, asked),
         CoordinatorCommand::Revoke { certificate, asked } => {
-            (request.certificate, request.holder) = meant(certificate)?;
+            (request.certificate, request.holder) = resolve_certificate(certificate)?;
             (CoordinatorsAction::Revoke, asked)
         }
     };
     request.set_action(action);
-    request.request_id = asked.request_id.clone().unwrap_or_else(new_id);
+    request.request_id = asked.request_id.clone().unwrap_or_else(new_request_id);
     request.reason.clone_from(&asked.reason);
-    change(client, &request).await?;
-    let now = best(client).await?.0;
-    output.view(&document(&now, &[]), |width| draw_list(&now, &[], width))?;
+    change_group(client, &request).await?;
+    let now = query_group(client).await?.0;
+    output.print_view(&group_json(&now, &[]), |width| render_list(&now, &[], width))?;
     Ok(Exit::Done)
 }
 
 /// Requests a change to the group.
-pub(crate) async fn change(client: &Client, request: &CoordinatorsRequest) -> Result<(), Error> {
+pub(crate) async fn change_group(
+    client: &Client,
+    request: &CoordinatorsRequest,
+) -> Result<(), Error> {
     let answer = client
         .call(CHANGE_MAX, async |channel| {
-            operator(channel).change_coordinators(request.clone()).await
+            operator_client(channel).change_coordinators(request.clone()).await
         })
         .await?;
-    accepted(answer, "the group of coordinators was not changed")
+    ensure_accepted(answer, "the group of coordinators was not changed")
         .map_err(|error| error.hint("`grayfin coordinator status` shows the group"))
 }
 
 /// `coordinator repair`. Diverged coordinators forward the request, so it reaches one that has the restored state.
 async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
-    let before = best(client).await?.0;
+    let before = query_group(client).await?.0;
     let diverged: Vec<_> = before.coordinators.iter().filter(|one| one.diverged).collect();
     if diverged.is_empty() {
-        output.note("No coordinator that answers needs a repair.");
+        output.print_note("No coordinator that answers needs a repair.");
         return status(client, output).await;
     }
-    if reference(&before).is_none() {
+    if reference_coordinator(&before).is_none() {
         return Err(Error::refused(Code::StateDiverged, NO_REFERENCE));
     }
     let action = CoordinatorsAction::Repair.into();
-    let request = CoordinatorsRequest { request_id: new_id(), action, ..Default::default() };
-    change(client, &request).await?;
-    let (now, silent) = best(client).await?;
+    let request =
+        CoordinatorsRequest { request_id: new_request_id(), action, ..Default::default() };
+    change_group(client, &request).await?;
+    let (now, silent) = query_group(client).await?;
     let is_sound = |one: &&CoordinatorLine| one.reached && !one.diverged;
     let repaired = |id| now.coordinators.iter().filter(is_sound).any(|one| one.id == id);
     for one in diverged.iter().filter(|one| repaired(one.id)) {
-        output.note(&format!(
+        output.print_note(&format!(
             "Coordinator {} has the whole state now. What it had before is in its state folder, as `before-repair-*.db`.",
             one.id
         ));
     }
-    output.view(&document(&now, &silent), |width| draw_list(&now, &silent, width))?;
+    output.print_view(&group_json(&now, &silent), |width| render_list(&now, &silent, width))?;
     Ok(if diverged.iter().all(|one| repaired(one.id)) { Exit::Done } else { Exit::Held })
 }
 
 const NO_REFERENCE: &str = "no coordinator with the restored state answers: start the one on which it was restored, then type `grayfin coordinator repair`. If that one is lost, see `grayfin help GF0609`";
 
 /// Returns a coordinator that descends from the restore. How many others agree with each other does not count.
-fn reference(answer: &CoordinatorsAnswer) -> Option<&CoordinatorLine> {
+fn reference_coordinator(answer: &CoordinatorsAnswer) -> Option<&CoordinatorLine> {
     answer.coordinators.iter().find(|one| is_restored(Incarnation(one.incarnation)))
 }
 
@@ -166,44 +172,46 @@ fn has_diverged(answer: &CoordinatorsAnswer) -> bool {
 
 /// Resolves a certificate argument: a file, or a serial number as any tool prints it. A file also shows whether it is a
 /// host agent's, and whose.
-fn meant(certificate: &str) -> Result<(String, String), Error> {
+fn resolve_certificate(certificate: &str) -> Result<(String, String), Error> {
     let file = Path::new(certificate);
     if !file.exists() {
-        let serial = certificates::normal_serial(certificate).ok_or_else(|| {
+        let serial = certificates::normalize_serial(certificate).ok_or_else(|| {
             Error::usage(format!("`{certificate}` is neither a file nor a serial number"))
         })?;
         return Ok((serial, String::new()));
     }
     let unreadable = |e: certificate_files::Error| Error::from_chain(Exit::Usage, &e);
-    let holder = match certificate_files::identity_of(file).map_err(unreadable)? {
+    let holder = match certificate_files::read_identity(file).map_err(unreadable)? {
         agent @ Identity::HostAgent { .. } => agent.to_string(),
         Identity::Coordinator(_) | Identity::Operator(_) | Identity::Viewer(_) => String::new(),
     };
-    Ok((certificate_files::serial_of(file).map_err(unreadable)?, holder))
+    Ok((certificate_files::read_serial(file).map_err(unreadable)?, holder))
 }
 
 /// `coordinators`: queries each one, because the point is to find those that do not respond.
 pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
-    let (best, silent) = best(client).await?;
-    output.view(&document(&best, &silent), |width| draw_list(&best, &silent, width))?;
+    let (best, silent) = query_group(client).await?;
+    output.print_view(&group_json(&best, &silent), |width| render_list(&best, &silent, width))?;
     Ok(if best.leader == 0 { Exit::Held } else { Exit::Done })
 }
 
 /// `coordinator status`: the list, plus reachability, replication lag and the history of changes.
 async fn status(client: &Client, output: Output) -> Result<Exit, Error> {
-    let (best, silent) = best(client).await?;
-    output.view(&document(&best, &silent), |width| {
-        draw_status(&best, &silent, &TimeZone::system(), width)
+    let (best, silent) = query_group(client).await?;
+    output.print_view(&group_json(&best, &silent), |width| {
+        render_status(&best, &silent, &TimeZone::system(), width)
     })?;
     Ok(if best.confirmed && !has_diverged(&best) { Exit::Done } else { Exit::Held })
 }
 
 /// Queries every coordinator. Returns the most authoritative response, and the coordinators that gave none.
-async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, String)>), Error> {
+async fn query_group(
+    client: &Client,
+) -> Result<(CoordinatorsAnswer, Vec<(String, String)>), Error> {
     let mut best: Option<CoordinatorsAnswer> = None;
     let mut silent = Vec::new();
-    for address in client.in_order() {
-        let mut operator = client.to(&address)?;
+    for address in client.candidates() {
+        let mut operator = client.operator_at(&address)?;
         match tokio::time::timeout(READ_MAX, operator.coordinators(Empty {})).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
@@ -213,7 +221,7 @@ async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, Strin
                     // A diverged leader of an older build reports that it is healthy.
                     (is_sound, has_diverged(a), a.confirmed, a.leader != 0, a.term)
                 };
-                client.learn(answer.coordinators.iter().map(|c| c.address.clone()));
+                client.learn_addresses(answer.coordinators.iter().map(|c| c.address.clone()));
                 if best.as_ref().is_none_or(|b| rank(&answer) > rank(b)) {
                     best = Some(answer);
                 }
@@ -223,12 +231,12 @@ async fn best(client: &Client) -> Result<(CoordinatorsAnswer, Vec<(String, Strin
         }
     }
     best.map(|best| (best, silent.clone())).ok_or_else(|| {
-        let error = Error::refused(Code::Unreachable, "no coordinator answers").hint(start());
-        silent.iter().fold(error, |error, (address, why)| error.cause(named(address, why)))
+        let error = Error::refused(Code::Unreachable, "no coordinator answers").hint(start_hint());
+        silent.iter().fold(error, |error, (address, why)| error.cause(prefix_address(address, why)))
     })
 }
 
-fn document(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_json::Value {
+fn group_json(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_json::Value {
     let lines: Vec<_> = answer
         .coordinators
         .iter()
@@ -265,7 +273,7 @@ fn document(answer: &CoordinatorsAnswer, silent: &[(String, String)]) -> serde_j
     })
 }
 
-fn role(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
+fn role_label(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
     match (one.id == answer.leader, one.voter) {
         _ if one.diverged => "diverged",
         (true, _) => "leads",
@@ -275,21 +283,21 @@ fn role(answer: &CoordinatorsAnswer, one: &CoordinatorLine) -> &'static str {
 }
 
 /// Lists the coordinators, and below them those that did not respond to this client, and why.
-fn draw_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
+fn render_list(answer: &CoordinatorsAnswer, silent: &[(String, String)], width: usize) -> Text {
     let mut rows = vec![TableRow::new(Tone::Title, ["ID", "ADDRESS", "ROLE"])];
     for one in &answer.coordinators {
-        let cells: [&str; 3] = [&one.id.to_string(), &one.address, role(answer, one)];
+        let cells: [&str; 3] = [&one.id.to_string(), &one.address, role_label(answer, one)];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
     let mut out = Text::default();
     out.table(&rows, 2, width);
-    foot(&mut out, answer);
-    away(&mut out, silent);
+    render_footer(&mut out, answer);
+    render_unreachable(&mut out, silent);
     out
 }
 
 /// Lists the coordinators with their reachability, and the group's history.
-fn draw_status(
+fn render_status(
     answer: &CoordinatorsAnswer,
     silent: &[(String, String)],
     zone: &TimeZone,
@@ -300,12 +308,12 @@ fn draw_status(
         let reached = if one.reached { "yes" } else { &one.why };
         let behind = if answer.confirmed { one.behind.to_string() } else { "unknown".to_owned() };
         let cells: [&str; 5] =
-            [&one.id.to_string(), &one.address, role(answer, one), &behind, reached];
+            [&one.id.to_string(), &one.address, role_label(answer, one), &behind, reached];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
     let mut out = Text::default();
     out.table(&rows, 4, width);
-    foot(&mut out, answer);
+    render_footer(&mut out, answer);
     out.line(Tone::Plain, format!("group {}, incarnation {}", answer.group, answer.incarnation));
     let voters = answer.coordinators.iter().filter(|c| c.voter).count();
     let needed = voters / 2 + 1;
@@ -320,14 +328,14 @@ fn draw_status(
     }
     for act in &answer.acts {
         let of = if act.certificate.is_empty() { &act.id.to_string() } else { &act.certificate };
-        let at = clock(act.at_ms, zone);
+        let at = format_time(act.at_ms, zone);
         out.line(Tone::Plain, format!("{at}  {}  {} {of}  {}", act.by, act.what, act.reason));
     }
-    away(&mut out, silent);
+    render_unreachable(&mut out, silent);
     out
 }
 
-fn foot(out: &mut Text, answer: &CoordinatorsAnswer) {
+fn render_footer(out: &mut Text, answer: &CoordinatorsAnswer) {
     if answer.leader == 0 {
         out.line(Tone::Bad, "nobody leads");
     }
@@ -339,7 +347,7 @@ fn foot(out: &mut Text, answer: &CoordinatorsAnswer) {
         out.line(Tone::Bad, text);
     }
     if has_diverged(answer) {
-        let text = reference(answer).map_or_else(
+        let text = reference_coordinator(answer).map_or_else(
             || NO_REFERENCE.to_owned(),
             |one| format!("coordinator {} has the whole state: type `grayfin coordinator repair` to copy it", one.id),
         );
@@ -349,7 +357,7 @@ fn foot(out: &mut Text, answer: &CoordinatorsAnswer) {
     out.line(Tone::Plain, text);
 }
 
-fn away(out: &mut Text, silent: &[(String, String)]) {
+fn render_unreachable(out: &mut Text, silent: &[(String, String)]) {
     for (address, why) in silent {
         let is_named = why.contains(&format!("`{address}`"));
         let text = if is_named { why.clone() } else { format!("{address} does not answer: {why}") };

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use grayfin_proto::{
-    documents::wrap,
+    documents::to_document,
     v1::{CampaignAction, CampaignControl, CampaignName, CampaignStart},
 };
 use grayfin_types::{
@@ -17,15 +17,15 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::cli::{
-    client::{Client, new_id},
+    client::{Client, new_request_id},
     fleet_view::{self as plans, self as reports, self as view, FleetLayout},
-    output::{Error, Exit, Output, accepted, version},
-    plan::{RolloutOptionArgs, StartArgs, proven_on},
+    output::{Error, Exit, Output, ensure_accepted, parse_version},
+    plan::{RolloutOptionArgs, StartArgs, proof_prompt},
     rollout::CONTROL_MAX,
     show::READ_MAX,
-    text::{TerminalSize, Text, clock},
-    watch::{self, SILENCE, WatchTarget, interrupted},
-    windows::{self, service},
+    text::{TerminalSize, Text, format_time},
+    watch::{self, SILENCE, WatchTarget, wait_for_interrupt},
+    windows::{self, fleet_client},
 };
 use crate::event_text::cluster_label;
 
@@ -43,18 +43,24 @@ pub(crate) async fn run(
         FleetCommand::Status(which) => status(client, which, output).await,
         FleetCommand::Report(which) => report(client, which, output).await,
         FleetCommand::Watch(which) => watch(client, which.id.as_ref(), output).await,
-        FleetCommand::Pause(act) => steer(client, CampaignAction::Pause, None, act, output).await,
-        FleetCommand::Resume(act) => steer(client, CampaignAction::Resume, None, act, output).await,
+        FleetCommand::Pause(act) => {
+            send_action(client, CampaignAction::Pause, None, act, output).await
+        }
+        FleetCommand::Resume(act) => {
+            send_action(client, CampaignAction::Resume, None, act, output).await
+        }
         FleetCommand::Approve(act) => {
-            steer(client, CampaignAction::Approve, None, act, output).await
+            send_action(client, CampaignAction::Approve, None, act, output).await
         }
         FleetCommand::Skip { cluster, act } => {
-            steer(client, CampaignAction::Skip, Some(cluster), act, output).await
+            send_action(client, CampaignAction::Skip, Some(cluster), act, output).await
         }
         FleetCommand::Retry { cluster, act } => {
-            steer(client, CampaignAction::Retry, Some(cluster), act, output).await
+            send_action(client, CampaignAction::Retry, Some(cluster), act, output).await
         }
-        FleetCommand::Stop(act) => steer(client, CampaignAction::Stop, None, act, output).await,
+        FleetCommand::Stop(act) => {
+            send_action(client, CampaignAction::Stop, None, act, output).await
+        }
     }
 }
 
@@ -127,7 +133,7 @@ pub(crate) struct FleetActionArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct FleetPlanArgs {
     /// The new version, e.g. `2.00.8.12`
-    #[arg(long, value_name = "VERSION", value_parser = version)]
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     to: String,
     /// A strategy from `fleet apply`; if not given, one cluster is upgraded after the other
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
@@ -137,11 +143,11 @@ pub(crate) struct FleetPlanArgs {
 }
 
 impl FleetPlanArgs {
-    fn request(&self) -> FleetRequest {
+    fn to_request(&self) -> FleetRequest {
         FleetRequest {
             target: self.to.clone(),
             strategy: self.strategy.clone(),
-            terms: self.terms.terms(),
+            terms: self.terms.to_options(),
         }
     }
 }
@@ -151,9 +157,9 @@ const PLAN_MAX: Duration = Duration::from_mins(15);
 
 /// `fleet plan`.
 async fn plan(client: &Client, asked: &FleetPlanArgs, output: Output) -> Result<Exit, Error> {
-    let plan = fetch_plan(client, &asked.request(), output).await?;
-    output.view(&plan, |width| plans::plan(&plan, &TimeZone::system(), width))?;
-    let blocked = readiness(&plan).any(|it| it == Readiness::Blocked);
+    let plan = fetch_plan(client, &asked.to_request(), output).await?;
+    output.print_view(&plan, |width| plans::render_plan(&plan, &TimeZone::system(), width))?;
+    let blocked = cluster_readiness(&plan).any(|it| it == Readiness::Blocked);
     Ok(if plan.ready && !blocked { Exit::Done } else { Exit::Refused })
 }
 
@@ -164,15 +170,17 @@ async fn fetch_plan(
 ) -> Result<FleetPlan, Error> {
     // Fail fast on unreachable coordinators, instead of waiting for as long as a plan may take.
     windows::fetch_overview(client).await?;
-    output.note(
+    output.print_note(
         "Looking at every cluster and reading packages through. With many clusters this takes minutes.",
     );
     client
-        .document("FleetPlan", PLAN_MAX, async |channel| service(channel).plan(wrap(request)).await)
+        .fetch_document("FleetPlan", PLAN_MAX, async |channel| {
+            fleet_client(channel).plan(to_document(request)).await
+        })
         .await
 }
 
-fn readiness(plan: &FleetPlan) -> impl Iterator<Item = Readiness> {
+fn cluster_readiness(plan: &FleetPlan) -> impl Iterator<Item = Readiness> {
     plan.waves.iter().flat_map(|wave| &wave.clusters).map(|cluster| cluster.readiness)
 }
 
@@ -187,7 +195,7 @@ async fn start(
         let hint = "add `--yes` to start without a question; `grayfin fleet plan` shows the plan";
         return Err(Error::no_terminal(hint));
     }
-    let mut request = asked.request();
+    let mut request = asked.to_request();
     let failed = |code, why: String| {
         Error::refused(code, format!("no campaign to {} was started", asked.to)).cause(why)
     };
@@ -195,85 +203,86 @@ async fn start(
         // A user who can be prompted need not know the option.
         let given = std::mem::replace(&mut request.terms.accept_proof, true);
         let plan = fetch_plan(client, &request, output).await?;
-        let text = plans::plan(&plan, &TimeZone::system(), output.width());
-        output.note(&text.paint(false));
+        let text = plans::render_plan(&plan, &TimeZone::system(), output.width());
+        output.print_note(&text.render(false));
         if !plan.ready {
             return Err(failed(Code::WrongState, plan.text)
                 .hint("`grayfin fleet status` shows the campaign that is under way, if one is"));
         }
-        if readiness(&plan).all(|it| it == Readiness::Done) {
+        if cluster_readiness(&plan).all(|it| it == Readiness::Done) {
             return Ok(Exit::Done);
         }
         // Prompt now, rather than when the first of these clusters is due.
         if let Some(cluster) = plan.proven_on.as_ref().filter(|_| !given)
-            && !output.may_start(&proven_on(cluster.as_str()))?
+            && !output.confirm_start(&proof_prompt(cluster.as_str()))?
         {
             return Ok(Exit::Refused);
         }
-        if !output.may_start("Start this campaign?")? {
+        if !output.confirm_start("Start this campaign?")? {
             return Ok(Exit::Refused);
         }
     }
     let start = CampaignStart {
-        request_id: how.request_id.clone().unwrap_or_else(new_id),
-        request: Some(wrap(&request)),
+        request_id: how.request_id.clone().unwrap_or_else(new_request_id),
+        request: Some(to_document(&request)),
     };
     let started = client
-        .call(CONTROL_MAX, async |channel| service(channel).start(start.clone()).await)
+        .call(CONTROL_MAX, async |channel| fleet_client(channel).start(start.clone()).await)
         .await?;
     let Ok(id) = started.campaign.parse::<CampaignId>() else {
         let code = Code::from_text(&started.code).unwrap_or(Code::WrongState);
         return Err(failed(code, started.why));
     };
-    output.either(&json!({ "id": id }), || format!("campaign {id} started\n"))?;
+    output.print_json_or_text(&json!({ "id": id }), || format!("campaign {id} started\n"))?;
     if how.watch {
         return watch(client, Some(&id), output).await;
     }
-    output.note("`grayfin fleet watch` shows how it goes.");
+    output.print_note("`grayfin fleet watch` shows how it goes.");
     Ok(Exit::Done)
 }
 
 /// Fetches the status of a fleet rollout; the newest if none is named.
-async fn ask(client: &Client, id: Option<&CampaignId>) -> Result<CampaignStatus, Error> {
+async fn fetch_status(client: &Client, id: Option<&CampaignId>) -> Result<CampaignStatus, Error> {
     let name = CampaignName { id: id.map(ToString::to_string).unwrap_or_default() };
     client
-        .document("CampaignStatus", READ_MAX, async |channel| {
-            service(channel).status(name.clone()).await
+        .fetch_document("CampaignStatus", READ_MAX, async |channel| {
+            fleet_client(channel).status(name.clone()).await
         })
         .await
 }
 
 /// `fleet status`.
 async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
-    let status = ask(client, which.id.as_ref()).await?;
-    output.view(&status, |width| {
+    let status = fetch_status(client, which.id.as_ref()).await?;
+    output.print_view(&status, |width| {
         let frame = FleetLayout {
             width,
             rows_each: view::ROWS_EACH,
             later_ms: 0,
             zone: TimeZone::system(),
         };
-        view::campaign(&status, &frame)
+        view::render_status(&status, &frame)
     })?;
     Ok(Exit::Done)
 }
 
 /// `fleet report`.
 async fn report(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
-    let status = ask(client, which.id.as_ref()).await?;
-    output.view(&status, |width| reports::report(&status, &TimeZone::system(), width))?;
+    let status = fetch_status(client, which.id.as_ref()).await?;
+    output
+        .print_view(&status, |width| reports::render_report(&status, &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 
 /// Sends an action to the fleet rollout in progress.
-async fn steer(
+async fn send_action(
     client: &Client,
     action: CampaignAction,
     cluster: Option<&ClusterId>,
     act: &FleetActionArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let status = ask(client, None).await?;
+    let status = fetch_status(client, None).await?;
     if status.state.is_final() {
         let text = format!("no campaign is under way; the last one, {}, has ended", status.id);
         return Err(Error::refused(Code::WrongState, text)
@@ -281,23 +290,23 @@ async fn steer(
     }
     let cluster = cluster.map(ToString::to_string).unwrap_or_default();
     let request = CampaignControl {
-        request_id: new_id(),
+        request_id: new_request_id(),
         campaign: status.id.to_string(),
         action: action.into(),
         cluster: cluster.clone(),
         reason: act.reason.clone(),
     };
     let answer = client
-        .call(CONTROL_MAX, async |channel| service(channel).control(request.clone()).await)
+        .call(CONTROL_MAX, async |channel| fleet_client(channel).control(request.clone()).await)
         .await?;
     let (word, outcome) = describe_action(action, &cluster);
-    accepted(answer, format!("campaign {}: {word} was refused", status.id))
+    ensure_accepted(answer, format!("campaign {}: {word} was refused", status.id))
         .map_err(|error| error.hint("`grayfin fleet status` says where it stands"))?;
     let mut document = json!({ "id": status.id, "action": word, "accepted": true });
     if let Some(fields) = document.as_object_mut().filter(|_| !cluster.is_empty()) {
         fields.insert("cluster".to_owned(), json!(cluster));
     }
-    output.either(&document, || format!("Campaign {} {outcome}\n", status.id))?;
+    output.print_json_or_text(&document, || format!("Campaign {} {outcome}\n", status.id))?;
     Ok(Exit::Done)
 }
 
@@ -328,27 +337,27 @@ async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Resu
     // Pin the one that is newest now: another may start when it has ended.
     let id = match id {
         Some(id) => id.clone(),
-        None => ask(client, None).await?.id,
+        None => fetch_status(client, None).await?.id,
     };
     if output.terminal && !output.json && !output.quiet {
         let ask = async || {
-            let status = ask(client, Some(&id)).await;
-            client.quiet();
+            let status = fetch_status(client, Some(&id)).await;
+            client.silence_retries();
             status
         };
-        return watch::follow(ask, output).await;
+        return watch::poll_and_draw(ask, output).await;
     }
     let mut told = FleetWatchState::default();
     tokio::select! {
         ended = told.follow(client, &id, output) => ended,
-        () = interrupted() => {
-            output.note(&parting(&id, None));
+        () = wait_for_interrupt() => {
+            output.print_note(&detach_message(&id, None));
             Ok(Exit::Interrupted)
         }
     }
 }
 
-fn parting(id: &CampaignId, state: Option<CampaignState>) -> String {
+fn detach_message(id: &CampaignId, state: Option<CampaignState>) -> String {
     let stays = if state == Some(CampaignState::Paused) { "stays paused" } else { "goes on" };
     format!(
         "You only stopped watching: campaign {id} {stays}. `grayfin fleet watch` shows it again."
@@ -366,12 +375,13 @@ impl WatchTarget for CampaignStatus {
             zone: TimeZone::system(),
         };
         // The more there is to show, the fewer clusters get a row of their own.
-        let mut drawn = (1..=view::ROWS_EACH).rev().map(|each| view::campaign(self, &frame(each)));
-        let fits = |text: &Text| self.end().is_some() || text.height() <= size.rows;
-        drawn.find(fits).unwrap_or_else(|| view::campaign(self, &frame(1)))
+        let mut drawn =
+            (1..=view::ROWS_EACH).rev().map(|each| view::render_status(self, &frame(each)));
+        let fits = |text: &Text| self.exit_code().is_some() || text.height() <= size.rows;
+        drawn.find(fits).unwrap_or_else(|| view::render_status(self, &frame(1)))
     }
 
-    fn end(&self) -> Option<Exit> {
+    fn exit_code(&self) -> Option<Exit> {
         match self.state {
             CampaignState::Succeeded => Some(Exit::Done),
             CampaignState::Halted => Some(Exit::Halted),
@@ -383,8 +393,8 @@ impl WatchTarget for CampaignStatus {
         }
     }
 
-    fn parting(&self) -> String {
-        parting(&self.id, Some(self.state))
+    fn detach_message(&self) -> String {
+        detach_message(&self.id, Some(self.state))
     }
 }
 
@@ -405,23 +415,23 @@ impl FleetWatchState {
         output: Output,
     ) -> Result<Exit, Error> {
         loop {
-            match ask(client, Some(id)).await {
+            match fetch_status(client, Some(id)).await {
                 Ok(status) => {
                     self.silence = false;
-                    let news = self.news(&status, &TimeZone::system());
+                    let news = self.render_changes(&status, &TimeZone::system());
                     if output.json && !news.is_empty() {
-                        output.document(&status)?;
+                        output.print_json(&status)?;
                     } else if !output.json {
-                        output.result(&news)?;
+                        output.print_result(&news)?;
                     }
-                    if let Some(exit) = status.end() {
+                    if let Some(exit) = status.exit_code() {
                         return Ok(exit);
                     }
                 }
                 // Retry: the watch does not end just because no coordinator responds.
                 Err(error) if error.is_transient() => {
                     if !std::mem::replace(&mut self.silence, true) {
-                        output.note(SILENCE);
+                        output.print_note(SILENCE);
                     }
                 }
                 Err(error) => return Err(error),
@@ -431,8 +441,8 @@ impl FleetWatchState {
     }
 
     /// Renders a line for each change.
-    fn news(&mut self, status: &CampaignStatus, zone: &TimeZone) -> String {
-        let at = clock(status.at_ms, zone);
+    fn render_changes(&mut self, status: &CampaignStatus, zone: &TimeZone) -> String {
+        let at = format_time(status.at_ms, zone);
         let mut out = String::new();
         for cluster in status.waves.iter().flat_map(|wave| &wave.clusters) {
             let now = (cluster.state, cluster.hosts_done);
@@ -470,7 +480,7 @@ mod tests {
 
     #[test]
     fn without_options_every_cluster_is_upgraded_as_by_rollout_start() {
-        let request = |line: &[&str]| Line::try_parse_from(line).unwrap().asked.request();
+        let request = |line: &[&str]| Line::try_parse_from(line).unwrap().asked.to_request();
         let usual = request(&["fleet", "--to", "V2.00.8.12"]);
         assert_eq!((usual.target.as_str(), usual.strategy.as_str()), ("2.00.8.12", ""));
         assert_eq!(usual.terms, RolloutOptions::default());
@@ -483,8 +493,8 @@ mod tests {
     fn five_hundred_clusters_fit_a_terminal() {
         for (rows, columns) in [(24, 80), (30, 60), (50, 200)] {
             let text = large().draw(TerminalSize { rows, columns }, Duration::ZERO);
-            assert!(text.height() <= rows, "{}", text.paint(false));
-            assert!(text.cut(usize::MAX, false).all(|line| line.len() < columns));
+            assert!(text.height() <= rows, "{}", text.render(false));
+            assert!(text.render_lines(usize::MAX, false).all(|line| line.len() < columns));
         }
     }
 
@@ -495,15 +505,15 @@ mod tests {
 22:33:20  trade: done, every node runs 2.00.8.12
 22:33:20  wave `others`: 0 under way; 1 of 3 clusters on 2.00.8.12
 ";
-        assert_eq!(told.news(&status, &TimeZone::UTC), first);
-        assert_eq!(told.news(&status, &TimeZone::UTC), "");
+        assert_eq!(told.render_changes(&status, &TimeZone::UTC), first);
+        assert_eq!(told.render_changes(&status, &TimeZone::UTC), "");
         status.at_ms += 60_000;
         status.waves[1].clusters[0].state = ClusterState::Running;
         "0 of 3 hosts on 2.00.8.12".clone_into(&mut status.waves[1].clusters[0].text);
         let next = "22:34:20  risk: running, 0 of 3 hosts on 2.00.8.12\n";
-        assert_eq!(told.news(&status, &TimeZone::UTC), next);
-        assert_eq!(status.end(), None);
+        assert_eq!(told.render_changes(&status, &TimeZone::UTC), next);
+        assert_eq!(status.exit_code(), None);
         status.state = CampaignState::Halted;
-        assert_eq!(status.end(), Some(Exit::Halted));
+        assert_eq!(status.exit_code(), Some(Exit::Halted));
     }
 }

@@ -10,15 +10,15 @@ use grayfin_types::{
         Readiness, WavePlan,
     },
     reason::Responsible,
-    text::{about, duration, some},
+    text::{format_duration, format_estimate, pluralize},
 };
 use jiff::tz::TimeZone;
 
 use crate::cli::{
     output::WIDTH,
-    text::{TableRow, Text, Tone, day},
+    text::{TableRow, Text, Tone, format_day_time},
 };
-use crate::event_text::{cluster_label, rank, wave_label};
+use crate::event_text::{cluster_label, display_rank, wave_label};
 
 /// Up to this many clusters get a row each; beyond that, similar ones share a row.
 const ROWS_MAX: usize = 12;
@@ -27,7 +27,7 @@ const ROWS_MAX: usize = 12;
 const NAMES_MAX: usize = 6;
 
 /// Lists names, and how many more there are.
-pub(super) fn names(clusters: &[&ClusterId]) -> String {
+pub(super) fn format_names(clusters: &[&ClusterId]) -> String {
     let shown = if clusters.len() > NAMES_MAX { NAMES_MAX - 1 } else { clusters.len() };
     let mut out: Vec<String> = clusters.iter().take(shown).map(ToString::to_string).collect();
     if clusters.len() > shown {
@@ -44,7 +44,7 @@ struct ClusterGroup<'a, K> {
 }
 
 /// Groups clusters by key, in order of first appearance.
-fn alike<'a, K: PartialEq>(
+fn group_clusters<'a, K: PartialEq>(
     clusters: impl Iterator<Item = (&'a ClusterId, K)>,
 ) -> Vec<ClusterGroup<'a, K>> {
     let mut groups: Vec<ClusterGroup<'a, K>> = Vec::new();
@@ -62,34 +62,35 @@ impl<K> ClusterGroup<'_, K> {
     fn label(&self) -> String {
         match self.clusters.as_slice() {
             [one] => one.to_string(),
-            many => some(many.len(), "cluster"),
+            many => pluralize(many.len(), "cluster"),
         }
     }
 
     /// Prefixes a text with the clusters' names, if there are several.
-    fn named(&self, text: &str) -> String {
+    fn prefix_names(&self, text: &str) -> String {
         if self.clusters.len() < 2 {
             text.to_owned()
         } else {
-            format!("{}: {text}", names(&self.clusters))
+            format!("{}: {text}", format_names(&self.clusters))
         }
     }
 }
 
 /// Appends the code to a text.
-fn coded(text: &str, code: Option<Code>) -> String {
+fn append_code(text: &str, code: Option<Code>) -> String {
     code.map_or_else(|| text.to_owned(), |code| format!("{text} ({code})"))
 }
 
 /// Builds the row that says who clears a problem and how; the first `before` columns stay empty.
-fn remedy(before: usize, who: Responsible, remedy: &str) -> Option<TableRow> {
+fn remedy_row(before: usize, who: Responsible, remedy: &str) -> Option<TableRow> {
     let mut cells = vec![String::new(); before];
     cells.push(format!("{}: {remedy}", who.describe()));
-    (who != Responsible::Itself && !remedy.is_empty()).then(|| TableRow::of(Tone::Plain, cells))
+    (who != Responsible::Itself && !remedy.is_empty())
+        .then(|| TableRow::from_cells(Tone::Plain, cells))
 }
 
 /// Renders a plan: wave by wave, each with its clusters.
-pub(crate) fn plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn render_plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     let tone = if plan.ready { Tone::Title } else { Tone::Bad };
     out.paragraph(tone, "", &plan.text, width);
@@ -98,27 +99,34 @@ pub(crate) fn plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Text {
         name => format!("strategy {name}"),
     };
     let ends = match plan.ends_ms {
-        Some(ends_ms) => format!("done about {}, within all windows", day(ends_ms, zone)),
+        Some(ends_ms) => {
+            format!("done about {}, within all windows", format_day_time(ends_ms, zone))
+        }
         None => "when all are done cannot be told".to_owned(),
     };
     out.paragraph(Tone::Plain, "", &format!("to {}, {strategy}; {ends}", plan.target), width);
     for wave in &plan.waves {
-        out.gap();
-        out.paragraph(Tone::Title, "", &terms(wave), width);
-        clusters(&mut out, wave, zone, width);
+        out.blank_line();
+        out.paragraph(Tone::Title, "", &describe_wave(wave), width);
+        render_clusters(&mut out, wave, zone, width);
     }
-    frozen(&mut out, plan, width);
+    render_freeze_conflicts(&mut out, plan, width);
     if !plan.left_out.is_empty() {
         let left_out: Vec<&ClusterId> = plan.left_out.iter().collect();
-        out.gap();
-        out.paragraph(Tone::Wait, "in no wave, left as they are: ", &names(&left_out), width);
+        out.blank_line();
+        out.paragraph(
+            Tone::Wait,
+            "in no wave, left as they are: ",
+            &format_names(&left_out),
+            width,
+        );
     }
     out
 }
 
 /// Describes a wave's parameters.
-fn terms(wave: &WavePlan) -> String {
-    let mut text = format!("wave {}: {}", wave.name, some(wave.clusters.len(), "cluster"));
+fn describe_wave(wave: &WavePlan) -> String {
+    let mut text = format!("wave {}: {}", wave.name, pluralize(wave.clusters.len(), "cluster"));
     if wave.clusters.len() > 1 {
         let at_once = if wave.at_once == 1 { "one".to_owned() } else { wave.at_once.to_string() };
         text.push_str(&format!(", {at_once} at a time"));
@@ -127,7 +135,7 @@ fn terms(wave: &WavePlan) -> String {
         text.push_str(&format!(", {} may fail", wave.tolerate));
     }
     if wave.soak_ms > 0 {
-        text.push_str(&format!(", watched for {} afterwards", duration(wave.soak_ms)));
+        text.push_str(&format!(", watched for {} afterwards", format_duration(wave.soak_ms)));
     }
     if wave.approval {
         text.push_str("; it waits for `grayfin fleet approve`");
@@ -148,7 +156,7 @@ struct PlanRow<'a> {
 }
 
 impl<'a> PlanRow<'a> {
-    fn of(cluster: &'a ClusterPlan, apart: bool) -> Self {
+    fn new(cluster: &'a ClusterPlan, apart: bool) -> Self {
         Self {
             readiness: cluster.readiness,
             text: &cluster.text,
@@ -160,9 +168,10 @@ impl<'a> PlanRow<'a> {
     }
 }
 
-fn clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usize) {
+fn render_clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usize) {
     let apart = wave.clusters.len() <= ROWS_MAX;
-    let mut groups = alike(wave.clusters.iter().map(|it| (&it.cluster, PlanRow::of(it, apart))));
+    let mut groups =
+        group_clusters(wave.clusters.iter().map(|it| (&it.cluster, PlanRow::new(it, apart))));
     // In a long list, clusters that need action come first.
     groups.sort_by_key(|group| !apart && group.key.readiness != Readiness::Blocked);
     let hidden = groups.split_off(groups.len().min(ROWS_MAX));
@@ -171,33 +180,34 @@ fn clusters(out: &mut Text, wave: &WavePlan, zone: &TimeZone, width: usize) {
     let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "BEGINS", "DONE", "PREFLIGHT"])];
     for group in &groups {
         let of = || group.clusters.iter().filter_map(|it| plans.get(it));
-        let time = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| day(ms, zone));
+        let time =
+            |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), |ms| format_day_time(ms, zone));
         let begins = time(of().filter_map(|it| it.begins_ms).min());
         let never = of().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
         let done = time(of().filter_map(|it| it.ends_ms).max().filter(|_| !never));
         rows.push(TableRow::new(
             readiness_tone(group.key.readiness),
-            [&group.label(), &begins, &done, &said(group)],
+            [&group.label(), &begins, &done, &preflight_text(group)],
         ));
-        rows.extend(group.key.who.and_then(|who| remedy(3, who, group.key.remedy)));
+        rows.extend(group.key.who.and_then(|who| remedy_row(3, who, group.key.remedy)));
     }
     out.table(&rows, 3, width);
     let hidden: Vec<&ClusterId> = hidden.into_iter().flat_map(|group| group.clusters).collect();
     if !hidden.is_empty() {
-        let text = format!("{}; `--json` says what each waits for", names(&hidden));
+        let text = format!("{}; `--json` says what each waits for", format_names(&hidden));
         out.paragraph(Tone::Wait, &format!("not ready, {}: ", hidden.len()), &text, width);
     }
 }
 
-fn said(group: &ClusterGroup<'_, PlanRow<'_>>) -> String {
-    let text = coded(group.key.text, group.key.code);
+fn preflight_text(group: &ClusterGroup<'_, PlanRow<'_>>) -> String {
+    let text = append_code(group.key.text, group.key.code);
     match group.key.readiness {
         Readiness::Ready | Readiness::Done => text,
         Readiness::Waits
         | Readiness::Blocked
         | Readiness::Away
         | Readiness::Unknown
-        | Readiness::Other => group.named(&text),
+        | Readiness::Other => group.prefix_names(&text),
     }
 }
 
@@ -211,17 +221,17 @@ const fn readiness_tone(readiness: Readiness) -> Tone {
 }
 
 /// Lists the clusters that cannot finish before a freeze.
-fn frozen(out: &mut Text, plan: &FleetPlan, width: usize) {
+fn render_freeze_conflicts(out: &mut Text, plan: &FleetPlan, width: usize) {
     let all = plan.waves.iter().flat_map(|wave| &wave.clusters);
     let late = all.filter_map(|it| Some((&it.cluster, it.not_before_freeze?)));
-    for group in alike(late) {
-        out.gap();
+    for group in group_clusters(late) {
+        out.blank_line();
         let label = format!("not done before freeze {}: ", group.key);
-        out.paragraph_of_names(Tone::Wait, &label, &names(&group.clusters), width);
+        out.paragraph_of_names(Tone::Wait, &label, &format_names(&group.clusters), width);
     }
 }
 
-pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn render_report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     let title = format!("campaign {} to {}: {}", status.id, status.target, status.text);
     out.paragraph(Tone::Title, "", &title, width);
@@ -229,12 +239,12 @@ pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> 
     let until = if status.ended_ms.is_some() { "to" } else { "until now," };
     let text = format!(
         "{} {until} {}: {}",
-        day(status.started_ms, zone),
-        day(ended_ms, zone),
-        duration(ended_ms.saturating_sub(status.started_ms))
+        format_day_time(status.started_ms, zone),
+        format_day_time(ended_ms, zone),
+        format_duration(ended_ms.saturating_sub(status.started_ms))
     );
     out.line(Tone::Plain, text);
-    out.gap();
+    out.blank_line();
     let all = || status.waves.iter().flat_map(|wave| &wave.clusters);
     let head = ["WAVE", "CLUSTER", "STATE", "STARTED", "TOOK", "PREDICTED"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
@@ -245,30 +255,34 @@ pub(crate) fn report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> 
             &wave.name,
             cluster.cluster.as_str(),
             cluster_label(cluster.state),
-            &cluster.started_ms.map_or_else(String::new, |ms| day(ms, zone)),
-            &cluster.took_ms.map_or_else(String::new, duration),
-            &cluster.predicted_ms.map_or_else(String::new, about),
+            &cluster.started_ms.map_or_else(String::new, |ms| format_day_time(ms, zone)),
+            &cluster.took_ms.map_or_else(String::new, format_duration),
+            &cluster.predicted_ms.map_or_else(String::new, format_estimate),
         ];
         rows.push(TableRow::new(Tone::Plain, cells));
     }
     out.table(&rows, 1, width);
-    out.gap();
-    prediction(&mut out, all(), width);
-    for cluster in all().filter(|it| !is_well(it)) {
-        let text = coded(&cluster.text, cluster.code);
-        out.paragraph_behind_name(Tone::Wait, cluster.cluster.as_str(), &text, width);
+    out.blank_line();
+    render_prediction(&mut out, all(), width);
+    for cluster in all().filter(|it| !is_upgraded(it)) {
+        let text = append_code(&cluster.text, cluster.code);
+        out.named_paragraph(Tone::Wait, cluster.cluster.as_str(), &text, width);
     }
-    acts(&mut out, status, zone, width);
+    render_actions(&mut out, status, zone, width);
     out
 }
 
-const fn is_well(cluster: &ClusterStatus) -> bool {
+const fn is_upgraded(cluster: &ClusterStatus) -> bool {
     matches!(cluster.state, ClusterState::Succeeded | ClusterState::Soaking)
 }
 
 /// Compares predicted with actual durations, where both are known.
-fn prediction<'a>(out: &mut Text, clusters: impl Iterator<Item = &'a ClusterStatus>, width: usize) {
-    let done = clusters.filter(|it| is_well(it));
+fn render_prediction<'a>(
+    out: &mut Text,
+    clusters: impl Iterator<Item = &'a ClusterStatus>,
+    width: usize,
+) {
+    let done = clusters.filter(|it| is_upgraded(it));
     let both: Vec<(u64, u64)> =
         done.filter_map(|it| Some((it.took_ms?, it.predicted_ms?))).collect();
     if both.is_empty() {
@@ -278,20 +292,20 @@ fn prediction<'a>(out: &mut Text, clusters: impl Iterator<Item = &'a ClusterStat
     let (took_ms, predicted_ms) = (sum(|it| it.0), sum(|it| it.1));
     let text = format!(
         "Hosts took {} together; {} was predicted.",
-        duration(took_ms),
-        about(predicted_ms)
+        format_duration(took_ms),
+        format_estimate(predicted_ms)
     );
     out.paragraph(Tone::Plain, "", &text, width);
 }
 
-fn acts(out: &mut Text, status: &CampaignStatus, zone: &TimeZone, width: usize) {
+fn render_actions(out: &mut Text, status: &CampaignStatus, zone: &TimeZone, width: usize) {
     if status.acts.is_empty() {
         return;
     }
-    out.gap();
+    out.blank_line();
     let mut rows = vec![TableRow::new(Tone::Title, ["WHEN", "WHO", "DID", "WHY"])];
     for act in &status.acts {
-        let at = day(act.at_ms, zone);
+        let at = format_day_time(act.at_ms, zone);
         rows.push(TableRow::new(Tone::Plain, [&at, &act.by, &act.what, &act.reason]));
     }
     out.table(&rows, 3, width);
@@ -317,39 +331,41 @@ pub(crate) const ROWS_EACH: usize = 4;
 const SAME: &str = "for the same reason";
 
 /// Renders a fleet rollout: first what is happening or why nothing is, then each wave.
-pub(crate) fn campaign(status: &CampaignStatus, frame: &FleetLayout) -> Text {
+pub(crate) fn render_status(status: &CampaignStatus, frame: &FleetLayout) -> Text {
     let (mut out, width) = (Text::default(), frame.width.min(WIDTH));
-    out.paragraph(campaign_tone(status.state), "", &coded(&status.text, status.code), width);
+    out.paragraph(campaign_tone(status.state), "", &append_code(&status.text, status.code), width);
     if let Some(who) = status.who.filter(|_| !status.remedy.is_empty()) {
         out.paragraph(Tone::Plain, &format!("  {}: ", who.describe()), &status.remedy, width);
     }
     let now_ms = status.at_ms.saturating_add(frame.later_ms);
     let took = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
     let ends = status.ends_ms.filter(|_| !status.state.is_final());
-    let ends = ends.map_or_else(String::new, |ms| format!(", done about {}", day(ms, &frame.zone)));
+    let ends = ends.map_or_else(String::new, |ms| {
+        format!(", done about {}", format_day_time(ms, &frame.zone))
+    });
     let text = format!(
         "campaign {} to {} by {}: {}{ends}",
         status.id,
         status.target,
         status.by,
-        duration(took)
+        format_duration(took)
     );
     out.paragraph(Tone::Plain, "", &text, width);
-    out.gap();
+    out.blank_line();
     let all = status.waves.iter().map(|wave| wave.clusters.len()).sum::<usize>();
     let mut rows = vec![TableRow::new(Tone::Title, ["WAVE", "CLUSTER", "STATE", ""])];
     for wave in &status.waves {
         let word = wave_label(wave.state);
         rows.push(TableRow::new(Tone::Title, [&wave.name, "", word, &wave.text]));
-        let clusters = wave.clusters.iter().map(|it| (&it.cluster, StatusRow::of(it, status)));
+        let clusters = wave.clusters.iter().map(|it| (&it.cluster, StatusRow::new(it, status)));
         let groups = if all > ROWS_MAX {
             // The number of finished clusters is shown next to the wave.
             let left = clusters.filter(|(_, key)| key.state != ClusterState::Succeeded);
-            together(alike(left), frame.rows_each)
+            merge_groups(group_clusters(left), frame.rows_each)
         } else {
             clusters.map(|(cluster, key)| ClusterGroup { key, clusters: vec![cluster] }).collect()
         };
-        rows.extend(groups.iter().flat_map(drawn));
+        rows.extend(groups.iter().flat_map(group_rows));
     }
     out.table(&rows, 3, width);
     out
@@ -367,7 +383,7 @@ struct StatusRow<'a> {
 }
 
 impl<'a> StatusRow<'a> {
-    fn of(cluster: &'a ClusterStatus, status: &CampaignStatus) -> Self {
+    fn new(cluster: &'a ClusterStatus, status: &CampaignStatus) -> Self {
         let failed = matches!(cluster.state, ClusterState::Halted | ClusterState::Failed);
         // A reason that holds back all clusters is shown once, above.
         let own = failed || cluster.code != status.code;
@@ -388,11 +404,11 @@ impl<'a> StatusRow<'a> {
 }
 
 /// Merges similar groups; those that need somebody come first.
-fn together<'a>(
+fn merge_groups<'a>(
     mut groups: Vec<ClusterGroup<'a, StatusRow<'a>>>,
     rows_each: usize,
 ) -> Vec<ClusterGroup<'a, StatusRow<'a>>> {
-    groups.sort_by_key(|group| (group.key.needs.is_none(), rank(group.key.state)));
+    groups.sort_by_key(|group| (group.key.needs.is_none(), display_rank(group.key.state)));
     let mut out: Vec<ClusterGroup<'a, StatusRow<'a>>> = Vec::new();
     for group in groups {
         let kind = |it: &ClusterGroup<'_, StatusRow<'_>>| (it.key.state, it.key.needs.is_some());
@@ -410,12 +426,12 @@ fn together<'a>(
     out
 }
 
-fn drawn(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
+fn group_rows(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
     let StatusRow { state, text, code, remedy: way, needs } = group.key;
     let text = match (text, needs) {
-        ("", _) => names(&group.clusters),
-        (_, Some(_)) => group.named(&coded(text, code)),
-        (_, None) if state == ClusterState::Running => group.named(text),
+        ("", _) => format_names(&group.clusters),
+        (_, Some(_)) => group.prefix_names(&append_code(text, code)),
+        (_, None) if state == ClusterState::Running => group.prefix_names(text),
         (_, None) => text.to_owned(),
     };
     let tone = match (needs, state) {
@@ -424,7 +440,7 @@ fn drawn(group: &ClusterGroup<'_, StatusRow<'_>>) -> Vec<TableRow> {
         (None, _) => Tone::Plain,
     };
     let mut rows = vec![TableRow::new(tone, ["", &group.label(), cluster_label(state), &text])];
-    rows.extend(needs.and_then(|who| remedy(3, who, way)));
+    rows.extend(needs.and_then(|who| remedy_row(3, who, way)));
     rows
 }
 

@@ -10,7 +10,7 @@ use grayfin_proto::command_line::LanguageOption;
 use grayfin_types::Code;
 use serde_json::json;
 
-use self::markdown::page;
+use self::markdown::render_page;
 use crate::cli::{
     Cli,
     client::ConnectionArgs,
@@ -64,7 +64,7 @@ struct HelpRequest {
 }
 
 /// Returns the topic of a `help` invocation, unless it is a command: the parser explains those.
-pub(crate) fn asked(args: &[OsString]) -> Option<(String, LanguageOption)> {
+pub(crate) fn parse_topic(args: &[OsString]) -> Option<(String, LanguageOption)> {
     let HelpRequest { wish, words, .. } = HelpRequest::try_parse_from(args).ok()?;
     let topic = match words.as_slice() {
         [verb, topic] if verb == "help" => topic.as_str(),
@@ -78,7 +78,7 @@ pub(crate) fn asked(args: &[OsString]) -> Option<(String, LanguageOption)> {
     (is_code || is_page).then(|| (topic.to_owned(), wish))
 }
 
-/// Returns whether there is a page for a topic from [`asked`].
+/// Returns whether there is a page for a topic from [`parse_topic`].
 pub(crate) fn has_page(topic: &str) -> bool {
     let name = topic.strip_suffix(".md").unwrap_or(topic);
     Code::from_text(&topic.to_ascii_uppercase()).is_some()
@@ -98,10 +98,11 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
     };
     let document = json!({ "topic": topic, "text": text });
     if is_chinese && chinese.is_none() {
-        output.note("This page is not translated.");
+        output.print_note("This page is not translated.");
     }
     // A page is rendered as written, without translation.
-    Language::English.with_language(|| output.view(&document, |width| page(text, width)))?;
+    Language::English
+        .with_language(|| output.print_view(&document, |width| render_page(text, width)))?;
     Ok(Exit::Done)
 }
 
@@ -114,7 +115,7 @@ mod tests {
     #[test]
     fn codes_and_pages_are_told_from_commands() {
         let asked = |line: &str| {
-            asked(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).map(|it| it.0)
+            parse_topic(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).map(|it| it.0)
         };
         assert_eq!(asked("grayfin --lang zh help GF0303").as_deref(), Some("GF0303"));
         assert_eq!(asked("grayfin help GF0303").as_deref(), Some("GF0303"));
@@ -166,12 +167,12 @@ mod tests {
     fn every_page_fits_a_terminal_and_leads_to_others_that_are_there() {
         let pages = Code::ALL.iter().map(|code| code.page());
         for text in pages.chain(PAGES.iter().map(|(_, text)| *text)) {
-            let all = page(text, usize::MAX).paint(false);
+            let all = render_page(text, usize::MAX).render(false);
             for line in all.split('`').filter(|part| part.starts_with("grayfin help ")) {
                 let words: Vec<_> = line.split(' ').map(OsString::from).collect();
-                assert!(asked(&words).is_some(), "`{line}` prints nothing");
+                assert!(parse_topic(&words).is_some(), "`{line}` prints nothing");
             }
-            let drawn = page(text, 80).paint(false);
+            let drawn = render_page(text, 80).render(false);
             let title = text.lines().next().unwrap().trim_start_matches("# ");
             assert!(drawn.starts_with(title.get(..20).unwrap_or(title)), "{drawn}");
             assert!(!drawn.contains("**") && !drawn.contains(".md)"), "{drawn}");
@@ -212,6 +213,6 @@ What happened. It broke in two
 a    what it means
 `x`  one two three four five
 ";
-        assert_eq!(page(text, 34).paint(false), expected);
+        assert_eq!(render_page(text, 34).render(false), expected);
     }
 }

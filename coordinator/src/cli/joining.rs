@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::{
     cli::{
         client::Client,
-        output::{Error, Exit, Output, accepted},
+        output::{Error, Exit, Output, ensure_accepted},
         rollout::CONTROL_MAX,
-        text::{TableRow, Text, Tone, date},
+        text::{TableRow, Text, Tone, format_date_time},
     },
     config,
 };
@@ -61,14 +61,14 @@ pub(crate) async fn run(
                 if host.is_empty() { nameless.collect() } else { names.collect() };
             let mut made = Vec::new();
             for name in names {
-                made.push((create(client, &name, *coordinator, valid.ms).await?, name));
+                made.push((create_token(client, &name, *coordinator, valid.ms).await?, name));
             }
-            let document: Vec<Value> = made.iter().map(|(it, host)| document(it, host)).collect();
-            output.either(&document, || describe_tokens(&made, *coordinator))?;
+            let document: Vec<Value> = made.iter().map(|(it, host)| token_json(it, host)).collect();
+            output.print_json_or_text(&document, || describe_tokens(&made, *coordinator))?;
         }
         TokenCommand::List => {
-            let lines: Vec<JoinTokenLine> = list(client).await?;
-            output.view(&lines, |width| listed(&lines, &TimeZone::system(), width))?;
+            let lines: Vec<JoinTokenLine> = fetch_tokens(client).await?;
+            output.print_view(&lines, |width| render_tokens(&lines, &TimeZone::system(), width))?;
         }
         TokenCommand::Revoke { id } => {
             let answer = client
@@ -77,8 +77,8 @@ pub(crate) async fn run(
                     AdmissionClient::new(channel).revoke_token(name).await
                 })
                 .await?;
-            accepted(answer, "the token was not revoked")?;
-            output.either(&json!({ "revoked": id }), || {
+            ensure_accepted(answer, "the token was not revoked")?;
+            output.print_json_or_text(&json!({ "revoked": id }), || {
                 format!("{id} is revoked. A server that has joined with it stays.\n")
             })?;
         }
@@ -86,7 +86,7 @@ pub(crate) async fn run(
     Ok(Exit::Done)
 }
 
-pub(crate) async fn create(
+pub(crate) async fn create_token(
     client: &Client,
     host: &str,
     coordinator: bool,
@@ -105,9 +105,9 @@ pub(crate) async fn create(
     Err(Error::refused(code, "no token was made").cause(answer.why))
 }
 
-async fn list(client: &Client) -> Result<Vec<JoinTokenLine>, Error> {
+async fn fetch_tokens(client: &Client) -> Result<Vec<JoinTokenLine>, Error> {
     client
-        .document("JoinTokenLine list", CONTROL_MAX, async |channel| {
+        .fetch_document("JoinTokenLine list", CONTROL_MAX, async |channel| {
             AdmissionClient::new(channel).list_tokens(Empty {}).await
         })
         .await
@@ -126,14 +126,14 @@ pub(crate) async fn remove_host(
             AdmissionClient::new(channel).remove_host(name).await
         })
         .await?;
-    accepted(answer, format!("`{host}` was not removed"))?;
-    output.either(&json!({ "removed": host }), || {
+    ensure_accepted(answer, format!("`{host}` was not removed"))?;
+    output.print_json_or_text(&json!({ "removed": host }), || {
         format!("{host} is removed. To add it again, run `grayfin-agent join` there.\n")
     })?;
     Ok(Exit::Done)
 }
 
-fn document(made: &TokenAnswer, host: &str) -> Value {
+fn token_json(made: &TokenAnswer, host: &str) -> Value {
     json!({
         "id": made.id, "token": made.token, "until_ms": made.until_ms, "host": host,
         "coordinators": made.coordinators,
@@ -141,7 +141,7 @@ fn document(made: &TokenAnswer, host: &str) -> Value {
 }
 
 /// The command to run on a server.
-pub(crate) fn line(made: &TokenAnswer, coordinator: bool) -> String {
+pub(crate) fn join_command(made: &TokenAnswer, coordinator: bool) -> String {
     let address = made.coordinators.first().map(String::as_str).unwrap_or_default();
     if coordinator {
         format!("sudo grayfin setup --join {address}")
@@ -152,10 +152,12 @@ pub(crate) fn line(made: &TokenAnswer, coordinator: bool) -> String {
 
 fn describe_tokens(made: &[(TokenAnswer, String)], coordinator: bool) -> String {
     let Some((first, _)) = made.first() else { return String::new() };
-    let until = date(first.until_ms, &TimeZone::system());
+    let until = format_date_time(first.until_ms, &TimeZone::system());
     let place = if coordinator { "the new coordinator's machine" } else { "the server" };
-    let mut text =
-        format!("Type this on {place}, until {until}:\n\n    {}\n", line(first, coordinator));
+    let mut text = format!(
+        "Type this on {place}, until {until}:\n\n    {}\n",
+        join_command(first, coordinator)
+    );
     text.push_str("\nIt asks for a token. Each token works once:\n\n");
     for (one, host) in made {
         let host = if host.is_empty() { String::new() } else { format!("{host}: ") };
@@ -164,7 +166,7 @@ fn describe_tokens(made: &[(TokenAnswer, String)], coordinator: bool) -> String 
     text
 }
 
-fn listed(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
+fn render_tokens(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     if lines.is_empty() {
         out.line(Tone::Plain, "There is no token. `grayfin token create` makes one.");
@@ -172,7 +174,7 @@ fn listed(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
     }
     let mut rows = vec![TableRow::new(Tone::Title, ["TOKEN", "FOR", "UNTIL", "BY", "STATE"])];
     rows.extend(lines.iter().map(|line| {
-        let until = date(line.until_ms, zone);
+        let until = format_date_time(line.until_ms, zone);
         let cells: [&str; 5] = [&line.id, &line.admits, &until, &line.by, &line.state];
         TableRow::new(Tone::Plain, cells)
     }));
@@ -220,6 +222,6 @@ mod tests {
 TOKEN  FOR       UNTIL             BY   STATE
 abc    any host  2026-12-19 17:06  ann  used by db2
 ";
-        assert_eq!(listed(&[line], &TimeZone::UTC, 80).paint(false), expected);
+        assert_eq!(render_tokens(&[line], &TimeZone::UTC, 80).render(false), expected);
     }
 }

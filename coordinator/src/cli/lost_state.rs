@@ -9,7 +9,7 @@ use grayfin_types::{ClusterId, Code, HostId};
 
 pub(crate) use self::state_commands::{RecoveryArgs, StateCommand, force_recover, run};
 use crate::cli::{
-    client::{Client, new_id},
+    client::{Client, new_request_id},
     output::{ClusterHost, Error, Exit, Output},
     rollout, show,
 };
@@ -94,7 +94,7 @@ pub(crate) async fn break_lock(
     sure: &ConfirmationArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let locks = show::lock_list(client).await?;
+    let locks = show::fetch_locks(client).await?;
     let held = locks.iter().find(|lock| &lock.cluster == cluster && lock.state != "broken");
     let found = held.and_then(|h| Some((h.host.clone()?, h.rollout.clone()?, h.token)));
     let Some((host, rollout, current)) = found else {
@@ -113,10 +113,10 @@ pub(crate) async fn break_lock(
     }
     show_host(client, &host, output).await?;
     // The checks are run now, for the operator to read; they do not decide.
-    let explained = show::explanation(client, Some(&rollout)).await?;
+    let explained = show::fetch_explanation(client, Some(&rollout)).await?;
     let width = output.width();
-    output.note(&show::draw_explanation(&explained, width).paint(false));
-    output.note(&format!(
+    output.print_note(&show::draw_explanation(&explained, width).render(false));
+    output.print_note(&format!(
         "If you break the lock, rollout {rollout} ends as failed, and `{host}` stays as it is now. The next rollout still needs the agent of `{host}`, or `grayfin host declare-dead {host} --token {token}` if the host has no power."
     ));
     let request = ControlRequest {
@@ -126,7 +126,7 @@ pub(crate) async fn break_lock(
         host: host.to_string(),
         ..ControlRequest::default()
     };
-    send(client, request, sure, "break its lock", output).await
+    confirm_and_send(client, request, sure, "break its lock", output).await
 }
 
 /// Declares a host dead: shows what is known of it, warns, and requires a reason and the host's name.
@@ -136,7 +136,7 @@ pub(crate) async fn declare_dead(
     output: Output,
 ) -> Result<Exit, Error> {
     show_host(client, host, output).await?;
-    output.note(&format!(
+    output.print_note(&format!(
         "WARNING: make sure that `{host}` has no power and cannot start by itself. If it still runs, two hosts can be down at once. To come back, it needs a new certificate."
     ));
     let request = ControlRequest {
@@ -145,7 +145,7 @@ pub(crate) async fn declare_dead(
         host: host.to_string(),
         ..ControlRequest::default()
     };
-    send(client, request, sure, "declare it dead", output).await
+    confirm_and_send(client, request, sure, "declare it dead", output).await
 }
 
 /// Readmits a host: shows what is known of it, explains the effect, and requires a reason and the host's name. The
@@ -158,7 +158,7 @@ pub(crate) async fn readmit(
 ) -> Result<Exit, Error> {
     let ClusterHost { cluster, host } = place;
     show_host(client, host, output).await?;
-    output.note(&format!(
+    output.print_note(&format!(
         "The agent of `{host}` goes on with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software folder has no `.grayfin-held` (`grayfin help when-it-waits`)."
     ));
     let request = ControlRequest {
@@ -167,34 +167,39 @@ pub(crate) async fn readmit(
         cluster: cluster.to_string(),
         ..ControlRequest::default()
     };
-    send(client, request, sure, "readmit it", output).await
+    confirm_and_send(client, request, sure, "readmit it", output).await
 }
 
 async fn show_host(client: &Client, host: &HostId, output: Output) -> Result<(), Error> {
-    let lines = show::host_lines(client).await?;
+    let lines = show::fetch_hosts(client).await?;
     let known: Vec<_> = lines.into_iter().filter(|line| &line.host == host).collect();
     if known.is_empty() {
         return Err(Error::refused(Code::NoSuchObject, format!("no host `{host}` has joined"))
             .hint("`grayfin hosts` lists all hosts"));
     }
-    output.note(&show::draw_hosts(&known, output.width()).paint(false));
+    output.print_note(&show::draw_hosts(&known, output.width()).render(false));
     Ok(())
 }
 
 /// Sends a request once the reason and the host's name were given.
-async fn send(
+async fn confirm_and_send(
     client: &Client,
     request: ControlRequest,
     sure: &ConfirmationArgs,
     what: &str,
     output: Output,
 ) -> Result<Exit, Error> {
-    let reason = confirmed(sure, &request.host, what, output)?;
-    rollout::send(client, ControlRequest { request_id: new_id(), reason, ..request }, output).await
+    let reason = confirm_host(sure, &request.host, what, output)?;
+    rollout::send_control(
+        client,
+        ControlRequest { request_id: new_request_id(), reason, ..request },
+        output,
+    )
+    .await
 }
 
 /// Returns the reason, once the host's name was typed or given.
-fn confirmed(
+fn confirm_host(
     sure: &ConfirmationArgs,
     host: &str,
     what: &str,
@@ -206,14 +211,14 @@ fn confirmed(
         return Err(Error::no_terminal(hint));
     }
     if reason.trim().is_empty() && output.is_interactive() {
-        reason = output.ask("Reason, for the event log: ")?;
+        reason = output.prompt("Reason, for the event log: ")?;
     }
     if reason.trim().is_empty() {
         return Err(Error::usage(format!("to {what}, give a `--reason`")));
     }
     let named = match &sure.confirm {
         Some(named) => named.to_string(),
-        None => output.ask(&format!("Type `{host}` to {what}: "))?,
+        None => output.prompt(&format!("Type `{host}` to {what}: "))?,
     };
     if named != host {
         return Err(Error::refused(
@@ -234,7 +239,7 @@ mod tests {
 
     use grayfin_types::Incarnation;
 
-    use super::state_commands::{hand_over, next_incarnation};
+    use super::state_commands::{chown_state, next_incarnation};
 
     #[test]
     #[ignore = "needs root: `cargo lab suite --part root` runs it"]
@@ -249,7 +254,7 @@ mod tests {
         }
         fs::hard_link(&other, &linked).unwrap();
         lchown(&key, Some(4_711), Some(4_712)).unwrap();
-        hand_over(&dir, &key).unwrap();
+        chown_state(&dir, &key).unwrap();
         let owner = |path: &Path| fs::metadata(path).map(|it| (it.uid(), it.gid())).unwrap();
         assert_eq!([owner(&dir), owner(&state)], [(4_711, 4_712); 2]);
         assert_eq!(owner(&other), (0, 0));

@@ -47,20 +47,20 @@ use crate::config;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = join_canary(args);
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
-    if let Some((topic, wish)) = help::asked(&args) {
+    if let Some((topic, wish)) = help::parse_topic(&args) {
         if !json {
-            wish.grant();
+            wish.apply();
         }
-        return ended(help::run(&topic, Output::new(json, false)), json);
+        return report_outcome(help::run(&topic, Output::new(json, false)), json);
     }
     let cli = match Cli::try_parse_from(&args) {
         Ok(cli) => cli,
         Err(refused) => {
-            let refused = in_our_words(refused, &args);
+            let refused = improve_clap_error(refused, &args);
             // Help and version come this way too; they go to stdout and are no error.
             let exit = if refused.use_stderr() { Exit::Usage } else { Exit::Done };
             if json && exit == Exit::Usage {
-                return ended(Err(for_programs(&refused)), json);
+                return report_outcome(Err(to_usage_error(&refused)), json);
             }
             drop(refused.print());
             return exit.into();
@@ -69,10 +69,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let output = Output::new(cli.common.json, cli.common.quiet);
     // Documents, logs and what our own scripts read are in English.
     if !output.json && !matches!(cli.command, Command::Serve { .. } | Command::Relied { .. }) {
-        cli.wish.grant();
+        cli.wish.apply();
     }
     grayfin_proto::certificate_files::install_provider();
-    ended(run(&cli, output), output.json)
+    report_outcome(run(&cli, output), output.json)
 }
 
 /// Returns the definition of the command line.
@@ -83,17 +83,17 @@ pub fn definition() -> clap::Command {
 /// Parses arguments as [`main`] does, and runs nothing.
 pub fn check_syntax(args: impl IntoIterator<Item = OsString>) -> Result<(), clap::Error> {
     let args = join_canary(args);
-    if help::asked(&args).is_some_and(|(topic, _)| help::has_page(&topic)) {
+    if help::parse_topic(&args).is_some_and(|(topic, _)| help::has_page(&topic)) {
         return Ok(());
     }
     Cli::try_parse_from(args).map(drop)
 }
 
 /// Prints the error, if any, and returns the exit code.
-fn ended(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
+fn report_outcome(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
     let exit = outcome.unwrap_or_else(|error| {
         if error.exit != Exit::Done {
-            output::error(&error, json);
+            output::print_error(&error, json);
         }
         error.exit
     });
@@ -104,7 +104,7 @@ fn ended(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
 const OF_AGENT: [&str; 6] = ["backup", "canary", "check-config", "doctor", "join", "leave"];
 
 /// Suggests the command that a user who types an unknown one probably means.
-fn meant(verb: &str) -> Option<String> {
+fn suggest_command(verb: &str) -> Option<String> {
     let all = Cli::command();
     let of_rollout = all.find_subcommand("rollout").and_then(|it| it.find_subcommand(verb));
     if of_rollout.is_some() {
@@ -116,11 +116,11 @@ fn meant(verb: &str) -> Option<String> {
 /// Improves clap's errors. For a missing command clap lists all, including those for developers. It also does not know
 /// that `pause` means `rollout pause`, that `join` is a command of `grayfin-agent`, or that chat clients turn two
 /// hyphens into one long dash.
-fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
+fn improve_clap_error(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
     use clap::error::{ContextKind, ContextValue};
     let typed = refused.get(ContextKind::InvalidSubcommand).cloned();
     if let Some(ContextValue::String(verb)) = typed
-        && let Some(meant) = meant(&verb)
+        && let Some(meant) = suggest_command(&verb)
     {
         refused.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![meant]));
     }
@@ -132,8 +132,8 @@ fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
     // A reason in Chinese legitimately has such characters.
     let typed = args.iter().filter_map(|arg| arg.to_str());
     let misleading = typed
-        .filter(|arg| grayfin_types::text::plain(arg).is_ascii())
-        .find_map(grayfin_types::text::misleading);
+        .filter(|arg| grayfin_types::text::replace_lookalikes(arg).is_ascii())
+        .find_map(grayfin_types::text::lookalike_hint);
     if let Some(tip) = misleading.filter(|_| refused.use_stderr()) {
         refused.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
@@ -141,7 +141,7 @@ fn in_our_words(mut refused: clap::Error, args: &[OsString]) -> clap::Error {
 }
 
 /// Converts a clap error for JSON output: what is wrong, and the suggestions. The rest is only for people.
-fn for_programs(refused: &clap::Error) -> Error {
+fn to_usage_error(refused: &clap::Error) -> Error {
     if refused.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return Error::usage("a command is missing").hint("`--help` lists the commands");
     }
@@ -163,23 +163,23 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         Command::Coordinator(CoordinatorCommand::ForceRecover(recover)) => {
             lost_state::force_recover(&cli.common, recover, output)
         }
-        Command::FailPoints => {
-            output.result(&(crate::raft::fail_points().join("\n") + "\n")).map(|()| Exit::Done)
-        }
+        Command::FailPoints => output
+            .print_result(&(crate::raft::fail_points().join("\n") + "\n"))
+            .map(|()| Exit::Done),
         Command::Generate { share } => {
             grayfin_proto::command_line::write_manual(&Cli::command(), share)
                 .map(|()| Exit::Done)
                 .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display())))
         }
-        Command::Relied { config } => setup::relied(config, output),
+        Command::Relied { config } => setup::print_dependents(config, output),
         Command::Serve { config } => {
-            grayfin_proto::logging::start_logging();
+            grayfin_proto::logging::init_logging();
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .enable_all()
-                .on_thread_park(crate::driver::doze)
+                .on_thread_park(crate::driver::coalesce_wakeups)
                 .build();
             runtime
-                .map_err(|e| no_runtime(&e))?
+                .map_err(|e| runtime_error(&e))?
                 .block_on(crate::serve::run(config))
                 .map(|()| Exit::Done)
                 .map_err(|e| serve_error(&e))
@@ -203,13 +203,13 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         | Command::Coordinators
         | Command::Token(_) => {
             let client = Client::new(&cli.common)?;
-            if let Some(ending) = client.ending() {
-                output.note(&ending);
+            if let Some(ending) = client.expiry_warning() {
+                output.print_note(&ending);
             }
-            let runtime = runtime()?;
+            let runtime = build_runtime()?;
             let done: Result<Exit, Error> = runtime.block_on(async {
-                let done = ask(&client, cli, output).await?;
-                client.refresh().await;
+                let done = run_remote(&client, cli, output).await?;
+                client.refresh_revocations().await;
                 Ok(done)
             });
             // A silent DNS server blocks a thread for half a minute. The command does not wait for it.
@@ -220,12 +220,12 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
 }
 
 /// Builds the runtime of a command that waits for responses.
-fn runtime() -> Result<tokio::runtime::Runtime, Error> {
+fn build_runtime() -> Result<tokio::runtime::Runtime, Error> {
     let made = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    made.map_err(|e| no_runtime(&e))
+    made.map_err(|e| runtime_error(&e))
 }
 
-async fn ask(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> {
+async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> {
     match &cli.command {
         Command::Assess(asked) => plan::run(client, asked, output).await,
         Command::Preflight(asked) => plan::preflight(client, asked, output).await,
@@ -269,7 +269,7 @@ async fn ask(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> 
     }
 }
 
-fn no_runtime(error: &std::io::Error) -> Error {
+fn runtime_error(error: &std::io::Error) -> Error {
     Error::from_chain(Exit::Internal, error).cause("start the runtime")
 }
 

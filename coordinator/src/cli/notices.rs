@@ -8,7 +8,7 @@ use grayfin_types::Code;
 use serde_json::json;
 
 use crate::cli::{
-    client::{Client, operator, status_chain},
+    client::{Client, operator_client, status_chain},
     output::{Error, Exit, Output},
     show::READ_MAX,
 };
@@ -24,11 +24,13 @@ pub(crate) enum NotifyCommand {
 
 /// Has each coordinator send a test notification.
 pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error> {
-    let known =
-        client.call(READ_MAX, async |channel| operator(channel).coordinators(Empty {}).await);
-    client.learn(known.await?.coordinators.into_iter().map(|coordinator| coordinator.address));
+    let known = client
+        .call(READ_MAX, async |channel| operator_client(channel).coordinators(Empty {}).await);
+    client.learn_addresses(
+        known.await?.coordinators.into_iter().map(|coordinator| coordinator.address),
+    );
     let mut tried: Vec<(String, Result<NoticesTried, String>)> = Vec::new();
-    for address in client.in_order() {
+    for address in client.candidates() {
         let mut notices = NoticesClient::new(client.channel(&address)?);
         let answer = match tokio::time::timeout(TEST_MAX, notices.test(Empty {})).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
@@ -45,16 +47,16 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
             tried.push((address, answer));
         }
     }
-    output.either(&document(&tried), || text(&tried))?;
-    if tried.iter().all(|(_, one)| one.as_ref().is_ok_and(works)) {
+    output.print_json_or_text(&results_json(&tried), || render_results(&tried))?;
+    if tried.iter().all(|(_, one)| one.as_ref().is_ok_and(is_delivered)) {
         return Ok(Exit::Done);
     }
     let refused = Error::refused(Code::NoticeFailed, "not every coordinator can send notices");
-    Err(hints(&tried).into_iter().fold(refused, Error::hint))
+    Err(failure_hints(&tried).into_iter().fold(refused, Error::hint))
 }
 
 /// Returns a hint for each kind of error that occurred.
-fn hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> {
+fn failure_hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> {
     let answers = || tried.iter().filter_map(|(_, one)| one.as_ref().ok());
     let failed = |is_command: bool| {
         let mut ways = answers().flat_map(|one| &one.ways);
@@ -84,11 +86,11 @@ fn hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'static str> 
 }
 
 /// Returns whether the notification was delivered on every channel.
-fn works(tried: &NoticesTried) -> bool {
+fn is_delivered(tried: &NoticesTried) -> bool {
     !tried.ways.is_empty() && tried.ways.iter().all(|way| way.problem.is_empty())
 }
 
-fn text(tried: &[(String, Result<NoticesTried, String>)]) -> String {
+fn render_results(tried: &[(String, Result<NoticesTried, String>)]) -> String {
     let mut out = String::new();
     let mut line = |address: &str, what: &str| out.push_str(&format!("{address}  {what}\n"));
     for (address, one) in tried {
@@ -108,7 +110,7 @@ fn text(tried: &[(String, Result<NoticesTried, String>)]) -> String {
     out
 }
 
-fn document(tried: &[(String, Result<NoticesTried, String>)]) -> serde_json::Value {
+fn results_json(tried: &[(String, Result<NoticesTried, String>)]) -> serde_json::Value {
     let one = |(address, one): &(String, Result<NoticesTried, String>)| match one {
         Err(why) => json!({ "address": address, "why": why }),
         Ok(one) => {
@@ -141,10 +143,10 @@ mod tests {
             (&[("command mail", "Permission denied"), ("webhook w", "")], "can gain no rights"),
             (&[("command tell", ""), ("webhook w", "it answered 503")], "`proxy` for"),
         ] {
-            let hints = hints(&tried(ways));
+            let hints = failure_hints(&tried(ways));
             assert!(hints.len() == 1 && hints[0].contains(expected), "{hints:?}");
         }
         let away = vec![("c1:7430".to_owned(), Err("refused".to_owned()))];
-        assert!(hints(&away)[0].contains("does not answer"));
+        assert!(failure_hints(&away)[0].contains("does not answer"));
     }
 }

@@ -7,14 +7,14 @@ use std::{
     process::ExitCode,
 };
 
-use grayfin_coordinator_core::status_view::together;
+use grayfin_coordinator_core::status_view::join_alike;
 use grayfin_language::translate;
 use grayfin_proto::{command_line, v1::ControlAnswer};
 use grayfin_types::{Code, reason::Reason};
 use serde::Serialize;
 use serde_json::json;
 
-pub(crate) use self::value_parsers::{CanaryChoice, ClusterHost, Override, version};
+pub(crate) use self::value_parsers::{CanaryChoice, ClusterHost, Override, parse_version};
 use crate::cli::text::Text;
 
 /// The maximum width of text, in characters.
@@ -42,56 +42,56 @@ impl Output {
     }
 
     /// Prints a result in the user's language, with control characters sanitized.
-    pub(crate) fn result(self, text: &str) -> Result<(), Error> {
-        self.drawn(&command_line::sanitize(&translate(text)))
+    pub(crate) fn print_result(self, text: &str) -> Result<(), Error> {
+        self.print_raw(&command_line::sanitize(&translate(text)))
     }
 
     /// Prints text rendered for a terminal, with its colours and cursor movements. Text from hosts and people has
     /// entered it through [`Text`].
-    pub(crate) fn drawn(self, text: &str) -> Result<(), Error> {
+    pub(crate) fn print_raw(self, text: &str) -> Result<(), Error> {
         write(&mut io::stdout().lock(), text)
     }
 
     /// Prints one JSON document on one line.
-    pub(crate) fn document<T: Serialize>(self, document: &T) -> Result<(), Error> {
+    pub(crate) fn print_json<T: Serialize>(self, document: &T) -> Result<(), Error> {
         let line =
             serde_json::to_string(document).map_err(|e| Error::from_chain(Exit::Internal, &e))?;
-        self.drawn(&format!("{}\n", command_line::sanitize_json(&line)))
+        self.print_raw(&format!("{}\n", command_line::sanitize_json(&line)))
     }
 
     /// Prints a result, as JSON or as text.
-    pub(crate) fn either<T: Serialize>(
+    pub(crate) fn print_json_or_text<T: Serialize>(
         self,
         document: &T,
         text: impl FnOnce() -> String,
     ) -> Result<(), Error> {
-        if self.json { self.document(document) } else { self.result(&text()) }
+        if self.json { self.print_json(document) } else { self.print_result(&text()) }
     }
 
     /// Prints a result, as JSON or rendered to fit the terminal.
-    pub(crate) fn view<T: Serialize>(
+    pub(crate) fn print_view<T: Serialize>(
         self,
         document: &T,
         draw: impl FnOnce(usize) -> Text,
     ) -> Result<(), Error> {
         if self.json {
-            return self.document(document);
+            return self.print_json(document);
         }
-        self.drawn(&draw(self.width()).paint(self.colour))
+        self.print_raw(&draw(self.width()).render(self.colour))
     }
 
     /// Prints a message that is not a result: to stderr, unless quiet.
-    pub(crate) fn note(self, text: &str) {
+    pub(crate) fn print_note(self, text: &str) {
         if !self.quiet {
             // There is nowhere to report that stderr is gone.
-            drop(writeln!(io::stderr().lock(), "{}", command_line::for_stderr(text)));
+            drop(writeln!(io::stderr().lock(), "{}", command_line::format_for_stderr(text)));
         }
     }
 
     /// Returns how many columns text may have: those of the terminal, and not so many that lines are
     /// hard to read.
     pub(crate) fn width(self) -> usize {
-        command_line::columns(io::stdout()).unwrap_or(WIDTH).min(WIDTH)
+        command_line::terminal_width(io::stdout()).unwrap_or(WIDTH).min(WIDTH)
     }
 
     /// Returns whether the user can be prompted.
@@ -100,22 +100,22 @@ impl Output {
     }
 
     /// Prompts for whether something may start, and says so if nothing does.
-    pub(crate) fn may_start(self, question: &str) -> Result<bool, Error> {
+    pub(crate) fn confirm_start(self, question: &str) -> Result<bool, Error> {
         let may = self.confirm(question)?;
         if !may {
-            self.note("Nothing was started.");
+            self.print_note("Nothing was started.");
         }
         Ok(may)
     }
 
     /// Asks a yes/no question, and returns whether the answer is yes.
     pub(crate) fn confirm(self, question: &str) -> Result<bool, Error> {
-        let answer = self.ask(&format!("{} [y/N] ", translate(question)))?;
+        let answer = self.prompt(&format!("{} [y/N] ", translate(question)))?;
         Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
     /// Prompts, and returns the answer without its line ending.
-    pub(crate) fn ask(self, question: &str) -> Result<String, Error> {
+    pub(crate) fn prompt(self, question: &str) -> Result<String, Error> {
         let failed = |e: io::Error| Error::from_chain(Exit::Internal, &e);
         let mut stderr = io::stderr().lock();
         write!(stderr, "{}", command_line::sanitize(&translate(question)))
@@ -129,11 +129,11 @@ impl Output {
 }
 
 /// Prints an error, as text or as JSON.
-pub(crate) fn error(error: &Error, json: bool) {
+pub(crate) fn print_error(error: &Error, json: bool) {
     let text = if json {
-        format!("{}\n", error.document())
+        format!("{}\n", error.to_json())
     } else {
-        command_line::for_stderr(&error.render())
+        command_line::format_for_stderr(&error.render())
     };
     drop(write!(io::stderr().lock(), "{text}"));
 }
@@ -259,7 +259,7 @@ impl Error {
                 |other: &&Reason| other.code == reason.code && other.evidence == reason.evidence;
             if !reasons.iter().take(at).any(|before| alike(&before)) {
                 let all: Vec<&Reason> = reasons.iter().filter(alike).collect();
-                error.causes.push(format!("{} {}", reason.code, together(&all)));
+                error.causes.push(format!("{} {}", reason.code, join_alike(&all)));
             }
             let same = |other: &&Reason| other.remedy == reason.remedy;
             if !reason.remedy.is_empty() && !reasons.iter().take(at).any(|before| same(&before)) {
@@ -308,7 +308,7 @@ impl Error {
         text
     }
 
-    pub(crate) fn document(&self) -> serde_json::Value {
+    pub(crate) fn to_json(&self) -> serde_json::Value {
         json!({
             "error": {
                 "code": self.code,
@@ -322,7 +322,10 @@ impl Error {
 }
 
 /// Returns an error if a response refuses the request; `otherwise` says what did not happen.
-pub(crate) fn accepted(answer: ControlAnswer, otherwise: impl Into<String>) -> Result<(), Error> {
+pub(crate) fn ensure_accepted(
+    answer: ControlAnswer,
+    otherwise: impl Into<String>,
+) -> Result<(), Error> {
     if answer.accepted {
         return Ok(());
     }
@@ -372,7 +375,7 @@ hint: `grayfin help GF0705` explains: the rollout's state does not allow this
     #[test]
     fn a_usage_error_has_no_code() {
         assert_eq!(Error::usage("bad").render(), "error: bad\n");
-        let document = Error::usage("bad").hint("good").document().to_string();
+        let document = Error::usage("bad").hint("good").to_json().to_string();
         let expected =
             r#"{"error":{"causes":[],"code":null,"exit":2,"hints":["good"],"message":"bad"}}"#;
         assert_eq!(document, expected);
@@ -395,7 +398,7 @@ hint: `grayfin help GF0705` explains: the rollout's state does not allow this
             ("2.00.8", "2.00.8"),
             ("vx", "vx"),
         ] {
-            assert_eq!(version(text).as_deref(), Ok(read));
+            assert_eq!(parse_version(text).as_deref(), Ok(read));
         }
     }
 

@@ -26,15 +26,15 @@ use grayfin_types::{
         CoordinatorCopy, HostCopy, PackageLine, Platform, TransferState, file_name,
         parse_download_name,
     },
-    text::{bytes, duration},
+    text::{format_bytes, format_duration},
 };
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tonic::{Response, Status, transport::Channel};
 
 use crate::cli::{
-    client::{Client, new_id, status_chain},
-    output::{Error, Exit, Output, accepted},
+    client::{Client, new_request_id, status_chain},
+    output::{Error, Exit, Output, ensure_accepted},
     show::READ_MAX,
     text::{TableRow, Text, Tone},
 };
@@ -87,8 +87,8 @@ pub(crate) async fn run(
     match verb {
         PackageCommand::Add { files, no_wait } => add(client, files, !no_wait, output).await,
         PackageCommand::List => {
-            let lines = list(client).await?;
-            output.view(&lines, |width| draw_list(&lines, width))?;
+            let lines = fetch_list(client).await?;
+            output.print_view(&lines, |width| draw_list(&lines, width))?;
             Ok(Exit::Done)
         }
         PackageCommand::Remove { packages, reason } => {
@@ -97,9 +97,9 @@ pub(crate) async fn run(
     }
 }
 
-async fn list(client: &Client) -> Result<Vec<PackageLine>, Error> {
+async fn fetch_list(client: &Client) -> Result<Vec<PackageLine>, Error> {
     client
-        .document("PackageLine list", READ_MAX, async |channel| {
+        .fetch_document("PackageLine list", READ_MAX, async |channel| {
             let mut client = PackagesClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
             client.list(Empty {}).await
         })
@@ -118,15 +118,15 @@ async fn add(
     for upload in &uploads {
         let file = &upload.package.file;
         if upload.send(client, output).await? {
-            output.note(&format!("{file} was added before"));
+            output.print_note(&format!("{file} was added before"));
         } else {
-            change(client, upload.package.clone(), "", true).await?;
-            output.note(&format!("{file} is added"));
+            request_change(client, upload.package.clone(), "", true).await?;
+            output.print_note(&format!("{file} is added"));
         }
     }
     let names: Vec<&str> = uploads.iter().map(|upload| upload.package.file.as_str()).collect();
-    let lines = arrive(client, &names, wait, output).await?;
-    output.view(&lines, |width| draw_list(&lines, width))?;
+    let lines = wait_for_copies(client, &names, wait, output).await?;
+    output.print_view(&lines, |width| draw_list(&lines, width))?;
     let hosts = || lines.iter().flat_map(|line| &line.hosts);
     Ok(if hosts().any(|host| matches!(host.arrival, TransferState::Stuck { .. })) {
         Exit::Refused
@@ -139,7 +139,7 @@ async fn add(
 
 /// Waits until every coordinator has the packages: the one that received them may fail a moment later. With `hosts`,
 /// also waits for every connected host that needs them. Returns early if transfers are stuck or stalled.
-async fn arrive(
+async fn wait_for_copies(
     client: &Client,
     names: &[&str],
     hosts: bool,
@@ -148,17 +148,19 @@ async fn arrive(
     let mut progress = ProgressLine::new("", "", 0, output);
     let (mut before, mut changed) = (Vec::<u64>::new(), Instant::now());
     loop {
-        let mut lines = list(client).await?;
+        let mut lines = fetch_list(client).await?;
         // Packages are fetched sequentially, so progress on any other package counts too.
-        let now: Vec<u64> = lines.iter().flat_map(|line| sizes(line, hosts)).collect();
+        let now: Vec<u64> = lines.iter().flat_map(|line| transferred_bytes(line, hosts)).collect();
         if now != before {
             (before, changed) = (now, Instant::now());
         }
         lines.retain(|line| names.contains(&line.file.as_str()));
-        let Some(what) = awaited(&lines, hosts, changed.elapsed()) else { return Ok(lines) };
+        let Some(what) = pending_message(&lines, hosts, changed.elapsed()) else {
+            return Ok(lines);
+        };
         if changed.elapsed() >= STALLED_AFTER {
             drop(progress);
-            output.note(&format!(
+            output.print_note(&format!(
                 "No copy has grown for {} s, so this command no longer waits. The log of whoever lacks it may say why. `grayfin package list` shows how far each one is.",
                 STALLED_AFTER.as_secs()
             ));
@@ -170,7 +172,7 @@ async fn arrive(
 }
 
 /// Returns how many bytes of a package each coordinator has, and with `hosts` each host.
-fn sizes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
+fn transferred_bytes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
     let at_hosts = line.hosts.iter().filter(move |_| hosts).map(move |host| match host.arrival {
         TransferState::There => line.bytes,
         TransferState::Coming { bytes } => bytes,
@@ -183,7 +185,7 @@ fn sizes(line: &PackageLine, hosts: bool) -> impl Iterator<Item = u64> {
 }
 
 /// Describes the pending transfers, if any. `still` is the time since the last progress.
-fn awaited(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String> {
+fn pending_message(lines: &[PackageLine], hosts: bool, still: Duration) -> Option<String> {
     let comes = |line: &PackageLine| {
         let mut copies = line.coordinators.iter().filter(|copy| copy.why.is_empty());
         copies.any(|copy| copy.bytes.is_some_and(|bytes| bytes < line.bytes))
@@ -220,7 +222,7 @@ async fn remove(
     reason: &str,
     output: Output,
 ) -> Result<Exit, Error> {
-    let lines = list(client).await?;
+    let lines = fetch_list(client).await?;
     let mut removed = Vec::new();
     for wanted in packages {
         let name =
@@ -238,18 +240,18 @@ async fn remove(
         }
         for line in found {
             let package = PackageFile { file: line.file.clone(), ..PackageFile::default() };
-            change(client, package, reason, false).await?;
+            request_change(client, package, reason, false).await?;
             removed.push(line.file.clone());
         }
     }
-    output.either(&json!({ "removed": removed }), || {
+    output.print_json_or_text(&json!({ "removed": removed }), || {
         removed.iter().map(|file| format!("{file} removed\n")).collect()
     })?;
     Ok(Exit::Done)
 }
 
 /// Asks the coordinator to add or remove a package.
-async fn change(
+async fn request_change(
     client: &Client,
     package: PackageFile,
     reason: &str,
@@ -257,15 +259,18 @@ async fn change(
 ) -> Result<(), Error> {
     let (word, limit) = if add { ("added", ADD_MAX) } else { ("removed", READ_MAX * 2) };
     let message = format!("`{}` was not {word}", package.file);
-    let request =
-        PackageWish { request_id: new_id(), package: Some(package), reason: reason.to_owned() };
+    let request = PackageWish {
+        request_id: new_request_id(),
+        package: Some(package),
+        reason: reason.to_owned(),
+    };
     let answer = client
         .call(limit, async |channel| {
             let (mut client, request) = (PackagesClient::new(channel), request.clone());
             if add { client.add(request).await } else { client.remove(request).await }
         })
         .await?;
-    accepted(answer, message)
+    ensure_accepted(answer, message)
 }
 
 // Upload: the file is validated locally as far as possible, then sent to the leader in chunks. Uploads are resumable.
@@ -296,7 +301,7 @@ impl Upload {
     /// Hashes a file, and validates it as a host agent will.
     pub(crate) fn open(path: &Path, output: Output) -> Result<Self, Error> {
         let shown = path.display();
-        let (platform, version) = claimed_by_name(path)?;
+        let (platform, version) = parse_package_name(path)?;
         let name = &file_name(&version, platform);
         let read =
             |e: &io::Error| Error::usage(format!("`{shown}` cannot be read")).cause(e.to_string());
@@ -305,7 +310,7 @@ impl Upload {
         if !found.is_file() {
             return Err(Error::usage(format!("`{shown}` is not a file")));
         }
-        if !is_whole_zip(&file, found.len()).map_err(|e| read(&e))? {
+        if !is_complete_zip(&file, found.len()).map_err(|e| read(&e))? {
             return Err(Error::usage(format!("`{shown}` is not a complete zip"))
                 .hint("the download may be incomplete, or it is another kind of archive: download the vendor's zip again"));
         }
@@ -319,7 +324,7 @@ impl Upload {
             let Some(part) = buffer.get(..count).filter(|part| !part.is_empty()) else { break };
             hash.update(part);
             done += count as u64;
-            progress.at(done);
+            progress.set_position(done);
         }
         drop(progress);
         let sha256 = HEXLOWER.encode(&hash.finalize());
@@ -338,7 +343,8 @@ impl Upload {
         let (mut there, mut rounds) = (0, 0);
         loop {
             // The current leader returns the offset to resume from, or refuses the upload.
-            let asked = client.call(PIECE_MAX, async |channel| self.ask(channel).await).await;
+            let asked =
+                client.call(PIECE_MAX, async |channel| self.query_offset(channel).await).await;
             let (channel, received) = asked.map_err(|error| {
                 let lost = error.code == Some(Code::Unreachable) && there > 0;
                 if lost { error.hint(GOES_ON) } else { error }
@@ -346,25 +352,32 @@ impl Upload {
             if received.bytes >= all {
                 return Ok(received.added);
             }
-            let (reached, why) = self.pieces(channel, received.bytes, &mut progress).await?;
+            let (reached, why) = self.send_chunks(channel, received.bytes, &mut progress).await?;
             // After a failover, the new leader may have fewer bytes than the previous one.
             rounds = if reached > received.bytes { 0 } else { rounds + 1 };
             there = reached;
             if let Some(why) = why.filter(|_| rounds >= ROUNDS_MAX) {
-                let text = format!("the upload stopped at {} of {}", bytes(there), bytes(all));
+                let text = format!(
+                    "the upload stopped at {} of {}",
+                    format_bytes(there),
+                    format_bytes(all)
+                );
                 return Err(Error::refused(Code::Unreachable, text).cause(why).hint(GOES_ON));
             }
         }
     }
 
-    async fn ask(&self, channel: Channel) -> Result<Response<(Channel, PackageReceived)>, Status> {
+    async fn query_offset(
+        &self,
+        channel: Channel,
+    ) -> Result<Response<(Channel, PackageReceived)>, Status> {
         let asked = PackagePut { package: Some(self.package.clone()), offset: 0, data: Vec::new() };
         let answer = PackagesClient::new(channel.clone()).put(asked).await?;
         Ok(answer.map(|received| (channel, received)))
     }
 
     /// Sends chunks over one connection. Returns the offset reached, and the error if it stopped early.
-    async fn pieces(
+    async fn send_chunks(
         &self,
         channel: Channel,
         from: u64,
@@ -373,7 +386,7 @@ impl Upload {
         let mut client = PackagesClient::new(channel);
         let mut offset = from;
         while offset < self.package.bytes {
-            let put = self.piece(offset).map_err(|e| {
+            let put = self.read_chunk(offset).map_err(|e| {
                 Error::from_chain(Exit::Refused, &e).cause("the file changed while it was sent")
             })?;
             match tokio::time::timeout(PIECE_MAX, client.put(put)).await {
@@ -381,12 +394,12 @@ impl Upload {
                 Ok(Err(status)) => return Ok((offset, Some(status_chain(&status)))),
                 Err(_) => return Ok((offset, Some("no answer in time".to_owned()))),
             }
-            progress.at(offset);
+            progress.set_position(offset);
         }
         Ok((offset, None))
     }
 
-    fn piece(&self, offset: u64) -> io::Result<PackagePut> {
+    fn read_chunk(&self, offset: u64) -> io::Result<PackagePut> {
         let left = self.package.bytes.saturating_sub(offset);
         let mut data = vec![0; usize::try_from(left).unwrap_or(PIECE_SENT).min(PIECE_SENT)];
         self.file.read_exact_at(&mut data, offset)?;
@@ -395,7 +408,7 @@ impl Upload {
 }
 
 /// Parses platform and version from the file name of a download.
-fn claimed_by_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
+fn parse_package_name(path: &Path) -> Result<(Platform, DdbVersion), Error> {
     let shown = path.display();
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let Some((platform, version)) = parse_download_name(name) else {
@@ -425,14 +438,14 @@ fn validate(
     let mut progress = ProgressLine::new("checking", &file_name(version, platform), total, output);
     let mut advance = |bytes| {
         done += bytes;
-        progress.at(total.min(done));
+        progress.set_position(total.min(done));
         Ok(())
     };
     archive.inspect(platform, version, &mut advance).map(drop)
 }
 
 /// Whether a file has a zip's header and trailer: a truncated one lacks the trailer.
-fn is_whole_zip(file: &File, length: u64) -> io::Result<bool> {
+fn is_complete_zip(file: &File, length: u64) -> io::Result<bool> {
     let mut head = [0; 4];
     if length < 22 || file.read_exact_at(&mut head, 0).is_err() || head != *b"PK\x03\x04" {
         return Ok(false);
@@ -465,7 +478,7 @@ impl ProgressLine {
     }
 
     /// Reports that `done` bytes are complete.
-    pub(crate) fn at(&mut self, done: u64) {
+    pub(crate) fn set_position(&mut self, done: u64) {
         let from = *self.from.get_or_insert(done);
         let every = if self.line { Duration::from_millis(200) } else { SAY_EVERY };
         if self.quiet || self.said.elapsed() < every {
@@ -473,14 +486,14 @@ impl ProgressLine {
         }
         self.said = Instant::now();
         let percent = done.saturating_mul(100) / self.total.max(1);
-        let mut text = format!("{}: {percent}% of {}", self.what, bytes(self.total));
+        let mut text = format!("{}: {percent}% of {}", self.what, format_bytes(self.total));
         let ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         let speed = done.saturating_sub(from).saturating_mul(1_000) / ms.max(1);
         let left = self.total.saturating_sub(done).saturating_mul(1_000);
         if let Some(left) = left.checked_div(speed) {
-            text.push_str(&format!(", {}/s, {} left", bytes(speed), duration(left)));
+            text.push_str(&format!(", {}/s, {} left", format_bytes(speed), format_duration(left)));
         }
-        self.say(&text);
+        self.print(&text);
     }
 
     /// Shows a message in place of the byte count.
@@ -488,11 +501,11 @@ impl ProgressLine {
         let every = if self.line { Duration::ZERO } else { SAY_EVERY };
         if !self.quiet && self.said.elapsed() >= every {
             self.said = Instant::now();
-            self.say(text);
+            self.print(text);
         }
     }
 
-    fn say(&self, text: &str) {
+    fn print(&self, text: &str) {
         let said = grayfin_language::translate(text);
         let (mut out, text) = (io::stderr().lock(), sanitize_line(&said));
         // A failed write to stderr cannot be reported.
@@ -533,7 +546,7 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
             package.hosts.iter().filter(|host| host.arrival == TransferState::There).count();
         let cells: [&str; 5] = [
             &package.file,
-            &bytes(package.bytes),
+            &format_bytes(package.bytes),
             &short,
             &format!("{coordinators} of {}", package.coordinators.len()),
             &format!("{there} of {needed}"),
@@ -546,7 +559,7 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
         for copy in &package.coordinators {
             let state = match copy.bytes {
                 Some(there) if copy.why.is_empty() && there < package.bytes => {
-                    so_far(there, package.bytes)
+                    format_progress(there, package.bytes)
                 }
                 _ => copy.why.clone(),
             };
@@ -555,7 +568,7 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
             }
         }
         for host in &package.hosts {
-            if let Some(state) = state(host, package.bytes) {
+            if let Some(state) = describe_transfer(host, package.bytes) {
                 out.line(Tone::Plain, format!("{}: {file}: {state}", host.host));
             }
         }
@@ -563,19 +576,19 @@ fn draw_list(lines: &[PackageLine], width: usize) -> Text {
     out
 }
 
-fn so_far(there: u64, all: u64) -> String {
-    format!("{} of {}", bytes(there), bytes(all))
+fn format_progress(there: u64, all: u64) -> String {
+    format!("{} of {}", format_bytes(there), format_bytes(all))
 }
 
 /// Describes the transfer to a host; `None` if it has the package or does not need it.
-fn state(host: &HostCopy, all: u64) -> Option<String> {
+fn describe_transfer(host: &HostCopy, all: u64) -> Option<String> {
     match &host.arrival {
         TransferState::There | TransferState::NotNeeded | TransferState::OtherPlatform => None,
         TransferState::Stuck { why } => Some(why.clone()),
         TransferState::Coming { .. } | TransferState::Unknown if !host.connected => {
             Some("its host agent is not connected".to_owned())
         }
-        TransferState::Coming { bytes: there } => Some(so_far(*there, all)),
+        TransferState::Coming { bytes: there } => Some(format_progress(*there, all)),
         TransferState::Unknown => Some(
             "its host agent has not asked for it; if this stays, upgrade the host agent, or copy the file there"
                 .to_owned(),
@@ -613,7 +626,7 @@ mod tests {
         let copy = |bytes, why: &str| CoordinatorCopy { id: 1, bytes, why: why.to_owned() };
         let whole = || copy(Some(9), "");
         let waits = |coordinator, hosts: &[(bool, TransferState)], still| {
-            awaited(&[line(coordinator, hosts)], true, still).is_some()
+            pending_message(&[line(coordinator, hosts)], true, still).is_some()
         };
         let (coming, now) = (TransferState::Coming { bytes: 5 }, Duration::ZERO);
         assert!(waits(copy(Some(5), ""), &[], now));
@@ -630,11 +643,11 @@ mod tests {
         ));
 
         let line = line(whole(), &[(true, TransferState::There), (true, coming)]);
-        assert_eq!(sizes(&line, true).collect::<Vec<_>>(), [9, 9, 5]);
-        assert_eq!(sizes(&line, false).collect::<Vec<_>>(), [9]);
-        let said = awaited(std::slice::from_ref(&line), true, now).unwrap();
+        assert_eq!(transferred_bytes(&line, true).collect::<Vec<_>>(), [9, 9, 5]);
+        assert_eq!(transferred_bytes(&line, false).collect::<Vec<_>>(), [9]);
+        let said = pending_message(std::slice::from_ref(&line), true, now).unwrap();
         assert!(said.starts_with("1 of 2 hosts have it"), "{said}");
-        assert_eq!(awaited(&[line], false, now), None, "`--no-wait`");
+        assert_eq!(pending_message(&[line], false, now), None, "`--no-wait`");
     }
 
     #[test]
@@ -645,10 +658,14 @@ mod tests {
         // No file system knows a longer name.
         let package = PackageFile { file: "p".repeat(255), sha256: "f".repeat(64), bytes };
         let upload = Upload { file, package };
-        let first = upload.piece(0).unwrap();
-        assert!(documents::size(&first) <= REQUEST_MAX, "{}", documents::size(&first));
+        let first = upload.read_chunk(0).unwrap();
+        assert!(
+            documents::encoded_size(&first) <= REQUEST_MAX,
+            "{}",
+            documents::encoded_size(&first)
+        );
         assert_eq!(first.data.len(), PIECE_SENT);
-        assert_eq!(upload.piece(bytes - 7).unwrap().data.len(), 7);
+        assert_eq!(upload.read_chunk(bytes - 7).unwrap().data.len(), 7);
     }
 
     #[test]
@@ -714,7 +731,7 @@ db2: DolphinDB_Linux64_V2.00.16.2.zip: 1.0 MiB of 3.0 MiB
 db3: DolphinDB_Linux64_V2.00.16.2.zip: its host agent is not connected
 db4: DolphinDB_Linux64_V2.00.16.2.zip: no room
 ";
-        assert_eq!(draw_list(&[package], 80).paint(false), expected);
-        assert!(draw_list(&[], 80).paint(false).contains("grayfin package add"));
+        assert_eq!(draw_list(&[package], 80).render(false), expected);
+        assert!(draw_list(&[], 80).render(false).contains("grayfin package add"));
     }
 }

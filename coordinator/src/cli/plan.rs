@@ -21,16 +21,16 @@ use grayfin_types::{
     proofs::{Compatibility, Evidence, EvidenceKind},
     reason::{Decision, Finding, Observed},
     status_view::{CheckResult, Preflight, PreflightOutcome},
-    text::{about, bytes, duration, some},
+    text::{format_bytes, format_duration, format_estimate, pluralize},
 };
 use serde_json::json;
 
-use self::assess::short;
+use self::assess::draw_assessment_summary;
 pub(crate) use self::assess::{AssessArgs, run};
 use crate::{
     cli::{
-        client::{Client, new_id, operator},
-        output::{CanaryChoice, Error, Exit, Output, Override, version},
+        client::{Client, new_request_id, operator_client},
+        output::{CanaryChoice, Error, Exit, Output, Override, parse_version},
         show, status_view,
         text::{TableRow, Text, Tone},
         watch,
@@ -47,13 +47,13 @@ pub(crate) async fn preflight(
     asked: &PlanArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = fetch_plan(client, &asked.request(client, "preflight").await?, output).await?;
-    output.view(&answer, |width| {
+    let answer = fetch_plan(client, &asked.to_request(client, "preflight").await?, output).await?;
+    output.print_view(&answer, |width| {
         let mut text = status_view::draw_preflight(&answer, width);
-        known(&mut text, &answer, width);
+        append_assessment(&mut text, &answer, width);
         text
     })?;
-    Ok(verdict(&answer))
+    Ok(plan_exit_code(&answer))
 }
 
 /// Shows what a rollout would do.
@@ -63,9 +63,9 @@ pub(crate) async fn plan(
     verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
-    let answer = fetch_plan(client, &asked.request(client, "plan").await?, output).await?;
-    output.view(&answer, |width| shown(&answer, verbose, width))?;
-    Ok(verdict(&answer))
+    let answer = fetch_plan(client, &asked.to_request(client, "plan").await?, output).await?;
+    output.print_view(&answer, |width| draw_plan_response(&answer, verbose, width))?;
+    Ok(plan_exit_code(&answer))
 }
 
 /// How a rollout or a campaign is started.
@@ -94,75 +94,80 @@ pub(crate) async fn start(
         let hint = "add `--yes` to start without a question; `grayfin plan` shows the plan first";
         return Err(Error::no_terminal(hint));
     }
-    let mut request = asked.request(client, "rollout start").await?;
+    let mut request = asked.to_request(client, "rollout start").await?;
     let mut plan_hash = String::new();
     if !how.yes {
         // An interactive user is prompted instead of having to know the option.
         let given = std::mem::replace(&mut request.accept_proof, true);
         let answer = fetch_plan(client, &request, output).await?;
-        let said = status_view::preflight_of(&answer);
+        let said = status_view::preflight_result(&answer);
         if said.outcome == PreflightOutcome::NothingToDo {
-            output.note(&said.text);
+            output.print_note(&said.text);
             return Ok(Exit::Done);
         }
         let Some(plan) = answer.plan.as_ref().filter(|_| answer.ready) else {
-            return Err(not_started(&request, &answer.findings));
+            return Err(not_started_error(&request, &answer.findings));
         };
-        output.note(&shown(&answer, false, output.width()).paint(false));
+        output.print_note(&draw_plan_response(&answer, false, output.width()).render(false));
         let proof = plan.compatibility.evidence.as_ref().filter(|it| it.first && !given);
         if let Some(proof) = proof
-            && !output.may_start(&proven_on(&proof.source))?
+            && !output.confirm_start(&proof_prompt(&proof.source))?
         {
             return Ok(Exit::Refused);
         }
-        if !output.may_start(&question(plan))? {
+        if !output.confirm_start(&start_prompt(plan))? {
             return Ok(Exit::Refused);
         }
         plan_hash.clone_from(&plan.hash);
     }
-    let request_id = how.request_id.clone().unwrap_or_else(new_id);
+    let request_id = how.request_id.clone().unwrap_or_else(new_request_id);
     let started = tokio::select! {
-        started = send(client, &request, request_id, plan_hash) => started?,
-        () = watch::interrupted() => {
+        started = send_start(client, &request, request_id, plan_hash) => started?,
+        () = watch::wait_for_interrupt() => {
             // The coordinator checks the cluster once more before it starts.
-            output.note("\nThe rollout may have started: `grayfin rollout list` shows it.");
+            output.print_note("\nThe rollout may have started: `grayfin rollout list` shows it.");
             return Ok(Exit::Interrupted);
         }
     };
     let answer: PlanResponse = documents::read("PlanAnswer", started.answer.as_ref())
         .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let Ok(id) = started.rollout.parse() else {
-        return Err(not_started(&request, &answer.findings));
+        return Err(not_started_error(&request, &answer.findings));
     };
     let hash = answer.plan.as_ref().map_or("", |p| p.hash.as_str());
-    output.either(&json!({ "id": id, "plan_hash": hash }), || format!("rollout {id} started\n"))?;
+    output.print_json_or_text(&json!({ "id": id, "plan_hash": hash }), || {
+        format!("rollout {id} started\n")
+    })?;
     if how.watch {
         return watch::run(client, Some(&id), None, until_halt, output).await;
     }
-    output.note(&format!("`grayfin rollout watch {id}` shows its progress."));
+    output.print_note(&format!("`grayfin rollout watch {id}` shows its progress."));
     Ok(Exit::Done)
 }
 
 /// The prompt names the upgrade: the plan may have scrolled away, and `--quiet` hides it.
-fn question(plan: &Plan) -> String {
+fn start_prompt(plan: &Plan) -> String {
     let todo = plan.hosts.iter().filter(|host| !host.already_done).count();
-    let hosts = some(todo, "host");
+    let hosts = pluralize(todo, "host");
     format!("Upgrade {} to {} now, {hosts}, one at a time?", plan.cluster, plan.target)
 }
 
 /// The prompt on whether to rely on what another cluster has proven.
-pub(crate) fn proven_on(cluster: &str) -> String {
+pub(crate) fn proof_prompt(cluster: &str) -> String {
     format!("These versions are proven on {cluster}. Go on?")
 }
 
-pub(crate) async fn send(
+pub(crate) async fn send_start(
     client: &Client,
     request: &PlanRequest,
     request_id: String,
     plan_hash: String,
 ) -> Result<StartAnswer, Error> {
-    let request = StartRequest { request_id, request: Some(documents::wrap(request)), plan_hash };
-    client.call(PLAN_MAX, async |channel| operator(channel).start(request.clone()).await).await
+    let request =
+        StartRequest { request_id, request: Some(documents::to_document(request)), plan_hash };
+    client
+        .call(PLAN_MAX, async |channel| operator_client(channel).start(request.clone()).await)
+        .await
 }
 
 /// Has the coordinator inspect the cluster and evaluate the request.
@@ -171,35 +176,35 @@ async fn fetch_plan(
     request: &PlanRequest,
     output: Output,
 ) -> Result<PlanResponse, Error> {
-    output.note("Checking the cluster and its packages. This can take a minute.");
-    let request = documents::wrap(request);
+    output.print_note("Checking the cluster and its packages. This can take a minute.");
+    let request = documents::to_document(request);
     client
-        .document("PlanAnswer", PLAN_MAX, async |channel| {
-            operator(channel).plan(request.clone()).await
+        .fetch_document("PlanAnswer", PLAN_MAX, async |channel| {
+            operator_client(channel).plan(request.clone()).await
         })
         .await
 }
 
 /// Appends a summary of the known problems of the versions.
-fn known(text: &mut Text, answer: &PlanResponse, width: usize) {
-    let nothing = status_view::preflight_of(answer).outcome == PreflightOutcome::NothingToDo;
+fn append_assessment(text: &mut Text, answer: &PlanResponse, width: usize) {
+    let nothing = status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
     if let Some(known) = answer.assessment.as_ref().filter(|_| !nothing) {
-        text.gap();
-        text.append(short(known, width));
+        text.blank_line();
+        text.append(draw_assessment_summary(known, width));
     }
 }
 
-fn shown(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
+fn draw_plan_response(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
     let mut text = draw_plan(answer, verbose, width);
-    known(&mut text, answer, width);
+    append_assessment(&mut text, answer, width);
     text
 }
 
-fn verdict(answer: &PlanResponse) -> Exit {
+fn plan_exit_code(answer: &PlanResponse) -> Exit {
     let stops = |finding: &Finding| {
         finding.overridden.is_none() && matches!(finding.decision, Decision::Block { .. })
     };
-    let nothing = status_view::preflight_of(answer).outcome == PreflightOutcome::NothingToDo;
+    let nothing = status_view::preflight_result(answer).outcome == PreflightOutcome::NothingToDo;
     if answer.ready || nothing {
         Exit::Done
     } else if answer.findings.iter().any(stops) {
@@ -211,7 +216,7 @@ fn verdict(answer: &PlanResponse) -> Exit {
 
 /// Builds the error for a rollout that was not started: from the findings that an operator must fix or, if there are
 /// none, from those that may clear automatically.
-pub(crate) fn not_started(asked: &PlanRequest, findings: &[Finding]) -> Error {
+pub(crate) fn not_started_error(asked: &PlanRequest, findings: &[Finding]) -> Error {
     let against = |stop: bool| {
         findings
             .iter()
@@ -241,7 +246,7 @@ pub(crate) struct PlanArgs {
     #[arg(env = "GRAYFIN_CLUSTER")]
     pub(crate) cluster: Option<ClusterId>,
     /// The new version, e.g. `2.00.8.12`
-    #[arg(long, value_name = "VERSION", value_parser = version)]
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     to: String,
     #[command(flatten)]
     terms: RolloutOptionArgs,
@@ -316,15 +321,19 @@ enum PauseAfter {
 
 impl PlanArgs {
     /// Builds the request. `verb` is the command, for the hint shown if the cluster must be named.
-    pub(crate) async fn request(&self, client: &Client, verb: &str) -> Result<PlanRequest, Error> {
+    pub(crate) async fn to_request(
+        &self,
+        client: &Client,
+        verb: &str,
+    ) -> Result<PlanRequest, Error> {
         let again = |cluster: &ClusterId| format!("grayfin {verb} {cluster} --to {}", self.to);
-        let cluster = show::cluster(client, self.cluster.as_ref(), again).await?;
-        Ok(request(self, cluster))
+        let cluster = show::resolve_cluster(client, self.cluster.as_ref(), again).await?;
+        Ok(build_request(self, cluster))
     }
 }
 
 impl RolloutOptionArgs {
-    pub(crate) fn terms(&self) -> RolloutOptions {
+    pub(crate) fn to_options(&self) -> RolloutOptions {
         let rows_per_second = self.rate;
         RolloutOptions {
             accept_compat_risk: self.accept_compat_risk.clone(),
@@ -348,7 +357,7 @@ impl RolloutOptionArgs {
     }
 }
 
-fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
+fn build_request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
     let RolloutOptions {
         accept_compat_risk,
         accept_proof,
@@ -357,7 +366,7 @@ fn request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
         soak_ms,
         recovery,
         allow_kill,
-    } = asked.terms.terms();
+    } = asked.terms.to_options();
     PlanRequest {
         cluster,
         target: asked.to.clone(),
@@ -390,24 +399,24 @@ const NO_RETURN: &str = "After the new version has started on a host, this host 
 
 /// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every directory.
 pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
-    let said = status_view::preflight_of(answer);
+    let said = status_view::preflight_result(answer);
     let mut out = Text::default();
     if let Some(plan) =
         answer.plan.as_ref().filter(|_| said.outcome != PreflightOutcome::NothingToDo)
     {
-        order(&mut out, plan, &said, width);
-        out.gap();
-        terms(&mut out, plan, verbose, width);
+        draw_order(&mut out, plan, &said, width);
+        out.blank_line();
+        draw_settings(&mut out, plan, verbose, width);
         for note in &said.notes {
             out.paragraph(Tone::Plain, "note            ", note, width);
         }
         let mut text = NO_RETURN.to_owned();
         if verbose {
             for host in plan.hosts.iter().filter(|host| !host.already_done) {
-                out.gap();
-                folders(&mut out, host, width);
+                out.blank_line();
+                draw_host_details(&mut out, host, width);
             }
-            out.gap();
+            out.blank_line();
             // The consequences are verbose-only: they would not fit on a screen.
             let more = plan.point_of_no_return.split_once(". ").map(|(_, more)| more);
             text.extend(more.map(|more| format!(". {more}")));
@@ -416,32 +425,34 @@ pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> T
         if answer.preflight.is_none() {
             out.paragraph(Tone::Faint, "", status_view::NO_TIMES, width);
         }
-        out.gap();
+        out.blank_line();
     }
     let open = said.checks.iter().any(|check| check.result != CheckResult::Pass);
     if open && said.outcome != PreflightOutcome::NothingToDo {
-        status_view::blockers(&mut out, &said.checks, width);
+        status_view::draw_blockers(&mut out, &said.checks, width);
     }
     out.paragraph(status_view::outcome_tone(said.outcome), "", &said.text, width);
     out
 }
 
 /// Draws the order of the hosts, its reasons, and what stays up meanwhile.
-fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
+fn draw_order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
     let todo: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
-    let time =
-        said.time.as_ref().map_or_else(String::new, |time| format!(", about {}", about(time.ms)));
+    let time = said
+        .time
+        .as_ref()
+        .map_or_else(String::new, |time| format!(", about {}", format_estimate(time.ms)));
     let title = format!(
         "{} to {}: {}, one at a time{time}",
         plan.cluster,
         plan.target,
-        some(todo.len(), "host")
+        pluralize(todo.len(), "host")
     );
     out.paragraph(Tone::Title, "", &title, width);
     if let Some(time) = &said.time {
         out.paragraph(Tone::Faint, "time: ", &time.basis, width);
     }
-    out.gap();
+    out.blank_line();
     let head = ["", "HOST", "TIME", "CONTROLLERS", "DATA NODES", "COPIES"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     let mut groups: Vec<(usize, [String; 4], Vec<&HostPlan>)> = Vec::new();
@@ -456,7 +467,7 @@ fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
             ..
         } = &host.stays;
         let cells = [
-            ms.map_or_else(String::new, about),
+            ms.map_or_else(String::new, format_estimate),
             format!("{controllers} of {controllers_of} up"),
             format!("{data_nodes} of {data_nodes_of} up"),
             replicas_min.map_or_else(|| "-".to_owned(), |least| format!("{least} left")),
@@ -467,15 +478,15 @@ fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
         }
     }
     for (number, [time, controllers, data_nodes, copies], hosts) in &groups {
-        let names = names(hosts);
+        let names = format_hosts(hosts);
         let cells = [&number.to_string(), &names, time, controllers, data_nodes, copies];
         rows.push(TableRow::new(Tone::Plain, cells.map(String::as_str)));
     }
     out.table(&rows, 1, width);
-    reasons(out, &todo, width);
+    draw_reasons(out, &todo, width);
     let done: Vec<&HostPlan> = plan.hosts.iter().filter(|host| host.already_done).collect();
     if !done.is_empty() {
-        let text = format!("{}: already on {}", names(&done), plan.target);
+        let text = format!("{}: already on {}", format_hosts(&done), plan.target);
         out.paragraph(Tone::Plain, "", &text, width);
     }
 }
@@ -483,20 +494,20 @@ fn order(out: &mut Text, plan: &Plan, said: &Preflight, width: usize) {
 /// Up to this many hosts get a row each; beyond that, identical rows are merged.
 const ROWS_MAX: usize = 12;
 
-fn names(hosts: &[&HostPlan]) -> String {
+fn format_hosts(hosts: &[&HostPlan]) -> String {
     match hosts {
         [] => String::new(),
         [one] => one.host.to_string(),
         [first, second] => format!("{}, {}", first.host, second.host),
         [first, .., last] => {
-            let many = some(hosts.len(), "host");
+            let many = pluralize(hosts.len(), "host");
             translate(&format!("{} to {} ({many})", first.host, last.host)).into_owned()
         }
     }
 }
 
 /// Draws the reasons for the order; hosts with the same reason share a line.
-fn reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
+fn draw_reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
     let mut groups: Vec<(&str, Vec<&HostPlan>)> = Vec::new();
     for host in hosts {
         match groups.iter_mut().find(|(reason, _)| *reason == host.reason) {
@@ -505,31 +516,31 @@ fn reasons(out: &mut Text, hosts: &[&HostPlan], width: usize) {
         }
     }
     for (reason, hosts) in groups {
-        out.paragraph_behind_name(Tone::Plain, &names(&hosts), reason, width);
+        out.named_paragraph(Tone::Plain, &format_hosts(&hosts), reason, width);
     }
 }
 
 /// Draws the settings common to all hosts. Defaults are omitted unless `verbose` is set.
-fn terms(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
+fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     let mut line = |label: &str, text: &str| {
         out.paragraph(Tone::Plain, &format!("{label:<16}"), text, width);
     };
     let package = &plan.package;
-    line("package", &format!("{}, {}", package.file, bytes(package.bytes)));
-    line("compatibility", &compatibility(&plan.compatibility));
-    line("canary", &canary(&plan.canary));
-    let soak = format!("the cluster must be healthy for {}", duration(plan.policy.soak_ms));
+    line("package", &format!("{}, {}", package.file, format_bytes(package.bytes)));
+    line("compatibility", &describe_compatibility(&plan.compatibility));
+    line("canary", &describe_canary(&plan.canary));
+    let soak = format!("the cluster must be healthy for {}", format_duration(plan.policy.soak_ms));
     line("after each host", &soak);
     if verbose {
         line("SHA-256", &package.sha256);
         line("plan", &plan.hash);
-        line("recovery", recovery(plan.policy.recovery));
+        line("recovery", describe_recovery(plan.policy.recovery));
     }
-    let script = replaced_by_script(plan);
+    let script = script_mode_hosts(plan);
     if verbose || !script.is_empty() {
-        line("replaced by", &replaced_by(plan, &script));
+        line("replaced by", &describe_mode(plan, &script));
     }
-    let sigkill = sigkill(plan);
+    let sigkill = describe_sigkill(plan);
     if verbose || sigkill != NEVER {
         line("SIGKILL", &sigkill);
     }
@@ -548,7 +559,7 @@ fn terms(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
 }
 
 /// Draws what is stopped and backed up on a host.
-fn folders(out: &mut Text, host: &HostPlan, width: usize) {
+fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
     let from = host.from.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string);
     out.line(Tone::Title, format!("{} (now {from})", host.host));
     let nodes: Vec<String> =
@@ -562,12 +573,12 @@ fn folders(out: &mut Text, host: &HostPlan, width: usize) {
         let text = format!("{}, made again at the start", object.loss_name());
         out.paragraph(Tone::Plain, "  only in memory ", &text, width);
     }
-    let backup = format!("{} to {}", total(&host.backup), host.backup_dir);
+    let backup = format!("{} to {}", format_backup_total(&host.backup), host.backup_dir);
     out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
     let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "FOLDER"])];
     for part in host.backup.iter().filter(|part| part.bytes != Observed::Known(None)) {
         let node = if part.node.is_empty() { &*translate("installation") } else { &part.node };
-        let size = if is_copied(part) { size(part) } else { "left out".to_owned() };
+        let size = if is_copied(part) { format_part_size(part) } else { "left out".to_owned() };
         let what = format!("{} ({})", part.path, part.what);
         rows.push(TableRow::new(Tone::Plain, ["   ", &size, node, &what]));
     }
@@ -578,7 +589,7 @@ fn folders(out: &mut Text, host: &HostPlan, width: usize) {
 
 const NEVER: &str = "never";
 
-fn sigkill(plan: &Plan) -> String {
+fn describe_sigkill(plan: &Plan) -> String {
     let named: Vec<&str> =
         plan.hosts.iter().flat_map(|host| &host.may_kill).map(NodeAlias::as_str).collect();
     match (plan.policy.allow_kill, named.as_slice()) {
@@ -588,7 +599,7 @@ fn sigkill(plan: &Plan) -> String {
     }
 }
 
-fn total(parts: &[BackupPart]) -> String {
+fn format_backup_total(parts: &[BackupPart]) -> String {
     let mut sum = 0u64;
     let mut unknown = false;
     for part in parts.iter().filter(|part| is_copied(part)) {
@@ -597,7 +608,7 @@ fn total(parts: &[BackupPart]) -> String {
             Observed::Unknown(_) => unknown = true,
         }
     }
-    if unknown { format!("{} or more", bytes(sum)) } else { bytes(sum) }
+    if unknown { format!("{} or more", format_bytes(sum)) } else { format_bytes(sum) }
 }
 
 /// Host agents never copy optional parts.
@@ -605,15 +616,15 @@ fn is_copied(part: &BackupPart) -> bool {
     part.class != BackupClass::Optional
 }
 
-fn size(part: &BackupPart) -> String {
+fn format_part_size(part: &BackupPart) -> String {
     match &part.bytes {
-        Observed::Known(Some(count)) => bytes(*count),
+        Observed::Known(Some(count)) => format_bytes(*count),
         Observed::Known(None) => "absent".to_owned(),
         Observed::Unknown(why) => format!("unknown ({why})"),
     }
 }
 
-fn compatibility(found: &Compatibility) -> String {
+fn describe_compatibility(found: &Compatibility) -> String {
     let known = match (found.patch, found.level) {
         (true, _) => "only the fourth number changes: DolphinDB supports that".to_owned(),
         (false, Some(level)) => format!("level {level} of 5 ({})", found.why),
@@ -633,12 +644,12 @@ fn compatibility(found: &Compatibility) -> String {
     }
 }
 
-fn replaced_by_script(plan: &Plan) -> Vec<&str> {
+fn script_mode_hosts(plan: &Plan) -> Vec<&str> {
     let script = |host: &&HostPlan| host.mode.unwrap_or(plan.mode) == UpgradeMode::Script;
     plan.hosts.iter().filter(script).map(|host| host.host.as_str()).collect()
 }
 
-fn replaced_by(plan: &Plan, script: &[&str]) -> String {
+fn describe_mode(plan: &Plan, script: &[&str]) -> String {
     match script.len() {
         0 => "Grayfin".to_owned(),
         all if all == plan.hosts.len() => "your upgrade script".to_owned(),
@@ -646,7 +657,7 @@ fn replaced_by(plan: &Plan, script: &[&str]) -> String {
     }
 }
 
-const fn recovery(policy: RecoveryPolicy) -> &'static str {
+const fn describe_recovery(policy: RecoveryPolicy) -> &'static str {
     match policy {
         RecoveryPolicy::Refuse => {
             "a host that would be down longer than the recovery wait is refused"
@@ -658,7 +669,7 @@ const fn recovery(policy: RecoveryPolicy) -> &'static str {
     }
 }
 
-fn canary(spec: &CanarySpec) -> String {
+fn describe_canary(spec: &CanarySpec) -> String {
     match spec {
         CanarySpec::Off => "off, so nobody checks that writes go on".to_owned(),
         CanarySpec::New { rows_per_second } => {

@@ -9,8 +9,8 @@ use grayfin_types::{Code, HostId, RolloutId, rollout::RolloutStatus};
 use serde_json::json;
 
 use crate::cli::{
-    client::{Client, new_id, operator},
-    output::{Error, Exit, Output, Override, accepted},
+    client::{Client, new_request_id, operator_client},
+    output::{Error, Exit, Output, Override, ensure_accepted},
     plan::{self, PlanArgs, StartArgs},
     show, watch, web,
 };
@@ -94,14 +94,17 @@ pub(crate) struct ResumeArgs {
 }
 
 impl ResumeArgs {
-    fn request(&self, plain: ControlAction, vouching: ControlAction) -> ControlRequest {
+    fn to_request(&self, plain: ControlAction, vouching: ControlAction) -> ControlRequest {
         let action = if self.overrides.is_empty() { plain } else { vouching };
         let overrides = self.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone()));
-        ControlRequest { overrides: overrides.collect(), ..on_host(action, self.host.as_ref()) }
+        ControlRequest {
+            overrides: overrides.collect(),
+            ..control_request(action, self.host.as_ref())
+        }
     }
 }
 
-fn on_host(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
+fn control_request(action: ControlAction, host: Option<&HostId>) -> ControlRequest {
     let host = host.map(ToString::to_string).unwrap_or_default();
     ControlRequest { action: action.into(), host, ..ControlRequest::default() }
 }
@@ -134,28 +137,41 @@ pub(crate) async fn run(
             web::report(client, id.as_ref(), file, wish.lang, output).await
         }
         RolloutCommand::Pause(act) => {
-            steer(client, on_host(ControlAction::Pause, None), act, output).await
+            control_rollout(client, control_request(ControlAction::Pause, None), act, output).await
         }
         RolloutCommand::Resume(go_on) => {
-            let request = go_on.request(ControlAction::Resume, ControlAction::ResumeVouching);
-            steer(client, request, &go_on.act, output).await
+            let request = go_on.to_request(ControlAction::Resume, ControlAction::ResumeVouching);
+            control_rollout(client, request, &go_on.act, output).await
         }
         RolloutCommand::Abort(act) => {
-            steer(client, on_host(ControlAction::Abort, None), act, output).await
+            control_rollout(client, control_request(ControlAction::Abort, None), act, output).await
         }
         RolloutCommand::Retry(go_on) => {
-            let request = go_on.request(ControlAction::Retry, ControlAction::RetryVouching);
-            steer(client, request, &go_on.act, output).await
+            let request = go_on.to_request(ControlAction::Retry, ControlAction::RetryVouching);
+            control_rollout(client, request, &go_on.act, output).await
         }
         RolloutCommand::Skip { act, host } => {
-            steer(client, on_host(ControlAction::Skip, host.as_ref()), act, output).await
+            control_rollout(
+                client,
+                control_request(ControlAction::Skip, host.as_ref()),
+                act,
+                output,
+            )
+            .await
         }
         RolloutCommand::RollbackHost(act) => {
-            steer(client, on_host(ControlAction::RollbackHost, None), act, output).await
+            control_rollout(client, control_request(ControlAction::RollbackHost, None), act, output)
+                .await
         }
         RolloutCommand::AcknowledgeLoss { id, reason } => {
             let act = RolloutActionArgs { id: Some(id.clone()), reason: reason.clone() };
-            steer(client, on_host(ControlAction::AcknowledgeLoss, None), &act, output).await
+            control_rollout(
+                client,
+                control_request(ControlAction::AcknowledgeLoss, None),
+                &act,
+                output,
+            )
+            .await
         }
     }
 }
@@ -164,7 +180,7 @@ pub(crate) async fn run(
 pub(crate) const CONTROL_MAX: Duration = Duration::from_secs(12);
 
 /// Sends a control action to the named rollout, or to the only running one.
-async fn steer(
+async fn control_rollout(
     client: &Client,
     request: ControlRequest,
     act: &RolloutActionArgs,
@@ -174,11 +190,11 @@ async fn steer(
     let id = match &act.id {
         Some(id) => id.clone(),
         None => {
-            let one = the_one_that_runs(client, describe_action(action).0).await?;
+            let one = fetch_running_rollout(client, action_names(action).0).await?;
             let RolloutStatus { cluster, by, .. } = &one;
-            output.note(&format!(
+            output.print_note(&format!(
                 "The rollout of {}, started by {by}:",
-                crate::event_text::title(&one)
+                crate::event_text::rollout_title(&one)
             ));
             // An abort cannot be undone. Scripts are not prompted.
             let asks = output.terminal && output.is_interactive();
@@ -188,28 +204,32 @@ async fn steer(
                 && !client.is_named(by)
                 && !output.confirm(&question)?
             {
-                output.note("Nothing was changed.");
+                output.print_note("Nothing was changed.");
                 return Ok(Exit::Refused);
             }
             one.id
         }
     };
     let request = ControlRequest {
-        request_id: new_id(),
+        request_id: new_request_id(),
         rollout: id.to_string(),
         reason: act.reason.clone(),
         ..request
     };
-    send(client, request, output).await
+    send_control(client, request, output).await
 }
 
 /// Returns the default rollout for a command that names none.
-async fn the_one_that_runs(client: &Client, word: &str) -> Result<RolloutStatus, Error> {
-    only(&show::rollouts(client).await?, &show::own_cluster(), word)
+async fn fetch_running_rollout(client: &Client, word: &str) -> Result<RolloutStatus, Error> {
+    select_running(&show::fetch_rollouts(client).await?, &show::cluster_from_env(), word)
 }
 
 /// Selects the only unfinished rollout, within `cluster` if one is given.
-fn only(all: &[RolloutStatus], cluster: &str, word: &str) -> Result<RolloutStatus, Error> {
+fn select_running(
+    all: &[RolloutStatus],
+    cluster: &str,
+    word: &str,
+) -> Result<RolloutStatus, Error> {
     let here = |status: &&RolloutStatus| cluster.is_empty() || status.cluster.as_str() == cluster;
     let open: Vec<&RolloutStatus> =
         all.iter().filter(|status| !status.state.is_final()).filter(here).collect();
@@ -227,15 +247,15 @@ fn only(all: &[RolloutStatus], cluster: &str, word: &str) -> Result<RolloutStatu
 }
 
 /// Sends a control request and prints the outcome.
-pub(crate) async fn send(
+pub(crate) async fn send_control(
     client: &Client,
     request: ControlRequest,
     output: Output,
 ) -> Result<Exit, Error> {
     let id = &request.rollout;
-    let (word, recorded) = describe_action(request.action());
+    let (word, recorded) = action_names(request.action());
     let answer = client
-        .call(CONTROL_MAX, async |channel| operator(channel).control(request.clone()).await)
+        .call(CONTROL_MAX, async |channel| operator_client(channel).control(request.clone()).await)
         .await?;
     let (about, hint) = if id.is_empty() {
         let hint = "`grayfin hosts` and `grayfin lock show` show the present state".to_owned();
@@ -243,19 +263,20 @@ pub(crate) async fn send(
     } else {
         (format!("rollout {id}"), format!("`grayfin explain {id}` lists what you can do now"))
     };
-    accepted(answer, format!("{about}: `{word}` was refused")).map_err(|error| error.hint(hint))?;
+    ensure_accepted(answer, format!("{about}: `{word}` was refused"))
+        .map_err(|error| error.hint(hint))?;
     let mut document = json!({ "id": id, "action": recorded, "accepted": true });
     if !request.host.is_empty()
         && let Some(fields) = document.as_object_mut()
     {
         fields.insert("host".to_owned(), json!(request.host));
     }
-    output.either(&document, || outcome(&request) + "\n")?;
+    output.print_json_or_text(&document, || describe_outcome(&request) + "\n")?;
     Ok(Exit::Done)
 }
 
 /// Describes the effect of an accepted request.
-fn outcome(request: &ControlRequest) -> String {
+fn describe_outcome(request: &ControlRequest) -> String {
     let (id, host) = (&request.rollout, &request.host);
     match request.action() {
         ControlAction::Unspecified => "Nothing happens.".to_owned(),
@@ -292,7 +313,7 @@ fn outcome(request: &ControlRequest) -> String {
 }
 
 /// Returns the command's name, and the action's name in JSON, which must stay stable.
-const fn describe_action(action: ControlAction) -> (&'static str, &'static str) {
+const fn action_names(action: ControlAction) -> (&'static str, &'static str) {
     let word = match action {
         ControlAction::Unspecified => "nothing",
         ControlAction::Pause => "pause",
@@ -328,7 +349,7 @@ mod tests {
         let ended = of("aa", "trade", RolloutState::Succeeded);
         let (one, other) =
             (of("bb", "trade", RolloutState::Halted), of("cc", "risk", RolloutState::Running));
-        let chosen = |all: &[RolloutStatus], cluster: &str| only(all, cluster, "retry");
+        let chosen = |all: &[RolloutStatus], cluster: &str| select_running(all, cluster, "retry");
         assert_eq!(chosen(&[ended.clone(), one.clone()], "").unwrap().id.as_str(), "bb");
         let both = [ended.clone(), one, other];
         assert_eq!(chosen(&both, "risk").unwrap().id.as_str(), "cc");

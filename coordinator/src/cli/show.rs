@@ -13,30 +13,32 @@ use grayfin_types::{
         Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutState, RolloutStatus,
     },
     status_view::RolloutHealth,
-    text::{about, duration, some},
+    text::{format_duration, format_estimate, pluralize},
 };
 use jiff::tz::TimeZone;
 use tokio::time::timeout;
 
 use crate::cli::{
-    client::{Client, operator},
+    client::{Client, operator_client},
     output::{Error, Exit, Output},
-    status_view::{self, StatusLayout, actions, lasts, unsent, waits},
-    text::{TableRow, Text, Tone, day},
+    status_view::{
+        self, StatusLayout, describe_elapsed, draw_actions, draw_failed_notifications, draw_waits,
+    },
+    text::{TableRow, Text, Tone, format_day_time},
 };
 
 /// A read is confirmed by a quorum, which takes 2 s at most.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(6);
 
 /// Returns a rollout by its id, or the newest one of the cluster that the environment names.
-pub(crate) async fn rollout(
+pub(crate) async fn fetch_rollout(
     client: &Client,
     id: Option<&RolloutId>,
 ) -> Result<RolloutStatus, Error> {
-    let name = name(id);
+    let name = rollout_name(id);
     client
-        .document("RolloutStatus", READ_MAX, async |channel| {
-            operator(channel).status(name.clone()).await
+        .fetch_document("RolloutStatus", READ_MAX, async |channel| {
+            operator_client(channel).status(name.clone()).await
         })
         .await
 }
@@ -45,21 +47,24 @@ pub(crate) async fn rollout(
 /// may need attention.
 pub(crate) async fn print_halted(client: &Client, shown: &RolloutId, output: Output) {
     // A cluster has at most one unfinished rollout.
-    if own_cluster().is_empty()
-        && let Ok(Ok(all)) = timeout(READ_MAX, rollouts(client)).await
+    if cluster_from_env().is_empty()
+        && let Ok(Ok(all)) = timeout(READ_MAX, fetch_rollouts(client)).await
     {
         let others = all.iter().filter(|it| it.id != *shown);
-        others.filter_map(lost).chain(halted(&all, shown)).for_each(|text| output.note(&text));
+        others
+            .filter_map(data_loss_warning)
+            .chain(halted_warning(&all, shown))
+            .for_each(|text| output.print_note(&text));
     }
 }
 
 /// The warning that a rollout has lost rows, unless an operator has acknowledged the loss.
-fn lost(status: &RolloutStatus) -> Option<String> {
-    let (rows, id) = (data_loss::summary(status.open_loss()?), &status.id);
+fn data_loss_warning(status: &RolloutStatus) -> Option<String> {
+    let (rows, id) = (data_loss::summary(status.unacknowledged_loss()?), &status.id);
     Some(format!("{rows}; see rollout {id} of {}: `grayfin explain {id}`.", status.cluster))
 }
 
-fn halted(all: &[RolloutStatus], shown: &RolloutId) -> Option<String> {
+fn halted_warning(all: &[RolloutStatus], shown: &RolloutId) -> Option<String> {
     let is_other = |it: &&RolloutStatus| it.state == RolloutState::Halted && it.id != *shown;
     let others: Vec<&RolloutStatus> = all.iter().filter(is_other).collect();
     match others.as_slice() {
@@ -75,14 +80,14 @@ fn halted(all: &[RolloutStatus], shown: &RolloutId) -> Option<String> {
 }
 
 /// Returns the cluster that the environment names, if any.
-pub(crate) fn own_cluster() -> String {
+pub(crate) fn cluster_from_env() -> String {
     std::env::var("GRAYFIN_CLUSTER").unwrap_or_default()
 }
 
-fn name(id: Option<&RolloutId>) -> RolloutName {
+fn rollout_name(id: Option<&RolloutId>) -> RolloutName {
     match id {
         Some(id) => RolloutName { id: id.to_string(), cluster: String::new() },
-        None => RolloutName { id: String::new(), cluster: own_cluster() },
+        None => RolloutName { id: String::new(), cluster: cluster_from_env() },
     }
 }
 
@@ -92,8 +97,10 @@ pub(crate) async fn status(
     id: Option<&RolloutId>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let status = rollout(client, id).await?;
-    output.view(&status, |width| status_view::rollout(&status, StatusLayout::full(width)))?;
+    let status = fetch_rollout(client, id).await?;
+    output.print_view(&status, |width| {
+        status_view::draw_rollout(&status, StatusLayout::full(width))
+    })?;
     if id.is_none() {
         print_halted(client, &status.id, output).await;
     }
@@ -102,38 +109,38 @@ pub(crate) async fn status(
 
 /// `rollout list`.
 pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
-    let all = rollouts(client).await?;
-    output.view(&all, |width| draw_list(&all, system_ms(), &TimeZone::system(), width))?;
+    let all = fetch_rollouts(client).await?;
+    output.print_view(&all, |width| draw_list(&all, system_ms(), &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 
 /// Returns all rollouts, newest first.
-pub(crate) async fn rollouts(client: &Client) -> Result<Vec<RolloutStatus>, Error> {
+pub(crate) async fn fetch_rollouts(client: &Client) -> Result<Vec<RolloutStatus>, Error> {
     client
-        .document("RolloutStatus list", READ_MAX, async |channel| {
-            operator(channel).list(Empty {}).await
+        .fetch_document("RolloutStatus list", READ_MAX, async |channel| {
+            operator_client(channel).list(Empty {}).await
         })
         .await
 }
 
 /// `hosts`.
 pub(crate) async fn hosts(client: &Client, output: Output) -> Result<Exit, Error> {
-    let hosts = host_lines(client).await?;
-    output.view(&hosts, |width| draw_hosts(&hosts, width))?;
+    let hosts = fetch_hosts(client).await?;
+    output.print_view(&hosts, |width| draw_hosts(&hosts, width))?;
     Ok(Exit::Done)
 }
 
 /// Returns what is known of all hosts.
-pub(crate) async fn host_lines(client: &Client) -> Result<Vec<HostLine>, Error> {
+pub(crate) async fn fetch_hosts(client: &Client) -> Result<Vec<HostLine>, Error> {
     client
-        .document("HostLine list", READ_MAX, async |channel| {
-            operator(channel).hosts(Empty {}).await
+        .fetch_document("HostLine list", READ_MAX, async |channel| {
+            operator_client(channel).hosts(Empty {}).await
         })
         .await
 }
 
 /// Returns the named cluster, or the only one. `again` formats the command to suggest if there are several.
-pub(crate) async fn cluster(
+pub(crate) async fn resolve_cluster(
     client: &Client,
     named: Option<&ClusterId>,
     again: impl Fn(&ClusterId) -> String,
@@ -141,7 +148,7 @@ pub(crate) async fn cluster(
     if let Some(named) = named {
         return Ok(named.clone());
     }
-    let hosts = host_lines(client).await?;
+    let hosts = fetch_hosts(client).await?;
     let clusters: BTreeSet<ClusterId> = hosts.into_iter().flat_map(|host| host.clusters).collect();
     let Some(first) = clusters.first() else {
         let none = "no host agent has called yet, so no cluster is known";
@@ -158,10 +165,10 @@ pub(crate) async fn cluster(
 }
 
 /// Returns the locks of all clusters.
-pub(crate) async fn lock_list(client: &Client) -> Result<Vec<LockStatus>, Error> {
+pub(crate) async fn fetch_locks(client: &Client) -> Result<Vec<LockStatus>, Error> {
     client
-        .document("LockStatus list", READ_MAX, async |channel| {
-            operator(channel).holds(Empty {}).await
+        .fetch_document("LockStatus list", READ_MAX, async |channel| {
+            operator_client(channel).holds(Empty {}).await
         })
         .await
 }
@@ -172,7 +179,7 @@ pub(crate) async fn locks(
     cluster: Option<&ClusterId>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let mut locks = lock_list(client).await?;
+    let mut locks = fetch_locks(client).await?;
     if let Some(cluster) = cluster {
         locks.retain(|lock| &lock.cluster == cluster);
         if locks.is_empty() {
@@ -183,7 +190,7 @@ pub(crate) async fn locks(
             .hint("`grayfin hosts` lists the clusters"));
         }
     }
-    output.view(&locks, |width| draw_locks(&locks, width))?;
+    output.print_view(&locks, |width| draw_locks(&locks, width))?;
     Ok(Exit::Done)
 }
 
@@ -193,8 +200,8 @@ pub(crate) async fn explain(
     id: Option<&RolloutId>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let explained = explanation(client, id).await?;
-    output.view(&explained, |width| draw_explanation(&explained, width))?;
+    let explained = fetch_explanation(client, id).await?;
+    output.print_view(&explained, |width| draw_explanation(&explained, width))?;
     if id.is_none() {
         print_halted(client, &explained.rollout, output).await;
     }
@@ -202,14 +209,14 @@ pub(crate) async fn explain(
 }
 
 /// Fetches why a rollout is waiting or has halted; the coordinator runs its checks for this.
-pub(crate) async fn explanation(
+pub(crate) async fn fetch_explanation(
     client: &Client,
     id: Option<&RolloutId>,
 ) -> Result<Explanation, Error> {
-    let name = name(id);
+    let name = rollout_name(id);
     client
-        .document("Explanation", READ_MAX, async |channel| {
-            operator(channel).explain(name.clone()).await
+        .fetch_document("Explanation", READ_MAX, async |channel| {
+            operator_client(channel).explain(name.clone()).await
         })
         .await
 }
@@ -238,17 +245,18 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
                 None => status.state.to_string(),
             },
             &format!("{done} of {}", status.hosts.len()),
-            &day(status.started_ms, zone),
-            &duration(took),
+            &format_day_time(status.started_ms, zone),
+            &format_duration(took),
             &status.by,
         ];
-        let needs_you = status.state == RolloutState::Halted || status.open_loss().is_some();
+        let needs_you =
+            status.state == RolloutState::Halted || status.unacknowledged_loss().is_some();
         rows.push(TableRow::new(if needs_you { Tone::Bad } else { Tone::Plain }, cells));
     }
     let mut out = Text::default();
-    for text in all.iter().filter_map(lost) {
+    for text in all.iter().filter_map(data_loss_warning) {
         out.paragraph(Tone::Bad, "", &text, width);
-        out.gap();
+        out.blank_line();
     }
     if all.is_empty() {
         out.line(Tone::Plain, "There is no rollout yet.");
@@ -259,23 +267,23 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
 }
 
 pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
-    let older = explained.situation.is_none().then(|| status_view::explanation(explained));
+    let older = explained.situation.is_none().then(|| status_view::fallback_explanation(explained));
     let Some(now) = explained.situation.as_ref().or(older.as_ref()) else {
         return Text::default();
     };
     let mut out = Text::default();
     out.paragraph(Tone::Title, "", &format!("rollout {}: {}", explained.rollout, now.now), width);
-    let left = now.left.as_ref().map(|left| format!("about {} left", about(left.ms)));
-    let times: Vec<String> = lasts(now, now.at_ms).into_iter().chain(left).collect();
+    let left = now.left.as_ref().map(|left| format!("about {} left", format_estimate(left.ms)));
+    let times: Vec<String> = describe_elapsed(now, now.at_ms).into_iter().chain(left).collect();
     if !times.is_empty() {
         out.paragraph(Tone::Plain, "", &times.join("; "), width);
     }
     if now.waits.is_empty() && now.standing != RolloutHealth::Ended {
         out.line(Tone::Plain, "Nothing blocks it.");
     }
-    waits(&mut out, &now.waits, StatusLayout::full(width));
-    unsent(&mut out, now, width);
-    out.gap();
+    draw_waits(&mut out, &now.waits, StatusLayout::full(width));
+    draw_failed_notifications(&mut out, now, width);
+    out.blank_line();
     if let Some((host, why)) = &explained.next {
         out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
     }
@@ -284,10 +292,10 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
         out.paragraph(Tone::Plain, "repair:   ", remains, width);
     }
     if !explained.gates.is_empty() {
-        out.gap();
-        status_view::gates(&mut out, &explained.gates, width);
+        out.blank_line();
+        status_view::draw_findings(&mut out, &explained.gates, width);
     }
-    actions(&mut out, now, StatusLayout::full(width));
+    draw_actions(&mut out, now, StatusLayout::full(width));
     out
 }
 
@@ -318,18 +326,13 @@ pub(crate) fn draw_locks(locks: &[LockStatus], width: usize) -> Text {
             let text = format!(
                 "{} of {} have agreed; waiting for {}",
                 lock.promised.len(),
-                some(all, "host"),
+                pluralize(all, "host"),
                 awaited.join(", ")
             );
-            out.paragraph_behind_name(Tone::Wait, name, &text, width);
+            out.named_paragraph(Tone::Wait, name, &text, width);
         }
         for debt in &lock.debts {
-            out.paragraph_behind_name(
-                Tone::Wait,
-                name,
-                &format!("not restored yet: {debt}"),
-                width,
-            );
+            out.named_paragraph(Tone::Wait, name, &format!("not restored yet: {debt}"), width);
         }
     }
     out
@@ -352,14 +355,14 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     let clusters: BTreeSet<_> = hosts.iter().map(|host| &host.clusters).collect();
     let apart = clusters.len() > 1;
     if let Some(all) = clusters.first().filter(|all| !apart && !all.is_empty()) {
-        out.line(Tone::Plain, format!("cluster {}", names(all)));
+        out.line(Tone::Plain, format!("cluster {}", join_clusters(all)));
     }
     let head = ["HOST", "AGENT", "NODE", "ROLE", "STATE", "VERSION"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for host in hosts {
         // A host whose agent has never connected may belong to any cluster.
         let name = if apart && !host.clusters.is_empty() {
-            format!("{} ({})", host.host, names(&host.clusters))
+            format!("{} ({})", host.host, join_clusters(&host.clusters))
         } else {
             host.host.to_string()
         };
@@ -381,14 +384,14 @@ pub(crate) fn draw_hosts(hosts: &[HostLine], width: usize) -> Text {
     }
     out.table(&rows, 5, width);
     for host in hosts {
-        notes(&mut out, host, width);
+        draw_host_notes(&mut out, host, width);
     }
-    away(&mut out, hosts, width);
+    draw_disconnected(&mut out, hosts, width);
     out
 }
 
 /// Draws the remedy for disconnected host agents that have no known problem.
-fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
+fn draw_disconnected(out: &mut Text, hosts: &[HostLine], width: usize) {
     let is_away = |host: &&HostLine| !host.connected && host.problems.is_empty();
     let mut away: Vec<&str> = hosts.iter().filter(is_away).map(|host| host.host.as_str()).collect();
     if away.is_empty() {
@@ -398,7 +401,7 @@ fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
     away.truncate(NAMES_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let text = "the host agent is not connected. `systemctl start grayfin-agent` there starts it. If it ends again, `sudo grayfin-agent check-config` says what is wrong";
-    out.paragraph_behind_name(
+    out.named_paragraph(
         Tone::Bad,
         &format!("{}{}", away.join(", "), grayfin_language::translate(&more)),
         text,
@@ -406,27 +409,27 @@ fn away(out: &mut Text, hosts: &[HostLine], width: usize) {
     );
 }
 
-fn notes(out: &mut Text, host: &HostLine, width: usize) {
+fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
     let name = host.host.as_str();
     if let Some(token) = host.open_lock {
         let text = format!(
             "is locked for an upgrade, token {token}; `grayfin explain` says what is done there"
         );
-        out.paragraph_behind_name(Tone::Plain, name, &text, width);
+        out.named_paragraph(Tone::Plain, name, &text, width);
     }
     if let Some(age_ms) = host.facts_age_ms.filter(|age_ms| host.connected && *age_ms > OLD_MS) {
-        out.line(Tone::Wait, format!("{name}: last seen {} ago", duration(age_ms)));
+        out.line(Tone::Wait, format!("{name}: last seen {} ago", format_duration(age_ms)));
     }
     for problem in &host.problems {
         // The host itself is named already.
         let about = Some(&problem.subject).filter(|it| *it != host.host.as_str());
         let about = about.map(|it| format!("{it}: ")).unwrap_or_default();
         let text = format!("{about}{} ({})", problem.detail, problem.code);
-        out.paragraph_behind_name(Tone::Bad, name, &text, width);
+        out.named_paragraph(Tone::Bad, name, &text, width);
     }
 }
 
-fn names(clusters: &[ClusterId]) -> String {
+fn join_clusters(clusters: &[ClusterId]) -> String {
     clusters.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -442,7 +445,8 @@ mod tests {
         let of =
             |id: &str, status: RolloutStatus| RolloutStatus { id: id.parse().unwrap(), ..status };
         let all = [of("aa", running()), of("bb", status()), of("cc", status())];
-        let told = |all: &[RolloutStatus], shown: &str| halted(all, &shown.parse().unwrap());
+        let told =
+            |all: &[RolloutStatus], shown: &str| halted_warning(all, &shown.parse().unwrap());
         let one = "Rollout bb of trade has halted and needs you: `grayfin explain bb`.";
         assert_eq!(told(&all[..2], "aa").as_deref(), Some(one));
         assert_eq!(told(&all[..2], "bb"), None);
@@ -503,17 +507,17 @@ db2: the host agent is not connected.
         let refused = HostLine { problems: vec![its_own], ..line("db2", "trade") };
         assert!(
             draw_hosts(&[refused], 80)
-                .paint(false)
+                .render(false)
                 .ends_with("\ndb2: its agent runs and is refused (GF0103)\n")
         );
         let lines = [db1, line("db2", "trade")];
-        assert_eq!(draw_hosts(&lines, 60).paint(false), expected);
-        let apart = draw_hosts(&[line("db1", "trade"), line("db2", "risk")], 60).paint(false);
+        assert_eq!(draw_hosts(&lines, 60).render(false), expected);
+        let apart = draw_hosts(&[line("db1", "trade"), line("db2", "risk")], 60).render(false);
         assert!(apart.contains("\ndb2 (risk)   not connected\n"), "{apart}");
         assert!(apart.contains("\ndb1, db2: the host agent is not connected."), "{apart}");
         let new = HostLine { clusters: Vec::new(), ..line("db3", "trade") };
-        let beside = draw_hosts(&[line("db1", "trade"), new.clone()], 60).paint(false);
+        let beside = draw_hosts(&[line("db1", "trade"), new.clone()], 60).render(false);
         assert!(beside.contains("\ndb1 (trade)  ") && beside.contains("\ndb3  "), "{beside}");
-        assert!(draw_hosts(&[new], 60).paint(false).starts_with("HOST  "));
+        assert!(draw_hosts(&[new], 60).render(false).starts_with("HOST  "));
     }
 }

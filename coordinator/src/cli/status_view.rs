@@ -11,14 +11,14 @@ use grayfin_types::{
         Check, CheckResult, HostGroup, HostSummary, OperatorAction, Preflight, PreflightOutcome,
         RolloutHealth, StatusView, Wait,
     },
-    text::{about, duration, some},
+    text::{format_duration, format_estimate, pluralize},
 };
 
 use crate::cli::{
     output::WIDTH,
     text::{TableRow, Text, Tone},
 };
-use crate::event_text::title;
+use crate::event_text::rollout_title;
 
 /// Wide enough for most steps with their progress.
 const STEP_WIDTH: usize = 30;
@@ -47,57 +47,61 @@ impl StatusLayout {
 }
 
 /// Returns the coordinator's status view, or a fallback derived from an older coordinator's response.
-pub(crate) fn of(status: &RolloutStatus) -> StatusView {
-    status.situation.clone().unwrap_or_else(|| situation(status))
+pub(crate) fn from_status(status: &RolloutStatus) -> StatusView {
+    status.situation.clone().unwrap_or_else(|| fallback_status(status))
 }
 
-pub(crate) fn rollout(status: &RolloutStatus, frame: StatusLayout) -> Text {
-    let now = &of(status);
+pub(crate) fn draw_rollout(status: &RolloutStatus, frame: StatusLayout) -> Text {
+    let now = &from_status(status);
     let frame = StatusLayout { width: frame.width.min(WIDTH), ..frame };
     let now_ms = now.at_ms.saturating_add(frame.later_ms);
     let mut out = Text::default();
-    let title = format!("{}: {}", title(status), now.now);
-    out.paragraph(tone(status, now), "", &title, frame.width);
-    let took = duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
+    let title = format!("{}: {}", rollout_title(status), now.now);
+    out.paragraph(title_tone(status, now), "", &title, frame.width);
+    let took = format_duration(status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms));
     let left = now.left.as_ref().map(|left| left.ms.saturating_sub(frame.later_ms));
-    let left = left.map_or_else(String::new, |ms| format!(", about {} left", about(ms)));
+    let left = left.map_or_else(String::new, |ms| format!(", about {} left", format_estimate(ms)));
     let begun = format!("rollout {} by {}: {took}{left}", status.id, status.by);
     out.paragraph(Tone::Plain, "", &begun, frame.width);
-    if let Some(lasts) = lasts(now, now_ms) {
+    if let Some(lasts) = describe_elapsed(now, now_ms) {
         out.line(Tone::Plain, lasts);
     }
     if status.stale {
         let text = "This may be old: the leading coordinator does not answer.";
         out.paragraph(Tone::Wait, "", text, frame.width);
     }
-    out.gap();
-    hosts(&mut out, now, now_ms, frame);
+    out.blank_line();
+    draw_host_table(&mut out, now, now_ms, frame);
     let is_halted = now.standing == RolloutHealth::Halted;
     let mut against = now.waits.clone();
     if is_halted {
         // This output is final. An on-call operator reads its last lines: whether writes continue, what is wrong, and
         // what to do first.
-        actions(&mut out, now, frame);
-        out.gap();
+        draw_actions(&mut out, now, frame);
+        out.blank_line();
         against.reverse();
     }
     out.paragraph(Tone::Plain, "canary: ", &now.canary, frame.width);
     let waited_ms = status.waiting_since_ms.map_or(0, |since| now_ms.saturating_sub(since));
-    waits(&mut out, &against, StatusLayout { full: frame.full || waited_ms >= LONG_MS, ..frame });
-    unsent(&mut out, now, frame.width);
+    draw_waits(
+        &mut out,
+        &against,
+        StatusLayout { full: frame.full || waited_ms >= LONG_MS, ..frame },
+    );
+    draw_failed_notifications(&mut out, now, frame.width);
     if !is_halted
         && (frame.full || !matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits))
     {
-        actions(&mut out, now, frame);
+        draw_actions(&mut out, now, frame);
     }
     if status.situation.is_none() {
-        out.gap();
-        out.paragraph(Tone::Faint, "", &missing(&status.id), frame.width);
+        out.blank_line();
+        out.paragraph(Tone::Faint, "", &fallback_note(&status.id), frame.width);
     }
     out
 }
 
-fn tone(status: &RolloutStatus, now: &StatusView) -> Tone {
+fn title_tone(status: &RolloutStatus, now: &StatusView) -> Tone {
     match now.standing {
         RolloutHealth::Halted => Tone::Bad,
         RolloutHealth::NeedsPerson => Tone::Wait,
@@ -108,7 +112,7 @@ fn tone(status: &RolloutStatus, now: &StatusView) -> Tone {
 }
 
 /// Describes how long the current activity has lasted, and its timeout.
-pub(super) fn lasts(now: &StatusView, now_ms: u64) -> Option<String> {
+pub(super) fn describe_elapsed(now: &StatusView, now_ms: u64) -> Option<String> {
     let since_ms = now.since_ms.filter(|_| now.standing != RolloutHealth::Ended)?;
     let in_turn = now.hosts.iter().any(|host| host.group == HostGroup::InTurn);
     let label = if now.standing == RolloutHealth::Halted {
@@ -118,12 +122,13 @@ pub(super) fn lasts(now: &StatusView, now_ms: u64) -> Option<String> {
     } else {
         "has waited for"
     };
-    let limit = now.limit_ms.map_or_else(String::new, |ms| format!(", {} at most", duration(ms)));
-    Some(format!("{label} {}{limit}", duration(now_ms.saturating_sub(since_ms))))
+    let limit =
+        now.limit_ms.map_or_else(String::new, |ms| format!(", {} at most", format_duration(ms)));
+    Some(format!("{label} {}{limit}", format_duration(now_ms.saturating_sub(since_ms))))
 }
 
-fn hosts(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
-    let (shown, hidden) = chosen(&now.hosts, frame.hosts_max);
+fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
+    let (shown, hidden) = visible_hosts(&now.hosts, frame.hosts_max);
     let timed = shown.iter().any(|host| host.left_ms.is_some());
     // Padding keeps the columns stable while their contents change.
     let step = format!("{:<STEP_WIDTH$}", "STEP");
@@ -131,12 +136,12 @@ fn hosts(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
     rows.extend(shown.iter().map(|host| {
         let name = if host.leads { format!("{} *", host.host) } else { host.host.to_string() };
         let time = host.started_ms.map_or_else(String::new, |started| {
-            duration(host.ended_ms.unwrap_or(now_ms).saturating_sub(started))
+            format_duration(host.ended_ms.unwrap_or(now_ms).saturating_sub(started))
         });
         let later_ms = if host.group == HostGroup::InTurn { frame.later_ms } else { 0 };
-        let left = host
-            .left_ms
-            .map_or_else(String::new, |ms| format!("about {}", about(ms.saturating_sub(later_ms))));
+        let left = host.left_ms.map_or_else(String::new, |ms| {
+            format!("about {}", format_estimate(ms.saturating_sub(later_ms)))
+        });
         host_row(host_tone(host), [&name, &host.step, &time, &left], timed)
     }));
     if !now.hosts.is_empty() {
@@ -145,7 +150,7 @@ fn hosts(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusLayout) {
     if !hidden.is_empty() {
         out.line(Tone::Faint, hidden);
     }
-    out.gap();
+    out.blank_line();
     let leads = now.hosts.iter().find(|host| host.leads);
     if let Some((leader, host)) = now.leader.as_ref().zip(leads) {
         let is_shown = shown.iter().any(|host| host.leads);
@@ -173,7 +178,7 @@ const fn host_tone(host: &HostSummary) -> Tone {
 }
 
 /// Selects the hosts around the current one if not all fit, and summarizes the rest.
-fn chosen(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
+fn visible_hosts(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
     if hosts.len() <= max {
         return (hosts.iter().collect(), String::new());
     }
@@ -194,7 +199,7 @@ fn chosen(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
     let words = words.into_iter().map(|(group, word)| (many(group), word));
     let words = words.filter(|(many, _)| *many > 0).map(|(many, word)| format!("{many} {word}"));
     let words: Vec<String> = words.collect();
-    let mut others = some(hidden.len(), "more host");
+    let mut others = pluralize(hidden.len(), "more host");
     if !words.is_empty() {
         others.push_str(&format!(": {}", words.join(", ")));
     }
@@ -202,30 +207,30 @@ fn chosen(hosts: &[HostSummary], max: usize) -> (Vec<&HostSummary>, String) {
 }
 
 /// Labels who must act; "wait" if the condition clears automatically.
-const fn whose(who: Responsible) -> &'static str {
+const fn responsible_label(who: Responsible) -> &'static str {
     if matches!(who, Responsible::Itself) { "wait" } else { who.describe() }
 }
 
 /// Draws what blocks progress, and who can clear it.
-pub(super) fn waits(out: &mut Text, waits: &[Wait], frame: StatusLayout) {
+pub(super) fn draw_waits(out: &mut Text, waits: &[Wait], frame: StatusLayout) {
     if !waits.is_empty() {
-        out.gap();
+        out.blank_line();
     }
     for wait in waits {
         let itself = wait.who == Responsible::Itself;
         let tone = if itself { Tone::Wait } else { Tone::Bad };
         out.paragraph(tone, "", &format!("{} ({})", wait.text, wait.code), frame.width);
         if !wait.remedy.is_empty() && (frame.full || !itself) {
-            let label = format!("  {}: ", whose(wait.who));
+            let label = format!("  {}: ", responsible_label(wait.who));
             out.paragraph(Tone::Plain, &label, &wait.remedy, frame.width);
         }
     }
 }
 
 /// Draws the notifications that failed: an operator may rely on them.
-pub(super) fn unsent(out: &mut Text, now: &StatusView, width: usize) {
+pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width: usize) {
     for why in &now.unsent {
-        out.gap();
+        out.blank_line();
         let text = format!("You were not told of this: {why} ({})", Code::NoticeFailed);
         out.paragraph(Tone::Bad, "", &text, width);
         out.paragraph(Tone::Plain, "  you: ", "`grayfin notify test` tries it again", width);
@@ -233,7 +238,7 @@ pub(super) fn unsent(out: &mut Text, now: &StatusView, width: usize) {
 }
 
 /// Draws the available actions. The live view omits the `watch` command.
-pub(super) fn actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
+pub(super) fn draw_actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
     let mut rows = vec![TableRow::new(Tone::Title, ["YOU CAN", ""])];
     let watches = |command: &str| !frame.full && command.starts_with("grayfin rollout watch ");
     for action in now.actions.iter().filter(|action| !watches(&action.command)) {
@@ -244,41 +249,41 @@ pub(super) fn actions(out: &mut Text, now: &StatusView, frame: StatusLayout) {
         rows.push(TableRow::new(Tone::Plain, [&command, "explain this code"]));
     }
     if rows.len() > 1 {
-        out.gap();
+        out.blank_line();
         out.table(&rows, 1, frame.width);
     }
 }
 
 /// Draws every check, those that block or wait first, and the result.
 pub(crate) fn draw_preflight(answer: &PlanResponse, width: usize) -> Text {
-    let preflight = preflight_of(answer);
+    let preflight = preflight_result(answer);
     let mut out = Text::default();
     if preflight.outcome != PreflightOutcome::NothingToDo {
-        checks(&mut out, &preflight.checks, width);
-        out.gap();
+        draw_checks(&mut out, &preflight.checks, width);
+        out.blank_line();
     }
     out.paragraph(outcome_tone(preflight.outcome), "", &preflight.text, width);
     out
 }
 
 /// Draws the checks that do not pass, and counts the others.
-pub(crate) fn blockers(out: &mut Text, all: &[Check], width: usize) {
+pub(crate) fn draw_blockers(out: &mut Text, all: &[Check], width: usize) {
     let stands = |check: &&Check| !matches!(check.result, CheckResult::Pass);
     let open: Vec<Check> = all.iter().filter(stands).cloned().collect();
     if !open.is_empty() {
-        checks(out, &open, width);
+        draw_checks(out, &open, width);
     }
     out.line(Tone::Plain, format!("{} of {} checks pass", all.len() - open.len(), all.len()));
 }
 
 /// Draws the checks listed in an explanation.
-pub(crate) fn gates(out: &mut Text, findings: &[Finding], width: usize) {
-    blockers(out, &lists::checks(findings), width);
+pub(crate) fn draw_findings(out: &mut Text, findings: &[Finding], width: usize) {
+    draw_blockers(out, &lists::describe_checks(findings), width);
 }
 
 /// Returns the coordinator's preflight result, or a fallback derived from an older coordinator's response.
-pub(crate) fn preflight_of(answer: &PlanResponse) -> Preflight {
-    answer.preflight.clone().unwrap_or_else(|| preflight(answer))
+pub(crate) fn preflight_result(answer: &PlanResponse) -> Preflight {
+    answer.preflight.clone().unwrap_or_else(|| fallback_preflight(answer))
 }
 
 pub(crate) const fn outcome_tone(outcome: PreflightOutcome) -> Tone {
@@ -290,7 +295,7 @@ pub(crate) const fn outcome_tone(outcome: PreflightOutcome) -> Tone {
     }
 }
 
-fn checks(out: &mut Text, checks: &[Check], width: usize) {
+fn draw_checks(out: &mut Text, checks: &[Check], width: usize) {
     let mut rows = vec![TableRow::new(Tone::Title, ["CHECK", "RESULT", "WHAT WAS SEEN"])];
     for check in checks {
         let (word, tone) = match check.result {
@@ -305,7 +310,7 @@ fn checks(out: &mut Text, checks: &[Check], width: usize) {
         let who = check.who.filter(|_| !check.remedy.is_empty());
         rows.push(match who {
             // A command wrapped inside a column cannot be copied.
-            Some(who) => row.with(&format!("  {}: ", whose(who)), &check.remedy),
+            Some(who) => row.with_note(&format!("  {}: ", responsible_label(who)), &check.remedy),
             None => row,
         });
     }
@@ -315,23 +320,23 @@ fn checks(out: &mut Text, checks: &[Check], width: usize) {
 // Fallbacks for coordinators older than this client: their responses lack the status text, so it is derived from the
 // fields they do send.
 
-fn situation(status: &RolloutStatus) -> StatusView {
-    status_view::bare(status, system_ms())
+fn fallback_status(status: &RolloutStatus) -> StatusView {
+    status_view::from_status(status, system_ms())
 }
 
-pub(super) fn explanation(explained: &Explanation) -> StatusView {
+pub(super) fn fallback_explanation(explained: &Explanation) -> StatusView {
     let action =
         |command: &String| OperatorAction { command: command.clone(), effect: String::new() };
     let actions = explained.commands.iter().map(action).collect();
-    status_view::of_reasons(explained.state, &explained.waiting, actions, system_ms())
+    status_view::from_reasons(explained.state, &explained.waiting, actions, system_ms())
 }
 
-fn preflight(answer: &PlanResponse) -> Preflight {
-    lists::bare_preflight(answer)
+fn fallback_preflight(answer: &PlanResponse) -> Preflight {
+    lists::preflight_summary(answer)
 }
 
 /// The note on what a fallback view lacks.
-fn missing(rollout: &RolloutId) -> String {
+fn fallback_note(rollout: &RolloutId) -> String {
     format!(
         "The coordinator is older than this program, so this view lacks progress and times. `grayfin explain {rollout}` names the commands."
     )

@@ -3,7 +3,7 @@
 mod screen;
 
 pub(crate) use self::screen::{Screen, TerminalSize};
-use crate::event_text::formatted;
+use crate::event_text::format_timestamp;
 use grayfin_language::translate;
 use grayfin_proto::command_line::{sanitize_line, wrap};
 use jiff::tz::TimeZone;
@@ -36,7 +36,7 @@ pub(crate) enum Tone {
 }
 
 impl Tone {
-    const fn colour(self) -> Option<&'static str> {
+    const fn ansi_code(self) -> Option<&'static str> {
         match self {
             Self::Plain => None,
             Self::Title => Some("1"),
@@ -59,16 +59,16 @@ pub(crate) struct TableRow {
 
 impl TableRow {
     pub(crate) fn new<const N: usize>(tone: Tone, cells: [&str; N]) -> Self {
-        Self::of(tone, cells.map(str::to_owned).to_vec())
+        Self::from_cells(tone, cells.map(str::to_owned).to_vec())
     }
 
     /// Creates a row from any number of cells.
-    pub(crate) fn of(tone: Tone, cells: Vec<String>) -> Self {
+    pub(crate) fn from_cells(tone: Tone, cells: Vec<String>) -> Self {
         Self { tone, cells, below: None }
     }
 
     /// Adds a labelled, full-width paragraph below the row.
-    pub(crate) fn with(self, label: &str, text: &str) -> Self {
+    pub(crate) fn with_note(self, label: &str, text: &str) -> Self {
         Self { below: Some((label.to_owned(), text.to_owned())), ..self }
     }
 }
@@ -91,7 +91,7 @@ impl Text {
     }
 
     /// Adds a blank line, unless the text is empty or already ends with one.
-    pub(crate) fn gap(&mut self) {
+    pub(crate) fn blank_line(&mut self) {
         if self.lines.last().is_some_and(|(_, last)| !last.is_empty()) {
             self.push(Tone::Plain, "");
         }
@@ -107,32 +107,26 @@ impl Text {
         let said = translate(label);
         let is_closed = said.ends_with('：');
         if said == label || is_closed && !label.ends_with("  ") {
-            return self.fit(tone, &said, text, width);
+            return self.push_wrapped(tone, &said, text, width);
         }
         // Texts that are aligned in English stay aligned in any language.
         let said = said.trim_end();
         let pad = label.width().saturating_sub(said.width()).max(usize::from(!is_closed));
-        self.fit(tone, &format!("{said}{:pad$}", ""), text, width);
+        self.push_wrapped(tone, &format!("{said}{:pad$}", ""), text, width);
     }
 
     /// Like `paragraph`, but the label is a name and is not translated.
-    pub(crate) fn paragraph_behind_name(
-        &mut self,
-        tone: Tone,
-        name: &str,
-        text: &str,
-        width: usize,
-    ) {
-        self.fit(tone, &format!("{name}: "), &translate(text), width);
+    pub(crate) fn named_paragraph(&mut self, tone: Tone, name: &str, text: &str, width: usize) {
+        self.push_wrapped(tone, &format!("{name}: "), &translate(text), width);
     }
 
     /// Wraps a text after its label. A long text goes below a label that takes more than half of the width.
-    fn fit(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
+    fn push_wrapped(&mut self, tone: Tone, label: &str, text: &str, width: usize) {
         let indent = label.width();
         let is_narrow = indent > width / 2 && indent.saturating_add(text.width()) > width;
         if is_narrow && indent > INDENT {
             self.push(tone, label.trim_end());
-            self.fit(tone, &" ".repeat(INDENT), text, width);
+            self.push_wrapped(tone, &" ".repeat(INDENT), text, width);
             return;
         }
         for (at, part) in wrap(text, width.saturating_sub(indent)).into_iter().enumerate() {
@@ -146,7 +140,7 @@ impl Text {
     /// text goes below its row, and a table of short cells becomes a list. The last cell of a short row spans the
     /// missing columns.
     pub(crate) fn table(&mut self, rows: &[TableRow], flex: usize, width: usize) {
-        let rows = &said(rows);
+        let rows = &translate_rows(rows);
         let columns = rows.iter().map(|row| row.cells.len()).max().unwrap_or(0);
         let runs_on =
             |row: &TableRow, at: usize| row.cells.len() < columns && at + 1 == row.cells.len();
@@ -166,7 +160,7 @@ impl Text {
         let beside = room >= if is_text { wanted.min(ROOM_MIN) } else { wanted };
         let below = is_text && wanted > ROOM_MIN && others <= width.saturating_add(2);
         if !beside && !below {
-            self.list(rows, width);
+            self.push_as_list(rows, width);
             return;
         }
         if let Some(own) = widths.get_mut(flex) {
@@ -176,9 +170,9 @@ impl Text {
             let text = row.cells.get(flex).map_or("", String::as_str);
             let mut parts = if beside { wrap(text, room) } else { vec![String::new()] };
             let first = if parts.is_empty() { String::new() } else { parts.remove(0) };
-            self.push(row.tone, laid_out(&row.cells, &widths, flex, &first));
+            self.push(row.tone, format_row(&row.cells, &widths, flex, &first));
             for part in parts {
-                self.push(row.tone, laid_out(&[], &widths, flex, &part));
+                self.push(row.tone, format_row(&[], &widths, flex, &part));
             }
             if !beside && number > 0 {
                 for part in
@@ -187,18 +181,18 @@ impl Text {
                     self.push(row.tone, format!("    {part}"));
                 }
             }
-            self.below(row, width);
+            self.push_row_note(row, width);
         }
     }
 
-    fn below(&mut self, row: &TableRow, width: usize) {
+    fn push_row_note(&mut self, row: &TableRow, width: usize) {
         if let Some((label, text)) = &row.below {
             self.paragraph(Tone::Plain, label, text, width);
         }
     }
 
     /// Adds a table that is too wide as a list: each row's first cell, followed by the others, wrapped.
-    fn list(&mut self, rows: &[TableRow], width: usize) {
+    fn push_as_list(&mut self, rows: &[TableRow], width: usize) {
         let first = |row: &TableRow| row.cells.first().map_or(0, |cell| cell.trim_end().width());
         let longest = rows.iter().map(first).max().unwrap_or(0);
         // Longer names have lines of their own.
@@ -206,20 +200,20 @@ impl Text {
         for row in rows {
             let Some((name, others)) = row.cells.split_first() else { continue };
             let name = name.trim_end();
-            let others = in_line(others, name.is_empty());
+            let others = join_cells(others, name.is_empty());
             if beside {
                 let pad = longest + 2 - name.width();
-                self.fit(row.tone, &format!("{name}{:pad$}", ""), &others, width);
-                self.below(row, width);
+                self.push_wrapped(row.tone, &format!("{name}{:pad$}", ""), &others, width);
+                self.push_row_note(row, width);
                 continue;
             }
             if !name.is_empty() {
                 self.push(row.tone, name);
             }
             if !others.is_empty() {
-                self.fit(row.tone, "    ", &others, width);
+                self.push_wrapped(row.tone, "    ", &others, width);
             }
-            self.below(row, width);
+            self.push_row_note(row, width);
         }
     }
 
@@ -239,15 +233,19 @@ impl Text {
     }
 
     /// Keeps only the first `lines` lines.
-    pub(crate) fn keep(&mut self, lines: usize) {
+    pub(crate) fn truncate(&mut self, lines: usize) {
         self.lines.truncate(lines);
     }
 
     /// Returns every line, truncated to `columns` and optionally coloured.
-    pub(crate) fn cut(&self, columns: usize, colour: bool) -> impl Iterator<Item = String> {
+    pub(crate) fn render_lines(
+        &self,
+        columns: usize,
+        colour: bool,
+    ) -> impl Iterator<Item = String> {
         self.lines.iter().map(move |(tone, line)| {
-            let line = cut(line, columns);
-            match tone.colour().filter(|_| colour && !line.is_empty()) {
+            let line = truncate_to_width(line, columns);
+            match tone.ansi_code().filter(|_| colour && !line.is_empty()) {
                 Some(code) => format!("\x1b[{code}m{line}\x1b[0m"),
                 None => line,
             }
@@ -255,12 +253,12 @@ impl Text {
     }
 
     /// Renders all lines without truncation.
-    pub(crate) fn paint(&self, colour: bool) -> String {
-        self.cut(usize::MAX, colour).map(|line| line + "\n").collect()
+    pub(crate) fn render(&self, colour: bool) -> String {
+        self.render_lines(usize::MAX, colour).map(|line| line + "\n").collect()
     }
 }
 
-fn said(rows: &[TableRow]) -> Vec<TableRow> {
+fn translate_rows(rows: &[TableRow]) -> Vec<TableRow> {
     let head = rows.first().map(|head| head.cells.as_slice()).unwrap_or_default();
     let is_name = |at: usize| head.get(at).is_some_and(|it| NAMES.contains(&it.as_str()));
     let mut rows = rows.to_vec();
@@ -275,7 +273,7 @@ fn said(rows: &[TableRow]) -> Vec<TableRow> {
 
 /// Joins cells into one line. An empty cell between others becomes a dash, so that columns are not confused; a row that
 /// `continues` the previous one starts at its first non-empty cell.
-fn in_line(cells: &[String], continues: bool) -> String {
+fn join_cells(cells: &[String], continues: bool) -> String {
     let is_full = |cell: &String| !cell.trim().is_empty();
     let end = cells.iter().rposition(is_full).map_or(0, |last| last + 1);
     let begin = if continues { cells.iter().position(is_full).unwrap_or(0) } else { 0 };
@@ -286,7 +284,7 @@ fn in_line(cells: &[String], continues: bool) -> String {
 }
 
 /// Pads cells to their widths, two columns apart, without trailing whitespace.
-fn laid_out(cells: &[String], widths: &[usize], flex: usize, part: &str) -> String {
+fn format_row(cells: &[String], widths: &[usize], flex: usize, part: &str) -> String {
     let mut line = String::new();
     for (at, width) in widths.iter().enumerate() {
         let cell = if at == flex { part } else { cells.get(at).map_or("", String::as_str) };
@@ -300,7 +298,7 @@ fn laid_out(cells: &[String], widths: &[usize], flex: usize, part: &str) -> Stri
 }
 
 /// Truncates a line to a display width; a Chinese character takes two columns.
-fn cut(line: &str, columns: usize) -> String {
+fn truncate_to_width(line: &str, columns: usize) -> String {
     let mut taken = 0;
     let fits = |letter: &char| {
         taken += letter.width().unwrap_or(0);
@@ -310,18 +308,18 @@ fn cut(line: &str, columns: usize) -> String {
 }
 
 /// Formats a wall-clock timestamp in milliseconds as the time of day.
-pub(crate) fn clock(ms: u64, zone: &TimeZone) -> String {
-    formatted(ms, zone, "%H:%M:%S").unwrap_or_else(|| "--:--:--".to_owned())
+pub(crate) fn format_time(ms: u64, zone: &TimeZone) -> String {
+    format_timestamp(ms, zone, "%H:%M:%S").unwrap_or_else(|| "--:--:--".to_owned())
 }
 
 /// Formats a wall-clock timestamp in milliseconds as month, day and time.
-pub(crate) fn day(ms: u64, zone: &TimeZone) -> String {
-    formatted(ms, zone, "%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
+pub(crate) fn format_day_time(ms: u64, zone: &TimeZone) -> String {
+    format_timestamp(ms, zone, "%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
 }
 
 /// Formats a wall-clock timestamp in milliseconds as year, month, day and time.
-pub(crate) fn date(ms: u64, zone: &TimeZone) -> String {
-    formatted(ms, zone, "%Y-%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
+pub(crate) fn format_date_time(ms: u64, zone: &TimeZone) -> String {
+    format_timestamp(ms, zone, "%Y-%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
 }
 
 #[cfg(test)]
@@ -341,7 +339,7 @@ mod tests {
         let drawn = |width| {
             let mut text = Text::default();
             text.table(&rows(), 1, width);
-            text.paint(false)
+            text.render(false)
         };
         let wide = "\
 HOST  STEP                        TIME
@@ -374,7 +372,7 @@ db2
             ];
             let mut text = Text::default();
             text.table(&rows, 3, width);
-            text.paint(false)
+            text.render(false)
         };
         let short = "\
 HOST    NODE; ROLE; VERSION
@@ -403,8 +401,8 @@ db2
         let mut text = Text::default();
         text.line(Tone::Plain, name);
         text.paragraph(Tone::Plain, "folder: ", name, 80);
-        text.table(&[TableRow::new(Tone::Plain, [name, "x"]).with(name, name)], 1, 80);
-        let drawn = text.paint(false);
+        text.table(&[TableRow::new(Tone::Plain, [name, "x"]).with_note(name, name)], 1, 80);
+        let drawn = text.render(false);
         assert!(!drawn.contains('\x1b') && drawn.lines().count() == text.height(), "{drawn:?}");
     }
 
@@ -412,20 +410,20 @@ db2
     fn chinese_letters_take_two_columns() {
         let mut text = Text::default();
         text.line(Tone::Bad, "升级ab");
-        assert_eq!(text.cut(5, false).collect::<Vec<_>>(), ["升级a"]);
-        assert_eq!(text.cut(3, true).collect::<Vec<_>>(), ["\x1b[31m升\x1b[0m"]);
+        assert_eq!(text.render_lines(5, false).collect::<Vec<_>>(), ["升级a"]);
+        assert_eq!(text.render_lines(3, true).collect::<Vec<_>>(), ["\x1b[31m升\x1b[0m"]);
     }
 
     #[test]
     fn a_paragraph_hangs_behind_its_label() {
         let mut text = Text::default();
         text.paragraph(Tone::Plain, "  you: ", "start it and look again", 20);
-        text.gap();
-        text.gap();
-        assert_eq!(text.paint(true), "  you: start it and\n       look again\n\n");
+        text.blank_line();
+        text.blank_line();
+        assert_eq!(text.render(true), "  you: start it and\n       look again\n\n");
         let mut text = Text::default();
         text.paragraph(Tone::Plain, "db1.trade.example: ", "it is not connected", 24);
-        assert_eq!(text.paint(false), "db1.trade.example:\n    it is not connected\n");
+        assert_eq!(text.render(false), "db1.trade.example:\n    it is not connected\n");
     }
 
     #[test]
@@ -433,12 +431,12 @@ db2
         let command = "`grayfin rollout retry 4f1c`";
         let rows = [
             TableRow::new(Tone::Title, ["CHECK", "WHAT WAS SEEN"]),
-            TableRow::new(Tone::Bad, ["nodes-up", "node3 is down"]).with("  you: ", command),
+            TableRow::new(Tone::Bad, ["nodes-up", "node3 is down"]).with_note("  you: ", command),
         ];
         let drawn = |width| {
             let mut text = Text::default();
             text.table(&rows, 1, width);
-            text.paint(false)
+            text.render(false)
         };
         let below = format!("nodes-up  node3 is down\n  you: {command}\n");
         assert!(drawn(40).ends_with(&below), "{}", drawn(40));
@@ -454,18 +452,18 @@ db2
     #[test]
     fn a_block_is_drawn_over_the_one_before() {
         let (mut screen, size) = (Screen::default(), TerminalSize { rows: 10, columns: 10 });
-        let first = screen.frame(&text(&["a", "b", "c"]), size, false);
+        let first = screen.render_frame(&text(&["a", "b", "c"]), size, false);
         assert_eq!(first, "\r\x1b[2Ka\n\x1b[2Kb\n\x1b[2Kc\n\x1b[0J");
-        assert_eq!(screen.frame(&text(&["d"]), size, false), "\x1b[3A\r\x1b[2Kd\n\x1b[0J");
-        assert!(screen.frame(&text(&["e"]), size, false).starts_with("\x1b[1A"));
+        assert_eq!(screen.render_frame(&text(&["d"]), size, false), "\x1b[3A\r\x1b[2Kd\n\x1b[0J");
+        assert!(screen.render_frame(&text(&["e"]), size, false).starts_with("\x1b[1A"));
     }
 
     #[test]
     fn what_does_not_fit_is_cut() {
         let (mut screen, size) = (Screen::default(), TerminalSize { rows: 3, columns: 4 });
-        let drawn = screen.frame(&text(&["äbcdef", "second"]), size, false);
+        let drawn = screen.render_frame(&text(&["äbcdef", "second"]), size, false);
         assert_eq!(drawn, "\r\x1b[2Käbc\n\x1b[2Ksec\n\x1b[0J");
-        let drawn = screen.last(&text(&["äbcdef"]), size, false);
+        let drawn = screen.render_final(&text(&["äbcdef"]), size, false);
         assert_eq!(drawn, "\x1b[2A\r\x1b[2Käbcdef\n\x1b[0J");
     }
 
@@ -473,11 +471,12 @@ db2
     #[test]
     fn a_block_begins_anew_on_a_terminal_that_became_narrower() {
         let (mut screen, wide) = (Screen::default(), TerminalSize { rows: 2, columns: 10 });
-        screen.frame(&text(&["12345678", "b"]), wide, false);
-        let same = screen.frame(&text(&["12345678"]), TerminalSize { columns: 8, ..wide }, false);
+        screen.render_frame(&text(&["12345678", "b"]), wide, false);
+        let same =
+            screen.render_frame(&text(&["12345678"]), TerminalSize { columns: 8, ..wide }, false);
         assert!(same.starts_with("\x1b[1A\r"), "it has room: {same:?}");
-        screen.frame(&text(&["12345678"]), wide, false);
-        let anew = screen.frame(&text(&["c"]), TerminalSize { columns: 7, ..wide }, false);
+        screen.render_frame(&text(&["12345678"]), wide, false);
+        let anew = screen.render_frame(&text(&["c"]), TerminalSize { columns: 7, ..wide }, false);
         assert_eq!(anew, "\x1b[2B\n\n\x1b[H\r\x1b[2Kc\n\x1b[0J");
     }
 }

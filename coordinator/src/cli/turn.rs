@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::Args;
-use grayfin_coordinator_core::{gates, status_view::waits, turns::ToolExit};
+use grayfin_coordinator_core::{gates, status_view::describe_waits, turns::ToolExit};
 use grayfin_proto::{
     backoff::Backoff,
     boot::boot_id,
@@ -32,8 +32,8 @@ use tokio::time::sleep;
 use self::process::{Process, Signals};
 use crate::{
     cli::{
-        client::{Client, new_id, operator},
-        output::{self, Error, Exit, Output, Override, accepted},
+        client::{Client, new_request_id, operator_client},
+        output::{self, Error, Exit, Output, Override, ensure_accepted},
         plan,
         rollout::CONTROL_MAX,
         show::{self, READ_MAX},
@@ -87,12 +87,12 @@ struct TurnContext<'a> {
 /// Takes the turn, runs the command, and releases the turn if the command has provably finished.
 pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Result<Exit, Error> {
     let Some((program, arguments)) = asked.command.split_first() else {
-        return end(client, &asked.host, output).await;
+        return end_turn(client, &asked.host, output).await;
     };
     let tool = Path::new(program).file_name().unwrap_or(program).to_string_lossy().into_owned();
     let turn =
         MaintenanceTurn { host: asked.host.clone(), tool, boot_id: boot_id().ok(), renews: true };
-    let hosts = show::host_lines(client).await?;
+    let hosts = show::fetch_hosts(client).await?;
     // Any of its clusters: the coordinators lock and check all that the host serves.
     let line = hosts.iter().find(|line| line.host == turn.host);
     let Some(cluster) = line.and_then(|line| line.clusters.first()) else {
@@ -102,7 +102,7 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
         )
         .hint("`grayfin hosts` lists them"));
     };
-    say_where(&hosts, &turn, output);
+    print_command_location(&hosts, &turn, output);
     let request = PlanRequest {
         turn: Some(turn.clone()),
         overrides: asked.overrides.iter().map(|it| (it.gate.clone(), it.reason.clone())).collect(),
@@ -111,19 +111,19 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
     let mut signals = Signals::new().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let until = Instant::now() + Duration::from_millis(asked.wait.ms);
     let mut taking = TurnContext { client, output, turn: &turn, until, said: None };
-    let Some(id) = taking.request(&request, &mut signals).await? else {
+    let Some(id) = taking.request_turn(&request, &mut signals).await? else {
         return Ok(Exit::Interrupted);
     };
     let lent = tokio::select! {
         biased;
         _ = signals.next() => Ok(false),
-        lent = taking.lent(&id) => lent.map(|()| true),
+        lent = taking.wait_until_lent(&id) => lent.map(|()| true),
     };
     let not_run = match lent {
         Ok(true) => {
-            output.note(&format!("{} has its turn, as rollout {id}.", turn.host));
+            output.print_note(&format!("{} has its turn, as rollout {id}.", turn.host));
             match Process::spawn(program, arguments) {
-                Ok(process) => return taking.attend(&id, process, &mut signals).await,
+                Ok(process) => return taking.supervise(&id, process, &mut signals).await,
                 Err(e) => Err(Error::usage(format!("run `{}`: {e}", program.to_string_lossy()))),
             }
         }
@@ -131,8 +131,8 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
         Err(error) => Err(error),
     };
     tokio::select! {
-        released = release(client, &id) => if let Err(error) = released {
-            output::error(&error.hint(stays_taken(&turn.host)), output.json);
+        released = release_turn(client, &id) => if let Err(error) = released {
+            output::print_error(&error.hint(end_turn_hint(&turn.host)), output.json);
         },
         _ = signals.next() => {}
     }
@@ -140,26 +140,26 @@ pub(crate) async fn run(client: &Client, asked: &TurnArgs, output: Output) -> Re
 }
 
 /// Prints which machine runs the command. Users expect it to be the host that they named.
-fn say_where(hosts: &[HostLine], turn: &MaintenanceTurn, output: Output) {
+fn print_command_location(hosts: &[HostLine], turn: &MaintenanceTurn, output: Output) {
     let MaintenanceTurn { host, tool, boot_id, .. } = turn;
     let is_here = |line: &&HostLine| boot_id.is_some() && line.boot_id == *boot_id;
     match hosts.iter().filter(is_here).collect::<Vec<_>>().as_slice() {
         [here] if here.host == *host => {
-            output.note(&format!("`{tool}` will run on this machine, which is {host}."));
+            output.print_note(&format!("`{tool}` will run on this machine, which is {host}."));
         }
-        [HostLine { host: here, .. }] => Output { quiet: false, ..output }.note(&format!(
+        [HostLine { host: here, .. }] => Output { quiet: false, ..output }.print_note(&format!(
             "WARNING: `{tool}` will run on THIS machine, which is {here}, NOT on {host}. Only {host} gets locked, so the command must not take {here} down. Use `ssh {host}` in it."
         )),
-        _ => output.note(&format!("`{tool}` will run on THIS machine. {host} only gets locked.")),
+        _ => output.print_note(&format!("`{tool}` will run on THIS machine. {host} only gets locked.")),
     }
 }
 
-fn stays_taken(host: &HostId) -> String {
+fn end_turn_hint(host: &HostId) -> String {
     format!("if the turn stays taken, `grayfin turn {host} --end` ends it")
 }
 
 /// Retries a call on transient errors until the deadline.
-async fn patiently<T>(
+async fn retry_until<T>(
     until: Instant,
     call: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Error> {
@@ -173,20 +173,21 @@ async fn patiently<T>(
 
 impl TurnContext<'_> {
     /// Requests the turn, retrying until the cluster is free and healthy. `None` after a signal.
-    async fn request(
+    async fn request_turn(
         &mut self,
         request: &PlanRequest,
         signals: &mut Signals,
     ) -> Result<Option<RolloutId>, Error> {
         let (mut backoff, mut request_id) =
-            (Backoff::starting_at(Duration::from_secs(1)), new_id());
+            (Backoff::starting_at(Duration::from_secs(1)), new_request_id());
         loop {
             // A signal is handled only after the response, so that a turn that has begun is withdrawn immediately.
-            let sent = plan::send(self.client, request, request_id.clone(), String::new()).await;
+            let sent =
+                plan::send_start(self.client, request, request_id.clone(), String::new()).await;
             let error = match sent {
                 // Retry with the same ID: only the response may have been lost.
                 Err(error) if error.is_transient() => {
-                    self.say_unreachable(&error);
+                    self.print_unreachable(&error);
                     error
                 }
                 Err(error) => return Err(error),
@@ -197,8 +198,8 @@ impl TurnContext<'_> {
                     if let Ok(id) = started.rollout.parse() {
                         return self.check_support(id, &answer).await.map(Some);
                     }
-                    request_id = new_id();
-                    self.refused(request, &answer)?
+                    request_id = new_request_id();
+                    self.handle_refusal(request, &answer)?
                 }
             };
             let left = self.until.saturating_duration_since(Instant::now());
@@ -213,9 +214,13 @@ impl TurnContext<'_> {
     }
 
     /// Returns why a request was refused. It is an `Err` if waiting does not help.
-    fn refused(&mut self, request: &PlanRequest, answer: &PlanResponse) -> Result<Error, Error> {
+    fn handle_refusal(
+        &mut self,
+        request: &PlanRequest,
+        answer: &PlanResponse,
+    ) -> Result<Error, Error> {
         let against = gates::failures(&answer.findings);
-        let error = plan::not_started(request, &answer.findings);
+        let error = plan::not_started_error(request, &answer.findings);
         if against.iter().any(|why| why.code == Code::UnknownVersion) {
             return Err(Error::refused(Code::BadRequest, "the coordinators know no turns")
                 .hint("upgrade them"));
@@ -223,7 +228,7 @@ impl TurnContext<'_> {
         if against.iter().any(|why| why.code == Code::BadRequest) {
             return Err(error);
         }
-        self.say(&against);
+        self.print_wait_reason(&against);
         Ok(error)
     }
 
@@ -238,23 +243,23 @@ impl TurnContext<'_> {
         }
         let message = "the command was not run: the coordinators are too old to keep its turn";
         let error = Error::refused(Code::BadRequest, message).hint("upgrade them");
-        Err(match release(self.client, &id).await {
+        Err(match release_turn(self.client, &id).await {
             Ok(()) => error,
-            Err(_) => error.hint(stays_taken(&self.turn.host)),
+            Err(_) => error.hint(end_turn_hint(&self.turn.host)),
         })
     }
 
     /// Waits until the host is lent and the cluster can still spare it: its agent's report may have arrived late.
-    async fn lent(&mut self, id: &RolloutId) -> Result<(), Error> {
+    async fn wait_until_lent(&mut self, id: &RolloutId) -> Result<(), Error> {
         loop {
-            let error = match self.obstacles(id).await {
+            let error = match self.poll_blockers(id).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(against)) => {
-                    self.say(&against);
+                    self.print_wait_reason(&against);
                     Error::from_reasons("the turn has not come in time", &against)
                 }
                 Err(error) if error.is_transient() => {
-                    self.say_unreachable(&error);
+                    self.print_unreachable(&error);
                     error
                 }
                 Err(error) => return Err(error),
@@ -267,7 +272,7 @@ impl TurnContext<'_> {
     }
 
     /// Returns what the command still waits for; `None` once it may run.
-    async fn obstacles(&self, id: &RolloutId) -> Result<Option<Vec<Reason>>, Error> {
+    async fn poll_blockers(&self, id: &RolloutId) -> Result<Option<Vec<Reason>>, Error> {
         let status = self.renew(id).await?;
         if status.stale {
             return Ok(Some(status.waiting));
@@ -283,7 +288,7 @@ impl TurnContext<'_> {
         if !is_lent(&status) {
             return Ok(Some(status.waiting));
         }
-        let now = show::explanation(self.client, Some(id)).await?;
+        let now = show::fetch_explanation(self.client, Some(id)).await?;
         let against = gates::failures(&now.gates);
         let taken = now.waiting.iter().any(|why| why.code == Code::TurnTaken);
         Ok(Some(against).filter(|against| !against.is_empty() || !taken))
@@ -291,42 +296,42 @@ impl TurnContext<'_> {
 
     async fn renew(&self, id: &RolloutId) -> Result<RolloutStatus, Error> {
         let name = RolloutName { id: id.to_string(), cluster: String::new() };
-        let call = async |channel| operator(channel).renew_turn(name.clone()).await;
-        self.client.document("RolloutStatus", READ_MAX, call).await
+        let call = async |channel| operator_client(channel).renew_turn(name.clone()).await;
+        self.client.fetch_document("RolloutStatus", READ_MAX, call).await
     }
 
     /// Supervises the command until it exits, regardless of signals.
-    async fn attend(
+    async fn supervise(
         &self,
         id: &RolloutId,
         process: Process,
         signals: &mut Signals,
     ) -> Result<Exit, Error> {
         // The command owns the terminal from here on.
-        self.client.quiet();
+        self.client.silence_retries();
         let lost = Cell::new(false);
         let ended = tokio::select! {
             ended = process.wait(signals) => ended,
-            never = self.watch(id, &lost) => match never {},
+            never = self.monitor_turn(id, &lost) => match never {},
         };
         let (exit, code) = ended.map_err(|e| {
-            Error::from_chain(Exit::Internal, &e).hint(stays_taken(&self.turn.host))
+            Error::from_chain(Exit::Internal, &e).hint(end_turn_hint(&self.turn.host))
         })?;
         // A caller that checks only the exit code must not mistake these cases for success.
         let failed = Exit::OfCommand(code.max(1));
-        if !exit.is_proof(&self.turn.tool) && !lost.get() {
-            return Err(Error { exit: failed, ..self.in_doubt(exit) });
+        if !exit.proves_completion(&self.turn.tool) && !lost.get() {
+            return Err(Error { exit: failed, ..self.in_doubt_error(exit) });
         }
-        if exit.is_proof(&self.turn.tool) {
+        if exit.proves_completion(&self.turn.tool) {
             tokio::select! {
-                () = self.give_back(id, &lost) => {}
-                _ = signals.next() => self.output.note(&stays_taken(&self.turn.host)),
+                () = self.finish_turn(id, &lost) => {}
+                _ = signals.next() => self.output.print_note(&end_turn_hint(&self.turn.host)),
             }
         }
         Ok(if lost.get() { failed } else { Exit::OfCommand(code) })
     }
 
-    async fn watch(&self, id: &RolloutId, lost: &Cell<bool>) -> Infallible {
+    async fn monitor_turn(&self, id: &RolloutId, lost: &Cell<bool>) -> Infallible {
         loop {
             // Unreachable coordinators change nothing: the host stays lent.
             drop(self.check_held(id, lost).await);
@@ -348,35 +353,35 @@ impl TurnContext<'_> {
             let message = format!("`{tool}` has LOST the turn of {host}: another host may go down");
             let error = Error::refused(Code::TurnLost, message)
                 .hint(format!("`grayfin rollout watch {id} --from 1` shows who ended it"));
-            output::error(&error, self.output.json);
+            output::print_error(&error, self.output.json);
         }
         Ok(())
     }
 
-    async fn give_back(&self, id: &RolloutId, lost: &Cell<bool>) {
+    async fn finish_turn(&self, id: &RolloutId, lost: &Cell<bool>) {
         let until = Instant::now() + GIVE_BACK_MAX;
         let checked = match self.check_held(id, lost).await {
             Err(error) if error.is_transient() => {
-                self.output.note(
+                self.output.print_note(
                     "The command has ended. Waiting for the coordinators, to give the turn back.",
                 );
-                patiently(until, async || self.check_held(id, lost).await).await
+                retry_until(until, async || self.check_held(id, lost).await).await
             }
             checked => checked,
         };
         let released = match checked {
-            Ok(()) => patiently(until, async || release(self.client, id).await).await,
+            Ok(()) => retry_until(until, async || release_turn(self.client, id).await).await,
             Err(error) => Err(error),
         };
         match released {
-            Ok(()) => self.output.note(&ends(&self.turn.host, id)),
+            Ok(()) => self.output.print_note(&ending_message(&self.turn.host, id)),
             Err(error) => {
-                output::error(&error.hint(stays_taken(&self.turn.host)), self.output.json);
+                output::print_error(&error.hint(end_turn_hint(&self.turn.host)), self.output.json);
             }
         }
     }
 
-    fn in_doubt(&self, exit: ToolExit) -> Error {
+    fn in_doubt_error(&self, exit: ToolExit) -> Error {
         let MaintenanceTurn { host, tool, .. } = self.turn;
         let cause = match exit {
             ToolExit::Signalled => format!("a signal has interrupted `{tool}`"),
@@ -391,19 +396,19 @@ impl TurnContext<'_> {
             .hint(format!("when nothing of that command runs any more, on any machine: `{end}`"))
     }
 
-    fn say(&mut self, against: &[Reason]) {
-        if let Some(wait) = waits(against).first() {
-            self.say_once(wait.code, &wait.text);
+    fn print_wait_reason(&mut self, against: &[Reason]) {
+        if let Some(wait) = describe_waits(against).first() {
+            self.print_once(wait.code, &wait.text);
         }
     }
 
-    fn say_unreachable(&mut self, error: &Error) {
-        self.say_once(error.code.unwrap_or(Code::Unreachable), &error.message);
+    fn print_unreachable(&mut self, error: &Error) {
+        self.print_once(error.code.unwrap_or(Code::Unreachable), &error.message);
     }
 
-    fn say_once(&mut self, code: Code, text: &str) {
+    fn print_once(&mut self, code: Code, text: &str) {
         if self.said.replace(code) != Some(code) {
-            self.output.note(&format!("Waiting: {text} ({code})"));
+            self.output.print_note(&format!("Waiting: {text} ({code})"));
         }
     }
 }
@@ -423,18 +428,18 @@ fn has_had_turn(status: &RolloutStatus) -> bool {
 
 /// Returns a lent host, or withdraws the request if it is not lent yet. A turn that has halted after its command
 /// resumes.
-async fn release(client: &Client, id: &RolloutId) -> Result<(), Error> {
+async fn release_turn(client: &Client, id: &RolloutId) -> Result<(), Error> {
     let until = Instant::now() + GIVE_UP_MAX;
     loop {
-        let status = show::rollout(client, Some(id)).await?;
+        let status = show::fetch_rollout(client, Some(id)).await?;
         if is_lent(&status) || status.state == RolloutState::Halted && has_had_turn(&status) {
-            return control(client, id, ControlAction::GiveBack).await;
+            return send_action(client, id, ControlAction::GiveBack).await;
         }
         if !status.stale && (status.state.is_final() || has_had_turn(&status)) {
             return Ok(());
         }
         if !status.stale && status.state != RolloutState::Aborting {
-            control(client, id, ControlAction::Abort).await?;
+            send_action(client, id, ControlAction::Abort).await?;
         }
         if Instant::now() >= until {
             return Err(Error::from_reasons("the turn is not over yet", &status.waiting));
@@ -443,24 +448,24 @@ async fn release(client: &Client, id: &RolloutId) -> Result<(), Error> {
     }
 }
 
-async fn control(client: &Client, id: &RolloutId, action: ControlAction) -> Result<(), Error> {
-    let (request_id, rollout, action) = (new_id(), id.to_string(), action.into());
+async fn send_action(client: &Client, id: &RolloutId, action: ControlAction) -> Result<(), Error> {
+    let (request_id, rollout, action) = (new_request_id(), id.to_string(), action.into());
     let request = ControlRequest { request_id, rollout, action, ..ControlRequest::default() };
-    let call = async |channel| operator(channel).control(request.clone()).await;
-    accepted(client.call(CONTROL_MAX, call).await?, format!("the turn {id} was not ended"))
+    let call = async |channel| operator_client(channel).control(request.clone()).await;
+    ensure_accepted(client.call(CONTROL_MAX, call).await?, format!("the turn {id} was not ended"))
 }
 
-fn ends(host: &HostId, id: &RolloutId) -> String {
+fn ending_message(host: &HostId, id: &RolloutId) -> String {
     format!("The turn of {host} ends when the cluster is healthy: `grayfin rollout watch {id}`.")
 }
 
 /// `--end`.
-async fn end(client: &Client, host: &HostId, output: Output) -> Result<Exit, Error> {
+async fn end_turn(client: &Client, host: &HostId, output: Output) -> Result<Exit, Error> {
     let is_open = |status: &RolloutStatus| {
         status.turn.as_ref().is_some_and(|turn| turn.host == *host)
             && (!status.state.is_final() || is_lent(status))
     };
-    let mut open: Vec<RolloutStatus> = show::rollouts(client).await?;
+    let mut open: Vec<RolloutStatus> = show::fetch_rollouts(client).await?;
     open.retain(is_open);
     // A turn that is lent under a broken lock takes precedence over one queued behind it.
     let first = open.into_iter().max_by_key(|it| (is_lent(it), it.started_ms));
@@ -468,11 +473,14 @@ async fn end(client: &Client, host: &HostId, output: Output) -> Result<Exit, Err
         return Err(Error::refused(Code::NoSuchObject, format!("nobody has the turn of `{host}`"))
             .hint("`grayfin lock show` says which hosts are locked"));
     };
-    release(client, &id).await?;
+    release_turn(client, &id).await?;
     // A paused turn would keep the cluster busy after its end.
-    if state == RolloutState::Paused && show::rollout(client, Some(&id)).await?.state == state {
-        control(client, &id, ControlAction::Resume).await?;
+    if state == RolloutState::Paused && show::fetch_rollout(client, Some(&id)).await?.state == state
+    {
+        send_action(client, &id, ControlAction::Resume).await?;
     }
-    output.either(&json!({ "id": id, "host": host }), || ends(host, &id) + "\n")?;
+    output.print_json_or_text(&json!({ "id": id, "host": host }), || {
+        ending_message(host, &id) + "\n"
+    })?;
     Ok(Exit::Done)
 }

@@ -3,7 +3,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use grayfin_coordinator_core::status_view::canary as words_of_canary;
+use grayfin_coordinator_core::status_view::describe_canary as words_of_canary;
 use grayfin_proto::{
     client::ConnectError,
     documents,
@@ -14,7 +14,7 @@ use grayfin_types::{
     events::{Event, EventBody},
     rollout::{RolloutState, RolloutStatus},
     status_view::{RolloutHealth, StatusView},
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 use jiff::tz::TimeZone;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
@@ -22,13 +22,13 @@ use tonic::Streaming;
 
 use crate::{
     cli::{
-        client::{Client, code_of, named, status_chain},
+        client::{Client, code_of, prefix_address, status_chain},
         output::{Error, Exit, Output, WIDTH},
         show,
-        status_view::{self, StatusLayout, rollout},
-        text::{Screen, TerminalSize, Text, Tone, clock},
+        status_view::{self, StatusLayout, draw_rollout},
+        text::{Screen, TerminalSize, Text, Tone, format_time},
     },
-    event_text::{describe_event, joined},
+    event_text::{describe_event, join_waits},
 };
 
 /// The timeout for opening a stream; then the next coordinator is tried.
@@ -60,7 +60,7 @@ pub(crate) async fn run(
     let id = match id {
         Some(id) => id.clone(),
         None => {
-            let newest = show::rollout(client, None).await?.id;
+            let newest = show::fetch_rollout(client, None).await?.id;
             show::print_halted(client, &newest, output).await;
             newest
         }
@@ -83,22 +83,22 @@ pub(crate) async fn run(
     };
     let state = tokio::select! {
         state = reader.read() => state?,
-        () = interrupted() => {
-            output.note(&parting(&id, reader.state));
+        () = wait_for_interrupt() => {
+            output.print_note(&detach_message(&id, reader.state));
             return Ok(Exit::Interrupted);
         }
     };
     if !output.json
-        && let Ok(Ok(status)) = timeout(OPEN_MAX, show::rollout(client, Some(&id))).await
+        && let Ok(Ok(status)) = timeout(OPEN_MAX, show::fetch_rollout(client, Some(&id))).await
     {
-        let text = rollout(&status, StatusLayout::full(output.width()));
-        output.drawn(&format!("\n{}", text.paint(output.colour)))?;
+        let text = draw_rollout(&status, StatusLayout::full(output.width()));
+        output.print_raw(&format!("\n{}", text.render(output.colour)))?;
     }
-    Ok(exit(state))
+    Ok(exit_code_for(state))
 }
 
 /// Maps the rollout's last observed state to an exit code.
-const fn exit(state: RolloutState) -> Exit {
+const fn exit_code_for(state: RolloutState) -> Exit {
     match state {
         RolloutState::Succeeded => Exit::Done,
         RolloutState::Halted => Exit::Halted,
@@ -114,7 +114,7 @@ const fn exit(state: RolloutState) -> Exit {
 }
 
 /// Resolves on CTRL-C.
-pub(super) async fn interrupted() {
+pub(super) async fn wait_for_interrupt() {
     if tokio::signal::ctrl_c().await.is_err() {
         // No handler could be installed, so the signal terminates the process by default.
         std::future::pending::<()>().await;
@@ -122,7 +122,7 @@ pub(super) async fn interrupted() {
 }
 
 /// The message after CTRL-C: the rollout is unaffected.
-fn parting(id: &RolloutId, state: Option<RolloutState>) -> String {
+fn detach_message(id: &RolloutId, state: Option<RolloutState>) -> String {
     let stays = match state {
         Some(RolloutState::Paused) => "stays paused",
         Some(RolloutState::Halted) => "stays halted",
@@ -155,16 +155,16 @@ struct EventReader<'a> {
 impl EventReader<'_> {
     async fn read(&mut self) -> Result<RolloutState, Error> {
         loop {
-            for address in self.client.in_order() {
+            for address in self.client.candidates() {
                 match self.open(&address).await? {
                     Ok(stream) => {
                         self.alone_since = None;
-                        self.learn(&address).await;
+                        self.discover_coordinators(&address).await;
                         if let Some(state) = self.follow(stream).await? {
                             return Ok(state);
                         }
                     }
-                    Err(why) => self.tell(&address, &why),
+                    Err(why) => self.warn_unreachable(&address, &why),
                 }
             }
             sleep(NEXT_ROUND).await;
@@ -172,21 +172,21 @@ impl EventReader<'_> {
     }
 
     /// Discovers the other coordinators, once: the current one may fail a moment later.
-    async fn learn(&mut self, address: &str) {
+    async fn discover_coordinators(&mut self, address: &str) {
         if self.learned {
             return;
         }
-        let Ok(mut operator) = self.client.to(address) else { return };
+        let Ok(mut operator) = self.client.operator_at(address) else { return };
         if let Ok(Ok(answer)) = timeout(OPEN_MAX, operator.coordinators(Empty {})).await {
             self.learned = true;
             let all = answer.into_inner().coordinators;
-            self.client.learn(all.into_iter().map(|coordinator| coordinator.address));
+            self.client.learn_addresses(all.into_iter().map(|coordinator| coordinator.address));
         }
     }
 
     /// Opens a stream. The inner error may be specific to this coordinator.
     async fn open(&self, address: &str) -> Result<Result<Streaming<Document>, String>, Error> {
-        let mut operator = self.client.to(address)?;
+        let mut operator = self.client.operator_at(address)?;
         let request = WatchRequest { rollout: self.id.to_string(), from: self.next };
         match timeout(OPEN_MAX, operator.watch(request)).await {
             Err(_) => Ok(Err("no answer in time".to_owned())),
@@ -197,15 +197,16 @@ impl EventReader<'_> {
                 }
                 // A coordinator that has just restarted may not know the rollout yet; the leader decides.
                 Some(Code::NoSuchObject) => {
-                    self.now().await?;
+                    self.try_fetch_status().await?;
                     Ok(Err("does not know this rollout yet".to_owned()))
                 }
                 Some(_) | None => {
                     // Waiting does not fix a wrong address or certificate. A regular query returns the error with its
                     // remedy.
-                    let lasts = ConnectError::find(&status).is_some_and(ConnectError::lasts);
+                    let lasts = ConnectError::find_in_chain(&status)
+                        .is_some_and(ConnectError::is_permanent);
                     if lasts && !self.learned {
-                        show::rollout(self.client, Some(&self.id)).await?;
+                        show::fetch_rollout(self.client, Some(&self.id)).await?;
                     }
                     Ok(Err(status_chain(&status)))
                 }
@@ -224,7 +225,7 @@ impl EventReader<'_> {
             let message = tokio::select! {
                 message = stream.message() => message,
                 _ = tick.tick() => {
-                    if self.stands().await? {
+                    if self.poll_status().await? {
                         return Ok(Some(RolloutState::Halted));
                     }
                     continue;
@@ -232,7 +233,7 @@ impl EventReader<'_> {
             };
             let document = match message {
                 Ok(Some(document)) => document,
-                Ok(None) => return self.may_be_over().await,
+                Ok(None) => return self.check_finished().await,
                 Err(_) => return Ok(None),
             };
             let event: Event = documents::read("Event", Some(&document))
@@ -245,7 +246,7 @@ impl EventReader<'_> {
                 return Ok(None);
             }
             self.next = event.seq.next().0;
-            self.shown.event(&event)?;
+            self.shown.print_event(&event)?;
             if let EventBody::State { state } = &event.body {
                 self.state = Some(*state);
                 if state.is_final() {
@@ -257,47 +258,47 @@ impl EventReader<'_> {
 
     /// Periodically prints what the rollout still waits for. Returns whether it is halted and that ends the watch. A
     /// failed query is retried later.
-    async fn stands(&mut self) -> Result<bool, Error> {
+    async fn poll_status(&mut self) -> Result<bool, Error> {
         // A watcher that starts mid-stream has not seen an earlier halt event.
         let ends = self.until_halt && matches!(self.state, None | Some(RolloutState::Halted));
-        if !ends && !self.shown.is_old() {
+        if !ends && !self.shown.is_reminder_due() {
             return Ok(false);
         }
-        let asked = timeout(NEWS_MAX, show::rollout(self.client, Some(&self.id))).await;
+        let asked = timeout(NEWS_MAX, show::fetch_rollout(self.client, Some(&self.id))).await;
         // A status that is ahead of the events shown so far would mislead.
         let status = asked.ok().and_then(Result::ok);
         let status = status.filter(|status| status.last_seq.next().0 == self.next && !status.stale);
         if ends && status.as_ref().is_some_and(is_halted) {
             return Ok(true);
         }
-        if self.shown.is_old() {
-            self.shown.news(status.as_ref())?;
+        if self.shown.is_reminder_due() {
+            self.shown.print_reminder(status.as_ref())?;
         }
         Ok(false)
     }
 
     /// Handles a stream that ended without a final event: either `--from` is beyond that event, or the coordinator
     /// stopped.
-    async fn may_be_over(&self) -> Result<Option<RolloutState>, Error> {
-        let status = self.now().await?;
+    async fn check_finished(&self) -> Result<Option<RolloutState>, Error> {
+        let status = self.try_fetch_status().await?;
         let over = status.filter(|it| it.state.is_final() && it.last_seq.0 < self.next);
         Ok(over.map(|status| status.state))
     }
 
     /// Fetches the rollout's status. `None` on a transient error, such as during a leader election.
-    async fn now(&self) -> Result<Option<RolloutStatus>, Error> {
-        match show::rollout(self.client, Some(&self.id)).await {
+    async fn try_fetch_status(&self) -> Result<Option<RolloutStatus>, Error> {
+        match show::fetch_rollout(self.client, Some(&self.id)).await {
             Ok(status) => Ok(Some(status)),
             Err(error) if error.is_transient() => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    fn tell(&mut self, address: &str, why: &str) {
+    fn warn_unreachable(&mut self, address: &str, why: &str) {
         let since = *self.alone_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= TELL_AFTER {
             self.alone_since = Some(Instant::now());
-            self.shown.output.note(&format!("{SILENCE} {}", named(address, why)));
+            self.shown.output.print_note(&format!("{SILENCE} {}", prefix_address(address, why)));
         }
     }
 }
@@ -313,12 +314,12 @@ struct EventFormat {
 }
 
 impl EventFormat {
-    fn event(&mut self, event: &Event) -> Result<(), Error> {
+    fn print_event(&mut self, event: &Event) -> Result<(), Error> {
         if matches!(event.body, EventBody::Waiting { .. }) {
             self.told = Instant::now();
         }
         if self.output.json {
-            return self.output.document(event);
+            return self.output.print_json(event);
         }
         if self.output.quiet && !is_major(&event.body) {
             return Ok(());
@@ -330,23 +331,23 @@ impl EventFormat {
             }
             self.canary = said;
         }
-        self.output.result(&format!("{}\n", event_line(event, &self.zone)))
+        self.output.print_result(&format!("{}\n", event_line(event, &self.zone)))
     }
 
     /// Whether it is time to query the rollout's progress.
-    fn is_old(&self) -> bool {
+    fn is_reminder_due(&self) -> bool {
         !self.output.json && !self.output.quiet && self.told.elapsed() >= LINE_AGE
     }
 
     /// Prints the progress of the current wait, if known.
-    fn news(&mut self, status: Option<&RolloutStatus>) -> Result<(), Error> {
+    fn print_reminder(&mut self, status: Option<&RolloutStatus>) -> Result<(), Error> {
         self.told = Instant::now();
         let Some(status) = status else { return Ok(()) };
-        let now = status_view::of(status);
+        let now = status_view::from_status(status);
         if now.waits.is_empty() {
             return Ok(());
         }
-        self.output.result(&format!("{}\n", still(status, &now, &self.zone)))
+        self.output.print_result(&format!("{}\n", reminder_line(status, &now, &self.zone)))
     }
 }
 
@@ -368,28 +369,28 @@ pub(crate) trait WatchTarget {
     fn draw(&self, size: TerminalSize, silent: Duration) -> Text;
 
     /// The exit code, if there is nothing more to watch.
-    fn end(&self) -> Option<Exit>;
+    fn exit_code(&self) -> Option<Exit>;
 
     /// The message shown after CTRL-C.
-    fn parting(&self) -> String;
+    fn detach_message(&self) -> String;
 }
 
 /// Shows a rollout until it ends or halts.
 async fn run_live(client: &Client, id: &RolloutId, output: Output) -> Result<Exit, Error> {
     let ask = async || {
-        let status = show::rollout(client, Some(id)).await;
-        client.quiet();
+        let status = show::fetch_rollout(client, Some(id)).await;
+        client.silence_retries();
         status
     };
-    follow(ask, output).await
+    poll_and_draw(ask, output).await
 }
 
 /// Polls, and draws each response over the previous one.
-pub(crate) async fn follow<S: WatchTarget>(
+pub(crate) async fn poll_and_draw<S: WatchTarget>(
     ask: impl AsyncFn() -> Result<S, Error>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let mut leaves = pin!(interrupted());
+    let mut leaves = pin!(wait_for_interrupt());
     let first = tokio::select! {
         first = ask() => first?,
         () = &mut leaves => return Ok(Exit::Interrupted),
@@ -398,12 +399,12 @@ pub(crate) async fn follow<S: WatchTarget>(
     let mut screen = Screen::default();
     loop {
         let size = Screen::size();
-        let text = draw(&seen, size, heard.elapsed());
-        if let Some(exit) = seen.end() {
-            output.drawn(&screen.last(&text, size, output.colour))?;
+        let text = draw_with_footer(&seen, size, heard.elapsed());
+        if let Some(exit) = seen.exit_code() {
+            output.print_raw(&screen.render_final(&text, size, output.colour))?;
             return Ok(exit);
         }
-        output.drawn(&screen.frame(&text, size, output.colour))?;
+        output.print_raw(&screen.render_frame(&text, size, output.colour))?;
         let mut answer = pin!(async {
             sleep(NEXT_DRAWING).await;
             ask().await
@@ -412,13 +413,13 @@ pub(crate) async fn follow<S: WatchTarget>(
             tokio::select! {
                 answer = &mut answer => break answer,
                 () = &mut leaves => {
-                    output.note(&format!("\n{}", seen.parting()));
+                    output.print_note(&format!("\n{}", seen.detach_message()));
                     return Ok(Exit::Interrupted);
                 }
                 () = sleep(NEXT_DRAWING * 2) => {
                     let size = Screen::size();
-                    let text = draw(&seen, size, heard.elapsed());
-                    output.drawn(&screen.frame(&text, size, output.colour))?;
+                    let text = draw_with_footer(&seen, size, heard.elapsed());
+                    output.print_raw(&screen.render_frame(&text, size, output.colour))?;
                 }
             }
         };
@@ -432,8 +433,8 @@ pub(crate) async fn follow<S: WatchTarget>(
 }
 
 /// Draws the target with the live view's footer.
-fn draw<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text {
-    if seen.end().is_some() {
+fn draw_with_footer<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text {
+    if seen.exit_code().is_some() {
         // The prompt comes below.
         return seen
             .draw(TerminalSize { rows: size.rows.saturating_sub(1), ..size }, Duration::ZERO);
@@ -446,8 +447,8 @@ fn draw<S: WatchTarget>(seen: &S, size: TerminalSize, silent: Duration) -> Text 
     // Reserve one line for the cursor, and one between body and footer.
     let rows = size.rows.saturating_sub(foot.height() + 2);
     let mut text = seen.draw(TerminalSize { rows, ..size }, silent);
-    text.keep(rows);
-    text.gap();
+    text.truncate(rows);
+    text.blank_line();
     text.append(foot);
     text
 }
@@ -459,48 +460,48 @@ impl WatchTarget for RolloutStatus {
         let width = size.columns.saturating_sub(1);
         let frame =
             StatusLayout { width, hosts_max: usize::MAX, later_ms: millis(silent), full: false };
-        let whole = rollout(self, frame);
+        let whole = draw_rollout(self, frame);
         if whole.height() <= size.rows {
             return whole;
         }
-        let ends = self.end().is_some();
+        let ends = self.exit_code().is_some();
         let least = if ends { HOSTS_AT_END } else { 1 };
         // A host may take several lines.
         let mut fewer = (least..size.rows)
             .rev()
-            .map(|hosts_max| rollout(self, StatusLayout { hosts_max, ..frame }));
+            .map(|hosts_max| draw_rollout(self, StatusLayout { hosts_max, ..frame }));
         let fits = fewer.find(|text| text.height() <= size.rows);
         fits.unwrap_or_else(|| {
-            let mut text = rollout(self, StatusLayout { hosts_max: least, ..frame });
+            let mut text = draw_rollout(self, StatusLayout { hosts_max: least, ..frame });
             if !ends {
-                text.keep(size.rows.saturating_sub(1));
+                text.truncate(size.rows.saturating_sub(1));
                 text.line(Tone::Wait, format!("… `grayfin explain {}` says more", self.id));
             }
             text
         })
     }
 
-    fn end(&self) -> Option<Exit> {
+    fn exit_code(&self) -> Option<Exit> {
         // A follower may not know yet that the rollout was resumed.
         let over = self.state.is_final() || is_halted(self) && !self.stale;
-        over.then(|| exit(self.state))
+        over.then(|| exit_code_for(self.state))
     }
 
-    fn parting(&self) -> String {
-        parting(&self.id, Some(self.state))
+    fn detach_message(&self) -> String {
+        detach_message(&self.id, Some(self.state))
     }
 }
 
 /// Formats an event as one line, without a newline.
 pub(crate) fn event_line(event: &Event, zone: &TimeZone) -> String {
-    format!("{} {:>4}  {}", clock(event.at_ms, zone), event.seq.0, describe_event(event))
+    format!("{} {:>4}  {}", format_time(event.at_ms, zone), event.seq.0, describe_event(event))
 }
 
 /// Formats what a rollout still waits for, or why it is still halted, as a line between events.
-pub(crate) fn still(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -> String {
+pub(crate) fn reminder_line(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -> String {
     let is_halted = now.standing == RolloutHealth::Halted;
     let since_ms = status.waiting_since_ms;
-    let long = since_ms.map(|since_ms| duration(now.at_ms.saturating_sub(since_ms)));
+    let long = since_ms.map(|since_ms| format_duration(now.at_ms.saturating_sub(since_ms)));
     let stands = match (is_halted, long) {
         (true, Some(long)) => format!("halted for {long}"),
         (true, None) => "still halted".to_owned(),
@@ -512,7 +513,12 @@ pub(crate) fn still(status: &RolloutStatus, now: &StatusView, zone: &TimeZone) -
     } else {
         String::new()
     };
-    format!("{} {:>4}  {stands}: {}{help}", clock(now.at_ms, zone), "", joined(&now.waits))
+    format!(
+        "{} {:>4}  {stands}: {}{help}",
+        format_time(now.at_ms, zone),
+        "",
+        join_waits(&now.waits)
+    )
 }
 
 /// Whether an event is shown with `--quiet`.
@@ -548,11 +554,11 @@ mod tests {
             [(false, false, true), (true, false, false), (false, true, false)]
         {
             let mut shown = shown(json, quiet);
-            assert!(!shown.is_old(), "it has just begun");
+            assert!(!shown.is_reminder_due(), "it has just begun");
             shown.told = long_ago.expect("the machine is up for a minute");
-            assert_eq!(shown.is_old(), asks);
-            shown.news(None).unwrap();
-            assert!(!shown.is_old(), "it has just been asked for");
+            assert_eq!(shown.is_reminder_due(), asks);
+            shown.print_reminder(None).unwrap();
+            assert!(!shown.is_reminder_due(), "it has just been asked for");
         }
         let mut shown = shown(false, true);
         let mut take = |body| {
@@ -567,7 +573,7 @@ mod tests {
                 previous: String::new(),
                 hash: String::new(),
             };
-            shown.event(&event).unwrap();
+            shown.print_event(&event).unwrap();
             shown.told.elapsed() >= LINE_AGE
         };
         assert!(
@@ -579,9 +585,9 @@ mod tests {
 
     #[test]
     fn the_exit_code_tells_an_end_from_a_halt() {
-        assert_eq!(exit(RolloutState::Succeeded), Exit::Done);
-        assert_eq!(exit(RolloutState::Halted), Exit::Halted);
-        assert_eq!(exit(RolloutState::Aborted), Exit::Refused);
+        assert_eq!(exit_code_for(RolloutState::Succeeded), Exit::Done);
+        assert_eq!(exit_code_for(RolloutState::Halted), Exit::Halted);
+        assert_eq!(exit_code_for(RolloutState::Aborted), Exit::Refused);
     }
 
     #[test]
@@ -593,12 +599,12 @@ mod tests {
             (Some(RolloutState::Paused), "rollout 4f1c stays paused."),
             (Some(RolloutState::Halted), "rollout 4f1c stays halted."),
         ] {
-            assert!(parting(&id, state).contains(words), "{state:?}");
+            assert!(detach_message(&id, state).contains(words), "{state:?}");
         }
     }
 
     fn drawn(status: &RolloutStatus, size: TerminalSize, silent: Duration) -> Vec<String> {
-        draw(status, size, silent).cut(size.columns, false).collect()
+        draw_with_footer(status, size, silent).render_lines(size.columns, false).collect()
     }
 
     #[test]
@@ -645,12 +651,12 @@ mod tests {
         let mut status = hundred();
         status.state = RolloutState::Halted;
         status.situation.as_mut().unwrap().standing = RolloutHealth::Halted;
-        assert_eq!(status.end(), Some(Exit::Halted));
+        assert_eq!(status.exit_code(), Some(Exit::Halted));
         let lines = drawn(&status, TerminalSize { rows: 24, columns: 80 }, Duration::ZERO);
         assert!(lines.len() < 24, "{lines:#?}");
         assert!(lines.iter().any(|line| line.contains(" more hosts: ")), "{lines:#?}");
         status.stale = true;
-        assert_eq!(status.end(), None, "somebody may have had it go on");
+        assert_eq!(status.exit_code(), None, "somebody may have had it go on");
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(crate) enum WebCommand {
     Login,
 }
 
-fn too_old(status: Status) -> Status {
+fn map_unimplemented(status: Status) -> Status {
     if status.code() != tonic::Code::Unimplemented {
         return status;
     }
@@ -37,13 +37,14 @@ fn too_old(status: Status) -> Status {
 }
 
 pub(crate) async fn login(client: &Client, output: Output) -> Result<Exit, Error> {
-    let call = async |channel| WebClient::new(channel).login(Empty {}).await.map_err(too_old);
+    let call =
+        async |channel| WebClient::new(channel).login(Empty {}).await.map_err(map_unimplemented);
     let link = client.call(READ_MAX, call).await?;
     let minutes = link.valid_ms / 60_000;
-    output.note(&format!(
+    output.print_note(&format!(
         "Open this within {minutes} minutes. It works once, and shows what you may see:"
     ));
-    output.either(&json!({ "url": link.url, "valid_ms": link.valid_ms }), || {
+    output.print_json_or_text(&json!({ "url": link.url, "valid_ms": link.valid_ms }), || {
         format!("{}\n", link.url)
     })?;
     Ok(Exit::Done)
@@ -56,23 +57,23 @@ pub(crate) async fn report(
     language: Option<Language>,
     output: Output,
 ) -> Result<Exit, Error> {
-    let id = show::rollout(client, id).await?.id;
+    let id = show::fetch_rollout(client, id).await?.id;
     let language = language.map(Language::code).unwrap_or_default().to_owned();
     let wish = PageWish { path: format!("/report/{id}"), for_operator: false, language };
     let call = async |channel| {
         let mut pages = WebClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-        pages.draw(wish.clone()).await.map_err(too_old)
+        pages.draw(wish.clone()).await.map_err(map_unimplemented)
     };
-    let page: Page = client.document("Page", DRAW_MAX, call).await?;
+    let page: Page = client.fetch_document("Page", DRAW_MAX, call).await?;
     if page.is_missing {
         return Err(Error::refused(
             Code::NoSuchObject,
             format!("rollout `{id}` was just forgotten"),
         ));
     }
-    let written = tokio::fs::write(file, page.as_file()).await;
+    let written = tokio::fs::write(file, page.to_standalone_html()).await;
     written.map_err(|e| Error::usage(format!("write `{}`: {e}", file.display())))?;
     let text = || format!("The report of {} is in {}.\n", page.title, file.display());
-    output.either(&json!({ "id": id, "file": file.to_string_lossy() }), text)?;
+    output.print_json_or_text(&json!({ "id": id, "file": file.to_string_lossy() }), text)?;
     Ok(Exit::Done)
 }

@@ -11,7 +11,7 @@ use grayfin_proto::{
 use grayfin_types::{
     ClusterId, Code,
     fleet::{ClusterLine, FleetConfig, FleetOverview, Strategy, Wave},
-    text::{bytes, duration, some},
+    text::{format_bytes, format_duration, pluralize},
     windows::{self, Selector, Span},
 };
 use jiff::{Timestamp, Zoned, civil, tz::TimeZone};
@@ -19,12 +19,12 @@ use serde_json::json;
 use tonic::transport::Channel;
 
 use crate::cli::{
-    client::{Client, new_id},
-    fleet_view::names,
-    output::{Error, Exit, Output, accepted},
+    client::{Client, new_request_id},
+    fleet_view::format_names,
+    output::{Error, Exit, Output, ensure_accepted},
     rollout::CONTROL_MAX,
     show::READ_MAX,
-    text::{TableRow, Text, Tone, day},
+    text::{TableRow, Text, Tone, format_day_time},
 };
 
 #[derive(Debug, Subcommand)]
@@ -33,10 +33,10 @@ pub(crate) enum FreezeCommand {
     Add {
         /// When it begins: `now`, `2026-12-24`, `2026-12-24T18:00`, with `+08:00` behind it in another zone than
         /// this machine's
-        #[arg(long, value_name = "TIME", default_value = "now", value_parser = TimeArg::start)]
+        #[arg(long, value_name = "TIME", default_value = "now", value_parser = TimeArg::parse_start)]
         from: TimeArg,
         /// When it ends; a day counts whole
-        #[arg(long, value_name = "TIME", value_parser = TimeArg::end)]
+        #[arg(long, value_name = "TIME", value_parser = TimeArg::parse_end)]
         until: TimeArg,
         /// The reason; everybody whose upgrade waits for this freeze sees it
         #[arg(long)]
@@ -66,7 +66,7 @@ pub(crate) enum WindowCommand {
     },
 }
 
-pub(super) fn service(channel: Channel) -> FleetClient<Channel> {
+pub(super) fn fleet_client(channel: Channel) -> FleetClient<Channel> {
     FleetClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
@@ -74,23 +74,23 @@ pub(super) fn service(channel: Channel) -> FleetClient<Channel> {
 pub(super) async fn apply(client: &Client, file: &Path, output: Output) -> Result<Exit, Error> {
     let settings =
         crate::fleet::file::read(file).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-    let request = to_apply(file, &settings)?;
+    let request = build_apply_request(file, &settings)?;
     let answer = client
-        .call(CONTROL_MAX, async |channel| service(channel).apply(request.clone()).await)
+        .call(CONTROL_MAX, async |channel| fleet_client(channel).apply(request.clone()).await)
         .await?;
-    accepted(answer, format!("`{}` was refused", file.display()))?;
+    ensure_accepted(answer, format!("`{}` was refused", file.display()))?;
     show(client, output).await
 }
 
 /// Builds the request to apply settings. Fails if it exceeds the coordinators' size limit.
-fn to_apply(file: &Path, settings: &FleetConfig) -> Result<FleetSettings, Error> {
-    let settings = Some(documents::wrap(settings));
-    let request = FleetSettings { request_id: new_id(), settings };
-    let size = documents::size(&request);
+fn build_apply_request(file: &Path, settings: &FleetConfig) -> Result<FleetSettings, Error> {
+    let settings = Some(documents::to_document(settings));
+    let request = FleetSettings { request_id: new_request_id(), settings };
+    let size = documents::encoded_size(&request);
     if size <= REQUEST_MAX {
         return Ok(request);
     }
-    let [size, max] = [size, REQUEST_MAX].map(|size| bytes(size as u64));
+    let [size, max] = [size, REQUEST_MAX].map(|size| format_bytes(size as u64));
     let text = format!(
         "the settings in `{}` are too large: they take {size}, and {max} are allowed",
         file.display()
@@ -103,14 +103,16 @@ fn to_apply(file: &Path, settings: &FleetConfig) -> Result<FleetSettings, Error>
 /// `fleet show`.
 pub(super) async fn show(client: &Client, output: Output) -> Result<Exit, Error> {
     let shown = fetch_overview(client).await?;
-    output.view(&shown, |width| self::shown(&shown, &TimeZone::system(), width))?;
+    output.print_view(&shown, |width| draw_overview(&shown, &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
 
 /// Fetches the declared settings and their current effect.
 pub(super) async fn fetch_overview(client: &Client) -> Result<FleetOverview, Error> {
     client
-        .document("FleetShown", READ_MAX, async |channel| service(channel).show(Empty {}).await)
+        .fetch_document("FleetShown", READ_MAX, async |channel| {
+            fleet_client(channel).show(Empty {}).await
+        })
         .await
 }
 
@@ -123,54 +125,54 @@ pub(crate) async fn freeze(
     match verb {
         FreezeCommand::List => {
             let shown = fetch_overview(client).await?;
-            output.view(&shown.freezes, |width| frozen(&shown, width))?;
+            output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
         }
         FreezeCommand::Add { from, until, reason, select } => {
             let wish = FreezeWish {
-                request_id: new_id(),
+                request_id: new_request_id(),
                 end: 0,
                 from_ms: from.ms,
                 until_ms: until.ms,
                 reason: reason.clone(),
                 select: select.to_string(),
             };
-            change(client, wish, "the freeze").await?;
+            change_freeze(client, wish, "the freeze").await?;
             // The list shows the new freeze's number, and all other freezes in force.
             let shown = fetch_overview(client).await?;
-            output.view(&shown.freezes, |width| frozen(&shown, width))?;
+            output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
             let counts = |line: &ClusterLine| select.matches(&line.labels);
             if !select.is_empty() && !shown.clusters.iter().any(counts) {
-                output.note(&format!(
+                output.print_note(&format!(
                     "This freeze protects no cluster: none has the labels `{select}`. `grayfin fleet show` lists them."
                 ));
             }
         }
         FreezeCommand::End { id, reason } => {
             let wish = FreezeWish {
-                request_id: new_id(),
+                request_id: new_request_id(),
                 end: *id,
                 reason: reason.clone(),
                 ..FreezeWish::default()
             };
-            change(client, wish, &format!("the end of freeze {id}")).await?;
+            change_freeze(client, wish, &format!("the end of freeze {id}")).await?;
             let document = json!({ "freeze": id, "action": "end", "accepted": true });
-            output.either(&document, || format!("Freeze {id} has ended.\n"))?;
+            output.print_json_or_text(&document, || format!("Freeze {id} has ended.\n"))?;
         }
     }
     Ok(Exit::Done)
 }
 
-fn frozen(shown: &FleetOverview, width: usize) -> Text {
+fn draw_freeze_list(shown: &FleetOverview, width: usize) -> Text {
     let mut text = Text::default();
-    freezes(&mut text, &shown.freezes, shown.at_ms, &TimeZone::system(), width);
+    draw_freezes(&mut text, &shown.freezes, shown.at_ms, &TimeZone::system(), width);
     text
 }
 
-async fn change(client: &Client, wish: FreezeWish, what: &str) -> Result<(), Error> {
+async fn change_freeze(client: &Client, wish: FreezeWish, what: &str) -> Result<(), Error> {
     let answer = client
-        .call(CONTROL_MAX, async |channel| service(channel).change_freeze(wish.clone()).await)
+        .call(CONTROL_MAX, async |channel| fleet_client(channel).change_freeze(wish.clone()).await)
         .await?;
-    accepted(answer, format!("{what} was refused"))
+    ensure_accepted(answer, format!("{what} was refused"))
 }
 
 /// Runs a `window` subcommand.
@@ -187,17 +189,19 @@ pub(crate) async fn window(
         return Err(Error::refused(Code::NoSuchObject, format!("there is no cluster {cluster}"))
             .hint("`grayfin fleet show` lists the clusters"));
     }
-    output.view(&lines, |width| windows(&lines, shown.at_ms, &TimeZone::system(), width))?;
+    output.print_view(&lines, |width| {
+        draw_window_view(&lines, shown.at_ms, &TimeZone::system(), width)
+    })?;
     Ok(Exit::Done)
 }
 
 /// Draws the windows. For a single cluster, adds what its DolphinDB reports about the calendar.
-fn windows(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
+fn draw_window_view(lines: &[&ClusterLine], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
     let mut text = draw_windows(lines, now_ms, zone, width);
     if let [ClusterLine { calendar, .. }] = lines
         && !calendar.is_empty()
     {
-        text.gap();
+        text.blank_line();
         text.paragraph(Tone::Plain, "", calendar, width);
     }
     text
@@ -211,16 +215,16 @@ pub(crate) struct TimeArg {
 
 impl TimeArg {
     /// Parses a start time.
-    pub(super) fn start(text: &str) -> Result<Self, String> {
-        Self::read(text, false, &TimeZone::system())
+    pub(super) fn parse_start(text: &str) -> Result<Self, String> {
+        Self::parse_in_zone(text, false, &TimeZone::system())
     }
 
     /// Parses an end time; a bare date includes that whole day.
-    pub(super) fn end(text: &str) -> Result<Self, String> {
-        Self::read(text, true, &TimeZone::system())
+    pub(super) fn parse_end(text: &str) -> Result<Self, String> {
+        Self::parse_in_zone(text, true, &TimeZone::system())
     }
 
-    fn read(text: &str, whole_day: bool, zone: &TimeZone) -> Result<Self, String> {
+    fn parse_in_zone(text: &str, whole_day: bool, zone: &TimeZone) -> Result<Self, String> {
         let local = |time: civil::DateTime| time.to_zoned(zone.clone()).ok();
         let at = if text == "now" {
             Some(Timestamp::now())
@@ -246,18 +250,21 @@ impl TimeArg {
 }
 
 /// Draws the declared settings and their current effect.
-pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Text {
+pub(crate) fn draw_overview(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     match shown.applied_ms {
         Some(at_ms) => {
-            out.line(Tone::Plain, format!("applied by {}, {}", shown.applied_by, day(at_ms, zone)));
+            out.line(
+                Tone::Plain,
+                format!("applied by {}, {}", shown.applied_by, format_day_time(at_ms, zone)),
+            );
         }
         None => {
             let text = "Nothing was declared yet: hosts may be taken down at any time. `grayfin fleet apply FILE` declares labels, windows and strategies.";
             out.paragraph(Tone::Plain, "", text, width);
         }
     }
-    out.gap();
+    out.blank_line();
     let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "HOSTS", "LABELS", "WINDOW"])];
     for line in &shown.clusters {
         let hosts = if line.hosts == 0 {
@@ -272,7 +279,7 @@ pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Tex
             line.labels.iter().map(|(label, value)| format!("{label}={value}")).collect();
         let there = line.hosts > 0 && line.connected == line.hosts;
         let tone = if there { Tone::Plain } else { Tone::Wait };
-        let now = now(line, shown.at_ms, zone);
+        let now = describe_window(line, shown.at_ms, zone);
         rows.push(TableRow::new(tone, [line.cluster.as_str(), &hosts, &labels.join(","), &now]));
     }
     out.table(&rows, 3, width);
@@ -281,38 +288,38 @@ pub(crate) fn shown(shown: &FleetOverview, zone: &TimeZone, width: usize) -> Tex
         let partners: Vec<_> = declared.never_with.range::<ClusterId, _>(cluster..).collect();
         if !partners.is_empty() {
             let label = format!("{cluster} is never upgraded together with: ");
-            out.paragraph_of_names(Tone::Plain, &label, &names(&partners), width);
+            out.paragraph_of_names(Tone::Plain, &label, &format_names(&partners), width);
         }
     }
     for (name, strategy) in &shown.settings.strategies {
-        out.gap();
+        out.blank_line();
         out.line(Tone::Title, format!("strategy {name}"));
-        waves(&mut out, strategy, width);
+        draw_waves(&mut out, strategy, width);
     }
     for (name, calendar) in &shown.settings.calendars {
         let days = &calendar.trading_days;
         if let (Some(first), Some(last)) = (days.first(), days.last()) {
-            out.gap();
-            let text = format!("{}, {first} to {last}", some(days.len(), "trading day"));
+            out.blank_line();
+            let text = format!("{}, {first} to {last}", pluralize(days.len(), "trading day"));
             out.paragraph(Tone::Plain, &format!("calendar {name}: "), &text, width);
         }
     }
     if !shown.freezes.is_empty() {
-        out.gap();
-        freezes(&mut out, &shown.freezes, shown.at_ms, zone, width);
+        out.blank_line();
+        draw_freezes(&mut out, &shown.freezes, shown.at_ms, zone, width);
     }
     out
 }
 
-fn waves(out: &mut Text, strategy: &Strategy, width: usize) {
+fn draw_waves(out: &mut Text, strategy: &Strategy, width: usize) {
     let head = ["WAVE", "CLUSTERS", "AT ONCE", "MAY FAIL", "THEN WATCHED", "APPROVAL"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for wave in &strategy.waves {
         let approval = if wave.approval { "needed" } else { "" };
-        let soak = if wave.soak_ms == 0 { String::new() } else { duration(wave.soak_ms) };
+        let soak = if wave.soak_ms == 0 { String::new() } else { format_duration(wave.soak_ms) };
         let cells: [&str; 6] = [
             &wave.name,
-            &selected(wave),
+            &describe_selection(wave),
             &wave.at_once.to_string(),
             &wave.tolerate.to_string(),
             &soak,
@@ -324,13 +331,13 @@ fn waves(out: &mut Text, strategy: &Strategy, width: usize) {
 }
 
 /// Describes which clusters a wave selects.
-fn selected(wave: &Wave) -> String {
+fn describe_selection(wave: &Wave) -> String {
     let named: Vec<_> = wave.clusters.iter().collect();
     let which = match (wave.select.is_empty(), named.is_empty()) {
         (true, true) => "all that are left".to_owned(),
-        (true, false) => names(&named),
+        (true, false) => format_names(&named),
         (false, true) => wave.select.to_string(),
-        (false, false) => format!("{}, and {}", wave.select, names(&named)),
+        (false, false) => format!("{}, and {}", wave.select, format_names(&named)),
     };
     match wave.take {
         Some(take) => format!("{take} of {which}"),
@@ -339,7 +346,7 @@ fn selected(wave: &Wave) -> String {
 }
 
 /// Draws freezes, the next one first.
-pub(crate) fn freezes(
+pub(crate) fn draw_freezes(
     out: &mut Text,
     freezes: &[windows::Freeze],
     now_ms: u64,
@@ -358,8 +365,8 @@ pub(crate) fn freezes(
         let tone = if freeze.from_ms <= now_ms { Tone::Wait } else { Tone::Plain };
         let cells: [&str; 6] = [
             &freeze.id.to_string(),
-            &day(freeze.from_ms, zone),
-            &day(freeze.until_ms, zone),
+            &format_day_time(freeze.from_ms, zone),
+            &format_day_time(freeze.until_ms, zone),
             &clusters,
             &freeze.by,
             &freeze.reason,
@@ -380,7 +387,10 @@ pub(crate) fn draw_windows(
     let mut rows = vec![TableRow::new(Tone::Title, ["CLUSTER", "WINDOW"])];
     for line in lines {
         let tone = if line.window.open { Tone::Good } else { Tone::Plain };
-        rows.push(TableRow::new(tone, [line.cluster.as_str(), &now(line, now_ms, zone)]));
+        rows.push(TableRow::new(
+            tone,
+            [line.cluster.as_str(), &describe_window(line, now_ms, zone)],
+        ));
         if let [_] = lines {
             // The current window is in the first row.
             let next = line.window.next.iter().skip(usize::from(line.window.open));
@@ -394,12 +404,12 @@ pub(crate) fn draw_windows(
 }
 
 /// Describes when a cluster's hosts may be taken down.
-fn now(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
+fn describe_window(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
     match line.window.next.first() {
         _ if !line.window.open => line.window.text.clone(),
         Some(span) if span.until_ms < u64::MAX => {
-            let left = duration(span.until_ms.saturating_sub(now_ms));
-            format!("open until {}, {left} more", day(span.until_ms, zone))
+            let left = format_duration(span.until_ms.saturating_sub(now_ms));
+            format!("open until {}, {left} more", format_day_time(span.until_ms, zone))
         }
         Some(_) | None => "always open".to_owned(),
     }
@@ -407,10 +417,14 @@ fn now(line: &ClusterLine, now_ms: u64, zone: &TimeZone) -> String {
 
 fn describe_span(span: &Span, zone: &TimeZone) -> String {
     if span.until_ms == u64::MAX {
-        return format!("from {} on", day(span.from_ms, zone));
+        return format!("from {} on", format_day_time(span.from_ms, zone));
     }
-    let length = duration(span.until_ms.saturating_sub(span.from_ms));
-    format!("{} to {}, {length}", day(span.from_ms, zone), day(span.until_ms, zone))
+    let length = format_duration(span.until_ms.saturating_sub(span.from_ms));
+    format!(
+        "{} to {}, {length}",
+        format_day_time(span.from_ms, zone),
+        format_day_time(span.until_ms, zone)
+    )
 }
 
 #[cfg(test)]
@@ -443,7 +457,8 @@ trade    no maintenance window is open; the next one that fits opens Sat 2026-12
 calendar `XSHG` of its DolphinDB ends on 2026-12-31
 ";
         let (trade, risk) = (line("trade"), line("risk"));
-        let drawn = |lines: &[&ClusterLine]| windows(lines, 0, &TimeZone::UTC, 100).paint(false);
+        let drawn =
+            |lines: &[&ClusterLine]| draw_window_view(lines, 0, &TimeZone::UTC, 100).render(false);
         assert_eq!(drawn(&[&trade]), expected);
         assert!(!drawn(&[&trade, &risk]).contains("XSHG"));
     }
@@ -474,13 +489,16 @@ trading_days = [2026-12-21]
 
     #[test]
     fn five_hundred_clusters_are_far_below_the_limit() {
-        let size = documents::size(&to_apply(Path::new("fleet.toml"), &settings(500)).unwrap());
+        let size = documents::encoded_size(
+            &build_apply_request(Path::new("fleet.toml"), &settings(500)).unwrap(),
+        );
         assert!(size * 3 < REQUEST_MAX, "{size}");
     }
 
     #[test]
     fn settings_that_are_too_large_are_refused_with_file_size_and_remedy_before_they_are_sent() {
-        let refused = to_apply(Path::new("/etc/fleet.toml"), &settings(5_000)).unwrap_err();
+        let refused =
+            build_apply_request(Path::new("/etc/fleet.toml"), &settings(5_000)).unwrap_err();
         assert!(refused.message.contains("`/etc/fleet.toml` are too large"), "{refused:?}");
         assert!(refused.message.ends_with("1.0 MiB are allowed"), "{refused:?}");
         assert!(refused.hints[0].contains("labels"), "{refused:?}");
@@ -499,11 +517,11 @@ trading_days = [2026-12-21]
             ("2026-12-24T18:00[Europe/Berlin]", true, "2026-12-24T17:00:00Z"),
         ] {
             let expected: Timestamp = utc.parse().unwrap();
-            let read = TimeArg::read(text, whole_day, &shanghai).unwrap().ms;
+            let read = TimeArg::parse_in_zone(text, whole_day, &shanghai).unwrap().ms;
             assert_eq!(read, u64::try_from(expected.as_millisecond()).unwrap(), "{text}");
         }
         for bad in ["", "tomorrow", "18:00", "2026-13-01", "2026-12-24T25:00", "1969-01-01"] {
-            assert!(TimeArg::read(bad, false, &shanghai).is_err(), "{bad}");
+            assert!(TimeArg::parse_in_zone(bad, false, &shanghai).is_err(), "{bad}");
         }
     }
 }

@@ -15,16 +15,16 @@ const ROLLOUTS_MAX: usize = 200;
 pub struct DeliveryFailures(Mutex<BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>>);
 
 impl DeliveryFailures {
-    pub(super) fn all(
+    pub(super) fn lock(
         &self,
     ) -> MutexGuard<'_, BTreeMap<RolloutId, BTreeMap<String, DeliveryError>>> {
         self.0.lock()
     }
 
     /// Records a notifier's delivery result; success clears its failure.
-    pub(crate) fn note(&self, notice: &Notice, way: &str, told: &Result<(), DeliveryError>) {
+    pub(crate) fn record(&self, notice: &Notice, way: &str, told: &Result<(), DeliveryError>) {
         let Some(rollout) = &notice.rollout else { return };
-        let mut all = self.all();
+        let mut all = self.lock();
         match told {
             Ok(()) => {
                 let ways = all.get_mut(rollout);
@@ -43,8 +43,8 @@ impl DeliveryFailures {
 
     /// Describes a rollout's failed notifications. The output of the site's command may hold secrets, so only operators
     /// see it.
-    pub(crate) fn of(&self, rollout: &RolloutId, for_operator: bool) -> Vec<String> {
-        let all = self.all();
+    pub(crate) fn describe(&self, rollout: &RolloutId, for_operator: bool) -> Vec<String> {
+        let all = self.lock();
         let ways = all.get(rollout).into_iter().flatten();
         ways.map(|(way, failure)| {
             let said = if for_operator { failure.describe() } else { failure.why.clone() };

@@ -56,14 +56,14 @@ pub(crate) struct EventSubscriber {
 
 impl Feeds {
     /// Subscribes to a rollout. The first subscriber spawns the shared reader task.
-    pub(crate) fn follow(
+    pub(crate) fn subscribe(
         &self,
         shared: &Arc<CoordinatorContext>,
         rollout: &RolloutId,
     ) -> EventSubscriber {
         let mut feeds = self.lock();
         if let Some(feed) = feeds.get(rollout) {
-            return feed.follower();
+            return feed.subscribe();
         }
         let last =
             shared.store.state().rollouts.get(rollout).map_or(Seq(0), |known| known.last_seq);
@@ -75,13 +75,13 @@ impl Feeds {
             news: watch::channel(0).0,
         });
         feeds.insert(rollout.clone(), Arc::clone(&feed));
-        let follower = feed.follower();
-        tokio::spawn(read_on(Arc::clone(shared), feed));
+        let follower = feed.subscribe();
+        tokio::spawn(run_feed(Arc::clone(shared), feed));
         follower
     }
 
     /// Removes a feed that has no subscribers. Returns false if it still has some.
-    fn forget(&self, feed: &Feed) -> bool {
+    fn remove_if_unused(&self, feed: &Feed) -> bool {
         let mut feeds = self.lock();
         let nobody = feed.news.receiver_count() == 0;
         if nobody {
@@ -96,7 +96,7 @@ impl Feeds {
 }
 
 /// Reads new events for as long as the feed has subscribers.
-async fn read_on(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
+async fn run_feed(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
     let mut changes = shared.store.changes();
     loop {
         changes.borrow_and_update();
@@ -107,7 +107,7 @@ async fn read_on(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
             // The sender is part of the store, which is shared.
             _ = changes.changed() => {}
             () = feed.news.closed() => {
-                if shared.feeds.forget(&feed) {
+                if shared.feeds.remove_if_unused(&feed) {
                     return;
                 }
             }
@@ -116,7 +116,7 @@ async fn read_on(shared: Arc<CoordinatorContext>, feed: Arc<Feed>) {
 }
 
 impl Feed {
-    fn follower(self: &Arc<Self>) -> EventSubscriber {
+    fn subscribe(self: &Arc<Self>) -> EventSubscriber {
         EventSubscriber { feed: Arc::clone(self), news: self.news.subscribe() }
     }
 
@@ -146,7 +146,7 @@ impl Feed {
             let full = events.len() == KEPT_MAX;
             let encoded: Vec<_> = events
                 .into_iter()
-                .map(|event| (event.seq, documents::wrap_with_facts(event)))
+                .map(|event| (event.seq, documents::to_document_with_facts(event)))
                 .collect();
             let mut kept = self.lock();
             kept.failed = false;
@@ -178,7 +178,7 @@ impl EventBuffer {
 
     /// Returns events from a sequence number on; `None` if the store must be queried, as for events older than the
     /// buffer.
-    fn from(&self, from: Seq, max: usize) -> Option<Vec<(Seq, Document)>> {
+    fn events_from(&self, from: Seq, max: usize) -> Option<Vec<(Seq, Document)>> {
         if self.failed {
             return None;
         }
@@ -190,7 +190,7 @@ impl EventBuffer {
 
 impl EventSubscriber {
     /// Marks all updates so far as seen.
-    pub(crate) fn mark(&mut self) {
+    pub(crate) fn mark_seen(&mut self) {
         self.news.borrow_and_update();
     }
 
@@ -207,11 +207,14 @@ impl EventSubscriber {
         from: Seq,
         max: usize,
     ) -> Result<Vec<(Seq, Document)>, Error> {
-        if let Some(kept) = self.feed.lock().from(from, max) {
+        if let Some(kept) = self.feed.lock().events_from(from, max) {
             return Ok(kept);
         }
         let events = store.events_from(&self.feed.rollout, from, max)?;
-        Ok(events.into_iter().map(|event| (event.seq, documents::wrap_with_facts(event))).collect())
+        Ok(events
+            .into_iter()
+            .map(|event| (event.seq, documents::to_document_with_facts(event)))
+            .collect())
     }
 }
 
@@ -233,7 +236,7 @@ mod tests {
     fn events_are_found_from_any_number_that_is_kept() {
         let kept = kept(5, 10, 1);
         let numbers = |from: u64, max: usize| {
-            let found = kept.from(Seq(from), max)?;
+            let found = kept.events_from(Seq(from), max)?;
             Some(found.into_iter().map(|(seq, _)| seq.0).collect::<Vec<_>>())
         };
         assert_eq!(numbers(4, 3), None, "that one is read from the store");
@@ -250,7 +253,7 @@ mod tests {
         assert_eq!((large.events.len(), large.events[0].0), (2, Seq(9)));
         // One that is too large by itself is read from the store by each.
         let huge = kept(1, 1, KEPT_BYTES + 1);
-        assert!(huge.events.is_empty() && huge.from(Seq(1), 1).is_none());
-        assert_eq!(huge.from(Seq(2), 1), Some(vec![]));
+        assert!(huge.events.is_empty() && huge.events_from(Seq(1), 1).is_none());
+        assert_eq!(huge.events_from(Seq(2), 1), Some(vec![]));
     }
 }

@@ -88,7 +88,7 @@ impl Sent {
     /// Returns when the next early probe may be requested: this one was answered, and the time it took has passed
     /// again. A wait of a few seconds loses half a probe interval, so the gap is short; longer waits are probed less
     /// often, by `pace`.
-    fn rested_at(&self, pace: Duration) -> Option<Instant> {
+    fn next_probe_at(&self, pace: Duration) -> Option<Instant> {
         self.took.map(|took| self.at + pace.max(took * 2))
     }
 }
@@ -161,13 +161,13 @@ impl AgentSessions {
     }
 
     /// Whether a host has a session.
-    pub(crate) fn has(&self, host: &HostId) -> bool {
+    pub(crate) fn is_connected(&self, host: &HostId) -> bool {
         self.lock().agent_sessions.contains_key(host)
     }
 
     /// Registers a session. An existing session of the host ends, and passes on its slot. `works` is whether the host
     /// agent was told that it may work.
-    pub(crate) fn add(
+    pub(crate) fn register(
         &self,
         host: &HostId,
         out: Outgoing,
@@ -183,7 +183,7 @@ impl AgentSessions {
         let link = Link { serial, out, end, works, sent: BTreeMap::new(), seat };
         inner.agent_sessions.insert(host.clone(), link);
         if let Some(old) = old {
-            old.end(Status::aborted("the host agent has opened another session"));
+            old.close(Status::aborted("the host agent has opened another session"));
         }
         Registered { serial, ended }
     }
@@ -203,7 +203,7 @@ impl AgentSessions {
     }
 
     /// Waits for the next [`Self::expedite`]; for the driver alone.
-    pub(crate) async fn is_expedited(&self) {
+    pub(crate) async fn wait_for_expedite(&self) {
         self.hurrying.notified().await;
     }
 
@@ -228,9 +228,9 @@ impl AgentSessions {
         tempo: &ProbeInterval,
     ) -> Option<Instant> {
         let now = Instant::now();
-        let mut by_host = by_host(wanted);
+        let mut by_host = group_by_host(wanted);
         let mut inner = self.lock();
-        let hurry = inner.take_hurry(now);
+        let hurry = inner.take_expedited(now);
         let Inner { agent_sessions, asked, hurry: later, hurried, .. } = &mut *inner;
         let mut next = later.iter().filter_map(|it| Some(*hurried.get(it)? + HURRY_GAP)).min();
         // Visit only hosts with something to send: thousands of others are idle.
@@ -244,25 +244,25 @@ impl AgentSessions {
             let Some(link) = agent_sessions.get_mut(host) else { continue };
             let wanted = by_host.remove(host).unwrap_or_default();
             let mut messages = Vec::new();
-            let due = link.looks(&wanted.looks, now, tempo, &hurry, &mut messages);
+            let due = link.queue_probes(&wanted.looks, now, tempo, &hurry, &mut messages);
             next = next.into_iter().chain(due).min();
             let own = state.hosts.get(host).map(|enrolment| &enrolment.clusters);
             let others = own.into_iter().flatten().filter(|cluster| {
                 hurry.contains(*cluster) && wanted.looks.iter().all(|l| &l.cluster != *cluster)
             });
-            messages.extend(others.map(observe_host));
-            link.promises(&wanted.promises, now, state, authority, &mut messages);
-            link.temporary(&wanted.temporary, now, authority, &mut messages);
-            link.orders(&wanted.orders, now, state, authority, &mut messages);
+            messages.extend(others.map(host_probe_request));
+            link.queue_promises(&wanted.promises, now, state, authority, &mut messages);
+            link.queue_settings(&wanted.temporary, now, authority, &mut messages);
+            link.queue_orders(&wanted.orders, now, state, authority, &mut messages);
             let sends = |kind| wanted.orders.iter().any(|wanted| wanted.order.kind == kind);
             if !wanted.promises.is_empty() {
-                failpoint::pass_fail_point(&["send", "promise", "before"]);
+                failpoint::hit_fail_point(&["send", "promise", "before"]);
             }
             if sends(OrderKind::Run) {
-                failpoint::pass_fail_point(&["send", "run", "before"]);
+                failpoint::hit_fail_point(&["send", "run", "before"]);
             }
             if sends(OrderKind::Close) {
-                failpoint::pass_fail_point(&["send", "close", "before"]);
+                failpoint::hit_fail_point(&["send", "close", "before"]);
             }
             if !messages.into_iter().all(|m| link.out.try_send(Ok(to_host(m))).is_ok()) {
                 stuck.push(host.clone());
@@ -275,22 +275,22 @@ impl AgentSessions {
             // The host agent is not draining its stream. A new session is sent everything again.
             if let Some(link) = inner.agent_sessions.remove(&host) {
                 tracing::warn!(%host, "the host agent does not take what it is sent");
-                link.end(Status::resource_exhausted("the host agent does not read its session"));
+                link.close(Status::resource_exhausted("the host agent does not read its session"));
             }
         }
         next
     }
 
     /// Ends a host's session, so that its agent repeats the hello.
-    pub fn end(&self, host: &HostId, why: Status) {
+    pub fn disconnect(&self, host: &HostId, why: Status) {
         if let Some(link) = self.lock().agent_sessions.remove(host) {
-            link.end(why);
+            link.close(why);
         }
     }
 
     /// Ends the sessions of those `hosts` that were told they may work, but whose ledger another agent's hello has
     /// since shown to be restored from an older copy (S8). They learn this at their next hello.
-    pub(crate) fn end_stale(&self, state: &State, hosts: impl IntoIterator<Item = HostId>) {
+    pub(crate) fn disconnect_stale(&self, state: &State, hosts: impl IntoIterator<Item = HostId>) {
         let stale_ledger =
             |host: &HostId| state.hosts.get(host).is_some_and(|e| e.stale_ledger.is_some());
         let mut inner = self.lock();
@@ -300,16 +300,16 @@ impl AgentSessions {
                 && let Some(link) = inner.agent_sessions.remove(&host)
             {
                 tracing::warn!(%host, "another host agent has shown that the ledger of this one is old");
-                link.end(Status::unavailable("the ledger is an older copy: connect again"));
+                link.close(Status::unavailable("the ledger is an older copy: connect again"));
             }
         }
     }
 
     /// Ends all sessions.
-    pub fn end_all(&self, why: &Status) {
+    pub fn disconnect_all(&self, why: &Status) {
         let ended = std::mem::take(&mut self.lock().agent_sessions);
         for link in ended.into_values() {
-            link.end(why.clone());
+            link.close(why.clone());
         }
     }
 
@@ -320,7 +320,7 @@ impl AgentSessions {
 
 impl Inner {
     /// Takes the clusters to probe immediately; those probed too recently stay for the next round.
-    fn take_hurry(&mut self, now: Instant) -> BTreeSet<ClusterId> {
+    fn take_expedited(&mut self, now: Instant) -> BTreeSet<ClusterId> {
         let hurried = &mut self.hurried;
         let ready = self
             .hurry
@@ -344,7 +344,7 @@ pub(crate) const fn ping_after(hosts: usize) -> Duration {
     if hosts >= LARGE_FLEET { SELDOM } else { Duration::ZERO }
 }
 
-fn by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
+fn group_by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
     let mut out: BTreeMap<&HostId, HostRequests<'_>> = BTreeMap::new();
     for look in &wanted.looks {
         out.entry(&look.host).or_default().looks.push(look);
@@ -362,12 +362,12 @@ fn by_host(wanted: &DesiredRequests) -> BTreeMap<&HostId, HostRequests<'_>> {
 }
 
 impl Link {
-    fn end(self, why: Status) {
+    fn close(self, why: Status) {
         // The session may have just ended on its own.
         drop(self.end.send(why));
     }
 
-    fn looks(
+    fn queue_probes(
         &mut self,
         looks: &[&ProbeDemand],
         now: Instant,
@@ -381,7 +381,7 @@ impl Link {
             let key = ResendKey::Look(look.cluster.clone());
             let before = self.sent.get(&key);
             let pace = tempo.pace.get(&look.cluster);
-            let rested = before.zip(pace).and_then(|(sent, pace)| sent.rested_at(*pace));
+            let rested = before.zip(pace).and_then(|(sent, pace)| sent.next_probe_at(*pace));
             let due = before.is_none_or(|sent| {
                 now.duration_since(sent.at) >= tempo.look_interval
                     || sent.look.as_ref() != Some(*look)
@@ -391,7 +391,7 @@ impl Link {
                 let sent = Sent { at: now, look: Some((*look).clone()), took: None };
                 self.sent.insert(key.clone(), sent);
                 let scan = tempo.scans.get(&look.cluster).copied().unwrap_or(0);
-                out.push(observe(look, scan));
+                out.push(probe_request(look, scan));
             } else {
                 next = next.into_iter().chain(rested).min();
             }
@@ -401,7 +401,7 @@ impl Link {
         next
     }
 
-    fn promises(
+    fn queue_promises(
         &mut self,
         promises: &[&PendingPromise],
         now: Instant,
@@ -413,7 +413,7 @@ impl Link {
         for wanted in promises {
             let key = ResendKey::Promise(wanted.cluster.clone(), wanted.token);
             let after = if was_refused(state, wanted) { ASK_AGAIN_AFTER } else { RESEND_AFTER };
-            if self.due(&key, now, after) {
+            if self.mark_if_due(&key, now, after) {
                 out.push(promise_request(wanted, authority));
             }
             kept.insert(key);
@@ -421,7 +421,7 @@ impl Link {
         self.sent.retain(|key, _| !matches!(key, ResendKey::Promise(..)) || kept.contains(key));
     }
 
-    fn temporary(
+    fn queue_settings(
         &mut self,
         temporary: &[&DesiredSettings],
         now: Instant,
@@ -431,8 +431,8 @@ impl Link {
         let mut kept = BTreeSet::new();
         for wanted in temporary {
             let key = ResendKey::Temporary(wanted.cluster.clone(), wanted.asked.version);
-            if self.due(&key, now, RESEND_AFTER) {
-                out.push(self::temporary(wanted, authority));
+            if self.mark_if_due(&key, now, RESEND_AFTER) {
+                out.push(settings_request(wanted, authority));
             }
             kept.insert(key);
         }
@@ -441,7 +441,7 @@ impl Link {
 
     /// Orders run sequentially, and a host agent remembers only its last response, so a cluster's next order is sent
     /// only after the previous one is answered.
-    fn orders(
+    fn queue_orders(
         &mut self,
         orders: &[&PendingOrder],
         now: Instant,
@@ -459,8 +459,8 @@ impl Link {
         let mut kept = BTreeSet::new();
         for wanted in first.into_values() {
             let key = ResendKey::Order(wanted.cluster.clone(), wanted.order.number);
-            if self.due(&key, now, RESEND_AFTER)
-                && let Some(order) = order(wanted, state, authority)
+            if self.mark_if_due(&key, now, RESEND_AFTER)
+                && let Some(order) = build_order(wanted, state, authority)
             {
                 let (rollout, cluster, host) =
                     (&wanted.order.rollout, &wanted.cluster, &wanted.host);
@@ -480,7 +480,7 @@ impl Link {
         self.sent.retain(|key, _| !matches!(key, ResendKey::Order(..)) || kept.contains(key));
     }
 
-    fn due(&mut self, key: &ResendKey, now: Instant, after: Duration) -> bool {
+    fn mark_if_due(&mut self, key: &ResendKey, now: Instant, after: Duration) -> bool {
         let due = self.sent.get(key).is_none_or(|sent| now.duration_since(sent.at) >= after);
         if due {
             self.sent.insert(key.clone(), Sent { at: now, look: None, took: None });
@@ -495,12 +495,12 @@ pub(crate) fn to_host(message: Message) -> Box<ToHost> {
 }
 
 /// Builds the acknowledgement that reports up to `position` are in the event log.
-pub(crate) fn committed(position: u64) -> Box<ToHost> {
+pub(crate) fn committed_message(position: u64) -> Box<ToHost> {
     to_host(Message::Committed(v1::ReportsCommitted { position }))
 }
 
 /// Builds a probe request. `known_scan` is the chunk scan that this coordinator already has.
-fn observe(look: &ProbeDemand, known_scan: u64) -> Message {
+fn probe_request(look: &ProbeDemand, known_scan: u64) -> Message {
     let list = look.list.as_ref();
     Message::Observe(v1::Observe {
         cluster: look.cluster.to_string(),
@@ -515,7 +515,7 @@ fn observe(look: &ProbeDemand, known_scan: u64) -> Message {
 }
 
 /// Builds a request for a host agent to probe its own host.
-fn observe_host(cluster: &ClusterId) -> Message {
+fn host_probe_request(cluster: &ClusterId) -> Message {
     let cluster = cluster.to_string();
     Message::Observe(v1::Observe { cluster, asked_ms: monotonic_ms(), ..v1::Observe::default() })
 }
@@ -530,11 +530,11 @@ fn promise_request(wanted: &PendingPromise, authority: &Authority) -> Message {
 }
 
 /// Builds a request for temporary settings of a host's controller.
-fn temporary(wanted: &DesiredSettings, authority: &Authority) -> Message {
+fn settings_request(wanted: &DesiredSettings, authority: &Authority) -> Message {
     Message::Temporary(v1::TemporarySettings {
         authority: Some(authority.clone()),
         cluster: wanted.cluster.to_string(),
-        document: Some(documents::wrap(&wanted.asked)),
+        document: Some(documents::to_document(&wanted.asked)),
     })
 }
 
@@ -550,13 +550,15 @@ fn was_refused(state: &State, wanted: &PendingPromise) -> bool {
 }
 
 /// Builds an order; `None` if it carries the plan of a rollout that no longer exists.
-fn order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<v1::Order> {
+fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<v1::Order> {
     let order = &wanted.order;
     let document = match &order.body {
         OrderBody::Nothing => None,
-        OrderBody::Plan => Some(documents::wrap(&told(&state.rollouts.get(&order.rollout)?.plan))),
-        OrderBody::Canary(canary) => Some(documents::wrap(canary)),
-        OrderBody::Vouch(vouch) => Some(documents::wrap(vouch)),
+        OrderBody::Plan => {
+            Some(documents::to_document(&plan_for_agent(&state.rollouts.get(&order.rollout)?.plan)))
+        }
+        OrderBody::Canary(canary) => Some(documents::to_document(canary)),
+        OrderBody::Vouch(vouch) => Some(documents::to_document(vouch)),
     };
     let is_turn = state.rollouts.get(&order.rollout).is_some_and(|it| it.plan.turn.is_some());
     let lends = is_turn && order.kind == OrderKind::Run;
@@ -565,7 +567,7 @@ fn order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<
         cluster: wanted.cluster.to_string(),
         number: order.number.0,
         token: order.token.0,
-        kind: i32::from(if lends { v1::OrderKind::Lend } else { kind(order.kind) }),
+        kind: i32::from(if lends { v1::OrderKind::Lend } else { proto_order_kind(order.kind) }),
         rollout: order.rollout.to_string(),
         document,
     })
@@ -573,13 +575,13 @@ fn order(wanted: &PendingOrder, state: &State, authority: &Authority) -> Option<
 
 /// The plan as sent to host agents. An older agent rejects an unknown policy limit, and agents do not need
 /// `stage_watch_ms`.
-fn told(plan: &Plan) -> Plan {
+fn plan_for_agent(plan: &Plan) -> Plan {
     let mut plan = plan.clone();
     plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;
     plan
 }
 
-const fn kind(kind: OrderKind) -> v1::OrderKind {
+const fn proto_order_kind(kind: OrderKind) -> v1::OrderKind {
     match kind {
         OrderKind::Stage => v1::OrderKind::Stage,
         OrderKind::Run => v1::OrderKind::Run,
@@ -600,7 +602,10 @@ mod tests {
     use grayfin_types::{Code, host::Problem, rollout::HostLine};
 
     use super::{
-        refusals::{BACK_WITHIN_MS, DOUBLE_MIN, add_awaited, add_silent, stranger},
+        refusals::{
+            BACK_WITHIN_MS, DOUBLE_MIN, add_never_connected, annotate_reconnecting,
+            unknown_host_line,
+        },
         *,
     };
     use crate::auth;
@@ -615,25 +620,29 @@ mod tests {
         let connected = || {
             let problem =
                 Problem { code: Code::AgentMissing, subject: String::new(), detail: String::new() };
-            vec![HostLine { connected: true, problems: Vec::new(), ..stranger(host(), problem) }]
+            vec![HostLine {
+                connected: true,
+                problems: Vec::new(),
+                ..unknown_host_line(host(), problem)
+            }]
         };
         let shown = || {
             let mut lines = connected();
-            refusals.add_doubles(&mut lines);
+            refusals.annotate_duplicates(&mut lines);
             lines.remove(0).problems
         };
-        refusals.note_double(&host(), "there are two");
+        refusals.record_duplicate(&host(), "there are two");
         assert_eq!(shown(), [], "it may have been started again just now");
         refusals.doubles.lock().get_mut(&host()).unwrap().since -= DOUBLE_MIN;
-        refusals.note_double(&host(), "there are two");
+        refusals.record_duplicate(&host(), "there are two");
         assert_eq!(shown()[0].detail, "there are two");
     }
 
     #[test]
     fn a_host_agent_that_calls_again_keeps_its_seat() {
         let (sessions, (out, _stream)) = (AgentSessions::new(1), mpsc::channel(1));
-        let first = sessions.add(&host(), out.clone(), true, sessions.acquire_slot());
-        let second = sessions.add(&host(), out, true, sessions.acquire_slot());
+        let first = sessions.register(&host(), out.clone(), true, sessions.acquire_slot());
+        let second = sessions.register(&host(), out, true, sessions.acquire_slot());
         sessions.remove(&host(), first.serial);
         assert!(sessions.acquire_slot().is_none());
         sessions.remove(&host(), second.serial);
@@ -648,8 +657,8 @@ mod tests {
             tonic::Code::ResourceExhausted,
             "no room for `db1`",
         );
-        refusals.note_status(&host(), &full);
-        let (code, why) = refusals.of(&host()).unwrap();
+        refusals.record_status(&host(), &full);
+        let (code, why) = refusals.reason_for(&host()).unwrap();
         assert_eq!(code, Code::TooManyHosts);
         assert!(why.contains("no room for `db1`"), "{why}");
     }
@@ -658,10 +667,12 @@ mod tests {
     fn after_a_start_hosts_are_awaited_and_not_called_lost() {
         let problem =
             Problem { code: Code::AgentMissing, subject: String::new(), detail: String::new() };
-        let away = || vec![HostLine { problems: Vec::new(), ..stranger(host(), problem.clone()) }];
+        let away = || {
+            vec![HostLine { problems: Vec::new(), ..unknown_host_line(host(), problem.clone()) }]
+        };
         let (mut soon, mut later) = (away(), away());
-        add_awaited(&mut soon, 5_000);
-        add_awaited(&mut later, BACK_WITHIN_MS);
+        annotate_reconnecting(&mut soon, 5_000);
+        annotate_reconnecting(&mut later, BACK_WITHIN_MS);
         assert!(soon[0].problems[0].detail.contains("has just been started"), "{soon:?}");
         assert_eq!(later[0].problems, []);
     }
@@ -671,7 +682,7 @@ mod tests {
         let mut state = State::default();
         let listed = |state: &State| {
             let mut lines = Vec::new();
-            add_silent(&mut lines, state);
+            add_never_connected(&mut lines, state);
             lines.len()
         };
         state.joining.hosts.insert(host(), JoinRecord::default());

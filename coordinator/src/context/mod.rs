@@ -87,15 +87,15 @@ impl CoordinatorContext {
 
     /// Whether this coordinator drives: it is the leader as far as it knows, and its leadership was confirmed and
     /// recorded in this term.
-    pub fn drives(&self) -> bool {
+    pub fn is_driving(&self) -> bool {
         let leadership = self.leadership();
         leadership.leads && *self.driving.borrow() == Some(leadership.term)
     }
 
     /// Builds the status that redirects a client to the leader, if one is known.
-    pub(crate) fn sent_on(&self) -> Status {
+    pub(crate) fn redirect_to_leader(&self) -> Status {
         let leader = self.leadership().leader.filter(|(id, _)| *id != self.store.id());
-        auth::refused(&StoreRefusal::NotLeader { leader })
+        auth::refusal_status(&StoreRefusal::NotLeader { leader })
     }
 
     /// Returns what orders and promise requests carry (S2).
@@ -108,7 +108,7 @@ impl CoordinatorContext {
 
     /// Explains that it is not known yet whether a host's agent runs: every agent must first reconnect to a new leader.
     /// `None` if the agent was seen since, had enough time, or was declared dead before. Call only on the leader.
-    pub(crate) fn awaits(&self, host: &HostId) -> Option<String> {
+    pub(crate) fn pending_reconnect(&self, host: &HostId) -> Option<String> {
         let state = self.store.state();
         if state.hosts.get(host)?.gone.is_some() {
             return None;
@@ -129,8 +129,8 @@ impl CoordinatorContext {
     }
 
     /// Whether a notification about a rollout could not be delivered.
-    pub fn has_unsent(&self, rollout: &RolloutId) -> bool {
-        !self.unsent.of(rollout, false).is_empty()
+    pub fn has_delivery_failure(&self, rollout: &RolloutId) -> bool {
+        !self.unsent.describe(rollout, false).is_empty()
     }
 
     /// Signals shutdown to all tasks.
@@ -169,17 +169,17 @@ mod tests {
         let turns = Arc::new(ProbeQueue::default());
         let (trade, risk): (ClusterId, ClusterId) =
             ("trade".parse().unwrap(), "risk".parse().unwrap());
-        let first = turns.take(&trade, "wall").await;
+        let first = turns.acquire(&trade, "wall").await;
         let (say, mut said) = mpsc::unbounded_channel();
         for person in ["wall", "wall", "ann", "wall"] {
             let (turns, trade, say) = (Arc::clone(&turns), trade.clone(), say.clone());
             tokio::spawn(async move {
-                let turn = turns.take(&trade, person).await;
+                let turn = turns.acquire(&trade, person).await;
                 say.send((person, turn)).unwrap();
             });
             yield_now().await;
         }
-        drop(turns.take(&risk, "wall").await);
+        drop(turns.acquire(&risk, "wall").await);
         assert!(said.try_recv().is_err(), "one at a time");
         drop(first);
         let mut order = Vec::new();
@@ -191,7 +191,7 @@ mod tests {
             drop(turn);
         }
         assert_eq!(order, ["ann", "wall", "wall", "wall"]);
-        drop(turns.take(&risk, "ann").await);
+        drop(turns.acquire(&risk, "ann").await);
         assert_eq!(turns.lines.lock().len(), 2, "lines end");
     }
 
@@ -216,19 +216,22 @@ mod tests {
     #[test]
     fn a_way_that_works_again_is_not_complained_about() {
         let unsent = DeliveryFailures::default();
-        let mut notice = Notice::test("a".to_owned(), String::new(), 0);
+        let mut notice = Notice::for_test("a".to_owned(), String::new(), 0);
         let failed = DeliveryError { why: "it ended with 1".to_owned(), said: "s3cret".to_owned() };
-        unsent.note(&notice, "command x", &Err(failed.clone()));
+        unsent.record(&notice, "command x", &Err(failed.clone()));
         let rollout: RolloutId = "933f2e6c".parse().unwrap();
-        assert!(unsent.of(&rollout, true).is_empty(), "it is about no rollout");
+        assert!(unsent.describe(&rollout, true).is_empty(), "it is about no rollout");
         notice.rollout = Some(rollout.clone());
         for way in ["command x", "webhook y"] {
-            unsent.note(&notice, way, &Err(failed.clone()));
+            unsent.record(&notice, way, &Err(failed.clone()));
         }
-        unsent.note(&notice, "webhook y", &Ok(()));
-        assert_eq!(unsent.of(&rollout, true), ["command x: it ended with 1; it said: s3cret"]);
-        assert_eq!(unsent.of(&rollout, false), ["command x: it ended with 1"]);
-        unsent.note(&notice, "command x", &Ok(()));
-        assert!(unsent.of(&rollout, true).is_empty());
+        unsent.record(&notice, "webhook y", &Ok(()));
+        assert_eq!(
+            unsent.describe(&rollout, true),
+            ["command x: it ended with 1; it said: s3cret"]
+        );
+        assert_eq!(unsent.describe(&rollout, false), ["command x: it ended with 1"]);
+        unsent.record(&notice, "command x", &Ok(()));
+        assert!(unsent.describe(&rollout, true).is_empty());
     }
 }

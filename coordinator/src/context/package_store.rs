@@ -43,8 +43,8 @@ pub enum Error {
     Bad(String),
     #[error(
         "the package has {}, and `package_bytes_max` in the coordinator's `[packages]` allows {}",
-        text::bytes(*bytes),
-        text::bytes(*max)
+        text::format_bytes(*bytes),
+        text::format_bytes(*max)
     )]
     TooLarge {
         bytes: u64,
@@ -54,9 +54,9 @@ pub enum Error {
     #[error(
         "the coordinator's volume of `{}` has {} free; {} more are to come, and {} must stay free",
         folder.display(),
-        text::bytes(*free),
-        text::bytes(*needed),
-        text::bytes(*floor)
+        text::format_bytes(*free),
+        text::format_bytes(*needed),
+        text::format_bytes(*floor)
     )]
     NoRoom {
         /// The destination directory.
@@ -113,7 +113,7 @@ impl Error {
         format!("{self}: {source}{}", remedy.unwrap_or_default())
     }
 
-    fn at(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    fn io_context(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, path: path.to_path_buf(), source }
     }
 }
@@ -149,13 +149,13 @@ impl PackageStore {
         }
     }
 
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.folder
     }
 
     /// Validates the metadata of an incoming package: its name allows no path traversal, and it is not too large.
-    pub fn check(&self, package: &PackageFile) -> Result<(), Error> {
-        is_named(package)?;
+    pub fn validate(&self, package: &PackageFile) -> Result<(), Error> {
+        validate_metadata(package)?;
         if package.bytes > self.package_bytes_max {
             return Err(Error::TooLarge { bytes: package.bytes, max: self.package_bytes_max });
         }
@@ -163,103 +163,117 @@ impl PackageStore {
     }
 
     /// Returns how many bytes of a package are stored, whether complete or partial.
-    pub fn received(&self, package: &PackageFile) -> u64 {
-        if self.has(package) {
+    pub fn received_bytes(&self, package: &PackageFile) -> u64 {
+        if self.contains(package) {
             return package.bytes;
         }
-        let part = fs::metadata(self.part(package)).map_or(0, |found| found.size());
+        let part = fs::metadata(self.partial_path(package)).map_or(0, |found| found.size());
         if part > package.bytes { 0 } else { part }
     }
 
     /// Whether a package is stored and verified.
-    pub fn has(&self, package: &PackageFile) -> bool {
-        fs::metadata(self.whole(package)).is_ok_and(|found| found.size() == package.bytes)
+    pub fn contains(&self, package: &PackageFile) -> bool {
+        fs::metadata(self.complete_path(package)).is_ok_and(|found| found.size() == package.bytes)
     }
 
     /// Stores the next chunk; an empty one only queries. Returns the number of bytes stored so far.
-    pub fn put(&self, package: &PackageFile, offset: u64, data: &[u8]) -> Result<u64, Error> {
-        self.check(package)?;
+    pub fn write_chunk(
+        &self,
+        package: &PackageFile,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<u64, Error> {
+        self.validate(package)?;
         if data.len() > PIECE {
             return Err(Error::Bad(format!("a piece has {PIECE} bytes at most")));
         }
         let _writing = lock(&self.writing);
-        let have = self.received(package);
+        let have = self.received_bytes(package);
         if have == package.bytes {
             return Ok(have);
         }
-        self.make_folder()?;
-        self.room(package.bytes - have)?;
+        self.create_dir()?;
+        self.ensure_free_space(package.bytes - have)?;
         if data.is_empty() {
             return Ok(have);
         }
-        let path = self.part(package);
-        let mut part = open_part(&path, package.bytes)?;
-        part.take(offset, data).map_err(Error::at("write", &path))
+        let path = self.partial_path(package);
+        let mut part = open_partial(&path, package.bytes)?;
+        part.write_chunk(offset, data).map_err(Error::io_context("write", &path))
     }
 
-    /// Verifies the digest of a fully received package. It stays a partial file until [`Self::settle`].
-    pub fn prove(&self, package: &PackageFile) -> Result<(), Error> {
-        self.check(package)?;
+    /// Verifies the digest of a fully received package. It stays a partial file until [`Self::commit`].
+    pub fn verify(&self, package: &PackageFile) -> Result<(), Error> {
+        self.validate(package)?;
         let _writing = lock(&self.writing);
-        if self.has(package) {
+        if self.contains(package) {
             return Ok(());
         }
-        let path = self.part(package);
+        let path = self.partial_path(package);
         if !path.exists() {
             return Err(Error::Missing(package.file.clone()));
         }
-        let part = open_part(&path, package.bytes)?;
-        if !part.is_whole() {
+        let part = open_partial(&path, package.bytes)?;
+        if !part.is_complete() {
             let (have, all) = (part.received_bytes(), package.bytes);
             return Err(Error::Bad(format!("only {have} of {all} bytes have arrived")));
         }
-        let found = part.finish().map_err(Error::at("read", &path))?;
+        let found = part.finish().map_err(Error::io_context("read", &path))?;
         if found == package.sha256 {
             return Ok(());
         }
         // There is no telling which chunk is corrupt.
-        fs::remove_file(&path).map_err(Error::at("remove", &path))?;
+        fs::remove_file(&path).map_err(Error::io_context("remove", &path))?;
         let (file, expected) = (package.file.clone(), package.sha256.clone());
         Err(Error::Differs { file, found, expected })
     }
 
     /// Renames a verified package to its final name.
-    pub fn settle(&self, package: &PackageFile) -> Result<(), Error> {
+    pub fn commit(&self, package: &PackageFile) -> Result<(), Error> {
         let _writing = lock(&self.writing);
-        let (part, whole) = (self.part(package), self.whole(package));
+        let (part, whole) = (self.partial_path(package), self.complete_path(package));
         if part.exists() {
-            fs::rename(&part, &whole).map_err(Error::at("rename", &part))?;
+            fs::rename(&part, &whole).map_err(Error::io_context("rename", &part))?;
             let folder = File::open(&self.folder).and_then(|folder| folder.sync_all());
-            folder.map_err(Error::at("make durable", &self.folder))?;
+            folder.map_err(Error::io_context("make durable", &self.folder))?;
         }
         Ok(())
     }
 
     /// Reads a chunk of at most `most` bytes. Also serves a package that the site put into `package_dir` manually: the
     /// caller checks its digest.
-    pub fn read(&self, package: &PackageFile, offset: u64, most: usize) -> Result<Vec<u8>, Error> {
-        is_named(package)?;
+    pub fn read_chunk(
+        &self,
+        package: &PackageFile,
+        offset: u64,
+        most: usize,
+    ) -> Result<Vec<u8>, Error> {
+        validate_metadata(package)?;
         let by_hand = self.by_hand.as_ref().map(|folder| folder.join(&package.file));
         let fits = |path: &PathBuf| {
             fs::metadata(path).is_ok_and(|found| found.is_file() && found.size() == package.bytes)
         };
-        let path = [Some(self.whole(package)), by_hand].into_iter().flatten().find(fits);
+        let path = [Some(self.complete_path(package)), by_hand].into_iter().flatten().find(fits);
         let path = path.ok_or_else(|| Error::Missing(package.file.clone()))?;
-        let file = File::open(&path).map_err(Error::at("open", &path))?;
+        let file = File::open(&path).map_err(Error::io_context("open", &path))?;
         let left = usize::try_from(package.bytes.saturating_sub(offset)).unwrap_or(most);
         let mut data = vec![0; left.min(most)];
-        file.read_exact_at(&mut data, offset).map_err(Error::at("read", &path))?;
+        file.read_exact_at(&mut data, offset).map_err(Error::io_context("read", &path))?;
         Ok(data)
     }
 
     /// Reserves bandwidth for `bytes`. Returns the delay before sending or, as `Err`, before a retry makes sense.
-    pub(crate) fn reserve(&self, now: Instant, bytes: usize) -> Result<Duration, Duration> {
+    pub(crate) fn reserve_bandwidth(
+        &self,
+        now: Instant,
+        bytes: usize,
+    ) -> Result<Duration, Duration> {
         self.pace.reserve(now, bytes as u64)
     }
 
     /// Deletes the files of packages that are in `before` but not in `now`, and abandoned files. Returns the deleted
     /// names.
-    pub fn tidy(
+    pub fn clean_up(
         &self,
         before: &BTreeMap<String, PackageRecord>,
         now: &BTreeMap<String, PackageRecord>,
@@ -274,7 +288,7 @@ impl PackageStore {
             let age = age.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default();
             // A partial upload may be resumed.
             let patience = if name.ends_with(PART) { GIVEN_UP_AFTER } else { STRAY_AFTER };
-            if !is_one_of(&name, now) && (is_one_of(&name, before) || age > patience) {
+            if !is_package_file(&name, now) && (is_package_file(&name, before) || age > patience) {
                 match fs::remove_file(entry.path()) {
                     Ok(()) => removed.push(name),
                     Err(error) => tracing::warn!(file = name, %error, "remove an old package"),
@@ -285,7 +299,7 @@ impl PackageStore {
     }
 
     /// Records why a package cannot be fetched; `None` clears the error.
-    pub(crate) fn problem(&self, file: &str, why: Option<String>) {
+    pub(crate) fn set_fetch_error(&self, file: &str, why: Option<String>) {
         let mut troubles = lock(&self.troubles);
         match why {
             Some(why) => {
@@ -299,8 +313,8 @@ impl PackageStore {
     }
 
     /// Returns why a package cannot be fetched; empty if it is being fetched, or is stored.
-    pub(crate) fn record_problem(&self, package: &PackageFile) -> String {
-        if self.has(package) {
+    pub(crate) fn fetch_error(&self, package: &PackageFile) -> String {
+        if self.contains(package) {
             return String::new();
         }
         lock(&self.troubles).get(&package.file).cloned().unwrap_or_default()
@@ -308,29 +322,29 @@ impl PackageStore {
 
     /// Returns the path of a package for callers that do not know its size; `None` if name or digest is invalid. The
     /// file may be missing.
-    pub(crate) fn whole_of(&self, file: &str, sha256: &str) -> Option<PathBuf> {
+    pub(crate) fn path_by_digest(&self, file: &str, sha256: &str) -> Option<PathBuf> {
         let bytes = 1;
         let package = PackageFile { file: file.to_owned(), sha256: sha256.to_owned(), bytes };
-        is_named(&package).is_ok().then(|| self.whole(&package))
+        validate_metadata(&package).is_ok().then(|| self.complete_path(&package))
     }
 
-    fn whole(&self, package: &PackageFile) -> PathBuf {
-        self.folder.join(name_of(&package.file, &package.sha256))
+    fn complete_path(&self, package: &PackageFile) -> PathBuf {
+        self.folder.join(stored_name(&package.file, &package.sha256))
     }
 
-    fn part(&self, package: &PackageFile) -> PathBuf {
-        self.folder.join(name_of(&package.file, &package.sha256) + PART)
+    fn partial_path(&self, package: &PackageFile) -> PathBuf {
+        self.folder.join(stored_name(&package.file, &package.sha256) + PART)
     }
 
-    fn make_folder(&self) -> Result<(), Error> {
+    fn create_dir(&self) -> Result<(), Error> {
         let mut folder = fs::DirBuilder::new();
         let made = folder.recursive(true).mode(0o700).create(&self.folder);
-        made.map_err(Error::at("make the folder", &self.folder))
+        made.map_err(Error::io_context("make the folder", &self.folder))
     }
 
-    fn room(&self, needed: u64) -> Result<(), Error> {
+    fn ensure_free_space(&self, needed: u64) -> Result<(), Error> {
         let all = rustix::fs::statvfs(&self.folder)
-            .map_err(|e| Error::at("ask for the free room of", &self.folder)(e.into()))?;
+            .map_err(|e| Error::io_context("ask for the free room of", &self.folder)(e.into()))?;
         let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
         let (free, floor) = (all.f_bavail.saturating_mul(unit), self.floor_bytes);
         if free < needed.saturating_add(floor) {
@@ -341,9 +355,9 @@ impl PackageStore {
 }
 
 /// Checks that the name allows no path traversal, and that digest and size are well-formed.
-fn is_named(package: &PackageFile) -> Result<(), Error> {
+fn validate_metadata(package: &PackageFile) -> Result<(), Error> {
     if parse_name(&package.file).is_none() {
-        let name = text::cut(&package.file).escape_default().to_string();
+        let name = text::truncate_foreign(&package.file).escape_default().to_string();
         return Err(Error::Bad(format!(
             "`{name}` is not named like a DolphinDB package: keep the vendor's name, such as `DolphinDB_Linux64_V2.00.16.2.zip`"
         )));
@@ -357,22 +371,22 @@ fn is_named(package: &PackageFile) -> Result<(), Error> {
 }
 
 /// The file name under which a package is stored.
-fn name_of(file: &str, sha256: &str) -> String {
+fn stored_name(file: &str, sha256: &str) -> String {
     let digits: String = sha256.chars().take(16).collect();
     format!("{file}.{digits}")
 }
 
 /// Whether a file name belongs to one of these packages, complete or partial.
-fn is_one_of(name: &str, packages: &BTreeMap<String, PackageRecord>) -> bool {
+fn is_package_file(name: &str, packages: &BTreeMap<String, PackageRecord>) -> bool {
     let name = name.strip_suffix(PART).unwrap_or(name);
-    packages.iter().any(|(file, added)| name_of(file, &added.sha256) == name)
+    packages.iter().any(|(file, added)| stored_name(file, &added.sha256) == name)
 }
 
-fn open_part(path: &Path, bytes: u64) -> Result<PartialFile, Error> {
+fn open_partial(path: &Path, bytes: u64) -> Result<PartialFile, Error> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let file = options.open(path).map_err(Error::at("open", path))?;
-    PartialFile::new(file, bytes).map_err(Error::at("open", path))
+    let file = options.open(path).map_err(Error::io_context("open", path))?;
+    PartialFile::new(file, bytes).map_err(Error::io_context("open", path))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -387,7 +401,7 @@ const UNDER_WAY: usize = 2 << 20;
 const PIECE_MIN: usize = 32 << 10;
 
 /// Returns the chunk size when this many hosts may fetch concurrently.
-pub(crate) fn piece_for(hosts: usize) -> usize {
+pub(crate) fn chunk_size_for(hosts: usize) -> usize {
     (UNDER_WAY / hosts.max(1)).clamp(PIECE_MIN, PIECE)
 }
 
@@ -453,7 +467,7 @@ mod tests {
 
     #[test]
     fn the_more_hosts_there_are_the_smaller_is_a_piece() {
-        assert_eq!([0, 1, 2].map(piece_for), [PIECE; 3]);
-        assert_eq!([8, 120, 10_000].map(piece_for), [256 << 10, PIECE_MIN, PIECE_MIN]);
+        assert_eq!([0, 1, 2].map(chunk_size_for), [PIECE; 3]);
+        assert_eq!([8, 120, 10_000].map(chunk_size_for), [256 << 10, PIECE_MIN, PIECE_MIN]);
     }
 }

@@ -37,13 +37,13 @@ pub(crate) struct QueueGuard {
 
 impl ProbeQueue {
     /// Waits for this user's turn to probe a cluster.
-    pub(crate) async fn take(&self, cluster: &ClusterId, person: &str) -> QueueGuard {
-        let of_person = self.line(cluster, Some(person)).lock_owned().await;
-        let of_cluster = self.line(cluster, None).lock_owned().await;
+    pub(crate) async fn acquire(&self, cluster: &ClusterId, person: &str) -> QueueGuard {
+        let of_person = self.queue_for(cluster, Some(person)).lock_owned().await;
+        let of_cluster = self.queue_for(cluster, None).lock_owned().await;
         QueueGuard { _of_cluster: of_cluster, _of_person: of_person }
     }
 
-    fn line(&self, cluster: &ClusterId, person: Option<&str>) -> Arc<FifoQueue> {
+    fn queue_for(&self, cluster: &ClusterId, person: Option<&str>) -> Arc<FifoQueue> {
         let mut lines = self.lines.lock();
         // Drop unused queues.
         lines.retain(|_, line| line.strong_count() > 0);

@@ -21,7 +21,7 @@ impl SharedView {
 
     /// Changes the view, and wakes waiters only if `change` returns true: thousands of host agents report every few
     /// seconds that nothing has changed.
-    pub fn notice(&self, change: impl FnOnce(&mut View) -> bool) {
+    pub fn update_if_changed(&self, change: impl FnOnce(&mut View) -> bool) {
         if change(&mut self.lock()) {
             self.changes.send_modify(|count| *count = count.wrapping_add(1));
         }
@@ -38,7 +38,7 @@ impl SharedView {
         look(&self.lock())
     }
 
-    /// Fires after each [`SharedView::update`], and after each [`SharedView::notice`] that reports a change.
+    /// Fires after each [`SharedView::update`], and after each [`SharedView::update_if_changed`] that reports a change.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

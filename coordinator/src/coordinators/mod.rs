@@ -27,21 +27,21 @@ use crate::{
 };
 
 /// Fails unless this coordinator is the confirmed leader, and drives.
-pub(crate) async fn must_lead(shared: &CoordinatorContext) -> Result<(), Status> {
-    let Err(why) = leads(shared).await else { return Ok(()) };
+pub(crate) async fn require_leader(shared: &CoordinatorContext) -> Result<(), Status> {
+    let Err(why) = confirm_leadership(shared).await else { return Ok(()) };
     if matches!(why, StoreRefusal::NoQuorum | StoreRefusal::NotLeader { leader: None })
-        && let Some(missing) = missing(shared).await
+        && let Some(missing) = explain_no_leader(shared).await
     {
         return Err(auth::status_with(Code::NoQuorum, tonic::Code::Unavailable, &missing));
     }
-    Err(auth::refused(&why))
+    Err(auth::refusal_status(&why))
 }
 
 /// Confirms that this coordinator is the leader and drives.
-pub(crate) async fn leads(shared: &CoordinatorContext) -> Result<(), StoreRefusal> {
-    shared.store.linearizable().await?;
+pub(crate) async fn confirm_leadership(shared: &CoordinatorContext) -> Result<(), StoreRefusal> {
+    shared.store.ensure_linearizable().await?;
     // A leader may not be ready yet: it drives only after its leadership was recorded.
-    if shared.drives() { Ok(()) } else { Err(StoreRefusal::NotLeader { leader: None }) }
+    if shared.is_driving() { Ok(()) } else { Err(StoreRefusal::NotLeader { leader: None }) }
 }
 
 /// A change waits up to a minute for a new member to catch up, and then for two quorums.
@@ -51,11 +51,11 @@ pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(90);
 const ADDRESS_MAX: usize = 4_096;
 
 /// Describes the group as this coordinator sees it.
-pub(crate) async fn describe(shared: &CoordinatorContext) -> CoordinatorsAnswer {
+pub(crate) async fn describe_group(shared: &CoordinatorContext) -> CoordinatorsAnswer {
     let members = shared.store.members();
     let (confirmed, reached) = tokio::join!(
-        shared.store.linearizable(),
-        reach(&shared.config.tls, shared.store.as_ref(), &members)
+        shared.store.ensure_linearizable(),
+        probe_members(&shared.config.tls, shared.store.as_ref(), &members)
     );
     let leadership = shared.leadership();
     let state = shared.store.state();
@@ -98,7 +98,7 @@ pub(crate) async fn describe(shared: &CoordinatorContext) -> CoordinatorsAnswer 
         group: state.group.clone(),
         incarnation: state.incarnation.0,
         confirmed: confirmed.is_ok(),
-        acts: state.coordinators.acts.iter().map(act).collect(),
+        acts: state.coordinators.acts.iter().map(record_to_proto).collect(),
     }
 }
 
@@ -113,14 +113,14 @@ fn is_diverged(own: &State, member: &Member, who: &Introduction) -> bool {
 }
 
 /// Returns the ids of the probed members that are diverged.
-fn diverged_among(own: &State, members: &[Member], reached: &[MemberReachability]) -> Vec<u64> {
+fn diverged_members(own: &State, members: &[Member], reached: &[MemberReachability]) -> Vec<u64> {
     let answer = |id| reached.iter().find(|reached| reached.id == id)?.who.as_ref();
     let diverged =
         members.iter().filter(|it| answer(it.id).is_some_and(|who| is_diverged(own, it, who)));
     diverged.map(|member| member.id).collect()
 }
 
-fn act(act: &GroupChangeRecord) -> CoordinatorsAct {
+fn record_to_proto(act: &GroupChangeRecord) -> CoordinatorsAct {
     CoordinatorsAct {
         at_ms: act.at_ms,
         by: act.by.clone(),
@@ -134,13 +134,13 @@ fn act(act: &GroupChangeRecord) -> CoordinatorsAct {
 }
 
 /// Explains why there is no leader: which coordinators are unreachable, or diverged. `None` if no cause is found.
-async fn missing(shared: &CoordinatorContext) -> Option<String> {
+async fn explain_no_leader(shared: &CoordinatorContext) -> Option<String> {
     let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
     if voters.len() < 2 {
         return None;
     }
-    let reached = reach(&shared.config.tls, shared.store.as_ref(), &voters).await;
-    let diverged = diverged_among(&shared.store.state(), &voters, &reached);
+    let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &voters).await;
+    let diverged = diverged_members(&shared.store.state(), &voters, &reached);
     let silent: Vec<String> = reached
         .into_iter()
         .filter_map(|reached| {
@@ -163,7 +163,7 @@ async fn missing(shared: &CoordinatorContext) -> Option<String> {
 }
 
 /// Changes the group in steps; a retry resumes where the first attempt stopped.
-pub(crate) async fn change(
+pub(crate) async fn change_group(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
     by: auth::Operator,
@@ -176,14 +176,14 @@ pub(crate) async fn change(
     }
     // Before a repair, there may be no possible leader.
     if wish.action() != CoordinatorsAction::Repair {
-        must_lead(shared).await?;
+        require_leader(shared).await?;
     }
     let done = match wish.action() {
-        CoordinatorsAction::Add => add(shared, wish, by).await,
-        CoordinatorsAction::Remove => remove(shared, wish, by).await,
-        CoordinatorsAction::TransferLead => transfer(shared, wish, by).await,
-        CoordinatorsAction::Revoke => revoke(shared, wish, by).await,
-        CoordinatorsAction::Repair => repair(shared, by).await,
+        CoordinatorsAction::Add => add_member(shared, wish, by).await,
+        CoordinatorsAction::Remove => remove_member(shared, wish, by).await,
+        CoordinatorsAction::TransferLead => transfer_leadership(shared, wish, by).await,
+        CoordinatorsAction::Revoke => revoke_certificate(shared, wish, by).await,
+        CoordinatorsAction::Repair => repair_diverged(shared, by).await,
         CoordinatorsAction::Unspecified => {
             return Err(auth::bad_request("the action is missing or unknown"));
         }
@@ -193,44 +193,44 @@ pub(crate) async fn change(
         Err(StoreRefusal::Group(why)) => {
             Ok(control_answer(Response::Refused { code: Code::GroupChange, why }))
         }
-        Err(refused) => Err(auth::refused(&refused)),
+        Err(refused) => Err(auth::refusal_status(&refused)),
     }
 }
 
 /// Learner first, then voter: a new member that is still empty must not count towards the quorum.
-async fn add(
+async fn add_member(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
     let (id, address) = (wish.id, wish.address.clone());
-    let revoked = revoked(shared.store.as_ref());
-    let who = introduce(&shared.config.tls, &address, revoked).await.map_err(|why| {
+    let revoked = revoked_certificates(shared.store.as_ref());
+    let who = identify_peer(&shared.config.tls, &address, revoked).await.map_err(|why| {
         StoreRefusal::Group(format!(
             "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state folder"
         ))
     })?;
-    check_newcomer(shared, &wish, &who)?;
-    record(shared, wish, GroupAction::Add, by).await?;
+    check_new_member(shared, &wish, &who)?;
+    record_change(shared, wish, GroupAction::Add, by).await?;
     let known = || shared.store.members().into_iter().find(|member| member.id == id);
     if known().is_none() {
         tracing::info!(coordinator = id, address, "a newcomer learns the log");
         let instance = who.instance;
         let address = address.clone();
-        shared.store.change(MembershipChange::Learn { id, address, instance }).await?;
+        shared.store.change_membership(MembershipChange::Learn { id, address, instance }).await?;
     }
     if known().is_some_and(|member| member.address != address) {
         tracing::info!(coordinator = id, address, "it is reached at another address");
-        shared.store.change(MembershipChange::Move { id, address }).await?;
+        shared.store.change_membership(MembershipChange::Move { id, address }).await?;
     }
     if known().is_some_and(|member| !member.voter) {
-        shared.store.change(MembershipChange::Vote(id)).await?;
+        shared.store.change_membership(MembershipChange::Vote(id)).await?;
     }
     tracing::info!(coordinator = id, "it votes");
     Ok(())
 }
 
-fn check_newcomer(
+fn check_new_member(
     shared: &CoordinatorContext,
     wish: &CoordinatorsRequest,
     who: &Introduction,
@@ -260,7 +260,10 @@ fn check_newcomer(
 
 /// Copies this coordinator's state to every diverged member. The log cannot record this, as there may be no leader;
 /// nothing that the group has committed changes.
-async fn repair(shared: &CoordinatorContext, by: auth::Operator) -> Result<(), StoreRefusal> {
+async fn repair_diverged(
+    shared: &CoordinatorContext,
+    by: auth::Operator,
+) -> Result<(), StoreRefusal> {
     let (state, members) = (shared.store.state(), shared.store.members());
     if !is_restored(state.incarnation) {
         return Err(StoreRefusal::Group(format!(
@@ -268,9 +271,9 @@ async fn repair(shared: &CoordinatorContext, by: auth::Operator) -> Result<(), S
             shared.store.id()
         )));
     }
-    let reached = reach(&shared.config.tls, shared.store.as_ref(), &members).await;
+    let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &members).await;
     let mut outcome = Ok(());
-    for id in diverged_among(&state, &members, &reached) {
+    for id in diverged_members(&state, &members, &reached) {
         tracing::info!(
             coordinator = id,
             by = by.name,
@@ -278,12 +281,12 @@ async fn repair(shared: &CoordinatorContext, by: auth::Operator) -> Result<(), S
             "repair the state"
         );
         // Continue after a failure: a repaired member may make a leader possible, which the next one needs.
-        outcome = outcome.and(shared.store.change(MembershipChange::Repair(id)).await);
+        outcome = outcome.and(shared.store.change_membership(MembershipChange::Repair(id)).await);
     }
     outcome
 }
 
-async fn remove(
+async fn remove_member(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
     by: auth::Operator,
@@ -306,7 +309,7 @@ async fn remove(
     if member.voter {
         let rest: Vec<Member> =
             members.iter().filter(|it| it.voter && it.id != id).cloned().collect();
-        let reached = reach(&shared.config.tls, shared.store.as_ref(), &rest).await;
+        let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &rest).await;
         let silent: Vec<u64> =
             reached.iter().filter(|it| it.silent.is_some()).map(|it| it.id).collect();
         if rest.len() - silent.len() < rest.len() / 2 + 1 {
@@ -316,26 +319,26 @@ async fn remove(
             )));
         }
     }
-    record(shared, wish, GroupAction::Remove, by).await?;
-    shared.store.change(MembershipChange::Drop(id)).await?;
+    record_change(shared, wish, GroupAction::Remove, by).await?;
+    shared.store.change_membership(MembershipChange::Drop(id)).await?;
     tracing::info!(coordinator = id, "it was removed from the group");
     Ok(())
 }
 
-async fn transfer(
+async fn transfer_leadership(
     shared: &CoordinatorContext,
     mut wish: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
     let own = shared.store.id();
-    if is_handed_over(&shared.store.state(), own, &wish.request_id) {
+    if is_already_transferred(&shared.store.state(), own, &wish.request_id) {
         // Otherwise each retry would transfer the leadership again.
         return Ok(());
     }
     let voters: Vec<Member> = shared.store.members().into_iter().filter(|m| m.voter).collect();
-    let reached = reach(&shared.config.tls, shared.store.as_ref(), &voters).await;
+    let reached = probe_members(&shared.config.tls, shared.store.as_ref(), &voters).await;
     let alive = reached.iter().filter(|it| it.silent.is_none()).count();
-    if let Some(id) = diverged_among(&shared.store.state(), &voters, &reached).first() {
+    if let Some(id) = diverged_members(&shared.store.state(), &voters, &reached).first() {
         return Err(StoreRefusal::Group(auth::describe_divergence(*id)));
     }
     // The others elect a leader while this one stays silent, though it still votes.
@@ -346,13 +349,13 @@ async fn transfer(
         )));
     }
     wish.id = own;
-    record(shared, wish, GroupAction::TransferLead, by).await?;
-    shared.store.change(MembershipChange::StepAside).await
+    record_change(shared, wish, GroupAction::TransferLead, by).await?;
+    shared.store.change_membership(MembershipChange::StepAside).await
 }
 
 /// Whether another coordinator has already transferred the leadership for this request. A transfer is recorded first
 /// and may then fail, which leaves the old leader in place.
-fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
+fn is_already_transferred(state: &State, own: u64, request_id: &str) -> bool {
     let mut newest_first = state.coordinators.acts.iter().rev();
     let last = newest_first.find(|act| act.what == GroupAction::TransferLead);
     let transfer = grayfin_coordinator_core::requests::transfer_digest(&crate::raft::sha256_hex);
@@ -361,12 +364,12 @@ fn is_handed_over(state: &State, own: u64, request_id: &str) -> bool {
 }
 
 /// Revokes a certificate. Every coordinator refuses it from then on, and host agents learn of it at their next hello.
-async fn revoke(
+async fn revoke_certificate(
     shared: &CoordinatorContext,
     mut wish: CoordinatorsRequest,
     by: auth::Operator,
 ) -> Result<(), StoreRefusal> {
-    wish.certificate = certificates::normal_serial(&wish.certificate).ok_or_else(|| {
+    wish.certificate = certificates::normalize_serial(&wish.certificate).ok_or_else(|| {
         StoreRefusal::Group(format!(
             "`{}` is not the serial number of a certificate",
             wish.certificate
@@ -383,32 +386,37 @@ async fn revoke(
                 .to_owned(),
         ));
     }
-    record(shared, wish, GroupAction::Revoke, by).await?;
+    record_change(shared, wish, GroupAction::Revoke, by).await?;
     // Some of these hosts are read-only because of what the certificate's holder reported.
     let state = shared.store.state();
     for host in state.hosts.values().filter(|it| it.stale_ledger.is_some()) {
-        shared
-            .agent_sessions
-            .end(&host.host, Status::unavailable("a certificate was revoked: connect again"));
+        shared.agent_sessions.disconnect(
+            &host.host,
+            Status::unavailable("a certificate was revoked: connect again"),
+        );
     }
     Ok(())
 }
 
 /// Updates this coordinator's address in the membership to match its configuration.
-pub(crate) async fn correct_address(shared: &CoordinatorContext) {
+pub(crate) async fn sync_own_address(shared: &CoordinatorContext) {
     let (id, address) = (shared.store.id(), shared.config.advertise.clone());
     let members = shared.store.members();
     if members.iter().all(|member| member.id != id || member.address == address) {
         return;
     }
-    match shared.store.change(MembershipChange::Move { id, address: address.clone() }).await {
+    match shared
+        .store
+        .change_membership(MembershipChange::Move { id, address: address.clone() })
+        .await
+    {
         Ok(()) => tracing::info!(address, "others reach this coordinator at another address now"),
         Err(error) => tracing::warn!(%error, address, "the group keeps the old address for now"),
     }
 }
 
 /// Returns an id that no coordinator of the group ever had.
-pub(crate) fn next_number(shared: &CoordinatorContext) -> u64 {
+pub(crate) fn next_member_id(shared: &CoordinatorContext) -> u64 {
     let state = shared.store.state();
     let members = shared.store.members().into_iter().map(|member| member.id);
     let given = state.coordinators.removed.iter().chain(&state.joining.coordinators).copied();
@@ -416,7 +424,7 @@ pub(crate) fn next_number(shared: &CoordinatorContext) -> u64 {
 }
 
 /// Persists who requested a change and when, before it is carried out.
-async fn record(
+async fn record_change(
     shared: &CoordinatorContext,
     wish: CoordinatorsRequest,
     what: GroupAction,
@@ -452,38 +460,38 @@ pub struct MemberReachability {
 }
 
 /// Returns the revoked certificates, which no coordinator may present.
-pub fn revoked(store: &dyn Store) -> Arc<BTreeSet<String>> {
+pub fn revoked_certificates(store: &dyn Store) -> Arc<BTreeSet<String>> {
     Arc::new(store.state().coordinators.revoked.clone())
 }
 
 /// Asks the coordinator at an address for its identity. A peer with a revoked certificate is rejected.
-pub async fn introduce(
+pub async fn identify_peer(
     files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, String> {
-    ask(files, address, revoked).await.map_err(|refused| auth::describe_status(&refused))
+    call_introduce(files, address, revoked).await.map_err(|refused| auth::describe_status(&refused))
 }
 
 /// Asks the coordinator at an address whether it considers this one removed, and returns its message if so. A peer with
 /// a revoked certificate is rejected.
-async fn refusal(
+async fn query_removal(
     files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Option<String> {
-    let refused = ask(files, address, revoked).await.err()?;
+    let refused = call_introduce(files, address, revoked).await.err()?;
     let removed = refused.code() == tonic::Code::PermissionDenied
         && auth::has_code(&refused, Code::CoordinatorRefused);
     removed.then(|| refused.message().to_owned())
 }
 
-async fn ask(
+async fn call_introduce(
     files: &certificate_files::TlsFiles,
     address: &str,
     revoked: Arc<BTreeSet<String>>,
 ) -> Result<Introduction, Status> {
-    let channel = files.channel_without(address, revoked);
+    let channel = files.channel_with_revoked(address, revoked);
     let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
     let mut request = Request::new(Empty {});
     request.set_timeout(ANSWER_MAX);
@@ -498,17 +506,17 @@ async fn ask(
 }
 
 /// Probes these members concurrently. The results are sorted by id.
-pub async fn reach(
+pub async fn probe_members(
     files: &certificate_files::TlsFiles,
     store: &dyn Store,
     members: &[Member],
 ) -> Vec<MemberReachability> {
-    let (own, revoked) = (store.id(), revoked(store));
+    let (own, revoked) = (store.id(), revoked_certificates(store));
     let mut asked = JoinSet::new();
     for member in members.iter().filter(|member| member.id != own).cloned() {
         let (files, revoked) = (files.clone(), Arc::clone(&revoked));
         asked.spawn(async move {
-            let answer = match introduce(&files, &member.address, revoked).await {
+            let answer = match identify_peer(&files, &member.address, revoked).await {
                 Ok(who) if who.id != member.id => {
                     Err(format!("coordinator {} answers there", who.id))
                 }

@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     auth,
-    coordinators::{reach, refusal, revoked},
+    coordinators::{probe_members, query_removal, revoked_certificates},
     raft::{Member, NodeInfo, Raft, ReplicatedStore, Store, TypeConfig, is_restored, network},
 };
 
@@ -67,7 +67,7 @@ impl GroupService {
 
     /// Waits until the state directory proves to be a stale copy, and returns the error message. A coordinator alone in
     /// its group is its leader, and would answer operators from long outdated state.
-    pub async fn is_old_copy(&self) -> String {
+    pub async fn detect_stale_copy(&self) -> String {
         let mut claims = self.claimed_by.subscribe();
         loop {
             let claim = claims.wait_for(Option::is_some).await.map_or(None, |claim| *claim);
@@ -96,11 +96,11 @@ impl GroupService {
         // An older build reports only its group. Members that descend from no restore all have the same one.
         let is_other =
             |group: &str| !group.is_empty() && !state.group.is_empty() && group != state.group;
-        let reached = reach(&self.tls, &self.store, &self.store.members()).await;
+        let reached = probe_members(&self.tls, &self.store, &self.store.members()).await;
         let mut peers = reached.into_iter().filter_map(|reached| reached.who);
         if peers.any(|who| {
             who.incarnation.map_or_else(|| is_other(&who.group), |it| is_restored(Incarnation(it)))
-        }) && let Err(error) = self.store.note_restored_peer().await
+        }) && let Err(error) = self.store.record_restored_peer().await
         {
             tracing::error!(error = error_chain(&error), "record that the state is diverged");
         }
@@ -122,14 +122,17 @@ impl GroupService {
             ));
         }
         if is_restored(theirs) {
-            self.store.note_restored_peer().await.map_err(|e| Status::internal(error_chain(&e)))?;
+            self.store
+                .record_restored_peer()
+                .await
+                .map_err(|e| Status::internal(error_chain(&e)))?;
         }
         Ok(())
     }
 
     /// Admits coordinators that were not removed, and returns the caller's id.
     fn check_caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let id = auth::coordinator(request)?;
+        let id = auth::require_coordinator(request)?;
         let removed = self.store.state().coordinators.removed.contains(&id);
         if removed { Err(self.refuse_removed(id)) } else { Ok(id) }
     }
@@ -164,12 +167,12 @@ impl GroupService {
                 )))
             }
             Some(_) => Ok(()),
-            None => self.check_stranger(caller, &message.from_instance),
+            None => self.check_unknown_peer(caller, &message.from_instance),
         }
     }
 
     /// A coordinator without a group accepts any caller. In a group it accepts one that the others have added.
-    fn check_stranger(&self, caller: u64, instance: &str) -> Result<(), Status> {
+    fn check_unknown_peer(&self, caller: u64, instance: &str) -> Result<(), Status> {
         let members = self.store.members();
         if members.is_empty() {
             return Ok(());
@@ -180,15 +183,19 @@ impl GroupService {
             // This coordinator is alone in its group, and has not added the caller. Yet the caller knows this very
             // state directory, so it is from a group that this one belonged to.
             self.claimed_by.send_replace(Some(caller));
-            return Err(never_added(caller));
+            return Err(never_added_error(caller));
         }
-        let ask = PeerLookup { files: self.tls.clone(), revoked: revoked(&self.store), others };
+        let ask = PeerLookup {
+            files: self.tls.clone(),
+            revoked: revoked_certificates(&self.store),
+            others,
+        };
         self.strangers.check(ask, caller, instance)
     }
 }
 
 /// The sender named in a message's vote must be the caller.
-fn check_voice(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
+fn check_sender(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
     let named = vote.leader_id().node_id;
     if named == caller {
         return Ok(());
@@ -198,12 +205,12 @@ fn check_voice(caller: u64, vote: &Vote<u64>) -> Result<(), Status> {
     )))
 }
 
-async fn head_of(stream: &mut Streaming<Sealed>) -> Result<Sealed, Status> {
+async fn read_snapshot_header(stream: &mut Streaming<Sealed>) -> Result<Sealed, Status> {
     stream.message().await?.ok_or_else(|| Status::invalid_argument("a snapshot without a head"))
 }
 
 /// Reads the chunks of a snapshot that follow its header.
-async fn rest_of(mut stream: Streaming<Sealed>) -> Result<Vec<u8>, Status> {
+async fn read_snapshot_body(mut stream: Streaming<Sealed>) -> Result<Vec<u8>, Status> {
     let mut data = Vec::new();
     while let Some(piece) = stream.message().await? {
         if data.len() + piece.data.len() > SNAPSHOT_MAX {
@@ -220,19 +227,19 @@ impl Group for GroupService {
         let caller = self.check_caller(&request)?;
         let message = request.into_inner();
         self.check_instances(caller, &message)?;
-        let rpc: AppendEntriesRequest<TypeConfig> = network::unwrap(&message)?;
-        check_voice(caller, &rpc.vote)?;
+        let rpc: AppendEntriesRequest<TypeConfig> = network::decode_message(&message)?;
+        check_sender(caller, &rpc.vote)?;
         self.check_incarnation(caller, &message).await?;
         let outcome = self.raft.append_entries(rpc).await;
-        network::wrap(&outcome, &self.instance, &message.from_instance).map(Response::new)
+        network::encode_message(&outcome, &self.instance, &message.from_instance).map(Response::new)
     }
 
     async fn vote(&self, request: Request<Sealed>) -> Result<Response<Sealed>, Status> {
         let caller = self.check_caller(&request)?;
         let message = request.into_inner();
         self.check_instances(caller, &message)?;
-        let rpc: VoteRequest<u64> = network::unwrap(&message)?;
-        check_voice(caller, &rpc.vote)?;
+        let rpc: VoteRequest<u64> = network::decode_message(&message)?;
+        check_sender(caller, &rpc.vote)?;
         self.check_incarnation(caller, &message).await?;
         if rpc.last_log_id < self.store.missing_entry() {
             return Err(Status::unavailable(format!(
@@ -240,7 +247,7 @@ impl Group for GroupService {
             )));
         }
         let outcome = self.raft.vote(rpc).await;
-        network::wrap(&outcome, &self.instance, &message.from_instance).map(Response::new)
+        network::encode_message(&outcome, &self.instance, &message.from_instance).map(Response::new)
     }
 
     async fn snapshot(
@@ -249,28 +256,30 @@ impl Group for GroupService {
     ) -> Result<Response<Sealed>, Status> {
         let caller = self.check_caller(&request)?;
         let mut stream = request.into_inner();
-        let head = head_of(&mut stream).await?;
+        let head = read_snapshot_header(&mut stream).await?;
         self.check_instances(caller, &head)?;
-        let (vote, meta): (Vote<u64>, SnapshotMeta<u64, NodeInfo>) = network::unwrap(&head)?;
-        check_voice(caller, &vote)?;
+        let (vote, meta): (Vote<u64>, SnapshotMeta<u64, NodeInfo>) =
+            network::decode_message(&head)?;
+        check_sender(caller, &vote)?;
         self.check_incarnation(caller, &head).await?;
-        let _receiving = self.store.receiving();
-        let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(rest_of(stream).await?)) };
+        let _receiving = self.store.suspend_elections();
+        let snapshot =
+            Snapshot { meta, snapshot: Box::new(Cursor::new(read_snapshot_body(stream).await?)) };
         let outcome = self.raft.install_full_snapshot(vote, snapshot).await;
         // The install may have outlasted the election timeout, so reset the timer. A failure shows in the next call.
         drop(self.raft.append_entries(network::heartbeat(vote)).await);
-        network::wrap(&outcome, &self.instance, &head.from_instance).map(Response::new)
+        network::encode_message(&outcome, &self.instance, &head.from_instance).map(Response::new)
     }
 
     async fn repair(&self, request: Request<Streaming<Sealed>>) -> Result<Response<Empty>, Status> {
         let caller = self.check_caller(&request)?;
         let mut stream = request.into_inner();
-        let head = head_of(&mut stream).await?;
+        let head = read_snapshot_header(&mut stream).await?;
         self.check_instances(caller, &head)?;
-        let meta = network::unwrap(&head)?;
+        let meta = network::decode_message(&head)?;
         self.check_incarnation(caller, &head).await?;
         if self.store.is_diverged() {
-            let repaired = self.store.accept_repair(meta, rest_of(stream).await?).await;
+            let repaired = self.store.accept_repair(meta, read_snapshot_body(stream).await?).await;
             repaired.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
             tracing::info!(from = caller, "the state was repaired");
         }
@@ -344,13 +353,13 @@ impl UnknownPeers {
             .retain(|_, (verdict, at)| *verdict == PeerVerdict::Asking || at.elapsed() < HOLDS_FOR);
         match verdicts.get(&key) {
             Some((PeerVerdict::Welcome, _)) => return Ok(()),
-            Some((PeerVerdict::Refused, _)) => return Err(never_added(caller)),
+            Some((PeerVerdict::Refused, _)) => return Err(never_added_error(caller)),
             Some((PeerVerdict::Asking, _)) => {}
             None if verdicts.len() < KEPT => {
                 verdicts.insert(key.clone(), (PeerVerdict::Asking, Instant::now()));
                 let strangers = Arc::clone(self);
                 tokio::spawn(async move {
-                    let verdict = ask.about(&key).await;
+                    let verdict = ask.query_members(&key).await;
                     strangers.lock().insert(key, (verdict, Instant::now()));
                 });
             }
@@ -367,7 +376,7 @@ impl UnknownPeers {
 }
 
 /// Refuses a coordinator that no member knows.
-fn never_added(caller: u64) -> Status {
+fn never_added_error(caller: u64) -> Status {
     let why = format!(
         "coordinator {caller} was never added to the group: `grayfin coordinator add` does it"
     );
@@ -377,13 +386,13 @@ fn never_added(caller: u64) -> Status {
 impl PeerLookup {
     /// Asks all members concurrently. One that knows the peer is enough. If none responds, the peer is accepted: it may
     /// be the one that keeps the group alive.
-    async fn about(self, who: &(u64, String)) -> PeerVerdict {
+    async fn query_members(self, who: &(u64, String)) -> PeerVerdict {
         let mut asked = JoinSet::new();
         for member in self.others.into_iter().filter(|member| member.id != who.0) {
             let (files, revoked) = (self.files.clone(), Arc::clone(&self.revoked));
             let (id, instance) = who.clone();
             asked.spawn(async move {
-                let channel = files.channel_without(&member.address, revoked).ok()?;
+                let channel = files.channel_with_revoked(&member.address, revoked).ok()?;
                 let who = Introduction { id, instance, ..Introduction::default() };
                 let call = async move { GroupClient::new(channel).knows(Request::new(who)).await };
                 let answer = tokio::time::timeout(ANSWER_MAX, call).await.ok()?.ok()?;
@@ -409,18 +418,21 @@ const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// Waits until a member reports that this coordinator was removed, and returns its message. Does not poll while
 /// following a leader, or while leading with a quorum.
-pub async fn removed(store: &ReplicatedStore, files: &certificate_files::TlsFiles) -> String {
+pub async fn wait_until_removed(
+    store: &ReplicatedStore,
+    files: &certificate_files::TlsFiles,
+) -> String {
     loop {
         tokio::time::sleep(ASK_EVERY).await;
         let now = store.leadership().borrow().clone();
         let follows = now.leader.as_ref().is_some_and(|(id, _)| *id != store.id());
-        if follows || now.leads && store.linearizable().await.is_ok() {
+        if follows || now.leads && store.ensure_linearizable().await.is_ok() {
             continue;
         }
-        let revoked = revoked(store);
+        let revoked = revoked_certificates(store);
         let others = store.members().into_iter().filter(|member| member.id != store.id());
         for member in others {
-            if let Some(words) = refusal(files, &member.address, Arc::clone(&revoked)).await {
+            if let Some(words) = query_removal(files, &member.address, Arc::clone(&revoked)).await {
                 return words;
             }
         }

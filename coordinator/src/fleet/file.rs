@@ -60,7 +60,7 @@ struct RawWindow {
     #[serde(default)]
     days: Vec<Day>,
     start: TimeOfDay,
-    #[serde(deserialize_with = "length")]
+    #[serde(deserialize_with = "deserialize_duration_ms")]
     duration: u64,
 }
 
@@ -105,9 +105,9 @@ struct RawWave {
     #[serde(default)]
     clusters: BTreeSet<ClusterId>,
     take: Option<u32>,
-    #[serde(default = "one")]
+    #[serde(default = "default_at_once")]
     at_once: u32,
-    #[serde(default, deserialize_with = "length")]
+    #[serde(default, deserialize_with = "deserialize_duration_ms")]
     soak: u64,
     #[serde(default)]
     approval: bool,
@@ -115,11 +115,11 @@ struct RawWave {
     tolerate: u32,
 }
 
-const fn one() -> u32 {
+const fn default_at_once() -> u32 {
     1
 }
 
-fn length<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+fn deserialize_duration_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let text = String::deserialize(deserializer)?;
     Duration::from_str(&text).map(|it| it.ms).map_err(D::Error::custom)
 }
@@ -183,18 +183,19 @@ pub fn parse(file: &Path, text: &str) -> Result<FleetConfig, Error> {
     for (name, calendar) in form.calendar {
         calendars.insert(name, read_calendar(file, text, calendar)?);
     }
-    let clusters = form.cluster.into_iter().map(|(name, cluster)| (name, declared(cluster)));
+    let clusters =
+        form.cluster.into_iter().map(|(name, cluster)| (name, to_cluster_settings(cluster)));
     let strategies = form.strategy.into_iter().map(|(name, strategy)| {
         let waves = strategy.waves.into_iter().enumerate();
-        (name, Strategy { waves: waves.map(|(at, wave)| planned(at, wave)).collect() })
+        (name, Strategy { waves: waves.map(|(at, wave)| to_wave(at, wave)).collect() })
     });
     let settings =
         FleetConfig { clusters: clusters.collect(), strategies: strategies.collect(), calendars };
-    check(&settings).map_err(|wrong| located(file, text, wrong))?;
+    validate(&settings).map_err(|wrong| locate_error(file, text, wrong))?;
     Ok(settings)
 }
 
-fn declared(form: RawCluster) -> ClusterSettings {
+fn to_cluster_settings(form: RawCluster) -> ClusterSettings {
     let windows = form.window.into_iter().map(|window| MaintenanceWindow {
         zone: window.zone,
         days: window.days,
@@ -215,7 +216,7 @@ fn declared(form: RawCluster) -> ClusterSettings {
     }
 }
 
-fn planned(at: usize, form: RawWave) -> Wave {
+fn to_wave(at: usize, form: RawWave) -> Wave {
     Wave {
         name: form.name.unwrap_or_else(|| (at + 1).to_string()),
         select: form.select,
@@ -236,14 +237,16 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
         // Dates may be quoted or not.
         let day = day.into_inner();
         let value = day.as_str().map_or_else(|| day.to_string(), str::to_owned);
-        let day: Date = value.parse().map_err(|_| at(file, text, &span, not_a_day(&value)))?;
+        let day: Date = value
+            .parse()
+            .map_err(|_| error_at_span(file, text, &span, invalid_date_message(&value)))?;
         trading_days.insert(day.to_string());
     }
     if let Some(named) = form.file {
         let span = named.span();
         let path = file.parent().unwrap_or_else(|| Path::new(".")).join(named.into_inner());
         let days = std::fs::read(&path).map_err(|e| {
-            at(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
+            error_at_span(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
         })?;
         let days = documents::decode(&days).text;
         for (number, line) in days.lines().enumerate() {
@@ -254,8 +257,8 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
             let day: Date = day.parse().map_err(|_| Error::Line {
                 file: path.clone(),
                 line: number + 1,
-                text: grayfin_types::text::cut(line).into_owned(),
-                why: not_a_day(day),
+                text: grayfin_types::text::truncate_foreign(line).into_owned(),
+                why: invalid_date_message(day),
             })?;
             trading_days.insert(day.to_string());
         }
@@ -268,7 +271,7 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
 }
 
 /// Converts a validation error into one that names the line of its key.
-fn located(file: &Path, text: &str, wrong: SettingsError) -> Error {
+fn locate_error(file: &Path, text: &str, wrong: SettingsError) -> Error {
     let document = DeTable::parse(text).ok();
     let mut table = document.as_ref().map(Spanned::get_ref);
     let mut span = None;
@@ -280,26 +283,26 @@ fn located(file: &Path, text: &str, wrong: SettingsError) -> Error {
     }
     let why = wrong.to_string();
     match span {
-        Some(span) => at(file, text, &span, why),
+        Some(span) => error_at_span(file, text, &span, why),
         None => Error::Value { file: file.to_owned(), field: wrong.key.join("."), why: wrong.why },
     }
 }
 
-fn at(file: &Path, text: &str, span: &Range<usize>, why: String) -> Error {
+fn error_at_span(file: &Path, text: &str, span: &Range<usize>, why: String) -> Error {
     let line = text.get(..span.start).unwrap_or_default().matches('\n').count();
     let text = text.lines().nth(line).unwrap_or_default().trim();
-    let text = grayfin_types::text::cut(text).into_owned();
+    let text = grayfin_types::text::truncate_foreign(text).into_owned();
     Error::Line { file: file.to_owned(), line: line + 1, text, why }
 }
 
 /// Validates what the core cannot: time zones and dates.
-pub(crate) fn check(settings: &FleetConfig) -> Result<(), SettingsError> {
-    settings.check()?;
+pub(crate) fn validate(settings: &FleetConfig) -> Result<(), SettingsError> {
+    settings.validate()?;
     for (cluster, declared) in &settings.clusters {
         for window in &declared.windows {
             if TimeZone::get(&window.zone).is_err() {
                 let key = ["cluster", cluster.as_str(), "window"].map(str::to_owned).to_vec();
-                let zone = grayfin_types::text::cut(&window.zone);
+                let zone = grayfin_types::text::truncate_foreign(&window.zone);
                 let why = format!(
                     "the zone `{zone}` is not known here: use a name such as `Asia/Shanghai`, and see that tzdata is installed"
                 );
@@ -311,12 +314,15 @@ pub(crate) fn check(settings: &FleetConfig) -> Result<(), SettingsError> {
         let bad = calendar.trading_days.iter().find(|day| day.parse::<Date>().is_err());
         if let Some(day) = bad {
             let key = ["calendar", name.as_str(), "trading_days"].map(str::to_owned).to_vec();
-            return Err(SettingsError { key, why: not_a_day(day) });
+            return Err(SettingsError { key, why: invalid_date_message(day) });
         }
     }
     Ok(())
 }
 
-fn not_a_day(text: &str) -> String {
-    format!("`{}` is not a day: write it as YYYY-MM-DD", grayfin_types::text::cut(text))
+fn invalid_date_message(text: &str) -> String {
+    format!(
+        "`{}` is not a day: write it as YYYY-MM-DD",
+        grayfin_types::text::truncate_foreign(text)
+    )
 }

@@ -10,7 +10,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd,
-    fleet::{self, Candidate, PendingPlan, decide, found},
+    fleet::{self, Candidate, PendingPlan, decide, preflight_outcome},
     gates::proofs,
     state::{
         fleet::{
@@ -36,9 +36,9 @@ use tokio::task::{Id, JoinSet};
 use tonic::{Request, Response, Status};
 
 use crate::{
-    auth::{self, bad_request, check_reason, check_request_id, control_answer, read},
+    auth::{self, bad_request, check_reason, check_request_id, control_answer, parse_document},
     context::CoordinatorContext,
-    coordinators::must_lead,
+    coordinators::require_leader,
     planning,
     raft::{StoreRefusal, monotonic_ms, sha256_hex},
 };
@@ -52,16 +52,16 @@ pub(crate) struct FleetService {
     shared: Arc<CoordinatorContext>,
 }
 
-fn none(why: &str) -> Status {
+fn not_found(why: &str) -> Status {
     auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, why)
 }
 
-fn cluster(text: &str) -> Result<ClusterId, Status> {
+fn parse_cluster(text: &str) -> Result<ClusterId, Status> {
     ClusterId::new(text).map_err(|e| bad_request(&e.to_string()))
 }
 
 /// Derives the id from the request id, so that starting is idempotent.
-fn campaign_of(request_id: &str) -> CampaignId {
+fn campaign_id_for(request_id: &str) -> CampaignId {
     let hash = sha256_hex(request_id.as_bytes());
     CampaignId::new(hash.get(..8).unwrap_or(&hash)).expect("hex digits are a valid id")
 }
@@ -72,7 +72,7 @@ impl FleetService {
         Self { shared }
     }
 
-    async fn wish(
+    async fn propose_action(
         &self,
         by: auth::Operator,
         request_id: String,
@@ -81,15 +81,15 @@ impl FleetService {
     ) -> Result<ControlAnswer, Status> {
         check_request_id(&request_id)?;
         check_reason(&reason)?;
-        must_lead(&self.shared).await?;
+        require_leader(&self.shared).await?;
         let wish = FleetCmd::Wish(FleetChangeRequest { request_id, act, reason, by: by.name });
         let applied = self.shared.store.propose_signed(&by.certificate, Cmd::Fleet(wish)).await;
-        applied.map(control_answer).map_err(|e| auth::refused(&e))
+        applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
     }
 
     /// Describes a proof that an operator must accept before a fleet rollout starts, so that no cluster stalls on it at
     /// night.
-    fn unasked(
+    fn unaccepted_proof(
         &self,
         wanted: &FleetRequest,
         target: &DdbVersion,
@@ -101,10 +101,12 @@ impl FleetService {
         if answered || state.fleet.campaigns.contains_key(campaign) {
             return None;
         }
-        let strategy = fleet::strategy(state.fleet.settings(), &wanted.strategy).ok()?;
-        let clusters = fleet::waves(&state, &strategy).of;
-        let proven =
-            self.shared.view.read(|view| proofs::unasked(&state, view, clusters.keys(), target))?;
+        let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
+        let clusters = fleet::assign_waves(&state, &strategy).of;
+        let proven = self
+            .shared
+            .view
+            .read(|view| proofs::find_unaccepted_proof(&state, view, clusters.keys(), target))?;
         Some(format!(
             "{} to {} is proven on {}, and no operator has relied on that yet: `--accept-proof` does",
             proven.pair.from, proven.pair.to, proven.cluster
@@ -112,7 +114,7 @@ impl FleetService {
     }
 
     /// Checks every reachable cluster of the waves, with bounded concurrency.
-    async fn candidates(
+    async fn check_candidates(
         &self,
         wanted: &FleetRequest,
         strategy: &Strategy,
@@ -122,7 +124,7 @@ impl FleetService {
         let state = self.shared.store.state();
         let mut candidates = BTreeMap::new();
         let mut there = Vec::new();
-        for cluster in fleet::waves(&state, strategy).of.into_keys() {
+        for cluster in fleet::assign_waves(&state, strategy).of.into_keys() {
             let all = self
                 .shared
                 .view
@@ -140,7 +142,7 @@ impl FleetService {
             while looking.len() < ASKED_PLANS_AT_ONCE
                 && let Some(cluster) = left.next()
             {
-                let request = wanted.terms.request(&cluster, target, by);
+                let request = wanted.terms.plan_request(&cluster, target, by);
                 let (shared, by) = (Arc::clone(&self.shared), by.to_owned());
                 looking.spawn(async move { (cluster, planning::plan(&shared, request, by).await) });
             }
@@ -148,12 +150,12 @@ impl FleetService {
             let (cluster, answer) = looked.map_err(|e| {
                 Status::internal(format!("{}: a plan was not made: {e}", Code::Internal))
             })?;
-            candidates.insert(cluster, Candidate::Checked(found(&answer?)));
+            candidates.insert(cluster, Candidate::Checked(preflight_outcome(&answer?)));
         }
     }
 }
 
-fn version(text: &str) -> Result<DdbVersion, Status> {
+fn parse_version(text: &str) -> Result<DdbVersion, Status> {
     text.parse().map_err(|e: grayfin_types::version::BadVersion| {
         auth::status_with(Code::UnknownVersion, tonic::Code::InvalidArgument, &e.to_string())
     })
@@ -162,30 +164,30 @@ fn version(text: &str) -> Result<DdbVersion, Status> {
 #[tonic::async_trait]
 impl Fleet for FleetService {
     async fn show(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {
-        auth::viewer(&request)?;
-        must_lead(&self.shared).await?;
+        auth::require_viewer(&request)?;
+        require_leader(&self.shared).await?;
         let state = self.shared.store.state();
-        let shown = self.shared.view.read(|view| fleet::shown(&state, view));
-        Ok(Response::new(documents::wrap(&shown)))
+        let shown = self.shared.view.read(|view| fleet::fleet_overview(&state, view));
+        Ok(Response::new(documents::to_document(&shown)))
     }
 
     async fn apply(
         &self,
         request: Request<FleetSettings>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
-        let settings: FleetConfig = read("Settings", wish.settings.as_ref())?;
-        file::check(&settings).map_err(|wrong| bad_request(&wrong.to_string()))?;
+        let settings: FleetConfig = parse_document("Settings", wish.settings.as_ref())?;
+        file::validate(&settings).map_err(|wrong| bad_request(&wrong.to_string()))?;
         let act = FleetAction::Declare { settings: Box::new(settings) };
-        self.wish(by, wish.request_id, act, String::new()).await.map(Response::new)
+        self.propose_action(by, wish.request_id, act, String::new()).await.map(Response::new)
     }
 
     async fn change_freeze(
         &self,
         request: Request<FreezeWish>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
         let select: Selector = wish
             .select
@@ -196,77 +198,84 @@ impl Fleet for FleetService {
         } else {
             FleetAction::Unfreeze { id: wish.end }
         };
-        self.wish(by, wish.request_id, act, wish.reason).await.map(Response::new)
+        self.propose_action(by, wish.request_id, act, wish.reason).await.map(Response::new)
     }
 
     async fn plan(&self, request: Request<Document>) -> Result<Response<Document>, Status> {
-        let by = auth::viewer(&request)?;
-        let wanted: FleetRequest = read("FleetRequest", Some(request.get_ref()))?;
-        let target = version(&wanted.target)?;
-        must_lead(&self.shared).await?;
+        let by = auth::require_viewer(&request)?;
+        let wanted: FleetRequest = parse_document("FleetRequest", Some(request.get_ref()))?;
+        let target = parse_version(&wanted.target)?;
+        require_leader(&self.shared).await?;
         let strategy = |state: &grayfin_coordinator_core::State| {
-            fleet::strategy(state.fleet.settings(), &wanted.strategy).map_err(|why| none(&why))
+            fleet::find_strategy(state.fleet.settings(), &wanted.strategy)
+                .map_err(|why| not_found(&why))
         };
         // Fail fast on an unknown strategy name.
         let planned = strategy(&self.shared.store.state())?;
-        let candidates = self.candidates(&wanted, &planned, &target, &by).await?;
+        let candidates = self.check_candidates(&wanted, &planned, &target, &by).await?;
         let state = self.shared.store.state();
         let strategy = strategy(&state)?;
         let named = (wanted.strategy.as_str(), &strategy);
         let wished = (&target, &wanted.terms);
         let plan =
             self.shared.view.read(|view| fleet::plan(&state, view, named, wished, &candidates));
-        Ok(Response::new(documents::wrap(&plan)))
+        Ok(Response::new(documents::to_document(&plan)))
     }
 
     async fn start(
         &self,
         request: Request<CampaignStart>,
     ) -> Result<Response<CampaignStarted>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let CampaignStart { request_id, request } = request.into_inner();
-        let wanted: FleetRequest = read("FleetRequest", request.as_ref())?;
-        let target = version(&wanted.target)?;
-        let campaign = campaign_of(&request_id);
-        must_lead(&self.shared).await?;
-        if let Some(why) = self.unasked(&wanted, &target, &campaign) {
+        let wanted: FleetRequest = parse_document("FleetRequest", request.as_ref())?;
+        let target = parse_version(&wanted.target)?;
+        let campaign = campaign_id_for(&request_id);
+        require_leader(&self.shared).await?;
+        if let Some(why) = self.unaccepted_proof(&wanted, &target, &campaign) {
             let code = Code::ProofNew.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
         }
         let (strategy, terms) = (wanted.strategy, wanted.terms);
         let launch = CampaignSpec { campaign: campaign.clone(), target, strategy, terms };
         let act = FleetAction::Launch(Box::new(launch));
-        let answer = self.wish(by, request_id, act, String::new()).await?;
+        let answer = self.propose_action(by, request_id, act, String::new()).await?;
         let campaign = if answer.accepted { campaign.to_string() } else { String::new() };
         let ControlAnswer { code, why, .. } = answer;
         Ok(Response::new(CampaignStarted { campaign, code, why }))
     }
 
     async fn status(&self, request: Request<CampaignName>) -> Result<Response<Document>, Status> {
-        auth::viewer(&request)?;
-        must_lead(&self.shared).await?;
+        auth::require_viewer(&request)?;
+        require_leader(&self.shared).await?;
         let id = &request.get_ref().id;
         let state = self.shared.store.state();
         let campaign = if id.is_empty() {
             state.fleet.newest().ok_or_else(|| {
-                none("there was no campaign yet: `grayfin fleet start --to VERSION` starts one")
+                not_found(
+                    "there was no campaign yet: `grayfin fleet start --to VERSION` starts one",
+                )
             })?
         } else {
             let mut all = state.fleet.campaigns.values();
             all.find(|campaign| campaign.id.as_str() == id).ok_or_else(|| {
-                none(&format!("there is no campaign `{}`", grayfin_types::text::cut(id)))
+                not_found(&format!(
+                    "there is no campaign `{}`",
+                    grayfin_types::text::truncate_foreign(id)
+                ))
             })?
         };
         let now_ms = monotonic_ms();
-        let status = self.shared.view.read(|view| fleet::status(&state, view, campaign, now_ms));
-        Ok(Response::new(documents::wrap(&status)))
+        let status =
+            self.shared.view.read(|view| fleet::campaign_status(&state, view, campaign, now_ms));
+        Ok(Response::new(documents::to_document(&status)))
     }
 
     async fn control(
         &self,
         request: Request<CampaignControl>,
     ) -> Result<Response<ControlAnswer>, Status> {
-        let by = auth::operator(&request)?;
+        let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
         let steer = match wish.action() {
             v1::CampaignAction::Unspecified => {
@@ -275,14 +284,18 @@ impl Fleet for FleetService {
             v1::CampaignAction::Pause => CampaignAction::Pause,
             v1::CampaignAction::Resume => CampaignAction::Resume,
             v1::CampaignAction::Approve => CampaignAction::Approve,
-            v1::CampaignAction::Skip => CampaignAction::Skip { cluster: cluster(&wish.cluster)? },
-            v1::CampaignAction::Retry => CampaignAction::Retry { cluster: cluster(&wish.cluster)? },
+            v1::CampaignAction::Skip => {
+                CampaignAction::Skip { cluster: parse_cluster(&wish.cluster)? }
+            }
+            v1::CampaignAction::Retry => {
+                CampaignAction::Retry { cluster: parse_cluster(&wish.cluster)? }
+            }
             v1::CampaignAction::Stop => CampaignAction::Stop,
         };
         let named = Some(wish.campaign).filter(|id| !id.is_empty()).map(CampaignId::new);
         let campaign = named.transpose().map_err(|e| bad_request(&e.to_string()))?;
         let act = FleetAction::Steer { campaign, steer };
-        self.wish(by, wish.request_id, act, wish.reason).await.map(Response::new)
+        self.propose_action(by, wish.request_id, act, wish.reason).await.map(Response::new)
     }
 }
 
@@ -308,7 +321,7 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
         let Some(campaign) = state.fleet.active().map(|campaign| campaign.id.clone()) else {
             continue;
         };
-        if !shared.drives() {
+        if !shared.is_driving() {
             continue;
         }
         let decision = shared.view.read(|view| decide(&state, view, monotonic_ms()));
@@ -325,7 +338,7 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
             }
             let (shared, campaign, of) = (Arc::clone(shared), campaign.clone(), cluster.clone());
             let plan = plans.spawn(async move {
-                if let Err(why) = attend(&shared, campaign, wanted).await {
+                if let Err(why) = check_and_start(&shared, campaign, wanted).await {
                     tracing::warn!(cluster = %of, %why, "the campaign cannot go on with this cluster yet; it tries again later");
                 }
             });
@@ -335,7 +348,7 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
 }
 
 /// Checks a cluster, and starts its rollout if it is due and nothing blocks it.
-async fn attend(
+async fn check_and_start(
     shared: &Arc<CoordinatorContext>,
     campaign: CampaignId,
     wanted: PendingPlan,
@@ -344,14 +357,14 @@ async fn attend(
     let (cluster, by) = (request.cluster.clone(), request.by.clone());
     let answer = planning::plan(shared, request, by.clone()).await;
     let answer = answer.map_err(|status| status.message().to_owned())?;
-    let found = found(&answer);
+    let found = preflight_outcome(&answer);
     let hosts_ms = found.hosts_ms.clone();
     let may_start = start && answer.ready && !found.done && !found.blocked;
     let plan = answer.plan.filter(|_| may_start);
     let checked =
         |found| FleetCmd::Checked { campaign: campaign.clone(), cluster: cluster.clone(), found };
     let Some(plan) = plan else { return propose(shared, checked(found)).await.map(drop) };
-    let rollout = auth::new_id(&shared.store.state());
+    let rollout = auth::new_rollout_id(&shared.store.state());
     let start = RolloutStart {
         request_id: format!("{campaign}/{rollout}"),
         rollout,

@@ -32,7 +32,7 @@ use crate::{
     auth,
     context::{
         CoordinatorContext,
-        host_agents::{Outgoing, committed, to_host},
+        host_agents::{Outgoing, committed_message, to_host},
     },
     raft::{StoreRefusal, monotonic_ms},
 };
@@ -63,7 +63,7 @@ pub(crate) enum Error {
 
 impl Error {
     /// Returns the gRPC status that ends the session.
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn to_status(&self) -> Status {
         match self {
             Self::Identity(_) => Status::permission_denied(self.to_string()),
             Self::Malformed(_) => Status::invalid_argument(self.to_string()),
@@ -106,7 +106,7 @@ impl Peer {
         if hello.host != host.as_str() {
             return Err(Error::Identity(format!(
                 "the certificate is of `{host}`, but the host agent says it is on `{}`: correct `host` in its configuration, or issue a certificate for that host",
-                cut(&hello.host, 128)
+                truncate_to(&hello.host, 128)
             )));
         }
         if hello.clusters.len() > CLUSTERS_MAX {
@@ -118,7 +118,7 @@ impl Peer {
             return Err(Error::Identity(format!(
                 "the certificate of `{host}` is for {}, but its host agent has an installation of `{}`: if the cluster was renamed, correct `cluster` in its agent.toml; otherwise issue one with `--cluster` for each, or type `grayfin-agent join --replace` there",
                 named.join(", "),
-                cut(other, 128)
+                truncate_to(other, 128)
             )));
         }
         let clusters = hello
@@ -131,17 +131,21 @@ impl Peer {
     }
 
     /// Builds the enrolment command from a hello.
-    pub(crate) fn enrol(&self, hello: &Hello, proof: Option<LedgerMark>) -> Result<Enrol, Error> {
-        let fences = self.fences(hello)?;
+    pub(crate) fn build_enrolment(
+        &self,
+        hello: &Hello,
+        proof: Option<LedgerMark>,
+    ) -> Result<Enrol, Error> {
+        let fences = self.parse_fences(hello)?;
         let said = LedgerClaims {
             chain: sanitize_hash(&hello.ledger_chain),
             proof,
             floor: fences.values().map(|fence| fence.floor).max().unwrap_or_default(),
             open_lock: fences.values().find_map(|fence| fence.open_lock),
-            readmitted: Some(cut(&hello.readmitted, 128)).filter(|act| !act.is_empty()),
+            readmitted: Some(truncate_to(&hello.readmitted, 128)).filter(|act| !act.is_empty()),
             own: Token(hello.own_token),
-            promised_for: promised_for(hello)?,
-            lost: Some(cut(&hello.ledger_lost, WHY_MAX)).filter(|why| !why.is_empty()),
+            promised_for: parse_promised_tokens(hello)?,
+            lost: Some(truncate_to(&hello.ledger_lost, WHY_MAX)).filter(|why| !why.is_empty()),
         };
         Ok(Enrol {
             host: self.host.clone(),
@@ -149,7 +153,7 @@ impl Peer {
             generation: self.generation,
             ledger_id: LedgerId::new(hello.ledger_id.clone()).map_err(malformed)?,
             ledger_position: hello.ledger_position,
-            agent_version: cut(&hello.agent_version, 64),
+            agent_version: truncate_to(&hello.agent_version, 64),
             last_orders: fences.into_iter().map(|(c, fence)| (c, fence.last_order)).collect(),
             // A host agent that predates the running hash does not send it.
             ledger: (!hello.ledger_chain.is_empty()).then_some(said),
@@ -157,25 +161,29 @@ impl Peer {
     }
 
     /// Builds the view's record of a hello; the session has no number yet.
-    pub(crate) fn connection(&self, hello: &Hello, now_ms: u64) -> Result<AgentConnection, Error> {
+    pub(crate) fn build_connection(
+        &self,
+        hello: &Hello,
+        now_ms: u64,
+    ) -> Result<AgentConnection, Error> {
         Ok(AgentConnection {
             session: 0,
             since_ms: now_ms,
             ledger_id: LedgerId::new(hello.ledger_id.clone()).map_err(malformed)?,
-            fences: self.fences(hello)?,
+            fences: self.parse_fences(hello)?,
         })
     }
 
-    fn fences(&self, hello: &Hello) -> Result<BTreeMap<ClusterId, Fence>, Error> {
+    fn parse_fences(&self, hello: &Hello) -> Result<BTreeMap<ClusterId, Fence>, Error> {
         hello
             .fences
             .iter()
             .map(|fence| {
                 Ok((
-                    self.cluster(&fence.cluster)?,
+                    self.resolve_cluster(&fence.cluster)?,
                     Fence {
                         floor: Token(fence.floor),
-                        open_lock: token(fence.open_lock),
+                        open_lock: nonzero_token(fence.open_lock),
                         last_order: OrderNumber(fence.last_order),
                     },
                 ))
@@ -184,10 +192,10 @@ impl Peer {
     }
 
     /// Parses facts about the host itself.
-    pub(crate) fn host_facts(&self, facts: &v1::Document) -> Result<HostFacts, Error> {
+    pub(crate) fn parse_host_facts(&self, facts: &v1::Document) -> Result<HostFacts, Error> {
         let facts: HostFacts = documents::read("HostFacts", Some(facts)).map_err(malformed)?;
-        self.own(&facts.host)?;
-        self.cluster(facts.cluster.as_str())?;
+        self.check_host(&facts.host)?;
+        self.resolve_cluster(facts.cluster.as_str())?;
         if facts.standing.generation != self.generation {
             return Err(Error::Identity(format!(
                 "`{}` reports generation {}, its certificate has {}",
@@ -198,58 +206,61 @@ impl Peer {
     }
 
     /// Parses facts about a whole cluster.
-    pub(crate) fn cluster_facts(&self, facts: &v1::Document) -> Result<ClusterFacts, Error> {
+    pub(crate) fn parse_cluster_facts(&self, facts: &v1::Document) -> Result<ClusterFacts, Error> {
         let facts: ClusterFacts =
             documents::read("ClusterFacts", Some(facts)).map_err(malformed)?;
-        self.own(&facts.seen_from)?;
-        self.cluster(facts.cluster.as_str())?;
+        self.check_host(&facts.seen_from)?;
+        self.resolve_cluster(facts.cluster.as_str())?;
         Ok(facts)
     }
 
-    pub(crate) fn report(&self, report: &v1::Document) -> Result<Report, Error> {
+    pub(crate) fn parse_report(&self, report: &v1::Document) -> Result<Report, Error> {
         let mut report: Report = documents::read("Report", Some(report)).map_err(malformed)?;
-        self.own(&report.host)?;
-        report.texts_mut().into_iter().for_each(shorten);
+        self.check_host(&report.host)?;
+        report.texts_mut().into_iter().for_each(truncate_in_place);
         Ok(report)
     }
 
-    pub(crate) fn promise(&self, answer: &v1::PromiseAnswer) -> Result<Cmd, Error> {
+    pub(crate) fn parse_promise_answer(&self, answer: &v1::PromiseAnswer) -> Result<Cmd, Error> {
         Ok(Cmd::RecordPromise(PromiseAnswered {
             host: self.host.clone(),
-            cluster: self.cluster(&answer.cluster)?,
+            cluster: self.resolve_cluster(&answer.cluster)?,
             token: Token(answer.token),
             promised: answer.promised,
-            code: code(&answer.code),
-            why: cut(&answer.why, WHY_MAX),
+            code: parse_code(&answer.code),
+            why: truncate_to(&answer.why, WHY_MAX),
             ledger_position: answer.ledger_position,
             chain: sanitize_hash(&answer.ledger_chain),
         }))
     }
 
-    pub(crate) fn order(&self, answer: &v1::OrderAnswer) -> Result<Cmd, Error> {
+    pub(crate) fn parse_order_answer(&self, answer: &v1::OrderAnswer) -> Result<Cmd, Error> {
         let read = |state| documents::read("SequenceState", Some(state)).map_err(malformed);
         let mut state: Option<SequenceState> = answer.state.as_ref().map(read).transpose()?;
-        state.iter_mut().filter_map(SequenceState::message_mut).for_each(shorten);
+        state.iter_mut().filter_map(SequenceState::message_mut).for_each(truncate_in_place);
         Ok(Cmd::OrderAnswered(OrderAnswered {
             host: self.host.clone(),
-            cluster: self.cluster(&answer.cluster)?,
+            cluster: self.resolve_cluster(&answer.cluster)?,
             number: OrderNumber(answer.number),
             token: Token(answer.token),
             accepted: answer.accepted,
-            code: code(&answer.code),
-            why: cut(&answer.why, WHY_MAX),
+            code: parse_code(&answer.code),
+            why: truncate_to(&answer.why, WHY_MAX),
             ledger_position: answer.ledger_position,
             chain: sanitize_hash(&answer.ledger_chain),
             state,
         }))
     }
 
-    pub(crate) fn permit_request(&self, request: &v1::GoRequest) -> Result<permit::Request, Error> {
+    pub(crate) fn parse_permit_request(
+        &self,
+        request: &v1::GoRequest,
+    ) -> Result<permit::Request, Error> {
         if request.nodes.len() > NODES_MAX {
             return Err(Error::Malformed(format!("more than {NODES_MAX} nodes")));
         }
         Ok(permit::Request {
-            cluster: self.cluster(&request.cluster)?,
+            cluster: self.resolve_cluster(&request.cluster)?,
             host: self.host.clone(),
             token: Token(request.token),
             request: request.request,
@@ -262,8 +273,11 @@ impl Peer {
         })
     }
 
-    pub(crate) fn canary(&self, report: &v1::CanaryReport) -> Result<CanaryReported, Error> {
-        self.cluster(&report.cluster)?;
+    pub(crate) fn parse_canary_report(
+        &self,
+        report: &v1::CanaryReport,
+    ) -> Result<CanaryReported, Error> {
+        self.resolve_cluster(&report.cluster)?;
         let status: CanaryStatus =
             documents::read("CanaryStatus", report.status.as_ref()).map_err(malformed)?;
         Ok(CanaryReported {
@@ -275,7 +289,7 @@ impl Peer {
         })
     }
 
-    fn own(&self, host: &HostId) -> Result<(), Error> {
+    fn check_host(&self, host: &HostId) -> Result<(), Error> {
         if host == &self.host {
             Ok(())
         } else {
@@ -284,19 +298,19 @@ impl Peer {
     }
 
     /// Resolves a name to one of the peer's own clusters.
-    pub(crate) fn cluster(&self, text: &str) -> Result<ClusterId, Error> {
+    pub(crate) fn resolve_cluster(&self, text: &str) -> Result<ClusterId, Error> {
         self.clusters.iter().find(|cluster| cluster.as_str() == text).cloned().ok_or_else(|| {
             Error::Identity(format!(
                 "`{}` has records of cluster `{}`, which its agent.toml does not name: if the cluster was renamed there, change it back",
                 self.host,
-                cut(text, 128)
+                truncate_to(text, 128)
             ))
         })
     }
 }
 
 /// Parses the fencing tokens that the agent has promised for other hosts.
-fn promised_for(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error> {
+fn parse_promised_tokens(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error> {
     if hello.promised_for.len() > HELD_MAX {
         return Err(Error::Malformed(format!("promises for more than {HELD_MAX} hosts")));
     }
@@ -308,23 +322,23 @@ fn promised_for(hello: &Hello) -> Result<BTreeMap<HostId, Token>, Error> {
 
 /// A running hash has 32 characters; it is only ever compared.
 pub(crate) fn sanitize_hash(text: &str) -> String {
-    cut(text, 64)
+    truncate_to(text, 64)
 }
 
-fn token(number: u64) -> Option<Token> {
+fn nonzero_token(number: u64) -> Option<Token> {
     (number > 0).then_some(Token(number))
 }
 
-fn code(text: &str) -> Option<Code> {
+fn parse_code(text: &str) -> Option<Code> {
     // A newer host agent may send codes that are unknown here; its message is still kept.
     (!text.is_empty()).then(|| Code::from_text(text).unwrap_or(Code::Internal))
 }
 
-fn shorten(text: &mut String) {
+fn truncate_in_place(text: &mut String) {
     text.truncate(text.floor_char_boundary(WHY_MAX));
 }
 
-fn cut(text: &str, max: usize) -> String {
+fn truncate_to(text: &str, max: usize) -> String {
     text.get(..text.floor_char_boundary(max)).unwrap_or_default().to_owned()
 }
 
@@ -364,7 +378,7 @@ pub(crate) async fn commit_in_order(
                 AgentUpdate::Command(command) => batch.push(*command),
                 AgentUpdate::Go(ask) => {
                     let answered = match committer.commit(&mut batch).await {
-                        Ok(()) => committer.answer_go(ask).await,
+                        Ok(()) => committer.answer_permit(ask).await,
                         failed => failed,
                     };
                     if let Err(end) = answered {
@@ -393,9 +407,9 @@ impl Committer {
             return Ok(());
         }
         let commands = std::mem::take(batch);
-        let telling = commands.iter().any(changes_the_cluster);
+        let telling = commands.iter().any(is_cluster_change);
         let responses = self.shared.store.propose_all(commands).await;
-        let responses = responses.map_err(|refused| auth::refused(&refused))?;
+        let responses = responses.map_err(|refused| auth::refusal_status(&refused))?;
         if telling {
             // Nodes have just come up or gone down: the next step depends on fresh facts about the cluster.
             self.peer
@@ -420,16 +434,16 @@ impl Committer {
                 | Response::Go { .. } => {}
             }
         }
-        position.map_or(Ok(()), |position| send_to_host(&self.out, committed(position)))
+        position.map_or(Ok(()), |position| send_to_host(&self.out, committed_message(position)))
     }
 
     /// Confirms leadership, decides, commits the decision, and only then responds (Commitment).
-    async fn answer_go(&self, ask: permit::Request) -> Result<(), Status> {
-        let (allowed, reasons) = match self.judge(&ask).await {
+    async fn answer_permit(&self, ask: permit::Request) -> Result<(), Status> {
+        let (allowed, reasons) = match self.decide_permit(&ask).await {
             Ok(Some(judged)) => judged,
             // The missing facts did not arrive in time: send no response, the host agent retries.
             Ok(None) => return Ok(()),
-            Err(refused) => (false, vec![no_go(&ask, &refused)]),
+            Err(refused) => (false, vec![denial_reason(&ask, &refused)]),
         };
         tracing::info!(
             host = %ask.host,
@@ -446,13 +460,13 @@ impl Committer {
             token: ask.token.0,
             request: ask.request,
             allowed,
-            reasons: Some(documents::wrap(&reasons)),
+            reasons: Some(documents::to_document(&reasons)),
         };
         send_to_host(&self.out, to_host(to_host::Message::Go(answer)))
     }
 
     /// Waits until all facts needed for the decision are present.
-    async fn facts_for(&self, ask: &permit::Request) {
+    async fn wait_for_facts(&self, ask: &permit::Request) {
         let CoordinatorContext { store, view, .. } = &*self.shared;
         let mut seen = view.changes();
         while seen.changed().await.is_ok() {
@@ -464,7 +478,7 @@ impl Committer {
     }
 
     /// Decides a permit request, and commits the decision. `None` if facts were missing until the timeout.
-    async fn judge(
+    async fn decide_permit(
         &self,
         ask: &permit::Request,
     ) -> Result<Option<(bool, Vec<Reason>)>, StoreRefusal> {
@@ -472,7 +486,7 @@ impl Committer {
         let waits_since = tokio::time::Instant::now();
         loop {
             if !mutant_active("lead-confirmed") {
-                store.linearizable().await?;
+                store.ensure_linearizable().await?;
             }
             let state = store.state();
             let answer = self.shared.view.read(|view| permit(&state, view, ask, monotonic_ms()));
@@ -483,7 +497,7 @@ impl Committer {
                     return Ok(None);
                 }
                 self.shared.agent_sessions.expedite(&ask.cluster);
-                tokio::time::timeout(PERMIT_AGAIN, self.facts_for(ask)).await.ok();
+                tokio::time::timeout(PERMIT_AGAIN, self.wait_for_facts(ask)).await.ok();
                 continue;
             }
             let Some(record) = answer.record else {
@@ -511,7 +525,7 @@ fn send_to_host(out: &Outgoing, message: Box<v1::ToHost>) -> Result<(), Status> 
     }
 }
 
-fn no_go(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
+fn denial_reason(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
     Reason::new(
         Code::NoGo,
         ask.host.to_string(),
@@ -520,13 +534,13 @@ fn no_go(ask: &permit::Request, refused: &StoreRefusal) -> Reason {
     )
 }
 
-fn changes_the_cluster(command: &Cmd) -> bool {
-    matches!(command, Cmd::Reported { report } if report.happened.changes_the_cluster())
+fn is_cluster_change(command: &Cmd) -> bool {
+    matches!(command, Cmd::Reported { report } if report.happened.affects_cluster())
 }
 
 /// A certificate that names no clusters is valid only for those that its host enrolled with. Any other cluster needs a
 /// new certificate from an operator.
-pub(super) fn another_cluster(shared: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
+pub(super) fn reject_other_cluster(shared: &CoordinatorContext, peer: &Peer) -> Result<(), Status> {
     let state = shared.store.state();
     let known = state.hosts.get(&peer.host).filter(|it| it.generation == peer.generation);
     let another = known.and_then(|known| peer.clusters.difference(&known.clusters).next());
@@ -540,7 +554,10 @@ pub(super) fn another_cluster(shared: &CoordinatorContext, peer: &Peer) -> Resul
 
 /// Refuses a second host agent, with a different ledger, under the name of a connected one. The connected one keeps its
 /// session; if it is the wrong one, an operator must intervene.
-pub(super) fn duplicate_host(shared: &CoordinatorContext, hello: &Enrol) -> Result<(), Status> {
+pub(super) fn reject_duplicate_host(
+    shared: &CoordinatorContext,
+    hello: &Enrol,
+) -> Result<(), Status> {
     let state = shared.store.state();
     let Some(known) = state.hosts.get(&hello.host) else { return Ok(()) };
     let double = known.generation == hello.generation
@@ -550,7 +567,7 @@ pub(super) fn duplicate_host(shared: &CoordinatorContext, hello: &Enrol) -> Resu
     if !double {
         return Ok(());
     }
-    shared.refusals.note_double(
+    shared.refusals.record_duplicate(
         &hello.host,
         "a second host agent comes with its certificate and another ledger, and is refused: find the server that has a copy of `/etc/grayfin`, and type `sudo grayfin-agent leave --alone` there; then it may join under its own name",
     );
@@ -563,7 +580,10 @@ pub(super) fn duplicate_host(shared: &CoordinatorContext, hello: &Enrol) -> Resu
 
 /// Refuses an implausibly large fencing token, since other agents would be told to refuse all tokens up to it. No host
 /// agent can know one far beyond these coordinators' own: restoring their state leaps past all allotted tokens.
-pub(super) fn forged_tokens(shared: &CoordinatorContext, hello: &Hello) -> Result<(), Status> {
+pub(super) fn reject_forged_tokens(
+    shared: &CoordinatorContext,
+    hello: &Hello,
+) -> Result<(), Status> {
     let last = shared.store.state().last_token;
     let fences = hello.fences.iter().flat_map(|fence| [fence.floor, fence.open_lock]);
     let promised = hello.promised_for.iter().map(|said| said.token);
@@ -580,7 +600,7 @@ pub(super) fn forged_tokens(shared: &CoordinatorContext, hello: &Hello) -> Resul
 
 /// The hosts that an agent has promised fencing tokens for are stored permanently, so it may not invent names without
 /// bound.
-pub(super) fn forged_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
+pub(super) fn reject_forged_hosts(state: &State, hello: &Hello) -> Result<(), Status> {
     let is_new = |said: &&v1::PromisedFor| {
         let host = HostId::new(said.host.clone());
         host.is_ok_and(|host| !state.witnessed.contains_key(&host))
@@ -641,25 +661,25 @@ mod tests {
         assert!(matches!(greet(&Hello { wire: WIRE + 1, ..hello() }), Err(Error::Malformed(_))));
         let peer = greet(&hello()).unwrap();
         let answer = v1::PromiseAnswer { cluster: "other".to_owned(), ..Default::default() };
-        assert!(matches!(peer.promise(&answer), Err(Error::Identity(_))));
+        assert!(matches!(peer.parse_promise_answer(&answer), Err(Error::Identity(_))));
         let answer = v1::PromiseAnswer { cluster: "trade".to_owned(), ..Default::default() };
-        assert!(peer.promise(&answer).is_ok());
+        assert!(peer.parse_promise_answer(&answer).is_ok());
     }
 
     #[test]
     fn long_texts_are_cut_at_a_character() {
-        assert_eq!(cut("äöü", 3), "ä");
-        assert_eq!(cut("abc", 9), "abc");
+        assert_eq!(truncate_to("äöü", 3), "ä");
+        assert_eq!(truncate_to("abc", 9), "abc");
     }
 
     #[test]
     fn an_answer_that_has_no_room_ends_the_session_and_is_not_lost_in_silence() {
         let (out, read) = mpsc::channel(1);
-        send_to_host(&out, committed(1)).unwrap();
-        let end = send_to_host(&out, committed(2)).unwrap_err();
+        send_to_host(&out, committed_message(1)).unwrap();
+        let end = send_to_host(&out, committed_message(2)).unwrap_err();
         assert!(end.message().contains("does not read its session"), "{end}");
         drop(read);
-        send_to_host(&out, committed(3)).unwrap();
+        send_to_host(&out, committed_message(3)).unwrap();
     }
 
     #[test]
@@ -670,7 +690,7 @@ mod tests {
             let said = names.map(|host| v1::PromisedFor { host, token: 1 }).collect::<Vec<_>>();
             let hello =
                 Hello { host: "db1".to_owned(), promised_for: said.clone(), ..Hello::default() };
-            forged_hosts(&state, &hello)?;
+            reject_forged_hosts(&state, &hello)?;
             for one in said {
                 let word = Witness { token: Token(1), by: HostId::new("db1").unwrap() };
                 state.witnessed.insert(HostId::new(one.host).unwrap(), word);

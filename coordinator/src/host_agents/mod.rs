@@ -66,13 +66,13 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<Streaming<FromHost>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let (host, generation) = auth::host_agent(&request)?;
+        let (host, generation) = auth::require_host_agent(&request)?;
         let holder =
-            CertHolder { host, generation, clusters: certificates::clusters_of_peer(&request) };
+            CertHolder { host, generation, clusters: certificates::peer_clusters(&request) };
         let (out, stream) = mpsc::channel(QUEUE);
         let (shared, counted) = (Arc::clone(&self.shared), slot_of(&request));
         tokio::spawn(async move {
-            run(shared, holder, request.into_inner(), out).await;
+            run_session(shared, holder, request.into_inner(), out).await;
             drop(counted);
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|next| next.map(|it| *it)))))
@@ -84,7 +84,7 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<FetchPackageRequest>,
     ) -> Result<Response<Self::FetchPackageStream>, Status> {
-        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
+        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
         let counted = slot_of(&request);
         packages::send_to_host(&host, &self.shared, request.get_ref(), counted)
             .await
@@ -96,7 +96,7 @@ impl HostAgentLink for HostAgentLinkService {
         request: Request<Empty>,
     ) -> Result<Response<Certificate>, Status> {
         let state = self.shared.store.state();
-        let (host, generation) = auth::enrolled(&request, &state)?;
+        let (host, generation) = auth::require_current_agent(&request, &state)?;
         let refused =
             |why: &str| Status::failed_precondition(format!("{}: {why}", Code::CertificateEnds));
         let Some(ca) = self.shared.config.issuer_dir.clone() else {
@@ -125,8 +125,8 @@ impl HostAgentLink for HostAgentLinkService {
         &self,
         request: Request<Document>,
     ) -> Result<Response<CalendarsWanted>, Status> {
-        let (host, _) = auth::enrolled(&request, &self.shared.store.state())?;
-        windows::calendars_received(&self.shared, &host, request.get_ref()).await.map(Response::new)
+        let (host, _) = auth::require_current_agent(&request, &self.shared.store.state())?;
+        windows::handle_calendars(&self.shared, &host, request.get_ref()).await.map(Response::new)
     }
 }
 
@@ -149,7 +149,7 @@ const SMALL_FACTS: usize = 256 << 10;
 const FAREWELL_MAX: Duration = Duration::from_secs(1);
 
 /// Runs a session to its end.
-async fn run(
+async fn run_session(
     shared: Arc<CoordinatorContext>,
     holder: CertHolder,
     mut incoming: Streaming<FromHost>,
@@ -157,11 +157,11 @@ async fn run(
 ) {
     let host = holder.host.clone();
     let who = Identity::HostAgent { host: host.clone(), generation: holder.generation };
-    let end = match Box::pin(greet(&shared, holder, &mut incoming, &out)).await {
+    let end = match Box::pin(accept_session(&shared, holder, &mut incoming, &out)).await {
         Ok(Some(session)) => session.serve(&mut incoming).await,
         Ok(None) => return,
         Err(status) => {
-            shared.refusals.note_status(&host, &status);
+            shared.refusals.record_status(&host, &status);
             status
         }
     };
@@ -177,7 +177,7 @@ async fn run(
 }
 
 /// Performs the handshake: hello, enrolment, welcome. Returns `None` if the host agent was redirected to the leader.
-async fn greet(
+async fn accept_session(
     shared: &Arc<CoordinatorContext>,
     holder: CertHolder,
     incoming: &mut Streaming<FromHost>,
@@ -190,20 +190,20 @@ async fn greet(
         return Err(Status::invalid_argument("GF0703: a session begins with a hello"));
     };
     let names_clusters = !holder.clusters.is_empty();
-    let peer = Peer::handshake(holder, &hello).map_err(|e| e.status())?;
-    if !drives(shared).await {
-        send(out, welcome(shared, None)).await?;
+    let peer = Peer::handshake(holder, &hello).map_err(|e| e.to_status())?;
+    if !wait_until_driving(shared).await {
+        send(out, build_welcome(shared, None)).await?;
         return Ok(None);
     }
-    messages::forged_tokens(shared, &hello)?;
-    messages::forged_hosts(&shared.store.state(), &hello)?;
+    messages::reject_forged_tokens(shared, &hello)?;
+    messages::reject_forged_hosts(&shared.store.state(), &hello)?;
     if !names_clusters {
-        messages::another_cluster(shared, &peer)?;
+        messages::reject_other_cluster(shared, &peer)?;
     }
-    let seat = take_seat(shared, &peer.host)?;
-    let proof = prove(shared, &peer, &hello, incoming, out).await?;
-    let enrol = peer.enrol(&hello, proof).map_err(|e| e.status())?;
-    messages::duplicate_host(shared, &enrol)?;
+    let seat = reserve_slot(shared, &peer.host)?;
+    let proof = request_ledger_proof(shared, &peer, &hello, incoming, out).await?;
+    let enrol = peer.build_enrolment(&hello, proof).map_err(|e| e.to_status())?;
+    messages::reject_duplicate_host(shared, &enrol)?;
     let enrol = Cmd::Enrol(enrol);
     match shared.store.propose(enrol).await {
         Ok(grayfin_coordinator_core::Response::Enrolled {
@@ -215,25 +215,28 @@ async fn greet(
                 tracing::warn!(host = %peer.host, %why, "the host agent is read-only");
             }
             let enrolled = Enrolled { stale_ledger, committed_position, readmit };
-            open(shared, peer, &hello, &enrolled, out, seat).await.map(Some)
+            open_session(shared, peer, &hello, &enrolled, out, seat).await.map(Some)
         }
         Ok(grayfin_coordinator_core::Response::Ignored { why }) => Err(Status::unavailable(why)),
         Ok(grayfin_coordinator_core::Response::Refused { code, why }) => {
             Err(auth::status_with(code, tonic::Code::PermissionDenied, &why))
         }
         Ok(other) => Err(Status::internal(format!("GF9999: an enrolment was answered {other:?}"))),
-        Err(refused) => Err(auth::refused(&refused)),
+        Err(refused) => Err(auth::refusal_status(&refused)),
     }
 }
 
 /// Acquires a session slot. A reconnecting host agent needs none, nor does one whose host is part of a rollout in
 /// progress.
-fn take_seat(
+fn reserve_slot(
     shared: &CoordinatorContext,
     host: &HostId,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
     let seat = shared.agent_sessions.acquire_slot();
-    if seat.is_some() || shared.agent_sessions.has(host) || is_needed(&shared.store.state(), host) {
+    if seat.is_some()
+        || shared.agent_sessions.is_connected(host)
+        || is_needed(&shared.store.state(), host)
+    {
         return Ok(seat);
     }
     let why = format!(
@@ -244,7 +247,7 @@ fn take_seat(
 }
 
 fn is_needed(state: &State, host: &HostId) -> bool {
-    state.unfinished().any(|rollout| rollout.host(host).is_some())
+    state.unfinished_rollouts().any(|rollout| rollout.host(host).is_some())
         || state.broken.iter().any(|broken| &broken.host == host)
 }
 
@@ -257,7 +260,7 @@ struct Enrolled {
 
 /// Requests the running hash of the host agent's ledger at its last known position (S8). `None` if no position is
 /// known, or if the host agent predates the running hash.
-async fn prove(
+async fn request_ledger_proof(
     shared: &CoordinatorContext,
     peer: &Peer,
     hello: &Hello,
@@ -280,19 +283,19 @@ async fn prove(
 }
 
 /// Waits until this coordinator drives, or is not the leader. Returns whether it drives.
-async fn drives(shared: &CoordinatorContext) -> bool {
+async fn wait_until_driving(shared: &CoordinatorContext) -> bool {
     let mut driving = shared.driving.subscribe();
-    // `CoordinatorContext::drives` would take the same read lock again, which deadlocks if a writer comes in between.
+    // `CoordinatorContext::is_driving` would take the same read lock again, which deadlocks if a writer comes in between.
     let settled = driving.wait_for(|term| {
         let lead = shared.leadership();
         !lead.leads || *term == Some(lead.term)
     });
     drop(tokio::time::timeout(DRIVING_MAX, settled).await);
-    shared.drives()
+    shared.is_driving()
 }
 
 /// Builds the welcome; without an enrolment, it redirects to the leader.
-fn welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
+fn build_welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHost> {
     let leads = enrolled.is_some();
     let leader = shared.leadership().leader.map(|(_, address)| address);
     let hosts = shared.store.state().hosts.len();
@@ -305,10 +308,16 @@ fn welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHo
         coordinators: shared.store.members().into_iter().map(|m| m.address).collect(),
         committed_position: enrolled.map_or(0, |e| e.committed_position),
         look_interval_ms: ms(shared.config.look_interval),
-        membership: shared.store.membership(),
-        recovery_act: shared.store.state().coordinators.recovery_act.as_ref().map(documents::wrap),
+        membership: shared.store.membership_index(),
+        recovery_act: shared
+            .store
+            .state()
+            .coordinators
+            .recovery_act
+            .as_ref()
+            .map(documents::to_document),
         stale_ledger: enrolled.and_then(|e| e.stale_ledger.clone()).unwrap_or_default(),
-        readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::wrap),
+        readmit: enrolled.and_then(|e| e.readmit.as_ref()).map(documents::to_document),
         revoked: shared.store.state().coordinators.revoked.iter().cloned().collect(),
         come_back_within_ms: ms(reconnect_window(hosts)),
         takes_looked_again: true,
@@ -316,7 +325,7 @@ fn welcome(shared: &CoordinatorContext, enrolled: Option<&Enrolled>) -> Box<ToHo
     }))
 }
 
-async fn open(
+async fn open_session(
     shared: &Arc<CoordinatorContext>,
     peer: Peer,
     hello: &Hello,
@@ -325,22 +334,26 @@ async fn open(
     seat: Option<OwnedSemaphorePermit>,
 ) -> Result<AgentSession, Status> {
     let committed_position = enrolled.committed_position;
-    let connection = peer.connection(hello, monotonic_ms()).map_err(|e| e.status())?;
+    let connection = peer.build_connection(hello, monotonic_ms()).map_err(|e| e.to_status())?;
     // Sent before the session is registered, so that no message can precede it.
-    send(out, welcome(shared, Some(enrolled))).await?;
-    let registered =
-        shared.agent_sessions.add(&peer.host, out.clone(), enrolled.stale_ledger.is_none(), seat);
-    if !shared.drives() {
+    send(out, build_welcome(shared, Some(enrolled))).await?;
+    let registered = shared.agent_sessions.register(
+        &peer.host,
+        out.clone(),
+        enrolled.stale_ledger.is_none(),
+        seat,
+    );
+    if !shared.is_driving() {
         // All sessions were ended when leadership was lost. Nothing would end this one, and the next leader would wait
         // for the host.
         shared.agent_sessions.remove(&peer.host, registered.serial);
-        return Err(shared.sent_on());
+        return Err(shared.redirect_to_leader());
     }
     let connection = AgentConnection { session: registered.serial, ..connection };
-    shared.view.update(|view| view.connected(&peer.host, connection));
+    shared.view.update(|view| view.on_connected(&peer.host, connection));
     // This agent's promises may show that other ledgers are stale; and theirs may have just shown that its own is.
     let named = hello.promised_for.iter().filter_map(|said| HostId::new(said.host.clone()).ok());
-    shared.agent_sessions.end_stale(&shared.store.state(), named.chain([peer.host.clone()]));
+    shared.agent_sessions.disconnect_stale(&shared.store.state(), named.chain([peer.host.clone()]));
     tracing::info!(
         host = %peer.host,
         version = hello.agent_version,
@@ -394,7 +407,7 @@ impl Committer {
     }
 
     /// Waits until the task fails, and returns the reason.
-    async fn failed(this: &mut Option<Self>) -> Status {
+    async fn wait_for_failure(this: &mut Option<Self>) -> Status {
         match this {
             Some(committer) => {
                 let failed = (&mut committer.ended).await;
@@ -417,7 +430,7 @@ impl AgentSession {
                 ended = &mut self.ended => {
                     break ended.unwrap_or_else(|_| Status::aborted("the session was removed"));
                 }
-                failed = Committer::failed(&mut committer) => break failed,
+                failed = Committer::wait_for_failure(&mut committer) => break failed,
                 () = &mut stopped => break Status::unavailable("the coordinator stops"),
                 () = &mut silent => break Status::deadline_exceeded("the host agent was silent for too long"),
                 message = incoming.message() => message,
@@ -426,7 +439,7 @@ impl AgentSession {
                 Err(status) => break status,
                 Ok(None) => break Status::cancelled("the host agent closed its session"),
                 Ok(Some(FromHost { message: Some(message) })) => {
-                    if let Err(status) = self.take(message, &mut committer).await {
+                    if let Err(status) = self.handle_message(message, &mut committer).await {
                         break status;
                     }
                 }
@@ -437,94 +450,99 @@ impl AgentSession {
         };
         self.shared.agent_sessions.remove(&self.peer.host, self.serial);
         let (host, session) = (&self.peer.host, self.serial);
-        self.shared.view.update(|view| view.disconnected(host, session, monotonic_ms()));
+        self.shared.view.update(|view| view.on_disconnected(host, session, monotonic_ms()));
         end
     }
 
-    async fn take(
+    async fn handle_message(
         &mut self,
         message: from_host::Message,
         committer: &mut Option<Committer>,
     ) -> Result<(), Status> {
         if let from_host::Message::Ping(ping) = message {
-            return self.echo(&ping);
+            return self.echo_ping(&ping);
         }
         if let from_host::Message::Refusal(refusal) = message {
             let (host, shared) = (&self.peer.host, &self.shared);
-            shared.refusals.note_theirs(host, &refusal, &shared.config);
+            shared.refusals.record_agent_refusal(host, &refusal, &shared.config);
             return Err(Status::cancelled("the host agent does not follow this coordinator"));
         }
         let read = if let from_host::Message::ClusterFacts(facts) = message {
-            self.look_at(facts).await.map(|()| None)
+            self.handle_cluster_facts(facts).await.map(|()| None)
         } else {
-            self.read(message)
+            self.dispatch(message)
         };
         let item = read.map_err(|e| {
             tracing::warn!(host = %self.peer.host, error = %e, "message not accepted");
-            e.status()
+            e.to_status()
         })?;
         if let Some(item) = item {
             let started = committer.get_or_insert_with(|| Committer::start(self));
             if started.items.send(item).await.is_err() {
-                return Err(Committer::failed(committer).await);
+                return Err(Committer::wait_for_failure(committer).await);
             }
         }
         Ok(())
     }
 
     /// Handles the result of a whole-cluster probe.
-    async fn look_at(&self, document: Document) -> Result<(), Error> {
+    async fn handle_cluster_facts(&self, document: Document) -> Result<(), Error> {
         let facts: ClusterFacts = if document.json.len() <= SMALL_FACTS {
-            self.peer.cluster_facts(&document)?
+            self.peer.parse_cluster_facts(&document)?
         } else {
             let peer = self.peer.clone();
-            let read = tokio::task::spawn_blocking(move || peer.cluster_facts(&document)).await;
+            let read =
+                tokio::task::spawn_blocking(move || peer.parse_cluster_facts(&document)).await;
             read.map_err(|e| Error::Malformed(format!("facts could not be read: {e}")))??
         };
         let shared = &self.shared;
         shared.agent_sessions.record_probe(&facts.seen_from, &facts.cluster, true);
         let state = shared.store.state();
-        shared.view.notice(|view| view.cluster_facts(&state, facts, monotonic_ms()));
+        shared
+            .view
+            .update_if_changed(|view| view.ingest_cluster_facts(&state, facts, monotonic_ms()));
         Ok(())
     }
 
     /// Puts observations into the view and returns what has to be committed.
-    fn read(&self, message: from_host::Message) -> Result<Option<AgentUpdate>, Error> {
+    fn dispatch(&self, message: from_host::Message) -> Result<Option<AgentUpdate>, Error> {
         let shared = &self.shared;
         Ok(match message {
             from_host::Message::HostFacts(facts) => {
-                let facts = self.peer.host_facts(&facts)?;
+                let facts = self.peer.parse_host_facts(&facts)?;
                 // A coordinator may share the machine with these nodes.
-                dial::keep_off(facts.nodes.iter().map(|node| node.spec.port));
+                dial::avoid_ports(facts.nodes.iter().map(|node| node.spec.port));
                 shared.agent_sessions.record_probe(&facts.host, &facts.cluster, false);
                 let state = shared.store.state();
-                shared.view.notice(|view| view.host_facts(&state, facts, monotonic_ms()));
+                shared.view.update_if_changed(|view| {
+                    view.ingest_host_facts(&state, facts, monotonic_ms())
+                });
                 None
             }
             from_host::Message::LookedAgain(again) => {
-                self.looked_again(&again)?;
+                self.handle_reprobe(&again)?;
                 None
             }
             from_host::Message::Report(report) => {
-                let report = self.peer.report(&report)?;
+                let report = self.peer.parse_report(&report)?;
                 if report.position == 0 && matches!(report.happened, ReportKind::Progress { .. }) {
-                    shared.view.update(|view| view.progress(report));
+                    shared.view.update(|view| view.record_progress(report));
                     None
                 } else {
                     shared.view.update_silently(|view| {
-                        view.last_report(&report);
+                        view.record_last_report(&report);
                         view.record_problem(&report, monotonic_ms());
                     });
                     Some(AgentUpdate::Command(Box::new(Cmd::Reported { report })))
                 }
             }
             from_host::Message::Canary(report) => {
-                let report = self.peer.canary(&report)?;
+                let report = self.peer.parse_canary_report(&report)?;
                 if report.order.0 == 0 {
                     let (state, now) = (shared.store.state(), monotonic_ms());
                     let CanaryReported { rollout, host, epoch, status, .. } = report;
                     shared.view.update(|view| {
-                        view.canary_report(&state, &rollout, &host, epoch, status, now);
+                        view.record_canary_report(&state, &rollout, &host, epoch, status, now);
                     });
                     None
                 } else {
@@ -532,13 +550,13 @@ impl AgentSession {
                 }
             }
             from_host::Message::Promise(answer) => {
-                Some(AgentUpdate::Command(Box::new(self.peer.promise(&answer)?)))
+                Some(AgentUpdate::Command(Box::new(self.peer.parse_promise_answer(&answer)?)))
             }
             from_host::Message::Order(answer) => {
-                Some(AgentUpdate::Command(Box::new(self.peer.order(&answer)?)))
+                Some(AgentUpdate::Command(Box::new(self.peer.parse_order_answer(&answer)?)))
             }
             from_host::Message::Go(request) => {
-                Some(AgentUpdate::Go(self.peer.permit_request(&request)?))
+                Some(AgentUpdate::Go(self.peer.parse_permit_request(&request)?))
             }
             from_host::Message::Hello(_) => {
                 return Err(Error::Malformed("a second hello in one session".to_owned()));
@@ -550,23 +568,23 @@ impl AgentSession {
         })
     }
 
-    fn looked_again(&self, again: &v1::LookedAgain) -> Result<(), Error> {
+    fn handle_reprobe(&self, again: &v1::LookedAgain) -> Result<(), Error> {
         let (shared, host, cluster) =
-            (&self.shared, &self.peer.host, self.peer.cluster(&again.cluster)?);
+            (&self.shared, &self.peer.host, self.peer.resolve_cluster(&again.cluster)?);
         shared.agent_sessions.record_probe(host, &cluster, false);
         let (state, mut is_known) = (shared.store.state(), false);
-        shared.view.notice(|view| {
+        shared.view.update_if_changed(|view| {
             let Some(mut facts) = view.take_facts(host, &cluster, again.same_as) else {
                 return false;
             };
             is_known = true;
-            again.renew(&mut facts);
-            view.host_facts(&state, facts, monotonic_ms())
+            again.apply_to(&mut facts);
+            view.ingest_host_facts(&state, facts, monotonic_ms())
         });
         is_known.then_some(()).ok_or(Error::LookUnknown)
     }
 
-    fn echo(&mut self, ping: &v1::Ping) -> Result<(), Status> {
+    fn echo_ping(&mut self, ping: &v1::Ping) -> Result<(), Status> {
         // Once per nonce, so that two ends which both echo do not play ping-pong for ever.
         if self.last_ping.replace(ping.nonce) == Some(ping.nonce) {
             return Ok(());

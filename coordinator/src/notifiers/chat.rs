@@ -7,8 +7,8 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::notifiers::{
-    DeliveryError, Message, secret,
-    webhook::{Webhook, WebhookResponse, hint},
+    DeliveryError, Message, read_secret,
+    webhook::{Webhook, WebhookResponse, status_hint},
 };
 
 /// WeCom's limit for a text, in bytes. It is enough for a phone.
@@ -34,12 +34,12 @@ impl ChatService {
         }
     }
 
-    pub(super) const fn signs(self) -> bool {
+    pub(super) const fn supports_signing(self) -> bool {
         matches!(self, Self::DingTalk | Self::Feishu)
     }
 
     /// Escapes untrusted text, so that it is not parsed as a mention or a link. Feishu has no escape syntax.
-    fn as_text(self, text: &str) -> String {
+    fn escape(self, text: &str) -> String {
         match self {
             Self::Slack => text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
             Self::Feishu | Self::WeCom => text.replace('<', "\u{2039}"),
@@ -48,7 +48,7 @@ impl ChatService {
     }
 
     /// Builds the extra query string and the JSON body.
-    fn request(self, text: &str, secret: Option<&str>, now_ms: u64) -> (String, Value) {
+    fn build_request(self, text: &str, secret: Option<&str>, now_ms: u64) -> (String, Value) {
         let signature = |key: &str, data: &str| {
             let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
             BASE64.encode(hmac::sign(&key, data.as_bytes()).as_ref())
@@ -75,19 +75,23 @@ impl ChatService {
     }
 
     /// Only the service's own success marker counts: a proxy's login page comes with 200, too.
-    fn judge(self, answer: &WebhookResponse) -> Result<(), DeliveryError> {
-        not_refused(answer)?;
+    fn check_response(self, answer: &WebhookResponse) -> Result<(), DeliveryError> {
+        ensure_accepted(answer)?;
         let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         let code = match self {
             Self::Slack if answer.body.trim_ascii() == b"ok" => Some(0),
             Self::Slack => None,
-            Self::DingTalk | Self::WeCom => number(&document, "errcode"),
-            Self::Feishu => number(&document, "code").or_else(|| number(&document, "StatusCode")),
+            Self::DingTalk | Self::WeCom => integer_field(&document, "errcode"),
+            Self::Feishu => {
+                integer_field(&document, "code").or_else(|| integer_field(&document, "StatusCode"))
+            }
         };
         match code {
             Some(0) => Ok(()),
-            Some(code) => Err(refused(code, answer)),
-            None => Err(failure(format!("its answer is not that of {}", self.name()), answer)),
+            Some(code) => Err(refusal_error(code, answer)),
+            None => {
+                Err(response_error(format!("its answer is not that of {}", self.name()), answer))
+            }
         }
     }
 }
@@ -105,18 +109,18 @@ pub(crate) struct Chat {
 impl Chat {
     pub(super) async fn send(&self, message: &Message, now_ms: u64) -> Result<(), DeliveryError> {
         let secret = match &self.secret {
-            Some(file) => Some(secret("secret_file", file).await?),
+            Some(file) => Some(read_secret("secret_file", file).await?),
             None => None,
         };
         let (query, document) =
-            self.service.request(&self.text(message), secret.as_deref(), now_ms);
-        self.service.judge(&self.webhook.post(&query, document.to_string()).await?)
+            self.service.build_request(&self.render_text(message), secret.as_deref(), now_ms);
+        self.service.check_response(&self.webhook.post(&query, document.to_string()).await?)
     }
 
     /// Truncates the longest lines until the text fits: the command to type comes last, and must stay.
-    fn text(&self, message: &Message) -> String {
+    fn render_text(&self, message: &Message) -> String {
         let keyword = self.keyword.iter().cloned();
-        let said = message.lines().into_iter().map(|line| self.service.as_text(&line));
+        let said = message.lines().into_iter().map(|line| self.service.escape(&line));
         let mut lines: Vec<String> = keyword.chain(said).collect();
         while lines.iter().map(|line| line.len() + 1).sum::<usize>() > TEXT_MAX
             && let Some(longest) = lines.iter_mut().max_by_key(|line| line.len())
@@ -129,27 +133,30 @@ impl Chat {
 }
 
 /// Checks any webhook's response for a refusal: a status other than 2xx, or one of the chat services' error formats.
-pub(super) fn not_refused(answer: &WebhookResponse) -> Result<(), DeliveryError> {
+pub(super) fn ensure_accepted(answer: &WebhookResponse) -> Result<(), DeliveryError> {
     if !answer.status.is_success() {
-        let why = format!("it answered {}{}", answer.status.as_u16(), hint(answer.status));
-        return Err(failure(why, answer));
+        let why = format!("it answered {}{}", answer.status.as_u16(), status_hint(answer.status));
+        return Err(response_error(why, answer));
     }
     let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     // Other services send `"code": 200` for success, so only Feishu's own codes count here.
-    let of_feishu = number(&document, "code").filter(|code| matches!(code, 9499 | 19000..20000));
-    match number(&document, "errcode").or(of_feishu) {
-        None | Some(0) if document["ok"] == false => Err(failure("it refused".to_owned(), answer)),
+    let of_feishu =
+        integer_field(&document, "code").filter(|code| matches!(code, 9499 | 19000..20000));
+    match integer_field(&document, "errcode").or(of_feishu) {
+        None | Some(0) if document["ok"] == false => {
+            Err(response_error("it refused".to_owned(), answer))
+        }
         None | Some(0) => Ok(()),
-        Some(code) => Err(refused(code, answer)),
+        Some(code) => Err(refusal_error(code, answer)),
     }
 }
 
-fn number(document: &Value, name: &str) -> Option<i64> {
+fn integer_field(document: &Value, name: &str) -> Option<i64> {
     let value = document.get(name)?;
     value.as_i64().or_else(|| value.as_str()?.parse().ok())
 }
 
-fn refused(code: i64, answer: &WebhookResponse) -> DeliveryError {
+fn refusal_error(code: i64, answer: &WebhookResponse) -> DeliveryError {
     let remedy = match code {
         310_000 => ": compare `keyword`, `secret_file` and the allowed addresses with the robot's",
         19_021 => ": compare `secret_file` with the robot's, and look at this machine's clock",
@@ -157,13 +164,13 @@ fn refused(code: i64, answer: &WebhookResponse) -> DeliveryError {
         19_024 => ": set `keyword` to one of the robot's",
         _ => "",
     };
-    failure(format!("it refused with code {code}{remedy}"), answer)
+    response_error(format!("it refused with code {code}{remedy}"), answer)
 }
 
 /// Keeps the response body apart from the reason: it may echo a secret from the URL.
-fn failure(why: String, answer: &WebhookResponse) -> DeliveryError {
+fn response_error(why: String, answer: &WebhookResponse) -> DeliveryError {
     let said = String::from_utf8_lossy(&answer.body).replace(char::is_control, " ");
-    DeliveryError { why, said: grayfin_types::text::cut(said.trim()).into_owned() }
+    DeliveryError { why, said: grayfin_types::text::truncate_foreign(said.trim()).into_owned() }
 }
 
 #[cfg(test)]
@@ -178,12 +185,12 @@ mod tests {
     #[test]
     fn signatures_are_those_of_the_services() {
         let now_ms = 1_797_811_200_123;
-        let (query, _) = ChatService::DingTalk.request("x", Some("SECabc"), now_ms);
+        let (query, _) = ChatService::DingTalk.build_request("x", Some("SECabc"), now_ms);
         assert_eq!(
             query,
             "timestamp=1797811200123&sign=rA6Hbb0zyea6y%2Fm4bPwlpKCRQmT5HhgqkwSdeo%2Boux4%3D"
         );
-        let (_, document) = ChatService::Feishu.request("x", Some("abc"), now_ms);
+        let (_, document) = ChatService::Feishu.build_request("x", Some("abc"), now_ms);
         assert_eq!(document["timestamp"], "1797811200");
         assert_eq!(document["sign"], "oIIATAlJBv1Zop1uQscyf54i/hhWLAuV7RGcIK+FqCs=");
     }
@@ -198,26 +205,29 @@ mod tests {
             (ChatService::Feishu, r#"{"StatusCode":0}"#, r#"{"code":9499}"#),
             (ChatService::Slack, "ok", r#"{"ok":false,"error":"no_text"}"#),
         ] {
-            assert_eq!((service.judge(&answer(yes)), not_refused(&answer(yes))), (Ok(()), Ok(())));
-            assert!(not_refused(&answer(no)).is_err(), "{no}");
+            assert_eq!(
+                (service.check_response(&answer(yes)), ensure_accepted(&answer(yes))),
+                (Ok(()), Ok(()))
+            );
+            assert!(ensure_accepted(&answer(no)).is_err(), "{no}");
             for other in [no, "", "<html>Please log in</html>", r#"{"code":11232}"#] {
-                assert!(service.judge(&answer(other)).is_err(), "{service:?}: {other}");
+                assert!(service.check_response(&answer(other)).is_err(), "{service:?}: {other}");
             }
         }
-        assert_eq!(not_refused(&answer(r#"{"code":200,"msg":"success"}"#)), Ok(()));
+        assert_eq!(ensure_accepted(&answer(r#"{"code":200,"msg":"success"}"#)), Ok(()));
     }
 
     #[test]
     fn a_long_text_keeps_keyword_and_command_and_mentions_nobody() {
         let text = format!("<!channel> <at user_id=\"all\"> {}", "节点".repeat(3_000));
         let notice =
-            Notice { remedy: "`grayfin x`".to_owned(), ..Notice::test("a".into(), text, 0) };
+            Notice { remedy: "`grayfin x`".to_owned(), ..Notice::for_test("a".into(), text, 0) };
         let address = WebhookUrl::new("https://chat.example/", "").unwrap();
         let webhook = Webhook { address, token: None, ca: None, proxy: None, proxy_login: None };
         for service in [ChatService::WeCom, ChatService::Feishu, ChatService::Slack] {
             let keyword = Some("告警".to_owned());
             let chat = Chat { service, webhook: webhook.clone(), secret: None, keyword };
-            let text = chat.text(&Message::test(notice.clone()));
+            let text = chat.render_text(&Message::for_test(notice.clone()));
             assert!(text.len() <= TEXT_MAX && !text.contains('<'), "{text}");
             assert!(text.starts_with("告警\n") && text.contains("`grayfin x`"), "{text}");
         }

@@ -2,7 +2,7 @@
 
 use std::{process::Stdio, time::Duration};
 
-use grayfin_types::text::{duration, millis};
+use grayfin_types::text::{format_duration, millis};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,20 +34,21 @@ pub(super) async fn run_command(
         .map_err(|e| format!("it does not start: {e}"))?;
     let mut running = ChildGuard(spawned);
     let mut said = Vec::new();
-    let ended = tokio::time::timeout(limit, talk(&mut running.0, document, &mut said)).await;
+    let ended = tokio::time::timeout(limit, communicate(&mut running.0, document, &mut said)).await;
     let said = String::from_utf8_lossy(&said).trim().replace('\n', " | ");
     match ended {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(DeliveryError { why: format!("it ended with {status}"), said }),
         Ok(Err(error)) => Err(DeliveryError { why: format!("it was lost: {error}"), said }),
         Err(_) => {
-            let why = format!("it did not end within {} and was ended", duration(millis(limit)));
+            let why =
+                format!("it did not end within {} and was ended", format_duration(millis(limit)));
             Err(DeliveryError { why, said })
         }
     }
 }
 
-async fn talk(
+async fn communicate(
     child: &mut Child,
     document: &str,
     said: &mut Vec<u8>,

@@ -13,7 +13,7 @@ use lettre::{
 };
 use serde::Deserialize;
 
-use crate::notifiers::{DeliveryError, FieldError, Message, authorities, secret};
+use crate::notifiers::{DeliveryError, FieldError, Message, load_root_certificates, read_secret};
 
 /// How the connection to the mail server is encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -40,7 +40,7 @@ pub(super) struct RawMailConfig {
 }
 
 impl RawMailConfig {
-    pub(super) fn check(self, base: &Path) -> Result<Mail, FieldError> {
+    pub(super) fn validate(self, base: &Path) -> Result<Mail, FieldError> {
         let wrong = |key: &str, why: &str| (format!("notify.mail.{key}"), why.to_owned());
         let mailbox = |key: &str, text: &str| {
             text.parse().map_err(|_| wrong(key, &format!("`{text}` is no mail address")))
@@ -101,21 +101,21 @@ impl Mail {
             .port(self.port)
             .timeout(None)
             .tls(match self.security {
-                SmtpSecurity::StartTls => Tls::Required(self.trust().await?),
-                SmtpSecurity::Tls => Tls::Wrapper(self.trust().await?),
+                SmtpSecurity::StartTls => Tls::Required(self.tls_parameters().await?),
+                SmtpSecurity::Tls => Tls::Wrapper(self.tls_parameters().await?),
                 SmtpSecurity::None => Tls::None,
             });
         if let Some((user, file)) = &self.login {
-            let password = secret("password_file", file).await?;
+            let password = read_secret("password_file", file).await?;
             server = server.credentials(Credentials::new(user.clone(), password));
         }
-        server.build().send(letter).await.map(drop).map_err(|error| failure(&error))
+        server.build().send(letter).await.map(drop).map_err(|error| smtp_error(&error))
     }
 
-    async fn trust(&self) -> Result<TlsParameters, String> {
+    async fn tls_parameters(&self) -> Result<TlsParameters, String> {
         let mut trust =
             TlsParameters::builder(self.host.clone()).certificate_store(CertificateStore::None);
-        for authority in authorities(self.ca.as_deref()).await? {
+        for authority in load_root_certificates(self.ca.as_deref()).await? {
             let authority = Certificate::from_der(authority.to_vec()).map_err(|e| e.to_string())?;
             trust = trust.add_root_certificate(authority);
         }
@@ -124,7 +124,7 @@ impl Mail {
 }
 
 /// Keeps the server's reply apart from the reason: it may echo what it was sent.
-fn failure(error: &smtp::Error) -> DeliveryError {
+fn smtp_error(error: &smtp::Error) -> DeliveryError {
     match error.status() {
         Some(code) => {
             DeliveryError { why: format!("it refused with {code}"), said: error.to_string() }
@@ -192,7 +192,8 @@ mod tests {
                  from = 'g@a.example'\nto = ['dba@a.example']",
                 listener.local_addr().unwrap()
             );
-            let mail = toml::from_str::<RawMailConfig>(&text).unwrap().check(dir.path()).unwrap();
+            let mail =
+                toml::from_str::<RawMailConfig>(&text).unwrap().validate(dir.path()).unwrap();
             let server = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut greeting = "220 ready\r\n";
@@ -202,7 +203,8 @@ mod tests {
                 }
                 Some(serve(acceptor.accept(stream).await.ok()?, greeting).await)
             };
-            let message = Message::test(Notice::test("a".to_owned(), "Hello".to_owned(), 0));
+            let message =
+                Message::for_test(Notice::for_test("a".to_owned(), "Hello".to_owned(), 0));
             let both = async { tokio::join!(Box::pin(mail.send(&message)), server) };
             let (told, heard) = tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
             assert_eq!((told.is_ok(), heard.is_some()), (ca == "ours", ca == "ours"), "{told:?}");

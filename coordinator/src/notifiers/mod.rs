@@ -15,7 +15,7 @@ use grayfin_language::Language;
 use grayfin_proto::{clock::wall_ms, documents};
 use grayfin_types::{
     notices::{Notice, NoticeKind},
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 use rustls::{
     RootCertStore,
@@ -88,29 +88,32 @@ impl Notifier {
         match self {
             Self::Command(command) => command::run_command(command, &document, limit).await,
             Self::Webhook(webhook) => {
-                within(limit, async { chat::not_refused(&webhook.post("", document).await?) }).await
+                with_timeout(limit, async {
+                    chat::ensure_accepted(&webhook.post("", document).await?)
+                })
+                .await
             }
-            Self::Chat(chat) => within(limit, Box::pin(chat.send(message, wall_ms()))).await,
-            Self::Mail(mail) => within(limit, Box::pin(mail.send(message))).await,
+            Self::Chat(chat) => with_timeout(limit, Box::pin(chat.send(message, wall_ms()))).await,
+            Self::Mail(mail) => with_timeout(limit, Box::pin(mail.send(message))).await,
         }
     }
 }
 
-async fn within(
+async fn with_timeout(
     limit: Duration,
     telling: impl Future<Output = Result<(), DeliveryError>>,
 ) -> Result<(), DeliveryError> {
-    let late = |_| format!("no answer within {}", duration(millis(limit)));
+    let late = |_| format!("no answer within {}", format_duration(millis(limit)));
     tokio::time::timeout(limit, telling).await.map_err(late)?
 }
 
 /// Reads a secret from its file on each use, as it may be rotated.
-async fn secret(key: &str, file: &Path) -> Result<String, String> {
-    let bytes = tokio::fs::read(file).await.map_err(|e| unreadable(key, file, &e))?;
+async fn read_secret(key: &str, file: &Path) -> Result<String, String> {
+    let bytes = tokio::fs::read(file).await.map_err(|e| unreadable_message(key, file, &e))?;
     Ok(documents::decode(&bytes).text.trim().to_owned())
 }
 
-fn unreadable(key: &str, file: &Path, error: &std::io::Error) -> String {
+fn unreadable_message(key: &str, file: &Path, error: &std::io::Error) -> String {
     let file = file.display();
     format!(
         "read `{key}` `{file}`: {error}; put it into /etc/grayfin, for the user `grayfin` to read"
@@ -118,9 +121,9 @@ fn unreadable(key: &str, file: &Path, error: &std::io::Error) -> String {
 }
 
 /// Loads the trusted root certificates from a file, or else from the system.
-async fn authorities(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
+async fn load_root_certificates(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     let mut all = if let Some(file) = ca {
-        let pem = tokio::fs::read(file).await.map_err(|e| unreadable("ca", file, &e))?;
+        let pem = tokio::fs::read(file).await.map_err(|e| unreadable_message("ca", file, &e))?;
         CertificateDer::pem_slice_iter(&pem).flatten().collect()
     } else {
         let own = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
@@ -150,7 +153,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    pub(crate) fn test(notice: Notice) -> Self {
+    pub(crate) fn for_test(notice: Notice) -> Self {
         Self {
             notice,
             outlook: ImpactSummary::default(),
@@ -222,9 +225,9 @@ pub struct RawNotifyConfig {
     feishu: Option<RawChatConfig>,
     slack: Option<RawChatConfig>,
     mail: Option<mail::RawMailConfig>,
-    #[serde(default = "timeout_ms")]
+    #[serde(default = "default_timeout_ms")]
     timeout_ms: u64,
-    #[serde(default = "wait_ms")]
+    #[serde(default = "default_wait_ms")]
     wait_ms: u64,
 }
 
@@ -241,7 +244,7 @@ struct RawChatConfig {
 }
 
 impl RawChatConfig {
-    fn webhook(&self, table: &str, base: &Path) -> Result<Webhook, FieldError> {
+    fn to_webhook(&self, table: &str, base: &Path) -> Result<Webhook, FieldError> {
         let wrong = |key: &'static str| move |why: String| (format!("{table}.{key}"), why);
         let address = WebhookUrl::new(&self.url, "token_file").map_err(wrong("url"))?;
         let proxy = self.proxy.as_deref().map(|url| WebhookUrl::new(url, "proxy_login_file"));
@@ -257,24 +260,24 @@ impl RawChatConfig {
         Ok(Webhook { address, token: None, ca, proxy, proxy_login })
     }
 
-    fn check(self, service: ChatService, base: &Path) -> Result<Chat, FieldError> {
+    fn validate(self, service: ChatService, base: &Path) -> Result<Chat, FieldError> {
         let table = format!("notify.{}", service.name());
-        if self.secret_file.is_some() && !service.signs() {
+        if self.secret_file.is_some() && !service.supports_signing() {
             let why = "this service knows no signature: its `url` is the secret".to_owned();
             return Err((format!("{table}.secret_file"), why));
         }
-        let webhook = self.webhook(&table, base)?;
+        let webhook = self.to_webhook(&table, base)?;
         let secret = self.secret_file.map(|file| base.join(file));
         Ok(Chat { service, webhook, secret, keyword: self.keyword })
     }
 }
 
-const fn timeout_ms() -> u64 {
+const fn default_timeout_ms() -> u64 {
     10_000
 }
 
 /// Long enough for a DolphinDB controller to catch up, short compared to a night.
-const fn wait_ms() -> u64 {
+const fn default_wait_ms() -> u64 {
     900_000
 }
 
@@ -291,7 +294,7 @@ pub struct NotifyConfig {
 impl RawNotifyConfig {
     /// Validates the section; relative paths are resolved against `base`. An error names the field and what is wrong
     /// with it.
-    pub fn check(self, base: &Path) -> Result<NotifyConfig, (String, String)> {
+    pub fn validate(self, base: &Path) -> Result<NotifyConfig, (String, String)> {
         let wrong = |field: &str, why: &str| Err((field.to_owned(), why.to_owned()));
         let mut ways = Vec::new();
         if let Some(mut command) = self.command {
@@ -313,7 +316,7 @@ impl RawNotifyConfig {
             let own =
                 RawChatConfig { url, ca, proxy, proxy_login_file, ..RawChatConfig::default() };
             let token = token_file.map(|file| base.join(file));
-            ways.push(Notifier::Webhook(Webhook { token, ..own.webhook("notify", base)? }));
+            ways.push(Notifier::Webhook(Webhook { token, ..own.to_webhook("notify", base)? }));
         } else if token_file.is_some() || ca.is_some() || proxy.is_some() {
             let why = "is missing: `token_file`, `ca` and `proxy` are for it; those of a chat service go into its own table";
             return wrong("notify.url", why);
@@ -325,10 +328,10 @@ impl RawNotifyConfig {
             (ChatService::Slack, self.slack),
         ] {
             ways.extend(
-                robot.map(|robot| robot.check(service, base)).transpose()?.map(Notifier::Chat),
+                robot.map(|robot| robot.validate(service, base)).transpose()?.map(Notifier::Chat),
             );
         }
-        ways.extend(self.mail.map(|mail| mail.check(base)).transpose()?.map(Notifier::Mail));
+        ways.extend(self.mail.map(|mail| mail.validate(base)).transpose()?.map(Notifier::Mail));
         if ways.is_empty() {
             let why = "needs a `command` or a `url`, or a table `dingtalk`, `wecom`, `feishu`, `slack` or `mail`";
             return wrong("notify", why);
@@ -351,7 +354,7 @@ mod tests {
 
     fn check(text: &str) -> Result<NotifyConfig, String> {
         let fragment: RawNotifyConfig = toml::from_str(text).map_err(|e| e.message().to_owned())?;
-        let checked = fragment.check(Path::new("/etc/grayfin"));
+        let checked = fragment.validate(Path::new("/etc/grayfin"));
         checked.map_err(|(field, why)| format!("{field} {why}"))
     }
 

@@ -24,7 +24,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use crate::notifiers::{authorities, secret};
+use crate::notifiers::{load_root_certificates, read_secret};
 
 /// The maximum size of a response body.
 const ANSWER_MAX: usize = 64 << 10;
@@ -103,7 +103,7 @@ impl Webhook {
         query: &str,
         document: String,
     ) -> Result<WebhookResponse, String> {
-        let request = self.request(query, document).await?;
+        let request = self.build_request(query, document).await?;
         let first = self.proxy.as_ref().unwrap_or(&self.address);
         let stream = dial::connect((first.host.as_str(), first.port)).await;
         let stream = stream.map_err(|e| match &self.proxy {
@@ -122,10 +122,10 @@ impl Webhook {
         let answer = if !self.address.secure {
             send(stream, request, &mut serving).await?
         } else if self.proxy.is_some() {
-            let tunnel = self.tunnel(stream, &mut serving).await?;
-            send(self.secured(tunnel).await?, request, &mut serving).await?
+            let tunnel = self.open_tunnel(stream, &mut serving).await?;
+            send(self.connect_tls(tunnel).await?, request, &mut serving).await?
         } else {
-            send(self.secured(stream).await?, request, &mut serving).await?
+            send(self.connect_tls(stream).await?, request, &mut serving).await?
         };
         let status = answer.status();
         let body = Limited::new(answer.into_body(), ANSWER_MAX).collect().await;
@@ -136,38 +136,42 @@ impl Webhook {
     }
 
     /// Opens a CONNECT tunnel, so that the proxy sees neither the URL's secret nor the notification.
-    async fn tunnel(
+    async fn open_tunnel(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         serving: &mut ConnectionTasks,
     ) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + 'static, String> {
         let to = self.address.name();
-        let request = self.for_proxy(Request::connect(&to).header(HOST, &to)).await?;
+        let request = self.add_proxy_auth(Request::connect(&to).header(HOST, &to)).await?;
         let request = request.body(String::new()).map_err(|e| e.to_string())?;
         let answer = send(stream, request, serving).await.map_err(|e| format!("the proxy: {e}"))?;
         let status = answer.status();
         if !status.is_success() {
-            return Err(format!("the proxy answered {}{}", status.as_u16(), hint(status)));
+            return Err(format!("the proxy answered {}{}", status.as_u16(), status_hint(status)));
         }
         hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|e| format!("the proxy: {e}"))
     }
 
-    async fn for_proxy(&self, request: Builder) -> Result<Builder, String> {
+    async fn add_proxy_auth(&self, request: Builder) -> Result<Builder, String> {
         let Some(file) = &self.proxy_login else { return Ok(request) };
-        let login = BASE64.encode(secret("proxy_login_file", file).await?.as_bytes());
+        let login = BASE64.encode(read_secret("proxy_login_file", file).await?.as_bytes());
         Ok(request.header(PROXY_AUTHORIZATION, format!("Basic {login}")))
     }
 
-    async fn secured<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn connect_tls<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
     ) -> Result<tokio_rustls::client::TlsStream<S>, String> {
-        let connector = TlsConnector::from(Arc::new(trust(self.ca.as_deref()).await?));
+        let connector = TlsConnector::from(Arc::new(tls_config(self.ca.as_deref()).await?));
         let name = ServerName::try_from(self.address.host.clone()).map_err(|e| e.to_string())?;
         connector.connect(name, stream).await.map_err(|e| format!("no TLS with it: {e}"))
     }
 
-    async fn request(&self, query: &str, document: String) -> Result<Request<String>, String> {
+    async fn build_request(
+        &self,
+        query: &str,
+        document: String,
+    ) -> Result<Request<String>, String> {
         let uri = &self.address.uri;
         let authority = uri.authority().map(|all| all.as_str()).unwrap_or_default();
         let mut target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
@@ -176,10 +180,11 @@ impl Webhook {
         }
         let mut request = Request::post(&target);
         if self.proxy.is_some() && !self.address.secure {
-            request = self.for_proxy(request.uri(format!("http://{authority}{target}"))).await?;
+            request =
+                self.add_proxy_auth(request.uri(format!("http://{authority}{target}"))).await?;
         }
         if let Some(file) = &self.token {
-            let token = secret("token_file", file).await?;
+            let token = read_secret("token_file", file).await?;
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         request
@@ -194,7 +199,7 @@ impl Webhook {
 }
 
 /// The remedy for an HTTP status, as a sentence suffix.
-pub(super) fn hint(status: StatusCode) -> &'static str {
+pub(super) fn status_hint(status: StatusCode) -> &'static str {
     if status.is_redirection() {
         ": give the address that it leads to"
     } else if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
@@ -204,9 +209,9 @@ pub(super) fn hint(status: StatusCode) -> &'static str {
     }
 }
 
-async fn trust(ca: Option<&Path>) -> Result<ClientConfig, String> {
+async fn tls_config(ca: Option<&Path>) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities(ca).await?);
+    roots.add_parsable_certificates(load_root_certificates(ca).await?);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
@@ -243,7 +248,7 @@ mod tests {
 
     /// A server with a certificate of this CA, which is made.
     fn acceptor(ca: &Path) -> TlsAcceptor {
-        certificates::make_ca(ca).unwrap();
+        certificates::create_ca(ca).unwrap();
         certificates::issue(ca, &Identity::Coordinator(1), &ca.join("server")).unwrap();
         let certificate = CertificateDer::from_pem_file(ca.join("server.pem")).unwrap();
         let key = PrivateKeyDer::from_pem_file(ca.join("server.key")).unwrap();
@@ -271,7 +276,7 @@ mod tests {
         let (ours, other) = (dir.path().join("ours"), dir.path().join("other"));
         let (acceptor, token, login) =
             (acceptor(&ours), dir.path().join("token"), dir.path().join("login"));
-        certificates::make_ca(&other).unwrap();
+        certificates::create_ca(&other).unwrap();
         std::fs::write(&token, "\u{feff}s3cret\r\n").unwrap();
         std::fs::write(&login, "ann:open").unwrap();
         let url = format!("https://{COORDINATOR_NAME}/hook?key=s3cret");
@@ -299,7 +304,7 @@ mod tests {
                 stream.flush().await.unwrap();
                 Some(said)
             };
-            let request = webhook.request("a=b", "{}".to_owned()).await.unwrap();
+            let request = webhook.build_request("a=b", "{}".to_owned()).await.unwrap();
             let (heard, sent) = tokio::join!(site, webhook.post_over(here, request));
             assert_eq!((heard.is_some(), sent.is_ok()), (known, known), "{sent:?}");
             assert!(heard.is_none_or(|heard| heard.starts_with("POST /hook?key=s3cret&a=b ")

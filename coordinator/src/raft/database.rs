@@ -89,24 +89,24 @@ impl SqliteFile {
             .mode(0o700)
             .create(dir)
             .map_err(|source| Error::Folder { folder: dir.to_owned(), source })?;
-        let lock = take_lock(dir)?;
+        let lock = lock_dir(dir)?;
         let path = dir.join(FILE_NAME);
         let fresh = !path.exists();
-        let writer = Connection::open(&path).map_err(|e| sql_at(&path, e))?;
-        writer.busy_timeout(BUSY_MAX).map_err(|e| sql_at(&path, e))?;
+        let writer = Connection::open(&path).map_err(|e| map_sql_error(&path, e))?;
+        writer.busy_timeout(BUSY_MAX).map_err(|e| map_sql_error(&path, e))?;
         if !fresh {
-            check_whole(&writer, &path)?;
+            check_integrity(&writer, &path)?;
         }
-        let older = prepare(&writer, &path)? < FORMAT;
-        let instance = instance_id(&writer).map_err(|e| sql_at(&path, e))?;
+        let older = init_schema(&writer, &path)? < FORMAT;
+        let instance = instance_id(&writer).map_err(|e| map_sql_error(&path, e))?;
         let folder = |source| Error::Folder { folder: dir.to_owned(), source };
         fs::File::open(dir).and_then(|d| d.sync_all()).map_err(folder)?;
         let reader = Connection::open_with_flags(
             &path,
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
         )
-        .map_err(|e| sql_at(&path, e))?;
-        reader.busy_timeout(BUSY_MAX).map_err(|e| sql_at(&path, e))?;
+        .map_err(|e| map_sql_error(&path, e))?;
+        reader.busy_timeout(BUSY_MAX).map_err(|e| map_sql_error(&path, e))?;
         Ok(Self {
             path,
             instance,
@@ -124,20 +124,20 @@ impl SqliteFile {
 
     /// Upgrades a file of an older build to this build's format, which the older build then refuses. Its whole log must
     /// be `finished`: applied to the stored state.
-    pub(crate) fn take_over(&self, finished: bool) -> Result<(), Error> {
+    pub(crate) fn upgrade_format(&self, finished: bool) -> Result<(), Error> {
         if !self.older {
             return Ok(());
         }
         if !finished {
             return Err(Error::Unfinished { file: self.path.clone() });
         }
-        guard(&self.writer)
+        lock_connection(&self.writer)
             .pragma_update(None, "user_version", FORMAT)
-            .map_err(|e| sql_at(&self.path, e))
+            .map_err(|e| map_sql_error(&self.path, e))
     }
 
     /// Builds the error for corrupt content in the file.
-    pub(crate) fn damaged(&self, place: impl Into<String>, what: impl Into<String>) -> Error {
+    pub(crate) fn damaged_error(&self, place: impl Into<String>, what: impl Into<String>) -> Error {
         Error::Damaged { file: self.path.clone(), place: place.into(), what: what.into() }
     }
 
@@ -147,14 +147,14 @@ impl SqliteFile {
         durability: Durability,
         work: impl FnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let connection = guard(&self.writer);
+        let connection = lock_connection(&self.writer);
         let begin = match durability {
             Durability::Full => "PRAGMA synchronous=FULL; BEGIN IMMEDIATE",
             Durability::Deferred => "PRAGMA synchronous=NORMAL; BEGIN IMMEDIATE",
         };
-        connection.execute_batch(begin).map_err(|e| sql_at(&self.path, e))?;
+        connection.execute_batch(begin).map_err(|e| map_sql_error(&self.path, e))?;
         let done = work(&connection).and_then(|value| {
-            connection.execute_batch("COMMIT").map_err(|e| sql_at(&self.path, e))?;
+            connection.execute_batch("COMMIT").map_err(|e| map_sql_error(&self.path, e))?;
             Ok(value)
         });
         if done.is_err()
@@ -168,9 +168,9 @@ impl SqliteFile {
 
     /// Moves everything from the WAL into the file proper.
     pub(crate) fn checkpoint(&self) -> Result<(), Error> {
-        guard(&self.writer)
+        lock_connection(&self.writer)
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))
-            .map_err(|e| sql_at(&self.path, e))
+            .map_err(|e| map_sql_error(&self.path, e))
     }
 
     /// Saves a durable copy next to the file, before a repair overwrites something. Returns its path.
@@ -182,7 +182,7 @@ impl SqliteFile {
             let mut options = fs::OpenOptions::new();
             let file =
                 options.create_new(true).write(true).mode(0o600).open(&part).map_err(folder)?;
-            self.read(|source| copy(source, &part))?;
+            self.read(|source| copy_database(source, &part))?;
             file.sync_all().and_then(|()| fs::rename(&part, &target)).map_err(folder)?;
             fs::File::open(self.path.with_file_name("."))
                 .and_then(|it| it.sync_all())
@@ -197,20 +197,20 @@ impl SqliteFile {
         &self,
         work: impl FnOnce(&Connection) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        work(&guard(&self.reader))
+        work(&lock_connection(&self.reader))
     }
 
     /// Reads a sealed value of the `meta` table.
-    pub(crate) fn meta<T: DeserializeOwned>(
+    pub(crate) fn get_meta<T: DeserializeOwned>(
         &self,
         connection: &Connection,
         key: &str,
     ) -> Result<Option<T>, Error> {
-        self.meta_bytes(connection, key)?.map(|sealed| self.unseal(key, &sealed)).transpose()
+        self.get_meta_bytes(connection, key)?.map(|sealed| self.unseal(key, &sealed)).transpose()
     }
 
     /// Reads a value of the `meta` table as it is stored.
-    pub(crate) fn meta_bytes(
+    pub(crate) fn get_meta_bytes(
         &self,
         connection: &Connection,
         key: &str,
@@ -218,21 +218,21 @@ impl SqliteFile {
         connection
             .prepare_cached("SELECT v FROM meta WHERE k = ?1")
             .and_then(|mut s| s.query_row([key], |row| row.get(0)).optional())
-            .map_err(|e| sql_at(&self.path, e))
+            .map_err(|e| map_sql_error(&self.path, e))
     }
 
     /// Writes a sealed value into the `meta` table.
-    pub(crate) fn put<T: Serialize>(
+    pub(crate) fn put_meta<T: Serialize>(
         &self,
         connection: &Connection,
         key: &str,
         value: &T,
     ) -> Result<(), Error> {
-        self.put_bytes(connection, key, &seal(value)?)
+        self.put_meta_bytes(connection, key, &seal(value)?)
     }
 
     /// Writes a value into the `meta` table as it is.
-    pub(crate) fn put_bytes(
+    pub(crate) fn put_meta_bytes(
         &self,
         connection: &Connection,
         key: &str,
@@ -241,16 +241,16 @@ impl SqliteFile {
         connection
             .prepare_cached("INSERT OR REPLACE INTO meta(k, v) VALUES(?1, ?2)")
             .and_then(|mut s| s.execute(params![key, sealed]))
-            .map_err(|e| sql_at(&self.path, e))?;
+            .map_err(|e| map_sql_error(&self.path, e))?;
         Ok(())
     }
 
     /// Removes a value from the `meta` table, if it is there.
-    pub(crate) fn delete(&self, connection: &Connection, key: &str) -> Result<(), Error> {
+    pub(crate) fn delete_meta(&self, connection: &Connection, key: &str) -> Result<(), Error> {
         connection
             .execute("DELETE FROM meta WHERE k = ?1", [key])
             .map(drop)
-            .map_err(|e| self.sql(e))
+            .map_err(|e| self.sql_error(e))
     }
 
     /// Verifies and decodes a sealed value that was found at `place`.
@@ -259,18 +259,18 @@ impl SqliteFile {
         place: &str,
         sealed: &[u8],
     ) -> Result<T, Error> {
-        let json = open_seal(sealed).map_err(|what| self.damaged(place, what))?;
-        serde_json::from_slice(json).map_err(|e| self.damaged(place, e.to_string()))
+        let json = open_seal(sealed).map_err(|what| self.damaged_error(place, what))?;
+        serde_json::from_slice(json).map_err(|e| self.damaged_error(place, e.to_string()))
     }
 
     /// Wraps an SQLite error with the file's name.
-    pub(crate) fn sql(&self, error: rusqlite::Error) -> Error {
-        sql_at(&self.path, error)
+    pub(crate) fn sql_error(&self, error: rusqlite::Error) -> Error {
+        map_sql_error(&self.path, error)
     }
 }
 
 /// Copies a consistent snapshot of a database into a file.
-pub(super) fn copy(source: &Connection, target: &Path) -> Result<(), Error> {
+pub(super) fn copy_database(source: &Connection, target: &Path) -> Result<(), Error> {
     let sql = |source| Error::Sql { file: target.to_owned(), source };
     let mut to = Connection::open(target).map_err(sql)?;
     Backup::new(source, &mut to)
@@ -306,13 +306,13 @@ pub fn open_seal(sealed: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-fn guard(mutex: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
+fn lock_connection(mutex: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
     // A panic in the middle of a transaction leaves it open; SQLite refuses the next `BEGIN` then.
     mutex.lock()
 }
 
 #[expect(clippy::disallowed_methods, reason = "before anything else runs in this process")]
-fn take_lock(dir: &Path) -> Result<fs::File, Error> {
+fn lock_dir(dir: &Path) -> Result<fs::File, Error> {
     let folder = |source| Error::Folder { folder: dir.to_owned(), source };
     let lock = fs::OpenOptions::new()
         .create(true)
@@ -336,7 +336,7 @@ fn take_lock(dir: &Path) -> Result<fs::File, Error> {
     }
 }
 
-fn check_whole(connection: &Connection, path: &Path) -> Result<(), Error> {
+fn check_integrity(connection: &Connection, path: &Path) -> Result<(), Error> {
     let damaged = |what: String| Error::Damaged {
         file: path.to_owned(),
         place: "the SQLite file itself".to_owned(),
@@ -353,8 +353,8 @@ fn check_whole(connection: &Connection, path: &Path) -> Result<(), Error> {
 }
 
 /// Sets up pragmas and schema, and returns the file's format version; a new file gets this build's.
-fn prepare(connection: &Connection, path: &Path) -> Result<i64, Error> {
-    let sql = |e| sql_at(path, e);
+fn init_schema(connection: &Connection, path: &Path) -> Result<i64, Error> {
+    let sql = |e| map_sql_error(path, e);
     let format: i64 =
         connection.pragma_query_value(None, "user_version", |row| row.get(0)).map_err(sql)?;
     if format > FORMAT {
@@ -385,7 +385,7 @@ fn instance_id(connection: &Connection) -> rusqlite::Result<String> {
         .map(|_| made)
 }
 
-fn sql_at(path: &Path, source: rusqlite::Error) -> Error {
+fn map_sql_error(path: &Path, source: rusqlite::Error) -> Error {
     use rusqlite::ErrorCode::{DatabaseCorrupt, NotADatabase};
     match source.sqlite_error_code() {
         Some(DatabaseCorrupt | NotADatabase) => Error::Damaged {

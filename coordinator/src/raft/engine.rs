@@ -23,14 +23,13 @@ use tokio::{
 };
 
 pub(crate) use self::proposer::Proposer;
-use self::proposer::{WriteResponse, elsewhere, refused};
+use self::proposer::{WriteResponse, not_leader_refusal, write_refusal};
 use crate::raft::{
     Error, Leadership, LogId, Member, MembershipChange, NodeInfo, Raft, Store, StoreRefusal,
-    blocking,
     database::SqliteFile,
     log::LogStore,
     network::Network,
-    startup,
+    run_blocking, startup,
     state_machine::{Health, StateMachine},
 };
 
@@ -106,7 +105,7 @@ impl Drop for ElectionGuard {
 
 impl fmt::Debug for ReplicatedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replicated")
+        f.debug_struct("ReplicatedStore")
             .field("id", &self.id)
             .field("instance", &self.instance)
             .finish_non_exhaustive()
@@ -119,14 +118,14 @@ impl ReplicatedStore {
         let file = Arc::new(SqliteFile::open(dir)?);
         let machine = StateMachine::load(Arc::clone(&file))?;
         let log = LogStore::open(dir, Arc::clone(&file), machine.clone())?;
-        file.take_over(log.committed()? <= machine.applied())?;
+        file.upgrade_format(log.committed()? <= machine.applied())?;
         Ok((log, machine, file.instance().to_owned()))
     }
 
     /// Opens the store and starts the engine.
     pub async fn open(dir: &Path, options: &Options) -> Result<Self, Error> {
         let (dir, id, address) = (dir.to_owned(), options.id, options.address.clone());
-        let (log, machine, own) = blocking(move || {
+        let (log, machine, own) = run_blocking(move || {
             let (log, machine, instance) = Self::open_files(&dir)?;
             let own = NodeInfo { address, instance };
             startup::purge_first_entry(&log, &machine, (id, own.clone()))?;
@@ -146,13 +145,8 @@ impl ReplicatedStore {
             tracing::info!(coordinator = id, "formed a group of one");
         }
         let (aside, receiving) = (watch::channel(false).0, watch::channel(0).0);
-        let leadership = follow_leadership(
-            id,
-            &raft,
-            aside.subscribe(),
-            receiving.subscribe(),
-            machine.health(),
-        );
+        let leadership =
+            track_leadership(id, &raft, aside.subscribe(), receiving.subscribe(), machine.health());
         let store = Self {
             id,
             instance,
@@ -168,13 +162,13 @@ impl ReplicatedStore {
             lag_max: Duration::from_millis(options.timing.election_min_ms),
             repairing: Arc::default(),
         };
-        store.await_own_lead().await?;
+        store.await_self_election().await?;
         Ok(store)
     }
 
     /// A group of one elects itself before serving, so that its first caller is not turned away. In a larger group the
     /// others may be down, so it serves what it has.
-    async fn await_own_lead(&self) -> Result<(), Error> {
+    async fn await_self_election(&self) -> Result<(), Error> {
         let voters = self
             .raft
             .with_raft_state(|state| {
@@ -182,7 +176,7 @@ impl ReplicatedStore {
             })
             .await
             .map_err(|e| Error::Engine(e.to_string()))?;
-        if voters != [self.id] || !may_campaign(*self.machine.health().borrow(), true) {
+        if voters != [self.id] || !can_start_election(*self.machine.health().borrow(), true) {
             return Ok(());
         }
         let mut leadership = self.leadership.clone();
@@ -217,14 +211,14 @@ impl ReplicatedStore {
         self.raft.shutdown().await.map_err(|e| Error::Engine(e.to_string()))?;
         let (log, machine) = (self.log.clone(), self.machine.clone());
         // The engine's last commits may not have been applied yet.
-        let committed = blocking(move || log.committed()).await?;
+        let committed = run_blocking(move || log.committed()).await?;
         tokio::time::timeout(APPLY_MAX, machine.wait_applied(committed)).await.ok().transpose()?;
-        blocking(move || machine.flush()).await
+        run_blocking(move || machine.flush()).await
     }
 
     /// Call this while a snapshot is being received. The leader sends no heartbeats meanwhile, and an election would
     /// restart the transfer.
-    pub(crate) fn receiving(&self) -> ElectionGuard {
+    pub(crate) fn suspend_elections(&self) -> ElectionGuard {
         self.receiving.send_modify(|count| *count += 1);
         ElectionGuard(self.receiving.clone())
     }
@@ -235,12 +229,12 @@ impl ReplicatedStore {
     }
 
     /// Records that another member descends from a restore. All members must then descend from it.
-    pub(crate) async fn note_restored_peer(&self) -> Result<(), Error> {
+    pub(crate) async fn record_restored_peer(&self) -> Result<(), Error> {
         if !self.machine.may_be_diverged() {
             return Ok(());
         }
         let machine = self.machine.clone();
-        blocking(move || machine.mark_diverged()).await
+        run_blocking(move || machine.mark_diverged()).await
     }
 
     /// Replaces this coordinator's diverged state with the snapshot of an intact member.
@@ -254,7 +248,7 @@ impl ReplicatedStore {
         drop(tokio::time::timeout(APPLY_MAX, machine.wait_applied(meta.last_log_id)).await);
         // As at the start of a restored coordinator, and before this one can lead: see `startup::purge_first_entry`.
         self.purge_first_entry().await.map_err(Error::Engine)?;
-        blocking(move || machine.repair(&log, &meta, &data)).await
+        run_blocking(move || machine.repair(&log, &meta, &data)).await
     }
 
     async fn purge_first_entry(&self) -> Result<(), String> {
@@ -275,13 +269,13 @@ impl Store for ReplicatedStore {
     }
 
     async fn commit(&self, commands: Vec<StampedCmd>) -> Result<Vec<Response>, StoreRefusal> {
-        self.not_aside()?;
+        self.ensure_active()?;
         self.proposer.commit(commands).await
     }
 
-    async fn linearizable(&self) -> Result<(), StoreRefusal> {
+    async fn ensure_linearizable(&self) -> Result<(), StoreRefusal> {
         // Contacting the followers would reset their election timers.
-        self.not_aside()?;
+        self.ensure_active()?;
         let confirmed = async {
             loop {
                 match self.raft.ensure_linearizable().await {
@@ -296,7 +290,7 @@ impl Store for ReplicatedStore {
         match tokio::time::timeout(CONFIRM_MAX, confirmed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward)))) => {
-                Err(elsewhere(forward))
+                Err(not_leader_refusal(forward))
             }
             Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) | Err(_) => {
                 Err(StoreRefusal::NoQuorum)
@@ -354,11 +348,11 @@ impl Store for ReplicatedStore {
             .collect()
     }
 
-    fn membership(&self) -> u64 {
-        self.machine.membership()
+    fn membership_index(&self) -> u64 {
+        self.machine.membership_index()
     }
 
-    async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
+    async fn change_membership(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
         self.run_change(change).await
     }
 }
@@ -372,7 +366,7 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
         max_in_snapshot_log_to_keep: KEPT_AFTER_SNAPSHOT,
         purge_batch_size: 256,
-        // Disabled until `follow_leadership` has seen that the state is healthy enough to lead.
+        // Disabled until `track_leadership` has seen that the state is healthy enough to lead.
         enable_elect: false,
         ..Config::default()
     }
@@ -381,13 +375,13 @@ fn engine_config(timing: crate::config::RaftConfig) -> Result<Config, Error> {
 }
 
 /// Whether a coordinator may start an election. One without a group id may only if it is `alone`: it founds the group.
-const fn may_campaign(health: Health, alone: bool) -> bool {
+const fn can_start_election(health: Health, alone: bool) -> bool {
     !health.diverged && health.missing.is_none() && (health.founded || alone)
 }
 
 /// Derives the leadership from the engine's metrics, filtering out their many other changes. This is also the only
 /// place that enables or disables the engine's elections and heartbeats.
-fn follow_leadership(
+fn track_leadership(
     id: u64,
     raft: &Raft,
     mut aside: watch::Receiver<bool>,
@@ -409,7 +403,8 @@ fn follow_leadership(
                 let m = metrics.borrow_and_update();
                 let alone = m.membership_config.membership().voter_ids().eq([id]);
                 raft.runtime_config().heartbeat(!aside);
-                raft.runtime_config().elect(!aside && !is_receiving && may_campaign(health, alone));
+                raft.runtime_config()
+                    .elect(!aside && !is_receiving && can_start_election(health, alone));
                 let address = |leader: u64| {
                     let node = m.membership_config.membership().get_node(&leader);
                     node.map_or_else(String::new, |node| node.address.clone())
@@ -466,7 +461,7 @@ const CHANGE_MAX: Duration = Duration::from_secs(10);
 
 impl ReplicatedStore {
     /// Refuses everything while this coordinator steps down, or is diverged and not yet repaired.
-    fn not_aside(&self) -> Result<(), StoreRefusal> {
+    fn ensure_active(&self) -> Result<(), StoreRefusal> {
         if self.is_diverged() {
             return Err(StoreRefusal::NotLeader {
                 leader: self.leadership.borrow().leader.clone(),
@@ -476,18 +471,18 @@ impl ReplicatedStore {
     }
 
     async fn run_change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
-        self.not_aside()?;
+        self.ensure_active()?;
         match change {
             MembershipChange::Learn { id, address, instance } => {
                 let node = NodeInfo { address, instance };
-                bounded(CHANGE_MAX, self.raft.add_learner(id, node, false)).await
+                write_with_timeout(CHANGE_MAX, self.raft.add_learner(id, node, false)).await
             }
             MembershipChange::Vote(id) => {
                 self.await_caught_up(id).await?;
                 self.change_members(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
             }
             MembershipChange::Move { id, address } => {
-                let known = self.node(id).await?;
+                let known = self.node_info(id).await?;
                 let nodes = BTreeMap::from([(id, NodeInfo { address, ..known })]);
                 self.change_members(ChangeMembers::SetNodes(nodes)).await
             }
@@ -501,11 +496,11 @@ impl ReplicatedStore {
                 })
                 .await
             }
-            MembershipChange::StepAside => self.step_aside().await,
+            MembershipChange::StepAside => self.step_down().await,
             MembershipChange::Repair(id) => {
                 let store = self.clone();
                 // A separate task: on a slow link it takes longer than the caller waits.
-                let sent = tokio::spawn(async move { store.repair(id).await }).await;
+                let sent = tokio::spawn(async move { store.repair_member(id).await }).await;
                 sent.map_err(|error| StoreRefusal::Stopped(error.to_string()))?
             }
         }
@@ -540,24 +535,24 @@ impl ReplicatedStore {
         })
     }
 
-    async fn repair(&self, id: u64) -> Result<(), StoreRefusal> {
+    async fn repair_member(&self, id: u64) -> Result<(), StoreRefusal> {
         let _one_at_a_time = self.repairing.lock().await;
-        let member = self.node(id).await?;
+        let member = self.node_info(id).await?;
         let builder = self.machine.snapshot_builder();
-        let encoded = blocking(move || builder.encode()).await;
+        let encoded = run_blocking(move || builder.encode()).await;
         let (meta, data) = encoded.map_err(|error| StoreRefusal::Stopped(error_chain(&error)))?;
-        self.network.repair(&member, &meta, &data).await.map_err(|status| {
+        self.network.send_repair(&member, &meta, &data).await.map_err(|status| {
             let why = if status.code() == tonic::Code::Unimplemented {
                 "it runs an older `grayfin`: upgrade it first".to_owned()
             } else {
-                ConnectError::find(&status)
+                ConnectError::find_in_chain(&status)
                     .map_or_else(|| status.message().to_owned(), ToString::to_string)
             };
             StoreRefusal::Group(format!("coordinator {id} was not repaired: {why}"))
         })
     }
 
-    async fn node(&self, id: u64) -> Result<NodeInfo, StoreRefusal> {
+    async fn node_info(&self, id: u64) -> Result<NodeInfo, StoreRefusal> {
         let known = self.newest_membership().await?.get_node(&id).cloned();
         known.ok_or_else(|| {
             StoreRefusal::Group(format!("there is no coordinator {id} in the group"))
@@ -576,12 +571,12 @@ impl ReplicatedStore {
         &self,
         members: ChangeMembers<u64, NodeInfo>,
     ) -> Result<(), StoreRefusal> {
-        bounded(CHANGE_MAX, self.raft.change_membership(members, false)).await
+        write_with_timeout(CHANGE_MAX, self.raft.change_membership(members, false)).await
     }
 
     /// The engine has no leadership transfer, so the leader goes silent and accepts nothing until the others time out
     /// and elect a new one. It costs as much as a failover.
-    async fn step_aside(&self) -> Result<(), StoreRefusal> {
+    async fn step_down(&self) -> Result<(), StoreRefusal> {
         let store = self.clone();
         // A separate task: the caller may be cancelled, and the silence must end in any case.
         let waited = tokio::spawn(async move {
@@ -603,12 +598,12 @@ impl ReplicatedStore {
     }
 }
 
-async fn bounded(
+async fn write_with_timeout(
     limit: Duration,
     work: impl Future<Output = WriteResponse>,
 ) -> Result<(), StoreRefusal> {
     let written = tokio::time::timeout(limit, work).await.map_err(|_| StoreRefusal::NoQuorum)?;
-    written.map(drop).map_err(refused)
+    written.map(drop).map_err(write_refusal)
 }
 
 #[cfg(test)]
@@ -616,7 +611,7 @@ mod tests {
     use grayfin_coordinator_core::Cmd;
     use tokio::sync::oneshot;
 
-    use super::{proposer::next_entry, *};
+    use super::{proposer::take_batch, *};
 
     #[test]
     fn an_entry_has_so_many_commands_and_those_of_one_proposer_stay_together() {
@@ -631,7 +626,7 @@ mod tests {
         waiting.pop();
         let mut sizes = Vec::new();
         while !taken.is_empty() {
-            sizes.push(next_entry(&mut taken).0.len());
+            sizes.push(take_batch(&mut taken).0.len());
         }
         assert_eq!(sizes, [250, 7, 300, 1]);
     }

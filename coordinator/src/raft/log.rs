@@ -18,9 +18,9 @@ use rusqlite::{Connection, OptionalExtension, params};
 pub use self::open_marker::MARK_NAME;
 pub(crate) use self::open_marker::{OpenMarker, remove_mark};
 use crate::raft::{
-    EngineError, Entry, Error, LogId, TypeConfig, blocking,
+    EngineError, Entry, Error, LogId, TypeConfig,
     database::{Durability, SqliteFile, seal},
-    startup,
+    run_blocking, startup,
     state_machine::StateMachine,
 };
 
@@ -65,13 +65,13 @@ impl LogStore {
             return Ok(());
         };
         let saved = self.file.save_copy()?;
-        self.mark.shrinks(applied.map_or(0, |id| id.index + 1))?;
+        self.mark.record_truncation(applied.map_or(0, |id| id.index + 1))?;
         self.machine.roll_back(last, |c| {
-            c.execute("DELETE FROM log", []).map_err(|e| self.file.sql(e))?;
-            self.file.put(c, COMMITTED, &applied)?;
+            c.execute("DELETE FROM log", []).map_err(|e| self.file.sql_error(e))?;
+            self.file.put_meta(c, COMMITTED, &applied)?;
             match applied {
-                Some(applied) => self.file.put(c, PURGED, &applied),
-                None => self.file.delete(c, PURGED),
+                Some(applied) => self.file.put_meta(c, PURGED, &applied),
+                None => self.file.delete_meta(c, PURGED),
             }
         })?;
         tracing::warn!(saved = %saved.display(), "a snapshot was not installed to its end: the leader sends it again");
@@ -80,43 +80,44 @@ impl LogStore {
 
     /// Returns where the log begins and ends.
     pub(super) fn log_state(&self) -> Result<LogState<TypeConfig>, Error> {
-        let (last, purged) = self.file.read(|c| Ok((self.last(c)?, self.purged(c)?)))?;
+        let (last, purged) =
+            self.file.read(|c| Ok((self.last_log_id(c)?, self.last_purged(c)?)))?;
         Ok(LogState { last_purged_log_id: purged, last_log_id: last.or(purged) })
     }
 
     pub(super) fn vote(&self) -> Result<Option<Vote<u64>>, Error> {
-        self.file.read(|c| self.file.meta(c, VOTE))
+        self.file.read(|c| self.file.get_meta(c, VOTE))
     }
 
     /// Stores the vote durably.
     pub(super) fn store_vote(&self, vote: &Vote<u64>) -> Result<(), Error> {
-        self.file.write(Durability::Full, |c| self.file.put(c, VOTE, vote))?;
-        self.mark.voted(vote.leader_id.term);
+        self.file.write(Durability::Full, |c| self.file.put_meta(c, VOTE, vote))?;
+        self.mark.record_vote(vote.leader_id.term);
         Ok(())
     }
 
-    pub(super) fn store(&self, entries: Vec<Entry>) -> Result<(), Error> {
+    pub(super) fn append_durably(&self, entries: Vec<Entry>) -> Result<(), Error> {
         let last = self.file.write(Durability::Full, |c| self.store_entries(c, entries))?;
-        self.mark.reaches(last.map_or(0, |last| last + 1));
+        self.mark.record_append(last.map_or(0, |last| last + 1));
         Ok(())
     }
 
     /// Purges the entries up to this one, and persists the state in the same transaction. The state must contain them.
-    pub fn discard(&self, upto: LogId) -> Result<(), Error> {
+    pub fn purge_up_to(&self, upto: LogId) -> Result<(), Error> {
         self.machine.with_durable_state(upto, |c| {
-            self.file.put(c, PURGED, &upto)?;
+            self.file.put_meta(c, PURGED, &upto)?;
             c.execute("DELETE FROM log WHERE idx <= ?1", [sql_index(upto.index)?])
                 .map(drop)
-                .map_err(|e| self.file.sql(e))
+                .map_err(|e| self.file.sql_error(e))
         })
     }
 
-    async fn off_thread<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let log = self.clone();
-        blocking(move || work(&log)).await
+        run_blocking(move || work(&log)).await
     }
 
     /// Reads every entry after the log id `applied`.
@@ -131,8 +132,8 @@ impl LogStore {
         range: &impl RangeBounds<u64>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, Error> {
-        let (from, end) = bounds(range);
-        let sql = |e| self.file.sql(e);
+        let (from, end) = sql_bounds(range);
+        let sql = |e| self.file.sql_error(e);
         self.file.read(|c| {
             let mut statement = c
                 .prepare_cached(
@@ -145,7 +146,7 @@ impl LogStore {
                 && let Some(row) = rows.next().map_err(sql)?
             {
                 bytes += row.get_ref(1).and_then(|body| Ok(body.as_blob()?.len())).map_err(sql)?;
-                entries.push(entry(&self.file, row).map_err(sql)??);
+                entries.push(decode_entry(&self.file, row).map_err(sql)??);
             }
             Ok(entries)
         })
@@ -153,18 +154,18 @@ impl LogStore {
 
     /// Returns the last log id that is known to be committed.
     pub(crate) fn committed(&self) -> Result<Option<LogId>, Error> {
-        self.file.read(|c| self.file.meta::<Option<LogId>>(c, COMMITTED)).map(Option::flatten)
+        self.file.read(|c| self.file.get_meta::<Option<LogId>>(c, COMMITTED)).map(Option::flatten)
     }
 
-    fn purged(&self, connection: &Connection) -> Result<Option<LogId>, Error> {
-        self.file.meta(connection, PURGED)
+    fn last_purged(&self, connection: &Connection) -> Result<Option<LogId>, Error> {
+        self.file.get_meta(connection, PURGED)
     }
 
-    fn last(&self, connection: &Connection) -> Result<Option<LogId>, Error> {
+    fn last_log_id(&self, connection: &Connection) -> Result<Option<LogId>, Error> {
         connection
             .prepare_cached("SELECT idx, body FROM log ORDER BY idx DESC LIMIT 1")
-            .and_then(|mut s| s.query_row([], |row| entry(&self.file, row)).optional())
-            .map_err(|e| self.file.sql(e))?
+            .and_then(|mut s| s.query_row([], |row| decode_entry(&self.file, row)).optional())
+            .map_err(|e| self.file.sql_error(e))?
             .transpose()
             .map(|entry| entry.map(|entry| entry.log_id))
     }
@@ -174,11 +175,11 @@ impl LogStore {
         connection: &Connection,
         entries: impl IntoIterator<Item = Entry>,
     ) -> Result<Option<u64>, Error> {
-        let purged = self.purged(connection)?;
-        let mut previous = self.last(connection)?.or(purged).map(|id| id.index);
+        let purged = self.last_purged(connection)?;
+        let mut previous = self.last_log_id(connection)?.or(purged).map(|id| id.index);
         let mut insert = connection
             .prepare_cached("INSERT INTO log(idx, body) VALUES(?1, ?2)")
-            .map_err(|e| self.file.sql(e))?;
+            .map_err(|e| self.file.sql_error(e))?;
         for entry in entries {
             let index = entry.log_id.index;
             // Otherwise a gap is only noticed at the next start, which cannot read the store then.
@@ -188,7 +189,7 @@ impl LogStore {
             }
             insert
                 .execute(params![sql_index(index)?, seal(&entry)?])
-                .map_err(|e| self.file.sql(e))?;
+                .map_err(|e| self.file.sql_error(e))?;
             previous = Some(index);
         }
         Ok(previous)
@@ -198,17 +199,17 @@ impl LogStore {
 /// Checks the whole log; returns the term of the vote and the index after the last entry.
 fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
     file.read(|c| {
-        let vote = file.meta::<Vote<u64>>(c, VOTE)?;
-        file.meta::<Option<LogId>>(c, COMMITTED)?;
-        let mut expected = file.meta::<LogId>(c, PURGED)?.map_or(0, |id| id.index + 1);
+        let vote = file.get_meta::<Vote<u64>>(c, VOTE)?;
+        file.get_meta::<Option<LogId>>(c, COMMITTED)?;
+        let mut expected = file.get_meta::<LogId>(c, PURGED)?.map_or(0, |id| id.index + 1);
         let mut statement =
-            c.prepare("SELECT idx, body FROM log ORDER BY idx").map_err(|e| file.sql(e))?;
-        let mut rows = statement.query([]).map_err(|e| file.sql(e))?;
-        while let Some(row) = rows.next().map_err(|e| file.sql(e))? {
-            let index = entry(file, row).map_err(|e| file.sql(e))??.log_id.index;
+            c.prepare("SELECT idx, body FROM log ORDER BY idx").map_err(|e| file.sql_error(e))?;
+        let mut rows = statement.query([]).map_err(|e| file.sql_error(e))?;
+        while let Some(row) = rows.next().map_err(|e| file.sql_error(e))? {
+            let index = decode_entry(file, row).map_err(|e| file.sql_error(e))??.log_id.index;
             if expected != index {
                 let place = format!("log entry {index}");
-                return Err(file.damaged(place, "the entry before it is missing"));
+                return Err(file.damaged_error(place, "the entry before it is missing"));
             }
             expected = index + 1;
         }
@@ -216,7 +217,10 @@ fn verify(file: &SqliteFile) -> Result<(u64, u64), Error> {
     })
 }
 
-fn entry(file: &SqliteFile, row: &rusqlite::Row<'_>) -> rusqlite::Result<Result<Entry, Error>> {
+fn decode_entry(
+    file: &SqliteFile,
+    row: &rusqlite::Row<'_>,
+) -> rusqlite::Result<Result<Entry, Error>> {
     let index: i64 = row.get(0)?;
     let place = format!("log entry {index}");
     let sealed = row.get_ref(1)?.as_blob()?;
@@ -224,7 +228,7 @@ fn entry(file: &SqliteFile, row: &rusqlite::Row<'_>) -> rusqlite::Result<Result<
         if i64::try_from(entry.log_id.index) == Ok(index) {
             Ok(entry)
         } else {
-            Err(file.damaged(place, "it carries another index"))
+            Err(file.damaged_error(place, "it carries another index"))
         }
     }))
 }
@@ -233,7 +237,7 @@ fn sql_index(index: u64) -> Result<i64, Error> {
     i64::try_from(index).map_err(|_| Error::Gap { wanted: 0, found: index })
 }
 
-fn bounds(range: &impl RangeBounds<u64>) -> (i64, i64) {
+fn sql_bounds(range: &impl RangeBounds<u64>) -> (i64, i64) {
     let from = match range.start_bound() {
         Bound::Included(index) => *index,
         Bound::Excluded(index) => index.saturating_add(1),
@@ -247,11 +251,11 @@ fn bounds(range: &impl RangeBounds<u64>) -> (i64, i64) {
     (i64::try_from(from).unwrap_or(i64::MAX), i64::try_from(end).unwrap_or(i64::MAX))
 }
 
-fn writing(error: &Error) -> EngineError {
+fn log_write_error(error: &Error) -> EngineError {
     StorageIOError::write_logs(error).into()
 }
 
-fn reading(error: &Error) -> EngineError {
+fn log_read_error(error: &Error) -> EngineError {
     StorageIOError::read_logs(error).into()
 }
 
@@ -261,7 +265,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<Entry>, EngineError> {
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
-        self.off_thread(move |log| log.entries(&range, usize::MAX)).await.map_err(|e| reading(&e))
+        self.run_blocking(move |log| log.entries(&range, usize::MAX))
+            .await
+            .map_err(|e| log_read_error(&e))
     }
 
     async fn limited_get_log_entries(
@@ -269,8 +275,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, EngineError> {
-        let read = self.off_thread(move |log| log.entries(&(start..end), SENT_BYTES));
-        read.await.map_err(|e| reading(&e))
+        let read = self.run_blocking(move |log| log.entries(&(start..end), SENT_BYTES));
+        read.await.map_err(|e| log_read_error(&e))
     }
 }
 
@@ -278,7 +284,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, EngineError> {
-        self.off_thread(Self::log_state).await.map_err(|e| reading(&e))
+        self.run_blocking(Self::log_state).await.map_err(|e| log_read_error(&e))
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -287,26 +293,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), EngineError> {
         let vote = *vote;
-        let stored = self.off_thread(move |log| log.store_vote(&vote));
+        let stored = self.run_blocking(move |log| log.store_vote(&vote));
         stored.await.map_err(|e| StorageIOError::write_vote(&e).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, EngineError> {
-        self.off_thread(Self::vote).await.map_err(|e| StorageIOError::read_vote(&e).into())
+        self.run_blocking(Self::vote).await.map_err(|e| StorageIOError::read_vote(&e).into())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), EngineError> {
         // Writes to the file are ordered, so the commit index never gets ahead of its entries.
-        let stored = self.off_thread(move |log| {
-            log.file.write(Durability::Deferred, |c| log.file.put(c, COMMITTED, &committed))
+        let stored = self.run_blocking(move |log| {
+            log.file.write(Durability::Deferred, |c| log.file.put_meta(c, COMMITTED, &committed))
         });
-        stored.await.map_err(|e| writing(&e))
+        stored.await.map_err(|e| log_write_error(&e))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, EngineError> {
         // At startup openraft first replays the log from the stored state up to this log id, so that a restarted
         // coordinator immediately has its previous state.
-        self.off_thread(Self::committed).await.map_err(|e| reading(&e))
+        self.run_blocking(Self::committed).await.map_err(|e| log_read_error(&e))
     }
 
     async fn append<I>(
@@ -319,29 +325,31 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        self.off_thread(|log| log.store(entries)).await.map_err(|e| writing(&e))?;
+        self.run_blocking(|log| log.append_durably(entries))
+            .await
+            .map_err(|e| log_write_error(&e))?;
         // Acknowledge only once the entries are on disk.
         done.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), EngineError> {
-        let truncated = self.off_thread(move |log| {
-            log.mark.shrinks(from.index)?;
+        let truncated = self.run_blocking(move |log| {
+            log.mark.record_truncation(from.index)?;
             log.file.write(Durability::Full, |c| {
                 c.execute("DELETE FROM log WHERE idx >= ?1", [sql_index(from.index)?])
                     .map(drop)
-                    .map_err(|e| log.file.sql(e))
+                    .map_err(|e| log.file.sql_error(e))
             })
         });
-        truncated.await.map_err(|e| writing(&e))
+        truncated.await.map_err(|e| log_write_error(&e))
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), EngineError> {
         // The engine hands a received snapshot to another task, and purges without waiting for it. A crash
         // in between would leave neither the entries nor the state that replaces them.
-        self.machine.wait_applied(Some(upto)).await.map_err(|e| writing(&e))?;
-        self.off_thread(move |log| log.discard(upto)).await.map_err(|e| writing(&e))
+        self.machine.wait_applied(Some(upto)).await.map_err(|e| log_write_error(&e))?;
+        self.run_blocking(move |log| log.purge_up_to(upto)).await.map_err(|e| log_write_error(&e))
     }
 }
 
@@ -352,7 +360,7 @@ mod tests {
     use openraft::{CommittedLeaderId, EntryPayload};
 
     use super::{
-        open_marker::{DurableLogState, LENGTH, read, written},
+        open_marker::{DurableLogState, LENGTH, decode_mark, encode_mark},
         *,
     };
     use crate::raft::Batch;
@@ -382,8 +390,8 @@ mod tests {
     fn what_was_durable_and_is_missing_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let mark = OpenMarker::open(dir.path(), "a", 0, 0).unwrap();
-        mark.reaches(10);
-        mark.voted(3);
+        mark.record_append(10);
+        mark.record_vote(3);
         drop(mark);
         let error = OpenMarker::open(dir.path(), "a", 3, 7).unwrap_err().to_string();
         assert!(error.contains("log entries 7 to 9") && error.contains("-wal"), "{error}");
@@ -391,7 +399,7 @@ mod tests {
         let error = OpenMarker::open(dir.path(), "a", 2, 10).unwrap_err().to_string();
         assert!(error.contains("term 3"), "{error}");
         let mark = OpenMarker::open(dir.path(), "a", 4, 12).unwrap();
-        mark.shrinks(5).unwrap();
+        mark.record_truncation(5).unwrap();
         drop(mark);
         drop(OpenMarker::open(dir.path(), "a", 4, 5).unwrap());
         let error = OpenMarker::open(dir.path(), "b", 4, 5).unwrap_err().to_string();
@@ -401,16 +409,16 @@ mod tests {
     #[test]
     fn every_flipped_bit_and_every_cut_of_the_mark_is_found() {
         let known = DurableLogState { term: 7, end: 300 };
-        let whole = written(known, 5);
-        assert_eq!((whole.len(), read(&whole, 5)), (LENGTH, Ok(known)));
+        let whole = encode_mark(known, 5);
+        assert_eq!((whole.len(), decode_mark(&whole, 5)), (LENGTH, Ok(known)));
         for at in 0..whole.len() {
             for bit in 0..8 {
                 let mut bad = whole.clone();
                 bad[at] ^= 1 << bit;
-                assert!(read(&bad, 5).is_err(), "byte {at}, bit {bit}");
+                assert!(decode_mark(&bad, 5).is_err(), "byte {at}, bit {bit}");
             }
-            assert!(at == 0 || read(&whole[..at], 5).is_err(), "cut at {at}");
+            assert!(at == 0 || decode_mark(&whole[..at], 5).is_err(), "cut at {at}");
         }
-        assert_eq!(read(&[0; LENGTH], 5), Ok(DurableLogState::default()));
+        assert_eq!(decode_mark(&[0; LENGTH], 5), Ok(DurableLogState::default()));
     }
 }

@@ -19,7 +19,7 @@ use std::{
 };
 
 use grayfin_coordinator_core::{Cmd, Response, StampedCmd, State, apply::Violation, requests};
-use grayfin_proto::{clock::wall_ms, failpoint::pass_fail_point};
+use grayfin_proto::{clock::wall_ms, failpoint::hit_fail_point};
 use grayfin_types::{Code, Incarnation, RolloutId, Seq, Term, events::Event, text::millis};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -101,7 +101,7 @@ pub enum Error {
 }
 
 /// Runs disk I/O off the runtime's worker threads, which also serve every session.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await?
@@ -116,7 +116,7 @@ pub const fn is_restored(incarnation: Incarnation) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreRefusal {
     /// Another coordinator is the leader, or there is none at the moment.
-    #[error("GF0701: this coordinator does not lead{}", led_by(leader.as_ref()))]
+    #[error("GF0701: this coordinator does not lead{}", leader_hint(leader.as_ref()))]
     NotLeader {
         /// Id and address of the leader, where it is known.
         leader: Option<(u64, String)>,
@@ -144,7 +144,7 @@ impl StoreRefusal {
     }
 }
 
-fn led_by(leader: Option<&(u64, String)>) -> String {
+fn leader_hint(leader: Option<&(u64, String)>) -> String {
     leader.map_or_else(
         || "; it does not know which one does".to_owned(),
         |(id, address)| format!("; coordinator {id} at {address} does"),
@@ -154,7 +154,7 @@ fn led_by(leader: Option<&(u64, String)>) -> String {
 /// The current leader, as far as this coordinator knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// This coordinator believes that it is the leader. It may be wrong: confirm with [`Store::linearizable`] before
+    /// This coordinator believes that it is the leader. It may be wrong: confirm with [`Store::ensure_linearizable`] before
     /// acting on it.
     pub leads: bool,
     pub term: Term,
@@ -247,7 +247,7 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
 
     /// Confirms that this coordinator is the leader and that [`Store::state`] has everything that was acknowledged
     /// before. Bounded by a timeout.
-    async fn linearizable(&self) -> Result<(), StoreRefusal>;
+    async fn ensure_linearizable(&self) -> Result<(), StoreRefusal>;
 
     /// Returns the state as applied here; it may lag behind the leader's.
     fn state(&self) -> Arc<State>;
@@ -272,10 +272,10 @@ pub trait Store: Send + Sync + fmt::Debug + 'static {
     fn members(&self) -> Vec<Member>;
 
     /// The log index of the newest membership that is applied here; it only grows within an incarnation.
-    fn membership(&self) -> u64;
+    fn membership_index(&self) -> u64;
 
     /// Bounded by a timeout; a change that was begun may be retried.
-    async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal>;
+    async fn change_membership(&self, change: MembershipChange) -> Result<(), StoreRefusal>;
 }
 
 /// Commands that were proposed close together and share one log entry and one fsync.
@@ -342,7 +342,7 @@ pub type EngineError = openraft::StorageError<u64>;
 const ORIGIN_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The uptime of this process.
-pub fn running_ms() -> u64 {
+pub fn uptime_ms() -> u64 {
     monotonic_ms().saturating_sub(ORIGIN_MS)
 }
 
@@ -363,8 +363,8 @@ pub fn monotonic_ms() -> u64 {
 const SENDS: [&str; 3] = ["promise", "run", "close"];
 
 /// Hits the fail points of commands of these kinds: `side` is `before` or `after`.
-fn pass_commit_points(kinds: &[&str], side: &str) {
-    kinds.iter().for_each(|kind| pass_fail_point(&["commit", kind, side]));
+fn hit_commit_points(kinds: &[&str], side: &str) {
+    kinds.iter().for_each(|kind| hit_fail_point(&["commit", kind, side]));
 }
 
 /// Lists every fail point.

@@ -45,7 +45,7 @@ const HEARTBEAT_DEADLINE: Duration = Duration::from_secs(2);
 /// The bandwidth that deadlines assume, in bytes per second: half a Mbit/s. Keepalive detects a dead link sooner.
 const SLOWEST_LINK: usize = 64 << 10;
 
-fn time_on_link(bytes: usize) -> Duration {
+fn transfer_time(bytes: usize) -> Duration {
     Duration::from_secs((bytes / SLOWEST_LINK) as u64)
 }
 
@@ -108,7 +108,7 @@ impl Network {
             return Ok(kept.clone());
         }
         let revoked = Arc::new(self.machine.state().coordinators.revoked.clone());
-        let channel = self.files.channel_without(address, revoked);
+        let channel = self.files.channel_with_revoked(address, revoked);
         let channel = channel.map_err(|e| Status::unavailable(e.to_string()))?;
         let client = GroupClient::new(channel)
             .max_decoding_message_size(MESSAGE_MAX)
@@ -120,9 +120,9 @@ impl Network {
     }
 
     /// Wraps a request to the member with this instance id.
-    fn request<T: Serialize>(&self, message: &T, to: &str) -> Result<Sealed, Status> {
+    fn seal_request<T: Serialize>(&self, message: &T, to: &str) -> Result<Sealed, Status> {
         let incarnation = Some(self.machine.state().incarnation.0);
-        Ok(Sealed { incarnation, ..wrap(message, &self.instance, to)? })
+        Ok(Sealed { incarnation, ..encode_message(message, &self.instance, to)? })
     }
 
     /// Builds the stream for a snapshot: its header, then its chunks.
@@ -134,14 +134,14 @@ impl Network {
     ) -> Result<tonic::Request<tokio_stream::Iter<std::vec::IntoIter<Sealed>>>, Status> {
         let pieces = data.chunks(PIECE).map(|it| Sealed { data: it.to_vec(), ..Sealed::default() });
         let messages: Vec<Sealed> =
-            std::iter::once(self.request(head, to)?).chain(pieces).collect();
+            std::iter::once(self.seal_request(head, to)?).chain(pieces).collect();
         let mut request = tonic::Request::new(tokio_stream::iter(messages));
-        request.set_timeout(SNAPSHOT_DEADLINE + time_on_link(data.len()));
+        request.set_timeout(SNAPSHOT_DEADLINE + transfer_time(data.len()));
         Ok(request)
     }
 
     /// Sends a diverged member the snapshot that replaces its state.
-    pub(crate) async fn repair(
+    pub(crate) async fn send_repair(
         &self,
         member: &NodeInfo,
         meta: &SnapshotMeta<u64, NodeInfo>,
@@ -152,7 +152,7 @@ impl Network {
     }
 
     /// Evicts a failed connection so that the next call reconnects, unless it has already been replaced.
-    fn failed(&self, address: &str, number: u64) {
+    fn evict_connection(&self, address: &str, number: u64) {
         let mut channels = self.channels.lock();
         if channels.kept.get(address).is_some_and(|kept| kept.number == number) {
             channels.kept.remove(address);
@@ -220,17 +220,19 @@ impl Route {
         A: DeserializeOwned,
         F: Future<Output = Result<tonic::Response<Sealed>, Status>>,
     {
-        let sealed = self.network.request(message, &self.instance).map_err(|s| failed(&s))?;
-        let deadline = deadline + time_on_link(sealed.data.len());
+        let sealed =
+            self.network.seal_request(message, &self.instance).map_err(|s| to_call_error(&s))?;
+        let deadline = deadline + transfer_time(sealed.data.len());
         let mut request = tonic::Request::new(sealed);
         request.set_timeout(deadline);
-        let kept = self.network.connection(&self.address).map_err(|s| failed(&s))?;
+        let kept = self.network.connection(&self.address).map_err(|s| to_call_error(&s))?;
         let called = ask(kept.client, request).await;
-        if called.as_ref().is_err_and(|status| !is_late(status)) {
-            self.network.failed(&self.address, kept.number);
+        if called.as_ref().is_err_and(|status| !is_timeout(status)) {
+            self.network.evict_connection(&self.address, kept.number);
         }
-        let outcome: Result<A, RaftError<u64>> =
-            called.and_then(|answer| unwrap(answer.get_ref())).map_err(|status| failed(&status))?;
+        let outcome: Result<A, RaftError<u64>> = called
+            .and_then(|answer| decode_message(answer.get_ref()))
+            .map_err(|status| to_call_error(&status))?;
         outcome.map_err(|e| RPCError::RemoteError(RemoteError::new(self.target, e)))
     }
 }
@@ -242,8 +244,8 @@ pub(crate) const fn heartbeat(vote: Vote<u64>) -> AppendEntriesRequest<TypeConfi
 
 /// Only a timeout may be retried immediately. A refused or reset connection, an untrusted peer and an unsupported
 /// protocol must all back off, or replication spins.
-fn failed(status: &Status) -> CallError {
-    if is_late(status) {
+fn to_call_error(status: &Status) -> CallError {
+    if is_timeout(status) {
         RPCError::Network(NetworkError::new(status))
     } else {
         RPCError::Unreachable(Unreachable::new(status))
@@ -251,7 +253,7 @@ fn failed(status: &Status) -> CallError {
 }
 
 /// tonic reports a client-side deadline as "cancelled".
-fn is_late(status: &Status) -> bool {
+fn is_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
 }
 
@@ -287,7 +289,7 @@ impl RaftNetwork<TypeConfig> for Peer {
                 Ok(AppendEntriesResponse::PartialSuccess(Some(sent)))
             }
             Some(Ok(outcome)) => outcome,
-            Some(Err(_)) | None => Err(failed(&Status::aborted(""))),
+            Some(Err(_)) | None => Err(to_call_error(&Status::aborted(""))),
         }
     }
 
@@ -320,7 +322,7 @@ impl RaftNetwork<TypeConfig> for Peer {
                 // Never `Network`: that would build and send the next snapshot immediately.
                 let answer = called.map_err(|s| unreachable(&s))?;
                 let outcome: Result<SnapshotResponse<u64>, Fatal<u64>> =
-                    unwrap(answer.get_ref()).map_err(|s| unreachable(&s))?;
+                    decode_message(answer.get_ref()).map_err(|s| unreachable(&s))?;
                 outcome.map_err(|e| {
                     StreamingError::RemoteError(RemoteError::new(*target, e))
                 })
@@ -336,7 +338,11 @@ impl RaftNetwork<TypeConfig> for Peer {
 /// The format version of the messages. They carry stored data, so it equals the storage format version.
 const VERSION: u8 = FORM;
 
-pub(crate) fn wrap<T: Serialize>(message: &T, from: &str, to: &str) -> Result<Sealed, Status> {
+pub(crate) fn encode_message<T: Serialize>(
+    message: &T,
+    from: &str,
+    to: &str,
+) -> Result<Sealed, Status> {
     let mut data = vec![VERSION];
     serde_json::to_writer(&mut data, message)
         .map_err(|e| Status::internal(format!("encode a message of the group: {e}")))?;
@@ -348,7 +354,7 @@ pub(crate) fn wrap<T: Serialize>(message: &T, from: &str, to: &str) -> Result<Se
     })
 }
 
-pub(crate) fn unwrap<T: DeserializeOwned>(sealed: &Sealed) -> Result<T, Status> {
+pub(crate) fn decode_message<T: DeserializeOwned>(sealed: &Sealed) -> Result<T, Status> {
     match sealed.data.split_first() {
         Some((&VERSION, json)) => serde_json::from_slice(json).map_err(|e| {
             Status::invalid_argument(format!("a malformed message of the group: {e}"))
@@ -367,12 +373,12 @@ mod tests {
     /// They carry commands and states, of which an older build would lose a part without a word.
     #[test]
     fn a_message_of_another_build_is_refused_in_words() {
-        let own = wrap(&7, "a", "b").unwrap();
-        assert_eq!(unwrap::<u8>(&own).unwrap(), 7);
+        let own = encode_message(&7, "a", "b").unwrap();
+        assert_eq!(decode_message::<u8>(&own).unwrap(), 7);
         for version in [VERSION - 1, VERSION + 1] {
             let mut other = own.clone();
             other.data[0] = version;
-            let refused = unwrap::<u8>(&other).unwrap_err();
+            let refused = decode_message::<u8>(&other).unwrap_err();
             assert!(refused.message().contains("upgrade the older coordinator"), "{refused}");
         }
     }

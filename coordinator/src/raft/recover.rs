@@ -102,11 +102,11 @@ impl OfflineStore {
 }
 
 /// Copies the state of a possibly running coordinator into the existing directory `scratch`, and opens the copy.
-fn copied(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
+fn open_copy(state_dir: &Path, scratch: &Path) -> Result<OfflineStore, Error> {
     let from = state_dir.join(FILE_NAME);
     let source = Connection::open_with_flags(&from, OpenFlags::SQLITE_OPEN_READ_ONLY)
         .map_err(|source| Error::Sql { file: from, source })?;
-    database::copy(&source, &scratch.join(FILE_NAME))?;
+    database::copy_database(&source, &scratch.join(FILE_NAME))?;
     OfflineStore::open(scratch)
 }
 
@@ -115,7 +115,7 @@ pub fn read_offline_state(state_dir: &Path) -> Result<(Arc<State>, Vec<u64>), Er
     let scratch = state_dir.join(format!("look-{}", std::process::id()));
     let folder = |source| Error::Folder { folder: scratch.clone(), source };
     fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
-    let seen = copied(state_dir, &scratch).map(|it| (it.machine.state(), it.members()));
+    let seen = open_copy(state_dir, &scratch).map(|it| (it.machine.state(), it.members()));
     fs::remove_dir_all(&scratch).map_err(folder)?;
     seen
 }
@@ -139,7 +139,7 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
     fs::DirBuilder::new().mode(0o700).create(&scratch).map_err(folder)?;
     let copy = scratch.join(FILE_NAME);
     let made = (|| {
-        let stopped = copied(state_dir, &scratch)?;
+        let stopped = open_copy(state_dir, &scratch)?;
         if stopped.is_diverged() {
             return Err(Error::Unusable(
                 "GF0609: this coordinator lacks the state that was restored before it was added, and so would its backup: `grayfin coordinator status` names the repair",

@@ -44,13 +44,16 @@ pub(super) fn purge_first_entry(
     let first = LogId::default();
     if before.last_log_id.is_none() {
         let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, own)]));
-        log.store(vec![Entry { log_id: first, payload: EntryPayload::Membership(members) }])?;
+        log.append_durably(vec![Entry {
+            log_id: first,
+            payload: EntryPayload::Membership(members),
+        }])?;
         tracing::info!(coordinator = id, "formed a group of one");
     }
     if machine.applied().is_none() {
         machine.replay(log.entries(&(..=first.index), usize::MAX)?)?;
     }
-    log.discard(first)
+    log.purge_up_to(first)
 }
 
 /// Keeps a diverged coordinator from resuming the leadership that it had when it exited: openraft would do so without

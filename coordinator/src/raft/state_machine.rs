@@ -22,9 +22,8 @@ use tokio::sync::watch;
 
 use crate::raft::{
     Batch, BatchResponse, EngineError, Entry, Error, LogId, Membership, NodeInfo, TypeConfig,
-    blocking,
     database::{Durability, SqliteFile, open_seal, seal, seal_bytes, sha256_hex},
-    is_restored,
+    is_restored, run_blocking,
 };
 
 const STATE: &str = "state";
@@ -115,7 +114,7 @@ pub struct SnapshotBuilder {
 impl StateMachine {
     /// Loads the stored state; the engine brings it up to date from the log.
     pub(crate) fn load(file: Arc<SqliteFile>) -> Result<Self, Error> {
-        let sealed = file.read(|c| file.meta_bytes(c, STATE))?;
+        let sealed = file.read(|c| file.get_meta_bytes(c, STATE))?;
         let stored: StoredState = match &sealed {
             Some(sealed) => file.unseal("the stored state", sealed)?,
             None => StoredState::default(),
@@ -127,8 +126,8 @@ impl StateMachine {
             stored: stored.applied,
             stored_bytes: sealed.map_or(0, |s| s.len()),
             pending_bytes: 0,
-            diverged: file.read(|c| file.meta(c, DIVERGED))?.unwrap_or(false),
-            acknowledged: file.read(|c| file.meta(c, ACKNOWLEDGED))?,
+            diverged: file.read(|c| file.get_meta(c, DIVERGED))?.unwrap_or(false),
+            acknowledged: file.read(|c| file.get_meta(c, ACKNOWLEDGED))?,
         };
         let machine = Self {
             health: watch::channel(live.health()).0,
@@ -144,22 +143,22 @@ impl StateMachine {
 
     /// Returns the current state.
     pub(crate) fn state(&self) -> Arc<State> {
-        Arc::clone(&self.look().state)
+        Arc::clone(&self.read_published().state)
     }
 
     /// The log index of the applied membership.
-    pub(crate) fn membership(&self) -> u64 {
-        self.look().membership.log_id().map_or(0, |id| id.index)
+    pub(crate) fn membership_index(&self) -> u64 {
+        self.read_published().membership.log_id().map_or(0, |id| id.index)
     }
 
     /// Returns the ids of the members of the applied membership.
     pub(crate) fn members(&self) -> Vec<u64> {
-        self.look().membership.nodes().map(|(id, _)| *id).collect()
+        self.read_published().membership.nodes().map(|(id, _)| *id).collect()
     }
 
     /// Returns the last applied log id.
     pub(crate) fn applied(&self) -> Option<LogId> {
-        self.look().applied
+        self.read_published().applied
     }
 
     /// Watches the condition of the state.
@@ -180,12 +179,12 @@ impl StateMachine {
     }
 
     /// Runs a state change for the engine on a blocking thread. The engine stops after a failure.
-    async fn off_thread<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let machine = self.clone();
-        let done = blocking(move || work(&machine)).await;
+        let done = run_blocking(move || work(&machine)).await;
         done.inspect_err(|error| {
             tracing::error!(error = grayfin_proto::client::error_chain(error), "write the state");
             self.health.send_modify(|health| health.failed = true);
@@ -200,7 +199,7 @@ impl StateMachine {
     /// Changes the state of a stopped coordinator and makes it the start of a new log: no vote, no members, and a new
     /// instance id.
     pub(crate) fn reset(&self, change: impl FnOnce(&mut State) -> Applied) -> Result<(), Error> {
-        let mut live = self.change();
+        let mut live = self.lock_live();
         let effect = change(Arc::make_mut(&mut live.state));
         debug_assert!(effect.violations.is_empty(), "{:?}", effect.violations);
         live.applied = None;
@@ -210,11 +209,12 @@ impl StateMachine {
             for event in &effect.events {
                 self.store_event(c, event)?;
             }
-            c.execute_batch("DELETE FROM log; DELETE FROM meta").map_err(|e| self.file.sql(e))?;
+            c.execute_batch("DELETE FROM log; DELETE FROM meta")
+                .map_err(|e| self.file.sql_error(e))?;
             self.store_state(c, &mut live)
         })?;
-        self.show(live);
-        self.file.take_over(true)?;
+        self.publish(live);
+        self.file.upgrade_format(true)?;
         self.file.checkpoint()
     }
 
@@ -245,8 +245,8 @@ impl StateMachine {
                 .and_then(|mut s| {
                     s.query_map(params![rollout.as_str(), from, max], |row| row.get(0))?.collect()
                 })
-                .map_err(|e| self.file.sql(e))?;
-            bodies.iter().map(|body| self.event(rollout.as_str(), body)).collect()
+                .map_err(|e| self.file.sql_error(e))?;
+            bodies.iter().map(|body| self.decode_event(rollout.as_str(), body)).collect()
         })
     }
 
@@ -256,7 +256,7 @@ impl StateMachine {
         upto: LogId,
         work: impl FnOnce(&Connection) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut live = self.change();
+        let mut live = self.lock_live();
         self.file.write(Durability::Full, |c| {
             if live.stored < Some(upto) {
                 self.store_state(c, &mut live)?;
@@ -268,37 +268,42 @@ impl StateMachine {
     /// Persists the current state, so that a clean shutdown leaves nothing to replay. That matters when the next start
     /// is a newer build.
     pub(crate) fn flush(&self) -> Result<(), Error> {
-        let mut live = self.change();
+        let mut live = self.lock_live();
         if live.stored != live.applied {
             self.file.write(Durability::Full, |c| self.store_state(c, &mut live))?;
         }
-        self.file.take_over(true)?;
+        self.file.upgrade_format(true)?;
         self.file.checkpoint()
     }
 
     /// Verifies each rollout's hash chain of events and the checksum of every sealed value.
     fn verify(&self) -> Result<(), Error> {
         self.file.read(|c| {
-            if let Some(data) = self.file.meta_bytes(c, SNAPSHOT_DATA)? {
-                open_snapshot(&data).map_err(|what| self.file.damaged("the snapshot", what))?;
-                self.file.meta::<SnapshotMeta<u64, NodeInfo>>(c, SNAPSHOT_META)?;
+            if let Some(data) = self.file.get_meta_bytes(c, SNAPSHOT_DATA)? {
+                open_snapshot(&data)
+                    .map_err(|what| self.file.damaged_error("the snapshot", what))?;
+                self.file.get_meta::<SnapshotMeta<u64, NodeInfo>>(c, SNAPSHOT_META)?;
             }
             let mut statement = c
                 .prepare("SELECT rollout, body FROM events ORDER BY rollout, seq")
-                .map_err(|e| self.file.sql(e))?;
-            let mut rows = statement.query([]).map_err(|e| self.file.sql(e))?;
+                .map_err(|e| self.file.sql_error(e))?;
+            let mut rows = statement.query([]).map_err(|e| self.file.sql_error(e))?;
             let mut before: Option<Event> = None;
-            while let Some(row) = rows.next().map_err(|e| self.file.sql(e))? {
-                let (rollout, body): (String, String) =
-                    row.get(0).and_then(|a| Ok((a, row.get(1)?))).map_err(|e| self.file.sql(e))?;
-                let event = self.event(&rollout, &body)?;
+            while let Some(row) = rows.next().map_err(|e| self.file.sql_error(e))? {
+                let (rollout, body): (String, String) = row
+                    .get(0)
+                    .and_then(|a| Ok((a, row.get(1)?)))
+                    .map_err(|e| self.file.sql_error(e))?;
+                let event = self.decode_event(&rollout, &body)?;
                 let (seq, hash) = before
                     .filter(|e| e.rollout == event.rollout)
                     .map_or((0, String::new()), |e| (e.seq.0, e.hash));
                 apply::verify(seq, hash, std::slice::from_ref(&event), &sha256_hex).map_err(
                     |e| {
-                        self.file
-                            .damaged(format!("the events of rollout `{rollout}`"), e.to_string())
+                        self.file.damaged_error(
+                            format!("the events of rollout `{rollout}`"),
+                            e.to_string(),
+                        )
                     },
                 )?;
                 before = Some(event);
@@ -307,22 +312,22 @@ impl StateMachine {
         })
     }
 
-    fn event(&self, rollout: &str, body: &str) -> Result<Event, Error> {
+    fn decode_event(&self, rollout: &str, body: &str) -> Result<Event, Error> {
         serde_json::from_slice(body.as_bytes()).map_err(|e| {
-            self.file.damaged(format!("an event of rollout `{rollout}`"), e.to_string())
+            self.file.damaged_error(format!("an event of rollout `{rollout}`"), e.to_string())
         })
     }
 
-    fn look(&self) -> RwLockReadGuard<'_, StoredState> {
+    fn read_published(&self) -> RwLockReadGuard<'_, StoredState> {
         self.shown.read()
     }
 
-    fn change(&self) -> MutexGuard<'_, LiveState> {
+    fn lock_live(&self) -> MutexGuard<'_, LiveState> {
         self.live.lock()
     }
 
     /// Makes a written change visible to readers, and releases the lock.
-    fn show(&self, live: MutexGuard<'_, LiveState>) {
+    fn publish(&self, live: MutexGuard<'_, LiveState>) {
         let mut shown = self.shown.write();
         let before = std::mem::replace(&mut *shown, live.as_stored());
         drop(shown);
@@ -336,7 +341,7 @@ impl StateMachine {
 
     fn store_state(&self, connection: &Connection, live: &mut LiveState) -> Result<(), Error> {
         let sealed = seal(&live.as_stored())?;
-        self.file.put_bytes(connection, STATE, &sealed)?;
+        self.file.put_meta_bytes(connection, STATE, &sealed)?;
         live.stored = live.applied;
         live.stored_bytes = sealed.len();
         live.pending_bytes = 0;
@@ -350,15 +355,15 @@ impl StateMachine {
             .prepare_cached("INSERT OR REPLACE INTO events(rollout, seq, body) VALUES(?1, ?2, ?3)")
             .and_then(|mut s| s.execute(params![event.rollout.as_str(), seq, body]))
             .map(drop)
-            .map_err(|e| self.file.sql(e))
+            .map_err(|e| self.file.sql_error(e))
     }
 
-    fn forget(&self, connection: &Connection, rollout: &RolloutId) -> Result<(), Error> {
+    fn delete_events(&self, connection: &Connection, rollout: &RolloutId) -> Result<(), Error> {
         connection
             .prepare_cached("DELETE FROM events WHERE rollout = ?1")
             .and_then(|mut s| s.execute([rollout.as_str()]))
             .map(drop)
-            .map_err(|e| self.file.sql(e))
+            .map_err(|e| self.file.sql_error(e))
     }
 
     fn store_effects(&self, connection: &Connection, effects: &[Applied]) -> Result<(), Error> {
@@ -367,7 +372,7 @@ impl StateMachine {
                 self.store_event(connection, event)?;
             }
             for rollout in &effect.forgotten {
-                self.forget(connection, rollout)?;
+                self.delete_events(connection, rollout)?;
             }
         }
         Ok(())
@@ -375,14 +380,14 @@ impl StateMachine {
 
     /// Replaces all events with those of a snapshot.
     fn replace_events(&self, connection: &Connection, events: &[String]) -> Result<(), Error> {
-        connection.execute("DELETE FROM events", []).map_err(|e| self.file.sql(e))?;
+        connection.execute("DELETE FROM events", []).map_err(|e| self.file.sql_error(e))?;
         for body in events {
-            let event = self.event("of a received snapshot", body)?;
+            let event = self.decode_event("of a received snapshot", body)?;
             let seq = i64::try_from(event.seq.0).unwrap_or(i64::MAX);
             connection
                 .prepare_cached("INSERT INTO events(rollout, seq, body) VALUES(?1, ?2, ?3)")
                 .and_then(|mut s| s.execute(params![event.rollout.as_str(), seq, body]))
-                .map_err(|e| self.file.sql(e))?;
+                .map_err(|e| self.file.sql_error(e))?;
         }
         Ok(())
     }
@@ -391,7 +396,7 @@ impl StateMachine {
         connection
             .prepare("SELECT body FROM events ORDER BY rollout, seq")
             .and_then(|mut s| s.query_map([], |row| row.get(0))?.collect())
-            .map_err(|e| self.file.sql(e))
+            .map_err(|e| self.file.sql_error(e))
     }
 
     fn store_snapshot(
@@ -400,13 +405,13 @@ impl StateMachine {
         meta: &SnapshotMeta<u64, NodeInfo>,
         data: &[u8],
     ) -> Result<(), Error> {
-        self.file.put(connection, SNAPSHOT_META, meta)?;
-        self.file.put_bytes(connection, SNAPSHOT_DATA, data)
+        self.file.put_meta(connection, SNAPSHOT_META, meta)?;
+        self.file.put_meta_bytes(connection, SNAPSHOT_DATA, data)
     }
 
     /// Prepares a snapshot of the current state.
     pub(crate) fn snapshot_builder(&self) -> SnapshotBuilder {
-        let live = self.look();
+        let live = self.read_published();
         SnapshotBuilder {
             state: Arc::clone(&live.state),
             applied: live.applied,
@@ -416,7 +421,7 @@ impl StateMachine {
     }
 
     fn apply_entries(&self, entries: Vec<Entry>) -> Result<Vec<BatchResponse>, Error> {
-        let mut live = self.change();
+        let mut live = self.lock_live();
         let mut answers = Vec::with_capacity(entries.len());
         let mut effects = Vec::new();
         for entry in entries {
@@ -444,7 +449,7 @@ impl StateMachine {
             }
             Ok(())
         })?;
-        self.show(live);
+        self.publish(live);
         self.report_violations(&effects);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
         Ok(answers)
@@ -468,9 +473,9 @@ impl StateMachine {
     }
 
     fn install(&self, meta: &SnapshotMeta<u64, NodeInfo>, data: &[u8]) -> Result<(), Error> {
-        let (state, events) =
-            read_snapshot(data).map_err(|what| self.file.damaged("a received snapshot", what))?;
-        let mut live = self.change();
+        let (state, events) = decode_snapshot(data)
+            .map_err(|what| self.file.damaged_error("a received snapshot", what))?;
+        let mut live = self.lock_live();
         let (own, theirs) = (live.state.incarnation, state.incarnation);
         if is_restored(own) && theirs < own {
             return Err(Error::Unusable("the snapshot lacks the state that was restored"));
@@ -488,11 +493,11 @@ impl StateMachine {
         self.file.write(Durability::Full, |c| {
             self.replace_events(c, &events)?;
             self.store_snapshot(c, meta, data)?;
-            self.file.put(c, DIVERGED, &next.diverged)?;
+            self.file.put_meta(c, DIVERGED, &next.diverged)?;
             self.store_state(c, &mut next)
         })?;
         *live = next;
-        self.show(live);
+        self.publish(live);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
         Ok(())
     }
@@ -508,7 +513,7 @@ fn apply_batch(state: &mut State, batch: &Batch, effects: &mut Vec<Applied>) -> 
     BatchResponse { responses }
 }
 
-fn failed(error: &Error) -> EngineError {
+fn state_write_error(error: &Error) -> EngineError {
     StorageIOError::write_state_machine(error).into()
 }
 
@@ -516,7 +521,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), EngineError> {
-        let live = self.look();
+        let live = self.read_published();
         Ok((live.applied, live.membership.clone()))
     }
 
@@ -526,7 +531,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        self.off_thread(|machine| machine.apply_entries(entries)).await.map_err(|e| failed(&e))
+        self.run_blocking(|machine| machine.apply_entries(entries))
+            .await
+            .map_err(|e| state_write_error(&e))
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -543,18 +550,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), EngineError> {
         let own = meta.clone();
-        self.off_thread(move |machine| machine.install(&own, &snapshot.into_inner()))
+        self.run_blocking(move |machine| machine.install(&own, &snapshot.into_inner()))
             .await
             .map_err(|e| StorageIOError::write_snapshot(Some(meta.signature()), &e).into())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, EngineError> {
         let file = Arc::clone(&self.file);
-        let read = blocking(move || {
+        let read = run_blocking(move || {
             file.read(|c| {
                 // One transaction: a newer snapshot may be stored between the two.
-                let c = c.unchecked_transaction().map_err(|e| file.sql(e))?;
-                Ok(file.meta(&c, SNAPSHOT_META)?.zip(file.meta_bytes(&c, SNAPSHOT_DATA)?))
+                let c = c.unchecked_transaction().map_err(|e| file.sql_error(e))?;
+                Ok(file.get_meta(&c, SNAPSHOT_META)?.zip(file.get_meta_bytes(&c, SNAPSHOT_DATA)?))
             })
         });
         let stored = read.await.map_err(|e| StorageIOError::read_snapshot(None, &e))?;
@@ -568,7 +575,7 @@ impl SnapshotBuilder {
         // Events that were stored since may be among them: applying the log on top of the
         // snapshot stores the same ones again.
         let events = self.machine.file.read(|c| self.machine.all_events(c))?;
-        Ok((snapshot_meta(self.applied, &self.membership), write_snapshot(&self.state, &events)?))
+        Ok((snapshot_meta(self.applied, &self.membership), encode_snapshot(&self.state, &events)?))
     }
 
     fn build(&self) -> Result<Snapshot<TypeConfig>, Error> {
@@ -576,7 +583,7 @@ impl SnapshotBuilder {
         let (meta, data) = self.encode()?;
         file.write(Durability::Full, |c| {
             // Another snapshot may have come from the leader, or with a repair, while this one was built.
-            let stored: Option<SnapshotMeta<u64, NodeInfo>> = file.meta(c, SNAPSHOT_META)?;
+            let stored: Option<SnapshotMeta<u64, NodeInfo>> = file.get_meta(c, SNAPSHOT_META)?;
             if stored.is_some_and(|stored| stored.last_log_id >= meta.last_log_id) {
                 return Ok(());
             }
@@ -597,7 +604,7 @@ fn snapshot_meta(applied: Option<LogId>, membership: &Membership) -> SnapshotMet
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, EngineError> {
         let builder = self.clone();
-        let built = blocking(move || builder.build()).await;
+        let built = run_blocking(move || builder.build()).await;
         built.map_err(|e| StorageIOError::write_snapshot(None, &e).into())
     }
 }
@@ -606,7 +613,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 //
 // Events travel as the texts that were stored, so that hashes stay what they are.
 
-fn write_snapshot(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
+fn encode_snapshot(state: &State, events: &[String]) -> Result<Vec<u8>, Error> {
     let mut out = serde_json::to_vec(state).map_err(Error::Encode)?;
     for event in events {
         // JSON writes a line break within a text as `\n`, so it can't be mistaken for ours.
@@ -621,7 +628,7 @@ fn open_snapshot(data: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(open_seal(data)?).map_err(|e| e.to_string())
 }
 
-fn read_snapshot(data: &[u8]) -> Result<(State, Vec<String>), String> {
+fn decode_snapshot(data: &[u8]) -> Result<(State, Vec<String>), String> {
     let mut lines = open_snapshot(data)?.lines();
     let state = lines.next().ok_or("it is empty")?;
     let state = serde_json::from_slice(state.as_bytes()).map_err(|e| format!("its state: {e}"))?;

@@ -34,7 +34,7 @@ pub(super) struct RenderedPage {
 }
 
 impl RenderedPage {
-    fn of(page: Page) -> Self {
+    fn from_page(page: Page) -> Self {
         let event = |(id, html): &(String, String)| {
             let data = serde_json::json!({ "id": id, "html": html });
             (id.clone(), format!("data: {data}\n\n").into())
@@ -55,7 +55,7 @@ pub(super) struct Feeds(Mutex<BTreeMap<PageKey, watch::Sender<Option<Arc<Rendere
 impl Feeds {
     /// Subscribes to a page. A page without viewers needs a slot from `count`, which is held for as long as the page is
     /// rendered.
-    pub(super) fn follow(
+    pub(super) fn subscribe(
         self: &Arc<Self>,
         pages: &WebService,
         wish: PageWish,
@@ -73,16 +73,16 @@ impl Feeds {
         tokio::spawn(async move {
             let _place = place;
             let mut changes = pages.0.shared.store.changes();
-            while feeds.is_followed(&key, &out) {
+            while feeds.retain_if_watched(&key, &out) {
                 let began = Instant::now();
                 changes.mark_unchanged();
-                let page = pages.page(&wish).await.unwrap_or_else(|status| {
+                let page = pages.fetch_page(&wish).await.unwrap_or_else(|status| {
                     let last = out.borrow().as_ref().map(|last| last.page.clone());
                     let language: Language = wish.language.parse().unwrap_or_default();
                     language
                         .with_language(|| page::error_page(last, &auth::describe_status(&status)))
                 });
-                out.send_replace(Some(Arc::new(RenderedPage::of(page))));
+                out.send_replace(Some(Arc::new(RenderedPage::from_page(page))));
                 sleep((began.elapsed() * RESTS).clamp(REST_MIN, AT_LEAST_EVERY * 5)).await;
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
@@ -94,7 +94,11 @@ impl Feeds {
     }
 
     /// Evicts the feed if it has no subscribers left. Returns whether it still has any.
-    fn is_followed(&self, key: &PageKey, out: &watch::Sender<Option<Arc<RenderedPage>>>) -> bool {
+    fn retain_if_watched(
+        &self,
+        key: &PageKey,
+        out: &watch::Sender<Option<Arc<RenderedPage>>>,
+    ) -> bool {
         let mut all = self.0.lock();
         let is_followed = !out.is_closed();
         if !is_followed {

@@ -11,10 +11,12 @@ use grayfin_types::{
 use maud::{Markup, html};
 
 use crate::{
-    event_text::{cluster_label, rank, wave_label},
+    event_text::{cluster_label, display_rank, wave_label},
     web::{
-        lists::{cluster_link, labels},
-        page::{LocalizedText, Page, PageContext, Query, Tone, badge, bars, remedy, row},
+        lists::{cluster_link, format_labels},
+        page::{
+            LocalizedText, Page, PageContext, Query, Tone, badge, render_remedy, row, span_bars,
+        },
     },
 };
 
@@ -22,10 +24,10 @@ use crate::{
 const WEEK_MS: u64 = 7 * 24 * HOUR_MS;
 const HOUR_MS: u64 = 3_600_000;
 
-pub(super) fn fleet(scene: &PageContext<'_>, query: &Query) -> Page {
-    let shown = fleet::shown(scene.state, scene.view);
+pub(super) fn fleet_page(scene: &PageContext<'_>, query: &Query) -> Page {
+    let shown = fleet::fleet_overview(scene.state, scene.view);
     let newest = scene.state.fleet.newest();
-    let status = newest.map(|it| fleet::status(scene.state, scene.view, it, scene.now_ms));
+    let status = newest.map(|it| fleet::campaign_status(scene.state, scene.view, it, scene.now_ms));
     let waves = status.iter().flat_map(|it| &it.waves);
     let members: BTreeMap<_, _> = waves
         .flat_map(|wave| wave.clusters.iter().map(|it| (&it.cluster, (&*wave.name, it))))
@@ -33,29 +35,35 @@ pub(super) fn fleet(scene: &PageContext<'_>, query: &Query) -> Page {
     let freezes = html! {
         @if !shown.freezes.is_empty() { h2 { (translate("Freezes")) } }
         @for it in &shown.freezes {
-            (row(scene.date(it.from_ms), html! { (translate(&format!("until {}", scene.date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
+            (row(scene.format_date(it.from_ms), html! { (translate(&format!("until {}", scene.format_date(it.until_ms)))) ": " (it.reason) " " span.faint { (it.select) } }, &it.by))
         }
     };
     let mut lines: Vec<&ClusterLine> = shown.clusters.iter().collect();
-    lines.retain(|line| query.finds(line.cluster.as_str()) || query.finds(&labels(line)));
-    lines.sort_by_key(|line| members.get(&line.cluster).map_or(u8::MAX, |(_, it)| rank(it.state)));
+    lines.retain(|line| {
+        query.matches_search(line.cluster.as_str()) || query.matches_search(&format_labels(line))
+    });
+    lines.sort_by_key(|line| {
+        members.get(&line.cluster).map_or(u8::MAX, |(_, it)| display_rank(it.state))
+    });
     let list = html! {
         h2 { (translate("Clusters and their windows")) }
         p.faint { (translate("A bar is the next seven days. Hosts may be stopped where it is green.")) }
-        (query.list(&lines, "No host has joined yet.", |line| cluster(scene, line, members.get(&line.cluster))))
+        (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(scene, line, members.get(&line.cluster))))
     };
     let none = || html! { p.faint { (LocalizedText("There was no campaign yet: `grayfin help fleets.md`")) } };
-    let campaign = status.as_ref().map_or_else(none, |it| campaign(scene, it));
-    let page = scene
-        .page(&translate("Fleet"), [("campaign", campaign), ("freezes", freezes), ("list", list)]);
+    let campaign = status.as_ref().map_or_else(none, |it| campaign_section(scene, it));
+    let page = scene.build_page(
+        &translate("Fleet"),
+        [("campaign", campaign), ("freezes", freezes), ("list", list)],
+    );
     Page { find: Some(query.find.clone()), ..page }
 }
 
-fn note(remedy: Option<Markup>) -> Markup {
+fn remedy_note(remedy: Option<Markup>) -> Markup {
     html! { @if let Some(remedy) = remedy { p.note.wait { (remedy) } } }
 }
 
-fn campaign(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
+fn campaign_section(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
     let (tone, word) = match status.state {
         CampaignState::Halted => (Tone::Bad, "halted"),
         CampaignState::Paused => (Tone::Wait, "paused"),
@@ -71,14 +79,14 @@ fn campaign(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
         CampaignState::Stopped => (Tone::Wait, "stopped"),
         CampaignState::Other => (Tone::Plain, "?"),
     };
-    let ended = status.ended_ms.map(|ms| format!(", ended on {}", scene.date(ms)));
-    let ends = status.ends_ms.map(|ms| format!(", done by about {}", scene.date(ms)));
+    let ended = status.ended_ms.map(|ms| format!(", ended on {}", scene.format_date(ms)));
+    let ends = status.ends_ms.map(|ms| format!(", done by about {}", scene.format_date(ms)));
     let end = ended.or(ends).unwrap_or_default();
     html! {
         h2 { (translate(&format!("Campaign to {}", status.target))) }
         p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
-        (note(remedy(status.who, &status.remedy)))
-        p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, scene.date(status.started_ms)))) }
+        (remedy_note(render_remedy(status.who, &status.remedy)))
+        p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, scene.format_date(status.started_ms)))) }
         @for wave in &status.waves {
             @let is_done = |it: &&ClusterStatus| matches!(it.state, ClusterState::Succeeded | ClusterState::Soaking);
             @let done = wave.clusters.iter().filter(is_done).count();
@@ -97,7 +105,7 @@ fn campaign(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup {
     }
 }
 
-fn cluster(
+fn cluster_row(
     scene: &PageContext<'_>,
     line: &ClusterLine,
     member: Option<&(&str, &ClusterStatus)>,
@@ -114,10 +122,10 @@ fn cluster(
                 span.faint { (wave) ": " }
                 @if let Some(id) = &it.rollout { a href={ "/rollout/" (id) } { (LocalizedText(&it.text)) } } @else { (LocalizedText(&it.text)) }
             }
-            @if it.state != ClusterState::Waiting || it.code != Some(grayfin_types::Code::ApprovalMissing) { (note(remedy(it.who, &it.remedy))) }
+            @if it.state != ClusterState::Waiting || it.code != Some(grayfin_types::Code::ApprovalMissing) { (remedy_note(render_remedy(it.who, &it.remedy))) }
         }
-        (bars(Tone::Good, (from_ms, from_ms + WEEK_MS), open))
-        .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (labels(line)) }
+        (span_bars(Tone::Good, (from_ms, from_ms + WEEK_MS), open))
+        .faint { (LocalizedText(&format!("Window: {}. ", line.window.text))) (format_labels(line)) }
     };
     let state = member.map(|(_, it)| {
         let tone = match it.state {

@@ -13,23 +13,27 @@ use grayfin_types::{
     fleet::ClusterLine,
     rollout::{HostLine, RolloutStatus},
     status_view::{HostGroup, StatusView},
-    text::{duration, some},
+    text::{format_duration, pluralize},
 };
 use maud::{Markup, html};
 
 use crate::{
-    event_text::title,
-    web::page::{LocalizedText, Page, PageContext, Query, Tone, badge, health, row, tile},
+    event_text::rollout_title,
+    web::page::{LocalizedText, Page, PageContext, Query, Tone, badge, health_label, row, tile},
 };
 
 type ClusterSummary = (RolloutStatus, StatusView);
 
 /// The rollouts that match `wanted`, newest first.
-fn told(scene: &PageContext<'_>, wanted: impl Fn(&RolloutStatus) -> bool) -> Vec<ClusterSummary> {
-    let all = lists::list(scene.state, scene.live()).into_iter().filter(wanted);
+fn rollout_summaries(
+    scene: &PageContext<'_>,
+    wanted: impl Fn(&RolloutStatus) -> bool,
+) -> Vec<ClusterSummary> {
+    let all = lists::list(scene.state, scene.live_view()).into_iter().filter(wanted);
     let with_words = |status: RolloutStatus| {
         let rollout = scene.state.rollouts.get(&status.id)?;
-        let now = status_view::of(scene.state, rollout, &status, scene.live(), scene.wall_ms);
+        let now =
+            status_view::build(scene.state, rollout, &status, scene.live_view(), scene.wall_ms);
         Some((status, now))
     };
     all.filter_map(with_words).collect()
@@ -47,7 +51,7 @@ struct NodeHealth {
 }
 
 impl NodeHealth {
-    fn of(scene: &PageContext<'_>, cluster: &ClusterId) -> Self {
+    fn for_cluster(scene: &PageContext<'_>, cluster: &ClusterId) -> Self {
         let mut sum = Self::default();
         let age_max_ms = scene.shared.config.policy(cluster).fact_age_max_ms;
         for host in scene.state.hosts_of(cluster) {
@@ -58,7 +62,7 @@ impl NodeHealth {
                 continue;
             };
             let nodes = &seen.value.nodes;
-            let many = |runs| nodes.iter().filter(|node| lists::runs(node) == runs).count();
+            let many = |runs| nodes.iter().filter(|node| lists::is_running(node) == runs).count();
             sum.up += many(Some(true));
             sum.down += many(Some(false));
             sum.unknown += many(None).min(1);
@@ -69,7 +73,7 @@ impl NodeHealth {
         sum
     }
 
-    fn standing(&self) -> (Tone, &'static str) {
+    fn tone_and_label(&self) -> (Tone, &'static str) {
         match self {
             Self { down: 1.., .. } => (Tone::Bad, "nodes down"),
             Self { unknown: 1.., .. } => (Tone::Wait, "not known"),
@@ -80,16 +84,17 @@ impl NodeHealth {
     }
 
     fn describe(&self) -> String {
-        let mut words = vec![format!("{} of {} up", self.up, some(self.up + self.down, "node"))];
+        let mut words =
+            vec![format!("{} of {} up", self.up, pluralize(self.up + self.down, "node"))];
         if self.unknown > 0 {
-            words.push(format!("no news of {}", some(self.unknown, "host")));
+            words.push(format!("no news of {}", pluralize(self.unknown, "host")));
         }
         let said = words.iter().map(|it| translate(it).into_owned());
         said.chain(self.versions.iter().cloned()).collect::<Vec<_>>().join(" · ")
     }
 }
 
-pub(super) fn labels(line: &ClusterLine) -> String {
+pub(super) fn format_labels(line: &ClusterLine) -> String {
     line.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
 }
 
@@ -98,26 +103,26 @@ pub(super) fn cluster_link(cluster: &ClusterId) -> Markup {
 }
 
 /// All clusters; those that need attention come first.
-pub(super) fn overview(scene: &PageContext<'_>, query: &Query) -> Page {
-    let running = told(scene, |status| !status.state.is_final());
-    let lost = told(scene, |status| status.open_loss().is_some());
+pub(super) fn overview_page(scene: &PageContext<'_>, query: &Query) -> Page {
+    let running = rollout_summaries(scene, |status| !status.state.is_final());
+    let lost = rollout_summaries(scene, |status| status.unacknowledged_loss().is_some());
     // A rollout with lost rows represents its cluster, whatever else runs there.
     let shown: BTreeMap<&ClusterId, &ClusterSummary> =
         running.iter().chain(&lost).map(|it| (&it.0.cluster, it)).collect();
     let judge = |line: ClusterLine| {
         let (nodes, rollout) =
-            (NodeHealth::of(scene, &line.cluster), shown.get(&line.cluster).copied());
+            (NodeHealth::for_cluster(scene, &line.cluster), shown.get(&line.cluster).copied());
         let (tone, word) = match rollout {
-            Some((status, now)) => health(status, now),
-            None => (nodes.standing().0, nodes.standing().1.to_owned()),
+            Some((status, now)) => health_label(status, now),
+            None => (nodes.tone_and_label().0, nodes.tone_and_label().1.to_owned()),
         };
         (tone, word, line, nodes, rollout)
     };
     let mut all: Vec<_> =
-        fleet::shown(scene.state, scene.view).clusters.into_iter().map(judge).collect();
+        fleet::fleet_overview(scene.state, scene.view).clusters.into_iter().map(judge).collect();
     let hosts = &scene.state.hosts;
     let sums = html! {
-        (losses(scene, &lost))
+        (loss_alerts(scene, &lost))
         .tiles {
             (tile(Tone::Bad, all.iter().filter(|it| it.0 <= Tone::Wait).count(), "need a look"))
             (tile(Tone::Works, running.len(), "under way"))
@@ -126,79 +131,84 @@ pub(super) fn overview(scene: &PageContext<'_>, query: &Query) -> Page {
             (tile(Tone::Wait, hosts.keys().filter(|host| !scene.view.is_connected(host)).count(), "not connected"))
         }
         @if let Some(campaign) = scene.state.fleet.active() {
-            @let status = fleet::status(scene.state, scene.view, campaign, scene.now_ms);
+            @let status = fleet::campaign_status(scene.state, scene.view, campaign, scene.now_ms);
             p { a href="/fleet" { (translate(&format!("Campaign to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };
-    all.retain(|(_, _, line, ..)| query.finds(line.cluster.as_str()) || query.finds(&labels(line)));
+    all.retain(|(_, _, line, ..)| {
+        query.matches_search(line.cluster.as_str()) || query.matches_search(&format_labels(line))
+    });
     all.sort_by_key(|(tone, ..)| *tone);
     let none = "No host has joined yet: `grayfin help install.md`.";
-    let list = query.list(&all, none, |(tone, word, line, nodes, rollout)| {
+    let list = query.render_list(&all, none, |(tone, word, line, nodes, rollout)| {
         let middle = html! {
             @if let Some((status, now)) = rollout {
-                p { a href={ "/rollout/" (status.id) } { (translate(&title(status))) } ": " (LocalizedText(&now.now)) }
-                (hosts_done(now))
+                p { a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&now.now)) }
+                (host_progress_bar(now))
             }
-            (nodes.describe()) " " span.faint { (labels(line)) }
+            (nodes.describe()) " " span.faint { (format_labels(line)) }
         };
         row(cluster_link(&line.cluster), middle, badge(*tone, word))
     });
     Page {
         find: Some(query.find.clone()),
-        ..scene.page(&translate("Clusters"), [("sums", sums), ("list", list)])
+        ..scene.build_page(&translate("Clusters"), [("sums", sums), ("list", list)])
     }
 }
 
 /// Unacknowledged data losses, shown at the top of each list.
-fn losses(scene: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
-    let lost = rollouts.iter().filter_map(|(status, _)| Some((status, status.open_loss()?)));
+fn loss_alerts(scene: &PageContext<'_>, rollouts: &[ClusterSummary]) -> Markup {
+    let lost =
+        rollouts.iter().filter_map(|(status, _)| Some((status, status.unacknowledged_loss()?)));
     html! {
         @for (status, loss) in lost {
             p.note.bad {
                 b { (LocalizedText(&data_loss::summary(loss))) } " "
-                a href={ "/rollout/" (status.id) } { (translate(&title(status))) } " "
-                span.faint { (scene.date(status.started_ms)) }
+                a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } " "
+                span.faint { (scene.format_date(status.started_ms)) }
             }
         }
     }
 }
 
-pub(super) fn hosts_done(now: &StatusView) -> Markup {
+pub(super) fn host_progress_bar(now: &StatusView) -> Markup {
     let is_over = |group| matches!(group, HostGroup::Done | HostGroup::LeftOut);
     let over = now.hosts.iter().filter(|host| is_over(host.group)).count();
     html! { progress value=(over) max=(now.hosts.len()) aria-label=(translate("hosts that are done")) {} }
 }
 
-pub(super) fn cluster(scene: &PageContext<'_>, name: &str, query: &Query) -> Option<Page> {
+pub(super) fn cluster_page(scene: &PageContext<'_>, name: &str, query: &Query) -> Option<Page> {
     let cluster: ClusterId = name.parse().ok()?;
-    let line =
-        fleet::shown(scene.state, scene.view).clusters.into_iter().find(|it| it.cluster == cluster);
-    let rollouts = told(scene, |status| status.cluster == cluster);
+    let line = fleet::fleet_overview(scene.state, scene.view)
+        .clusters
+        .into_iter()
+        .find(|it| it.cluster == cluster);
+    let rollouts = rollout_summaries(scene, |status| status.cluster == cluster);
     if line.is_none() && rollouts.is_empty() {
         return None;
     }
-    let nodes = NodeHealth::of(scene, &cluster);
-    let (tone, word) = nodes.standing();
+    let nodes = NodeHealth::for_cluster(scene, &cluster);
+    let (tone, word) = nodes.tone_and_label();
     let sums = html! {
-        (losses(scene, &rollouts))
+        (loss_alerts(scene, &rollouts))
         p.lead { (badge(tone, word)) " " (nodes.describe()) }
-        @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (labels(line)) } }
+        @if let Some(line) = &line { p.faint { (LocalizedText(&format!("Maintenance window: {}. ", line.window.text))) (format_labels(line)) } }
     };
-    let mut hosts = lists::enrolled(scene.state, scene.view, scene.now_ms);
-    scene.shared.refusals.add_to(&mut hosts, scene.state, &scene.shared.config);
+    let mut hosts = lists::enrolled_hosts(scene.state, scene.view, scene.now_ms);
+    scene.shared.refusals.annotate_hosts(&mut hosts, scene.state, &scene.shared.config);
     hosts.retain(|line| line.clusters.contains(&cluster));
-    let hosts = html! { h2 { (translate("Hosts")) } (query.list(&hosts, "None has joined.", |line| host(scene, &cluster, line))) };
+    let hosts = html! { h2 { (translate("Hosts")) } (query.render_list(&hosts, "None has joined.", |line| host_row(scene, &cluster, line))) };
     let rollouts = html! {
-        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout(scene, told)) } }
+        @if !rollouts.is_empty() { h2 { (translate("Rollouts")) } @for told in &rollouts { (rollout_row(scene, told)) } }
     };
-    Some(scene.page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
+    Some(scene.build_page(name, [("sums", sums), ("hosts", hosts), ("rollouts", rollouts)]))
 }
 
-fn host(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
+fn host_row(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup {
     let seen = scene.view.facts(&line.host, cluster);
     let middle = html! {
         @for node in seen.iter().flat_map(|seen| &seen.value.nodes) {
-            @let (tone, word) = match lists::runs(node) {
+            @let (tone, word) = match lists::is_running(node) {
                 Some(true) => (Tone::Good, "up"),
                 Some(false) => (Tone::Bad, "down"),
                 None => (Tone::Wait, "not known"),
@@ -222,21 +232,27 @@ fn host(scene: &PageContext<'_>, cluster: &ClusterId, line: &HostLine) -> Markup
     row(html! { b { (line.host) } }, middle, end)
 }
 
-pub(super) fn rollouts(scene: &PageContext<'_>, query: &Query) -> Page {
-    let all = told(scene, |status| query.finds(&title(status)) || query.finds(status.id.as_str()));
-    let list = query.list(&all, "There was no rollout yet.", |told| rollout(scene, told));
-    let list = html! { (losses(scene, &all)) (list) };
-    Page { find: Some(query.find.clone()), ..scene.page(&translate("Rollouts"), [("list", list)]) }
+pub(super) fn rollouts_page(scene: &PageContext<'_>, query: &Query) -> Page {
+    let all = rollout_summaries(scene, |status| {
+        query.matches_search(&rollout_title(status)) || query.matches_search(status.id.as_str())
+    });
+    let list =
+        query.render_list(&all, "There was no rollout yet.", |told| rollout_row(scene, told));
+    let list = html! { (loss_alerts(scene, &all)) (list) };
+    Page {
+        find: Some(query.find.clone()),
+        ..scene.build_page(&translate("Rollouts"), [("list", list)])
+    }
 }
 
-fn rollout(scene: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
+fn rollout_row(scene: &PageContext<'_>, (status, now): &ClusterSummary) -> Markup {
     let middle = html! {
-        a href={ "/rollout/" (status.id) } { (translate(&title(status))) } ": " (LocalizedText(&now.now))
+        a href={ "/rollout/" (status.id) } { (translate(&rollout_title(status))) } ": " (LocalizedText(&now.now))
         .faint {
             (translate(&format!("{} by {}", status.id, status.by)))
-            @if let Some(ended_ms) = status.ended_ms { (translate(&format!(", took {}", duration(ended_ms.saturating_sub(status.started_ms))))) }
+            @if let Some(ended_ms) = status.ended_ms { (translate(&format!(", took {}", format_duration(ended_ms.saturating_sub(status.started_ms))))) }
         }
     };
-    let (tone, word) = health(status, now);
-    row(scene.date(status.started_ms), middle, badge(tone, &word))
+    let (tone, word) = health_label(status, now);
+    row(scene.format_date(status.started_ms), middle, badge(tone, &word))
 }

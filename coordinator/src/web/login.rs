@@ -35,7 +35,7 @@ pub(super) struct Principal {
 }
 
 impl Principal {
-    pub(super) fn may_view(&self, revoked: &BTreeSet<String>, now_ms: u64) -> bool {
+    pub(super) fn can_view(&self, revoked: &BTreeSet<String>, now_ms: u64) -> bool {
         // No cookie issued here expires later, even if the clock has since been set back a little.
         let latest_ms = now_ms.saturating_add(COOKIE_MS + LINK_MS);
         now_ms < self.until_ms && self.until_ms <= latest_ms && !revoked.contains(&self.serial)
@@ -55,18 +55,18 @@ impl Logins {
         Self { secret: coordinators_key, links: Mutex::default() }
     }
 
-    fn key(&self) -> hmac::Key {
+    fn signing_key(&self) -> hmac::Key {
         let derived =
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.secret.bytes()), b"cookies");
         hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref())
     }
 
     fn sign(&self, text: &str) -> String {
-        BASE64URL_NOPAD.encode(hmac::sign(&self.key(), text.as_bytes()).as_ref())
+        BASE64URL_NOPAD.encode(hmac::sign(&self.signing_key(), text.as_bytes()).as_ref())
     }
 
     /// Returns the secret of a new login link.
-    pub(super) fn link(&self, person: Principal, now_ms: u64) -> String {
+    pub(super) fn issue_link(&self, person: Principal, now_ms: u64) -> String {
         let secret = uuid::Uuid::new_v4().simple().to_string();
         let mut links = self.links.lock();
         links.retain(|_, (_, made_ms)| now_ms.abs_diff(*made_ms) < LINK_MS);
@@ -89,17 +89,17 @@ impl Logins {
         (now_ms.abs_diff(made_ms) < LINK_MS).then_some(Principal { until_ms, ..person })
     }
 
-    pub(super) fn cookie(&self, person: &Principal) -> String {
+    pub(super) fn issue_cookie(&self, person: &Principal) -> String {
         let text = serde_json::to_vec(person).expect("plain data types always serialise");
         let text = BASE64URL_NOPAD.encode(&text);
         format!("{text}.{}", self.sign(&text))
     }
 
     /// Checks the cookie's signature and returns its user.
-    pub(super) fn person(&self, cookie: &str) -> Option<Principal> {
+    pub(super) fn verify_cookie(&self, cookie: &str) -> Option<Principal> {
         let (text, signature) = cookie.split_once('.')?;
         hmac::verify(
-            &self.key(),
+            &self.signing_key(),
             text.as_bytes(),
             &BASE64URL_NOPAD.decode(signature.as_bytes()).ok()?,
         )
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_cookie_that_claims_more_than_a_week_is_refused() {
-        let may = |until_ms| viewer(until_ms).may_view(&BTreeSet::new(), 1_000);
+        let may = |until_ms| viewer(until_ms).can_view(&BTreeSet::new(), 1_000);
         assert_eq!(
             [may(1_000 + COOKIE_MS), may(2 * COOKIE_MS), may(u64::MAX)],
             [true, false, false]
@@ -132,11 +132,12 @@ mod tests {
     #[test]
     fn a_link_works_once_and_for_five_minutes() {
         let logins = with_key(b"key");
-        let [first, second] = [0, 0].map(|_| logins.link(viewer(u64::MAX), 1_000));
+        let [first, second] = [0, 0].map(|_| logins.issue_link(viewer(u64::MAX), 1_000));
         assert_eq!(logins.redeem(&first, LINK_MS), Some(viewer(LINK_MS + COOKIE_MS)));
         assert_eq!(logins.redeem(&first, LINK_MS), None);
         assert_eq!(logins.redeem(&second, 1_000 + LINK_MS), None);
-        let many: Vec<String> = (0..40).map(|now_ms| logins.link(viewer(99), now_ms)).collect();
+        let many: Vec<String> =
+            (0..40).map(|now_ms| logins.issue_link(viewer(99), now_ms)).collect();
         let work: Vec<Principal> = many.iter().filter_map(|link| logins.redeem(link, 50)).collect();
         assert_eq!(work, vec![viewer(99); LINKS_MAX], "no cookie outlasts its certificate");
     }
@@ -144,16 +145,16 @@ mod tests {
     #[test]
     fn a_cookie_outlasts_a_restart_and_cannot_be_changed() {
         let logins = with_key(b"key");
-        let cookie = logins.cookie(&viewer(9));
-        assert_eq!(with_key(b"key").person(&cookie), Some(viewer(9)));
-        assert_eq!(with_key(b"other").person(&cookie), None);
-        let raised = logins.cookie(&Principal { is_operator: true, ..viewer(9) });
+        let cookie = logins.issue_cookie(&viewer(9));
+        assert_eq!(with_key(b"key").verify_cookie(&cookie), Some(viewer(9)));
+        assert_eq!(with_key(b"other").verify_cookie(&cookie), None);
+        let raised = logins.issue_cookie(&Principal { is_operator: true, ..viewer(9) });
         let forged =
             format!("{}.{}", raised.split_once('.').unwrap().0, cookie.split_once('.').unwrap().1);
-        assert_eq!(logins.person(&forged), None);
+        assert_eq!(logins.verify_cookie(&forged), None);
         let (none, own) = (BTreeSet::new(), BTreeSet::from(["3f".to_owned()]));
         let may = [(&none, 8), (&none, 9), (&own, 8)]
-            .map(|(revoked, now_ms)| viewer(9).may_view(revoked, now_ms));
+            .map(|(revoked, now_ms)| viewer(9).can_view(revoked, now_ms));
         assert_eq!(may, [true, false, false]);
     }
 }

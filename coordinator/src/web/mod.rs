@@ -37,7 +37,7 @@ use crate::{
     auth,
     config::Config,
     context::CoordinatorContext,
-    coordinators::{self, must_lead},
+    coordinators::{self, require_leader},
     http::{self, ConnectInfo},
     raft::monotonic_ms,
 };
@@ -75,13 +75,13 @@ impl WebListener {
             Ok((files.clone(), files.server_for_browsers(connections_max)?))
         };
         let tls = web.tls.as_ref().map(server).transpose()?;
-        Ok(Some(Self { tls, connections_max, logins: Arc::new(Logins::new(calls.secret())) }))
+        Ok(Some(Self { tls, connections_max, logins: Arc::new(Logins::new(calls.key_material())) }))
     }
 
     /// Serves until the coordinator stops.
     pub(crate) async fn serve(self, pages: WebService, listener: TcpListener) {
         let shared = Arc::clone(&pages.0.shared);
-        let routes = routes::all(pages, self.logins);
+        let routes = routes::build_router(pages, self.logins);
         let serving = async {
             let Some((files, server)) = self.tls else {
                 return serve_plain(&shared, listener, self.connections_max, &routes).await;
@@ -91,13 +91,13 @@ impl WebListener {
             loop {
                 tokio::select! {
                     Some(Ok(mut connection)) = connections.next() => {
-                        let visit = ConnectInfo::anonymous(connection.acquire_anonymous_slots());
+                        let visit = ConnectInfo::anonymous(connection.take_anonymous_slots());
                         let shared = Arc::clone(&shared);
                         tokio::spawn(http::serve(shared, connection, visit, routes.clone()));
                     }
                     _ = reload.tick() => {
                         let (files, server) = (files.clone(), server.clone());
-                        tokio::task::spawn_blocking(move || read_again(&files, &server));
+                        tokio::task::spawn_blocking(move || reload_certificate(&files, &server));
                     }
                 }
             }
@@ -109,7 +109,7 @@ impl WebListener {
     }
 }
 
-fn read_again(files: &TlsFiles, server: &server::TlsServer) {
+fn reload_certificate(files: &TlsFiles, server: &server::TlsServer) {
     if let Err(error) = files.check_pair().and_then(|()| server.reload()) {
         tracing::warn!(error = error_chain(&error), "the page keeps the certificate that it had");
     }
@@ -159,38 +159,41 @@ impl WebService {
     }
 
     /// Has the leader render a page.
-    async fn page(&self, wish: &PageWish) -> Result<Page, Status> {
+    async fn fetch_page(&self, wish: &PageWish) -> Result<Page, Status> {
         let shared = &self.0.shared;
         let other = shared.leadership().leader.filter(|(id, _)| *id != shared.store.id());
         let page = async {
-            let Some((_, address)) = other else { return self.draw_here(wish.clone()).await };
-            let mut leader =
-                WebClient::new(self.channel(address)?).max_decoding_message_size(MESSAGE_MAX);
+            let Some((_, address)) = other else { return self.render_locally(wish.clone()).await };
+            let mut leader = WebClient::new(self.leader_channel(address)?)
+                .max_decoding_message_size(MESSAGE_MAX);
             // This coordinator's certificate may have been renewed: the next call reloads it.
             let forget = |_: &Status| *self.0.leader.lock() = None;
-            auth::read("Page", Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()))
+            auth::parse_document(
+                "Page",
+                Some(leader.draw(wish.clone()).await.inspect_err(forget)?.get_ref()),
+            )
         };
-        auth::bounded(DRAW_MAX, page).await.map(Response::into_inner)
+        auth::with_deadline(DRAW_MAX, page).await.map(Response::into_inner)
     }
 
-    fn channel(&self, address: String) -> Result<Channel, Status> {
+    fn leader_channel(&self, address: String) -> Result<Channel, Status> {
         let shared = &self.0.shared;
         let mut known = self.0.leader.lock();
         if let Some((_, channel)) = known.as_ref().filter(|(last, _)| *last == address) {
             return Ok(channel.clone());
         }
-        let channel = shared
-            .config
-            .tls
-            .channel_without(&address, coordinators::revoked(shared.store.as_ref()));
+        let channel = shared.config.tls.channel_with_revoked(
+            &address,
+            coordinators::revoked_certificates(shared.store.as_ref()),
+        );
         let channel = channel.map_err(|e| Status::unavailable(error_chain(&e)))?;
         *known = Some((address, channel.clone()));
         Ok(channel)
     }
 
-    async fn draw_here(&self, wish: PageWish) -> Result<Page, Status> {
+    async fn render_locally(&self, wish: PageWish) -> Result<Page, Status> {
         let shared = &self.0.shared;
-        must_lead(shared).await?;
+        require_leader(shared).await?;
         let _turn = shared.drawing.lock().await;
         let shared = Arc::clone(shared);
         let draw = move || {
@@ -206,7 +209,7 @@ impl WebService {
                 for_operator: wish.for_operator,
             };
             let language = wish.language.parse().unwrap_or(shared.config.language);
-            language.with_language(|| draw(&scene, &wish.path))
+            language.with_language(|| render_route(&scene, &wish.path))
         };
         let drawn = tokio::task::spawn_blocking(draw).await;
         drawn
@@ -214,25 +217,25 @@ impl WebService {
     }
 }
 
-fn draw(scene: &PageContext<'_>, address: &str) -> Page {
+fn render_route(scene: &PageContext<'_>, address: &str) -> Page {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let query: page::Query = serde_urlencoded::from_str(query).unwrap_or_default();
     let drawn = match path.split('/').collect::<Vec<_>>()[..] {
-        ["", ""] => Some(lists::overview(scene, &query)),
-        ["", "rollouts"] => Some(lists::rollouts(scene, &query)),
-        ["", "fleet"] => Some(fleet::fleet(scene, &query)),
-        ["", "cluster", name] => lists::cluster(scene, name, &query),
-        ["", "rollout", id] => rollout::live(scene, id),
-        ["", "report", id] => rollout::report(scene, id),
+        ["", ""] => Some(lists::overview_page(scene, &query)),
+        ["", "rollouts"] => Some(lists::rollouts_page(scene, &query)),
+        ["", "fleet"] => Some(fleet::fleet_page(scene, &query)),
+        ["", "cluster", name] => lists::cluster_page(scene, name, &query),
+        ["", "rollout", id] => rollout::live_page(scene, id),
+        ["", "report", id] => rollout::report_page(scene, id),
         _ => None,
     };
-    drawn.unwrap_or_else(|| page::missing(scene))
+    drawn.unwrap_or_else(|| page::not_found_page(scene))
 }
 
 #[tonic::async_trait]
 impl Web for WebService {
     async fn login(&self, request: Request<Empty>) -> Result<Response<WebLink>, Status> {
-        let name = auth::viewer(&request)?;
+        let name = auth::require_viewer(&request)?;
         let Some((logins, web)) = self.0.logins.as_ref().zip(self.0.shared.config.web.as_ref())
         else {
             let why = format!(
@@ -241,11 +244,11 @@ impl Web for WebService {
             );
             return Err(auth::status_with(Code::NoSuchObject, tonic::Code::NotFound, &why));
         };
-        let life = request.peer_certs().and_then(|chain| Validity::of(chain.first()?));
+        let life = request.peer_certs().and_then(|chain| Validity::from_der(chain.first()?));
         let person = Principal {
             name,
             is_operator: auth::is_operator(&request),
-            serial: certificates::serial_of_peer(&request),
+            serial: certificates::peer_serial(&request),
             until_ms: life.map_or(0, |life| life.until_ms),
         };
         tracing::info!(
@@ -253,18 +256,18 @@ impl Web for WebService {
             certificate = person.serial,
             "a link to the page was made"
         );
-        let url = format!("{}/login/{}", web.url, logins.link(person, system_ms()));
+        let url = format!("{}/login/{}", web.url, logins.issue_link(person, system_ms()));
         Ok(Response::new(WebLink { url, valid_ms: LINK_MS }))
     }
 
     async fn draw(&self, request: Request<PageWish>) -> Result<Response<Document>, Status> {
-        let for_operator = if auth::coordinator(&request).is_ok() {
+        let for_operator = if auth::require_coordinator(&request).is_ok() {
             request.get_ref().for_operator
         } else {
-            auth::viewer(&request)?;
+            auth::require_viewer(&request)?;
             auth::is_operator(&request)
         };
-        let page = self.draw_here(PageWish { for_operator, ..request.into_inner() });
-        auth::bounded(DRAW_MAX, async { Ok(documents::wrap(&page.await?)) }).await
+        let page = self.render_locally(PageWish { for_operator, ..request.into_inner() });
+        auth::with_deadline(DRAW_MAX, async { Ok(documents::to_document(&page.await?)) }).await
     }
 }

@@ -7,13 +7,13 @@ use grayfin_types::{
     reason::Responsible,
     rollout::{RolloutState, RolloutStatus},
     status_view::{RolloutHealth, StatusView},
-    text::count,
+    text::format_count,
 };
 use jiff::tz::TimeZone;
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 use serde::{Deserialize, Serialize};
 
-use crate::{context::CoordinatorContext, event_text::formatted};
+use crate::{context::CoordinatorContext, event_text::format_timestamp};
 
 pub(super) const STYLE: &str = include_str!("style.css");
 pub(super) const SCRIPT: &str = include_str!("live.js");
@@ -40,22 +40,26 @@ pub(super) struct PageContext<'a> {
 }
 
 impl PageContext<'_> {
-    pub(super) const fn live(&self) -> Option<(&View, u64)> {
+    pub(super) const fn live_view(&self) -> Option<(&View, u64)> {
         Some((self.view, self.now_ms))
     }
 
     /// Formats a time in the coordinator's time zone.
-    pub(super) fn time(&self, ms: u64, form: &str) -> String {
-        formatted(ms, &self.zone, form).unwrap_or_default()
+    pub(super) fn format_time(&self, ms: u64, form: &str) -> String {
+        format_timestamp(ms, &self.zone, form).unwrap_or_default()
     }
 
-    pub(super) fn date(&self, ms: u64) -> String {
-        self.time(ms, "%Y-%m-%d %H:%M")
+    pub(super) fn format_date(&self, ms: u64) -> String {
+        self.format_time(ms, "%Y-%m-%d %H:%M")
     }
 
     /// Builds a page from parts, each of which is resent when it changes.
-    pub(super) fn page<const N: usize>(&self, title: &str, parts: [(&str, Markup); N]) -> Page {
-        let when = format!("as of {}", self.time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
+    pub(super) fn build_page<const N: usize>(
+        &self,
+        title: &str,
+        parts: [(&str, Markup); N],
+    ) -> Page {
+        let when = format!("as of {}", self.format_time(self.wall_ms, "%Y-%m-%d %H:%M:%S %:z"));
         let head = html! { h1 { (title) } p.faint { (LocalizedText(&when)) } };
         let all = [(HEAD, head), (TROUBLE, html! {})].into_iter().chain(parts);
         let parts = all.map(|(id, html)| (id.to_owned(), html.into_string())).collect();
@@ -96,7 +100,7 @@ impl Page {
         }
     }
 
-    pub(super) fn for_browser(&self, person: &str) -> String {
+    pub(super) fn to_live_html(&self, person: &str) -> String {
         let head =
             html! { link rel="stylesheet" href="/style.css"; script defer src="/live.js" {} };
         let (other, name) = match self.language {
@@ -114,20 +118,20 @@ impl Page {
                 (self.body())
             }
         };
-        self.language.with_language(|| document(&self.title, &head, &body()))
+        self.language.with_language(|| html_document(&self.title, &head, &body()))
     }
 
     /// One self-contained file that needs no server and runs no script.
-    pub(crate) fn as_file(&self) -> String {
+    pub(crate) fn to_standalone_html(&self) -> String {
         let head = html! {
             meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'; img-src data:";
             style { (PreEscaped(STYLE)) }
         };
-        self.language.with_language(|| document(&self.title, &head, &self.body()))
+        self.language.with_language(|| html_document(&self.title, &head, &self.body()))
     }
 }
 
-fn document(title: &str, head: &Markup, body: &Markup) -> String {
+fn html_document(title: &str, head: &Markup, body: &Markup) -> String {
     let all = html! {
         (DOCTYPE)
         html lang=(Language::current_language().code()) {
@@ -145,15 +149,15 @@ fn document(title: &str, head: &Markup, body: &Markup) -> String {
 }
 
 /// A page for somebody who is not logged in.
-pub(super) fn outside(title: &str, text: &Markup) -> String {
+pub(super) fn anonymous_page(title: &str, text: &Markup) -> String {
     let title = &translate(title);
     let body = html! { nav { p { b { "Grayfin" } } } main { section { h2 { (title) } (text) } } };
-    document(title, &html! { link rel="stylesheet" href="/style.css"; }, &body)
+    html_document(title, &html! { link rel="stylesheet" href="/style.css"; }, &body)
 }
 
-pub(super) fn missing(scene: &PageContext<'_>) -> Page {
+pub(super) fn not_found_page(scene: &PageContext<'_>) -> Page {
     let text = html! { p { (translate("There is no such cluster, rollout or page. ")) a href="/" { (translate("These are the clusters.")) } } };
-    Page { is_missing: true, ..scene.page(&translate("Not found"), [("missing", text)]) }
+    Page { is_missing: true, ..scene.build_page(&translate("Not found"), [("missing", text)]) }
 }
 
 /// The last rendering, if any, with the reason why there is no newer one.
@@ -218,9 +222,9 @@ pub(super) fn badge(tone: Tone, word: &str) -> Markup {
 }
 
 /// A rollout's status as a colour and a label.
-pub(super) fn health(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
+pub(super) fn health_label(status: &RolloutStatus, now: &StatusView) -> (Tone, String) {
     match now.standing {
-        _ if status.open_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
+        _ if status.unacknowledged_loss().is_some() => (Tone::Bad, "rows lost".to_owned()),
         RolloutHealth::Halted => (Tone::Bad, "halted".to_owned()),
         RolloutHealth::NeedsPerson if status.state != RolloutState::Paused => {
             (Tone::Wait, "needs you".to_owned())
@@ -237,7 +241,7 @@ pub(super) fn health(status: &RolloutStatus, now: &StatusView) -> (Tone, String)
 }
 
 /// What somebody has to do, and who.
-pub(super) fn remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
+pub(super) fn render_remedy(who: Option<Responsible>, remedy: &str) -> Option<Markup> {
     let who = who.filter(|who| *who != Responsible::Itself && !remedy.is_empty())?;
     Some(html! { b { (translate(&format!("{}: ", who.describe()))) } (LocalizedText(remedy)) })
 }
@@ -249,11 +253,11 @@ pub(super) fn row(name: impl Render, middle: impl Render, end: impl Render) -> M
 
 /// A number with its label. Zero is shown without colour.
 pub(super) fn tile(tone: Tone, number: usize, what: &str) -> Markup {
-    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (count(number as u64)) } (translate(what)) } }
+    html! { div class=(if number == 0 { Tone::Plain } else { tone }) { b { (format_count(number as u64)) } (translate(what)) } }
 }
 
 /// Bars on a track that represents the range `whole`; each span is a start and an end.
-pub(super) fn bars(
+pub(super) fn span_bars(
     tone: Tone,
     whole: (u64, u64),
     spans: impl IntoIterator<Item = (u64, u64)>,
@@ -281,12 +285,17 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) fn finds(&self, text: &str) -> bool {
+    pub(super) fn matches_search(&self, text: &str) -> bool {
         text.to_lowercase().contains(&self.find.trim().to_lowercase())
     }
 
     /// Renders the requested page of the list, and the pagination links.
-    pub(super) fn list<T>(&self, all: &[T], none: &str, line: impl Fn(&T) -> Markup) -> Markup {
+    pub(super) fn render_list<T>(
+        &self,
+        all: &[T],
+        none: &str,
+        line: impl Fn(&T) -> Markup,
+    ) -> Markup {
         let last = all.len().saturating_sub(1) / LINES_MAX;
         let page = self.page.min(last);
         let link = |page| {
@@ -317,8 +326,9 @@ mod tests {
     fn each_line_of_a_long_list_is_on_one_page() {
         let all: Vec<usize> = (0..120).collect();
         let find = "a&\"b".to_owned();
-        let on =
-            |page| Query { find: find.clone(), page }.list(&all, "", |n| html! { i { (n) } }).0;
+        let on = |page| {
+            Query { find: find.clone(), page }.render_list(&all, "", |n| html! { i { (n) } }).0
+        };
         assert_eq!([0, 1, 2, 9].map(|page| on(page).matches("<i>").count()), [50, 50, 20, 20]);
         assert!(
             on(1).contains("<i>50</i>") && on(1).contains("?find=a%26%22b&amp;page=2"),

@@ -66,17 +66,17 @@ struct RouterState {
     drawn: Arc<ConcurrencyLimits>,
 }
 
-pub(super) fn all(pages: WebService, logins: Arc<Logins>) -> Router {
+pub(super) fn build_router(pages: WebService, logins: Arc<Logins>) -> Router {
     let file =
         |kind: &'static str, text: &'static str| get(async move || ([(CONTENT_TYPE, kind)], text));
     Router::new()
         .route("/style.css", file("text/css; charset=utf-8", STYLE))
         .route("/live.js", file("text/javascript; charset=utf-8", SCRIPT))
-        .route("/login/{secret}", get(offer).post(log_in))
+        .route("/login/{secret}", get(show_login_form).post(log_in))
         .route("/logout", post(log_out))
-        .route("/events/", get(events))
-        .route("/events/{*page}", get(events))
-        .fallback(get(show))
+        .route("/events/", get(stream_events))
+        .route("/events/{*page}", get(stream_events))
+        .fallback(get(show_page))
         .layer(map_response(async |mut answer: Response| {
             answer
                 .headers_mut()
@@ -110,68 +110,72 @@ impl RouterState {
         )]
     }
 
-    fn may_look(&self, person: &Principal) -> bool {
+    fn is_authorized(&self, person: &Principal) -> bool {
         let store = &self.pages.0.shared.store;
         // A diverged coordinator does not know all certificates that were revoked.
-        !store.is_diverged() && person.may_view(&store.state().coordinators.revoked, system_ms())
+        !store.is_diverged() && person.can_view(&store.state().coordinators.revoked, system_ms())
     }
 
     /// Returns the user of the request's cookie, if that is currently valid.
-    fn person(&self, headers: &HeaderMap) -> Option<Principal> {
+    fn authenticate(&self, headers: &HeaderMap) -> Option<Principal> {
         let name = self.cookie_name();
-        let mut people = cookies(headers, &name).filter_map(|cookie| self.logins.person(cookie));
-        people.find(|it| self.may_look(it))
+        let mut people =
+            cookie_values(headers, &name).filter_map(|cookie| self.logins.verify_cookie(cookie));
+        people.find(|it| self.is_authorized(it))
     }
 
     /// The language in the URL, or else the reader's earlier choice, or else the site's default.
     fn language(&self, headers: &HeaderMap, uri: &Uri) -> Language {
-        let chosen = || cookies(headers, LANGUAGE).find_map(|it| it.parse().ok());
-        asked_language(uri).or_else(chosen).unwrap_or(self.pages.0.shared.config.language)
+        let chosen = || cookie_values(headers, LANGUAGE).find_map(|it| it.parse().ok());
+        requested_language(uri).or_else(chosen).unwrap_or(self.pages.0.shared.config.language)
     }
 
     /// Authenticates the request and subscribes its user to the page.
-    fn follow(
+    fn subscribe(
         &self,
         headers: &HeaderMap,
         visit: &ConnectInfo,
         address: &str,
         language: Language,
     ) -> Result<(Principal, Feed), StatusCode> {
-        let person = self.person(headers).ok_or(StatusCode::FORBIDDEN)?;
-        if !visit.keep_alive_counted(|| self.connections.take(&person.name, CONNECTIONS_MAX)) {
+        let person = self.authenticate(headers).ok_or(StatusCode::FORBIDDEN)?;
+        if !visit
+            .try_mark_authenticated(|| self.connections.try_acquire(&person.name, CONNECTIONS_MAX))
+        {
             return Err(StatusCode::TOO_MANY_REQUESTS);
         }
         let path = if address.len() > ADDRESS_MAX { "/none" } else { address };
         let (path, language) = (path.to_owned(), language.code().to_owned());
         let wish = PageWish { path, for_operator: person.is_operator, language };
-        let feed =
-            self.feeds.follow(&self.pages, wish, || self.drawn.take(&person.name, PAGES_MAX));
+        let feed = self
+            .feeds
+            .subscribe(&self.pages, wish, || self.drawn.try_acquire(&person.name, PAGES_MAX));
         Ok((person, feed.ok_or(StatusCode::TOO_MANY_REQUESTS)?))
     }
 }
 
-fn cookies<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn cookie_values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
     let lines = headers.get_all(COOKIE).into_iter().filter_map(|line| line.to_str().ok());
     let all = lines.flat_map(|line| line.split(';'));
     all.filter_map(move |it| it.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-fn asked_language(uri: &Uri) -> Option<Language> {
+fn requested_language(uri: &Uri) -> Option<Language> {
     uri.query()?.split('&').find_map(|it| it.strip_prefix("lang=")?.parse().ok())
 }
 
-fn outside(status: StatusCode, title: &str, body: &Markup) -> Response {
-    (status, Html(page::outside(title, body))).into_response()
+fn anonymous_response(status: StatusCode, title: &str, body: &Markup) -> Response {
+    (status, Html(page::anonymous_page(title, body))).into_response()
 }
 
-fn stranger(title: &str) -> Response {
+fn login_required(title: &str) -> Response {
     let how = "Type `grayfin web login` in a terminal, and open the link that it prints. It works once, within five minutes.";
-    outside(StatusCode::FORBIDDEN, title, &html! { p { (LocalizedText(how)) } })
+    anonymous_response(StatusCode::FORBIDDEN, title, &html! { p { (LocalizedText(how)) } })
 }
 
-fn too_many() -> Response {
+fn too_many_pages() -> Response {
     let how = "Close some of them, and load this one again.";
-    outside(
+    anonymous_response(
         StatusCode::TOO_MANY_REQUESTS,
         "You have too many pages open",
         &html! { p { (LocalizedText(how)) } },
@@ -179,10 +183,14 @@ fn too_many() -> Response {
 }
 
 /// Chat clients open links to show a preview: that must not consume the link.
-async fn offer(State(site): State<RouterState>, uri: Uri, headers: HeaderMap) -> Response {
+async fn show_login_form(
+    State(site): State<RouterState>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     site.language(&headers, &uri).with_language(|| {
         let form = html! { form method="post" { button { (LocalizedText("Open the page")) } } };
-        outside(StatusCode::OK, "This link works once", &form)
+        anonymous_response(StatusCode::OK, "This link works once", &form)
     })
 }
 
@@ -192,13 +200,14 @@ async fn log_in(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let Some(person) = site.logins.redeem(&secret, system_ms()).filter(|it| site.may_look(it))
+    let Some(person) = site.logins.redeem(&secret, system_ms()).filter(|it| site.is_authorized(it))
     else {
         let language = site.language(&headers, &uri);
-        return language.with_language(|| stranger("This link was used, or is too old"));
+        return language.with_language(|| login_required("This link was used, or is too old"));
     };
     tracing::info!(by = person.name, certificate = person.serial, "a browser has logged in");
-    let cookie = site.set_cookie(&site.cookie_name(), &site.logins.cookie(&person), COOKIE_MS);
+    let cookie =
+        site.set_cookie(&site.cookie_name(), &site.logins.issue_cookie(&person), COOKIE_MS);
     (cookie, Redirect::to("/")).into_response()
 }
 
@@ -206,39 +215,40 @@ async fn log_out(State(site): State<RouterState>) -> Response {
     (site.set_cookie(&site.cookie_name(), "", 0), Redirect::to("/")).into_response()
 }
 
-fn address(uri: &Uri) -> &str {
+fn page_path(uri: &Uri) -> &str {
     uri.path_and_query().map_or("/", |all| all.as_str())
 }
 
-async fn show(
+async fn show_page(
     State(site): State<RouterState>,
     Extension(visit): Extension<ConnectInfo>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let language = site.language(&headers, &uri);
-    let (person, mut feed) = match site.follow(&headers, &visit, address(&uri), language) {
+    let (person, mut feed) = match site.subscribe(&headers, &visit, page_path(&uri), language) {
         Ok(followed) => followed,
-        Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many),
-        Err(_) => return language.with_language(|| stranger("You are not logged in")),
+        Err(StatusCode::TOO_MANY_REQUESTS) => return language.with_language(too_many_pages),
+        Err(_) => return language.with_language(|| login_required("You are not logged in")),
     };
     let Some(picture) = feed.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()) else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
     let status = if picture.page.is_missing { StatusCode::NOT_FOUND } else { StatusCode::OK };
-    let chosen = asked_language(&uri).map(|it| site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS));
-    (status, chosen, Html(picture.page.for_browser(&person.name))).into_response()
+    let chosen =
+        requested_language(&uri).map(|it| site.set_cookie(LANGUAGE, it.code(), LANGUAGE_MS));
+    (status, chosen, Html(picture.page.to_live_html(&person.name))).into_response()
 }
 
-async fn events(
+async fn stream_events(
     State(site): State<RouterState>,
     Extension(visit): Extension<ConnectInfo>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let page = address(&uri).strip_prefix("/events").unwrap_or_default();
+    let page = page_path(&uri).strip_prefix("/events").unwrap_or_default();
     let language = site.language(&headers, &uri);
-    let mut feed = match site.follow(&headers, &visit, page, language) {
+    let mut feed = match site.subscribe(&headers, &visit, page, language) {
         Ok((_, feed)) => feed,
         Err(status) => return status.into_response(),
     };
@@ -254,7 +264,7 @@ async fn events(
             let Some(picture) = feed.borrow_and_update().clone() else { continue };
             // The cookie may have become invalid: it expired, its certificate was revoked, or the coordinator's key
             // changed.
-            if site.person(&headers).is_none() {
+            if site.authenticate(&headers).is_none() {
                 return;
             }
             // The head is sent every time: without it the browser warns that the page may be stale.

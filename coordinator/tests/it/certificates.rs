@@ -39,7 +39,7 @@ fn a_host_agents_certificate_is_renewed_for_the_same_key_where_a_ca_is_at_hand()
         let terms =
             certificates::CertParams { identity: &identity, clusters: &clusters, life: SHORT };
         let files = pki.issue(&terms, "short");
-        let (key, before) = (std::fs::read(&files.key).unwrap(), files.lifetime().unwrap());
+        let (key, before) = (std::fs::read(&files.key).unwrap(), files.validity().unwrap());
         let address = format!("127.0.0.1:{port}");
         let mut link = HostAgentLinkClient::new(files.channel(&address).unwrap());
         let refused = link.renew_certificate(Empty {}).await.unwrap_err();
@@ -49,11 +49,11 @@ fn a_host_agents_certificate_is_renewed_for_the_same_key_where_a_ca_is_at_hand()
         let fake = agent_with(&world, &host("db1"), files.clone(), &address);
         let _session = fake.connect(fake.hello()).await.unwrap();
         let renewed = link.renew_certificate(Empty {}).await.unwrap().into_inner();
-        let after = files.renew(&renewed.pem).unwrap();
-        assert!(after.until_ms > before.until_ms && !after.is_late(system_ms()));
-        assert_eq!(files.lifetime().unwrap(), after);
+        let after = files.install_renewed(&renewed.pem).unwrap();
+        assert!(after.until_ms > before.until_ms && !after.is_renewal_due(system_ms()));
+        assert_eq!(files.validity().unwrap(), after);
         assert_eq!(std::fs::read(&files.key).unwrap(), key);
-        assert!(files.renew(&renewed.pem).is_err(), "it does not last longer");
+        assert!(files.install_renewed(&renewed.pem).is_err(), "it does not last longer");
         // New connections use it, and it names the same clusters.
         let fake = agent_with(&world, &host("db1"), files.clone(), &address);
         drop(fake.connect(fake.hello()).await.unwrap());
@@ -78,7 +78,7 @@ fn a_coordinator_with_a_ca_at_hand_renews_its_own_certificate() {
         let _running = start_with(config).await;
         let ann = pki.files(&Identity::Operator("ann".to_owned()));
         until("the certificate to be renewed", || {
-            (!own.lifetime().unwrap().is_late(system_ms())).then_some(())
+            (!own.validity().unwrap().is_renewal_due(system_ms())).then_some(())
         })
         .await;
         until_told("an operator to be served", async || {
@@ -200,7 +200,7 @@ fn a_coordinator_that_was_never_added_cannot_speak_to_the_group() {
         };
         let refused = client.vote(message).await.unwrap_err();
         assert!(refused.message().contains("was never added"), "{refused}");
-        assert!(running.shared().drives() && running.shared().store.members().len() == 1);
+        assert!(running.context().is_driving() && running.context().store.members().len() == 1);
     });
 }
 

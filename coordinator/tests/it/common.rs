@@ -72,7 +72,7 @@ impl Pki {
     pub fn new() -> Self {
         certificate_files::install_provider();
         let dir = tempfile::tempdir().unwrap();
-        certificates::make_ca(dir.path()).unwrap();
+        certificates::create_ca(dir.path()).unwrap();
         Self { dir }
     }
 
@@ -88,7 +88,7 @@ impl Pki {
         name: &str,
     ) -> certificate_files::TlsFiles {
         let out = self.dir.path().join(name);
-        certificates::issue_as(self.dir.path(), terms, &out).unwrap();
+        certificates::issue_with_params(self.dir.path(), terms, &out).unwrap();
         let file = |suffix: &str| self.dir.path().join(format!("{name}{suffix}"));
         certificate_files::TlsFiles {
             ca: self.dir.path().join("ca.pem"),
@@ -177,9 +177,9 @@ pub fn control(request_id: &str, rollout: &RolloutId, action: ControlAction) -> 
 
 /// Makes a plan over hosts without nodes.
 pub fn plan(hosts: &[&str]) -> Plan {
-    let host = |name: &&str| HostPlan::bare(HostId::new(*name).unwrap());
+    let host = |name: &&str| HostPlan::minimal(HostId::new(*name).unwrap());
     let hosts = hosts.iter().map(host).collect();
-    let bare = Plan::bare(CLUSTER.parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts);
+    let bare = Plan::minimal(CLUSTER.parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts);
     Plan { hash: "0".repeat(64), ..bare }
 }
 

@@ -42,12 +42,12 @@ impl Store for Doubtful {
         self.inner.commit(commands).await
     }
 
-    async fn linearizable(&self) -> Result<(), StoreRefusal> {
+    async fn ensure_linearizable(&self) -> Result<(), StoreRefusal> {
         if self.alone.load(Ordering::SeqCst) {
             self.asked.fetch_add(1, Ordering::SeqCst);
             return Err(StoreRefusal::NoQuorum);
         }
-        self.inner.linearizable().await
+        self.inner.ensure_linearizable().await
     }
 
     fn state(&self) -> Arc<State> {
@@ -78,12 +78,12 @@ impl Store for Doubtful {
         self.inner.members()
     }
 
-    fn membership(&self) -> u64 {
-        self.inner.membership()
+    fn membership_index(&self) -> u64 {
+        self.inner.membership_index()
     }
 
-    async fn change(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
-        self.inner.change(change).await
+    async fn change_membership(&self, change: MembershipChange) -> Result<(), StoreRefusal> {
+        self.inner.change_membership(change).await
     }
 }
 
@@ -100,7 +100,7 @@ fn without_a_confirmed_lead_no_go_is_given() {
         let shared = CoordinatorContext::new(config, Arc::clone(&store) as Arc<dyn Store>);
         tokio::spawn(driver::run(Arc::clone(&shared)));
         let pages = grayfin_coordinator::web::WebService::new(&shared, None);
-        tokio::spawn(serve::serve_calls(shared, group, pages, tls, listener));
+        tokio::spawn(serve::serve_grpc(shared, group, pages, tls, listener));
 
         let world = Arc::new(World::new(&["db1", "db2", "db3"]));
         let fakes = fakes(&world, &pki, port);

@@ -74,7 +74,7 @@ pub async fn start_with(config: Config) -> CoordinatorHandle {
         }
     })
     .await;
-    until("the coordinator to lead", || running.shared().drives().then_some(())).await;
+    until("the coordinator to lead", || running.context().is_driving().then_some(())).await;
     running
 }
 
@@ -109,7 +109,7 @@ pub fn plan_request() -> PlanRequest {
 pub fn wish(request_id: &str) -> StartRequest {
     StartRequest {
         request_id: request_id.to_owned(),
-        request: Some(documents::wrap(&plan_request())),
+        request: Some(documents::to_document(&plan_request())),
         plan_hash: String::new(),
     }
 }

@@ -49,9 +49,9 @@ async fn cut() {
     let mut accepted = server.incoming(listener);
 
     let who = Identity::HostAgent { host: "db1".parse().unwrap(), generation: Generation(1) };
-    let caller = pki.files(&who).caller().unwrap().with_keepalive(Duration::from_hours(1));
+    let caller = pki.files(&who).connector().unwrap().with_keepalive(Duration::from_hours(1));
     let client =
-        HostAgentLinkClient::new(caller.channel_without(&address, Arc::default()).unwrap());
+        HostAgentLinkClient::new(caller.channel_with_revoked(&address, Arc::default()).unwrap());
     let call = || {
         let mut client = client.clone();
         tokio::spawn(async move { client.renew_certificate(Empty {}).await })

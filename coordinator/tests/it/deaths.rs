@@ -82,7 +82,7 @@ impl Operator {
     pub async fn start(&self, wish: &str, request: &PlanRequest) -> String {
         let request = StartRequest {
             request_id: wish.to_owned(),
-            request: Some(documents::wrap(request)),
+            request: Some(documents::to_document(request)),
             plan_hash: String::new(),
         };
         self.ask(wish, async |mut client| {

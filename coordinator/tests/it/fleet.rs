@@ -55,7 +55,7 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
     common::process(async {
         let (running, _fakes) = lab.up().await;
         let mut ann = client(&lab, &Identity::Operator("ann".to_owned()));
-        let plan = ann.plan(documents::wrap(&request())).await.unwrap();
+        let plan = ann.plan(documents::to_document(&request())).await.unwrap();
         let plan: FleetPlan = read(plan.get_ref());
         assert_eq!(plan.waves[0].clusters[0].readiness, Readiness::Ready, "{plan:#?}");
         assert!(plan.ready && plan.ends_ms.is_some_and(|end| end > plan.at_ms), "{plan:#?}");
@@ -70,7 +70,7 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
         assert!(ann.change_freeze(freeze).await.unwrap().get_ref().accepted);
         let start = CampaignStart {
             request_id: "start".to_owned(),
-            request: Some(documents::wrap(&request())),
+            request: Some(documents::to_document(&request())),
         };
         let first = ann.start(start.clone()).await.unwrap().into_inner();
         assert_eq!(ann.start(start).await.unwrap().into_inner(), first, "the same wish again");
@@ -106,11 +106,11 @@ fn viewers_look_and_only_operators_change_anything() {
         assert!(vic.show(Empty {}).await.is_ok());
         let settings = FleetSettings {
             request_id: "apply".to_owned(),
-            settings: Some(documents::wrap(&FleetConfig::default())),
+            settings: Some(documents::to_document(&FleetConfig::default())),
         };
         let start = CampaignStart {
             request_id: "start".to_owned(),
-            request: Some(documents::wrap(&request())),
+            request: Some(documents::to_document(&request())),
         };
         let stop = CampaignControl {
             request_id: "stop".to_owned(),

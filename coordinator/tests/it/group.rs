@@ -125,7 +125,7 @@ fn a_group_of_one_grows_to_three_by_snapshot_and_log_and_survives_its_leader() {
             assert_eq!(theirs.unwrap(), all);
             assert_eq!(member.store.state(), one.store.state());
             // A follower refuses and says who leads.
-            let refused = member.store.linearizable().await.unwrap_err();
+            let refused = member.store.ensure_linearizable().await.unwrap_err();
             assert_eq!(refused, StoreRefusal::NotLeader { leader: Some((1, one.address.clone())) });
         }
         one.store.close().await.unwrap();
@@ -133,7 +133,7 @@ fn a_group_of_one_grows_to_three_by_snapshot_and_log_and_survives_its_leader() {
         let confirmed = async {
             loop {
                 for member in [&two, &three] {
-                    if member.store.linearizable().await.is_ok() {
+                    if member.store.ensure_linearizable().await.is_ok() {
                         return member;
                     }
                 }
@@ -239,7 +239,7 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
         }
         let two = Member::open_with(&pki, dir.path(), 2, false, timing).await;
         let link = SlowLink::to(&two.address).await;
-        one.store.change(two.as_learner(&link.address)).await.unwrap();
+        one.store.change_membership(two.as_learner(&link.address)).await.unwrap();
         let meanwhile = async {
             for host in ["db4", "db5", "db6"] {
                 one.store.propose(common::enrol(host)).await.expect("it is not counted on");
@@ -248,7 +248,7 @@ fn a_newcomer_on_a_slow_link_catches_up_and_votes_only_then() {
             link.is_up.send_replace(true);
         };
         let (voted, ()) =
-            tokio::join!(biased; one.store.change(MembershipChange::Vote(2)), meanwhile);
+            tokio::join!(biased; one.store.change_membership(MembershipChange::Vote(2)), meanwhile);
         voted.unwrap();
         assert!(one.store.members().iter().all(|member| member.voter));
         common::until("the same state", || (two.store.state() == one.store.state()).then_some(()))
@@ -280,8 +280,8 @@ fn a_voter_gets_a_snapshot_that_takes_longer_than_its_election_timeout() {
         let three = Member::open_with(&pki, dir.path(), 3, false, timing).await;
         let link = SlowLink::to(&three.address).await;
         link.is_up.send_replace(true);
-        one.store.change(two.as_learner(&two.address)).await.unwrap();
-        one.store.change(three.as_learner(&link.address)).await.unwrap();
+        one.store.change_membership(two.as_learner(&two.address)).await.unwrap();
+        one.store.change_membership(three.as_learner(&link.address)).await.unwrap();
         one.store.raft().change_membership(BTreeSet::from([1, 2, 3]), false).await.unwrap();
         common::until("its vote", || three.store.members().get(2)?.voter.then_some(())).await;
         link.is_up.send_replace(false);
@@ -313,7 +313,7 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         let next = blank_ent::<TypeConfig>(1, 1, purged.index + 1);
         let last = next.log_id;
         log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
-        log.discard(purged).unwrap();
+        log.purge_up_to(purged).unwrap();
         log.blocking_append([next]).await.unwrap();
         log.save_committed(Some(last)).await.unwrap();
         drop(log);
@@ -328,11 +328,11 @@ fn a_folder_whose_log_was_purged_without_the_snapshot_starts_and_catches_up() {
         let refused = GroupClient::new(channel).vote(asked).await.unwrap_err();
         assert!(refused.message().contains("lacks log entries"), "{refused}");
 
-        one.store.change(two.as_learner(&two.address)).await.unwrap();
-        one.store.change(MembershipChange::Vote(2)).await.unwrap();
+        one.store.change_membership(two.as_learner(&two.address)).await.unwrap();
+        one.store.change_membership(MembershipChange::Vote(2)).await.unwrap();
         common::until("the same state", || (two.store.state() == one.store.state()).then_some(()))
             .await;
-        one.store.change(MembershipChange::StepAside).await.expect("it may lead again");
+        one.store.change_membership(MembershipChange::StepAside).await.expect("it may lead again");
     });
 }
 
@@ -342,7 +342,7 @@ fn a_learner_of_a_group_of_one_starts_again() {
     common::process(async {
         let one = Member::open(&pki, dir.path(), 1, true).await;
         let two = Member::open(&pki, dir.path(), 2, false).await;
-        one.store.change(two.as_learner(&two.address)).await.unwrap();
+        one.store.change_membership(two.as_learner(&two.address)).await.unwrap();
         common::until("its members", || (two.store.members().len() == 2).then_some(())).await;
     });
     common::process(Member::open(&pki, dir.path(), 2, false));

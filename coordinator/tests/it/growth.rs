@@ -159,7 +159,7 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
             reason: "a test".to_owned(),
             by: "ann".to_owned(),
         };
-        one.running.shared().store.propose(Cmd::Coordinators(failed)).await.unwrap();
+        one.running.context().store.propose(Cmd::Coordinators(failed)).await.unwrap();
         let transfer = CoordinatorsAction::TransferLead;
         let done = site.change(one.port, transfer, 0, 0, "hand-over").await.unwrap();
         assert!(done.accepted, "{}", done.why);
@@ -178,14 +178,14 @@ fn a_group_grows_hands_the_lead_over_shrinks_and_never_takes_a_removed_one_back(
         assert_eq!(site.seen(next.port).await.coordinators.len(), 2);
 
         // It finds out by itself, though nobody sends it anything any more, and ends.
-        let ended = tokio::time::timeout(DEADLINE, other.running.failed()).await.unwrap();
+        let ended = tokio::time::timeout(DEADLINE, other.running.wait_for_failure()).await.unwrap();
         let words = ended.to_string();
         assert!(matches!(ended, Error::Removed { .. }) && words.contains("GF0710"), "{words}");
 
         // It is refused by its certificate, and its number is never given again.
         let files = site.pki.files(&Identity::Coordinator(other.id));
         let at = format!("127.0.0.1:{}", next.port);
-        let refused = coordinators::introduce(&files, &at, Arc::default()).await;
+        let refused = coordinators::identify_peer(&files, &at, Arc::default()).await;
         assert!(refused.as_ref().is_err_and(|why| why.contains("GF0710")), "{refused:?}");
         let add = CoordinatorsAction::Add;
         let back = site.change(next.port, add, other.id, other.port, "back").await.unwrap();
@@ -215,7 +215,7 @@ fn a_copy_from_before_the_group_grew_finds_out_and_ends() {
         site.add(one.port, &three).await;
         one.running.stop().await.unwrap();
         let mut old = site.start(1, one.port, false, "copy").await;
-        let ended = tokio::time::timeout(DEADLINE, old.running.failed()).await.unwrap();
+        let ended = tokio::time::timeout(DEADLINE, old.running.wait_for_failure()).await.unwrap();
         let words = ended.to_string();
         assert!(matches!(ended, Error::Removed { .. }) && words.contains("older copy"), "{words}");
     });
@@ -297,7 +297,7 @@ fn a_minority_serves_what_it_has_as_old_and_says_who_is_missing() {
         let (one, two, three) = site.three().await;
         let id = {
             // A rollout to look at, without host agents: straight into the log.
-            let store = &one.running.shared().store;
+            let store = &one.running.context().store;
             for host in ["db1", "db2", "db3"] {
                 store.propose(common::enrol(host)).await.unwrap();
             }

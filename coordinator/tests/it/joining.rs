@@ -76,7 +76,7 @@ impl Site {
             trial,
             who: Some(Who::Host(host)),
         };
-        joining::ask(token, None, &request).await.unwrap()
+        joining::request_join(token, None, &request).await.unwrap()
     }
 
     async fn hosts(&self) -> Vec<HostLine> {
@@ -127,7 +127,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
         let token = site.token(TokenRequest::default()).await;
         let trial = site.ask(&token, HostJoins::default(), true).await;
         assert!(trial.accepted && trial.certificate.is_empty(), "{trial:?}");
-        let asking = certificates::ask().unwrap();
+        let asking = certificates::generate_csr().unwrap();
         let answer = site.ask(&token, joins("db1", &asking), false).await;
         assert!(answer.accepted && answer.coordinators == [site.address()], "{answer:?}");
         let files = site.keep("db1", &answer, &asking);
@@ -140,7 +140,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
 
         // The same key may ask again, another one may not; nor may another machine take the name.
         assert!(site.ask(&token, joins("db1", &asking), false).await.accepted);
-        let other = certificates::ask().unwrap();
+        let other = certificates::generate_csr().unwrap();
         let used = site.ask(&token, joins("db2", &other), false).await;
         assert!(used.why.contains("was used by `db1`"), "{used:?}");
         let next = site.token(TokenRequest::default()).await;
@@ -188,7 +188,7 @@ fn a_host_joins_with_a_token_and_is_let_in_with_what_it_got() {
 
         let listed = site.admission().list_tokens(Empty {}).await.unwrap().into_inner();
         let listed = String::from_utf8(listed.json).unwrap();
-        assert!(listed.contains("used by db1") && !listed.contains(&token.text()), "{listed}");
+        assert!(listed.contains("used by db1") && !listed.contains(&token.encode()), "{listed}");
     });
 }
 
@@ -201,7 +201,7 @@ fn no_token_is_used_up_while_the_ca_cannot_be_read() {
         let issuer_dir = Some(nothing.path().to_owned());
         let running = start_with(Config { issuer_dir, ..site.config() }).await;
         let token = site.token(TokenRequest::default()).await;
-        let asking = certificates::ask().unwrap();
+        let asking = certificates::generate_csr().unwrap();
         for trial in [true, false] {
             let refused = site.ask(&token, joins("db1", &asking), trial).await;
             assert!(refused.why.contains("cannot read its CA"), "{refused:?}");
@@ -218,7 +218,8 @@ fn with_a_token_that_was_used_nobody_becomes_somebody_else() {
     let site = Site::new();
     common::process(async {
         let _running = site.up().await;
-        let (one, two) = (certificates::ask().unwrap(), certificates::ask().unwrap());
+        let (one, two) =
+            (certificates::generate_csr().unwrap(), certificates::generate_csr().unwrap());
         let other = site.token(TokenRequest::default()).await;
         assert!(site.ask(&other, joins("db2", &two), false).await.accepted);
         let token = site.token(TokenRequest::default()).await;
@@ -238,7 +239,7 @@ fn with_a_token_that_was_used_nobody_becomes_somebody_else() {
                 ..CoordinatorJoins::default()
             })),
         };
-        let refused = joining::ask(&token, None, &request).await.unwrap();
+        let refused = joining::request_join(&token, None, &request).await.unwrap();
         assert!(!refused.accepted && refused.issuer_key.is_empty(), "it has the CA's key");
         assert!(refused.why.contains("was used by `db1`"), "{}", refused.why);
     });
@@ -250,7 +251,8 @@ fn a_wrong_secret_and_a_wrong_ca_end_it_before_anything_is_told() {
     common::process(async {
         let _running = site.up().await;
         let good = site.token(TokenRequest::default()).await;
-        let mut guessed = JoinToken::make(good.ca.clone(), good.addresses.clone(), None).unwrap();
+        let mut guessed =
+            JoinToken::generate(good.ca.clone(), good.addresses.clone(), None).unwrap();
         guessed.id.clone_from(&good.id);
         let refused = site.ask(&guessed, HostJoins::default(), true).await;
         assert_eq!(refused.code, Code::JoinRefused.to_string());
@@ -258,7 +260,9 @@ fn a_wrong_secret_and_a_wrong_ca_end_it_before_anything_is_told() {
 
         let other = Pki::new().files(&Identity::Operator("bob".to_owned())).issuer().unwrap();
         let refused =
-            joining::channel(&Fingerprint::of(&other), &site.address()).await.unwrap_err();
+            joining::connect_pinned(&Fingerprint::from_certificate(&other), &site.address())
+                .await
+                .unwrap_err();
         assert!(refused.contains("was not certified by the CA that the token names"), "{refused}");
     });
 }
@@ -300,7 +304,7 @@ fn without_a_certificate_joining_is_all_that_can_be_reached() {
         let ca = site.token(TokenRequest::default()).await.ca;
         // Through the door for those who join: it leads to one call.
         let mut reached = BTreeMap::new();
-        let mut channel = joining::channel(&ca, &site.address()).await.unwrap();
+        let mut channel = joining::connect_pinned(&ca, &site.address()).await.unwrap();
         for route in &routes {
             reached.insert(route.clone(), status_of(&mut channel, &site.address(), route).await);
         }
@@ -339,7 +343,9 @@ fn where_no_certificates_are_issued_nobody_joins() {
         let none = site.admission().create_token(wish).await.unwrap().into_inner();
         assert!(!none.accepted && none.why.contains("`issuer_dir`"), "{none:?}");
         let ca = site.pki.files(&Identity::Coordinator(1)).issuer().unwrap();
-        let refused = joining::channel(&Fingerprint::of(&ca), &site.address()).await.unwrap_err();
+        let refused = joining::connect_pinned(&Fingerprint::from_certificate(&ca), &site.address())
+            .await
+            .unwrap_err();
         assert!(refused.contains("lets nobody join"), "{refused}");
     });
 }
@@ -474,7 +480,7 @@ fn the_address_that_others_know_can_be_corrected() {
         let config = Config { advertise: advertise.clone(), ..site.config() };
         let running = start_with(config).await;
         common::until("the new address", || {
-            let members = running.shared().store.members();
+            let members = running.context().store.members();
             (members.len() == 1 && members[0].address == advertise).then_some(())
         })
         .await;

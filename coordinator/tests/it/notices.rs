@@ -58,7 +58,7 @@ async fn listen(listener: TcpListener, posted: Posted, answers: [(&str, &str); 2
 
 fn with(lab: &Lab, notify: &str) -> Config {
     let fragment: RawNotifyConfig = toml::from_str(notify).unwrap();
-    let notify = Some(fragment.check(Path::new("/")).unwrap());
+    let notify = Some(fragment.validate(Path::new("/")).unwrap());
     Config { notify, ..configuration(&lab.pki, lab.dir.path(), lab.port) }
 }
 
@@ -80,7 +80,7 @@ fn the_end_of_a_rollout_reaches_the_site_once() {
         assert_eq!(ended.event, NoticeKind::Ended);
         assert_eq!(ended.rollout.as_ref().map(ToString::to_string), Some(rollout));
         assert!(ended.text.contains("is done"), "{}", ended.text);
-        let shared = running.shared();
+        let shared = running.context();
         until("that to be recorded", || {
             shared.store.state().notices.pending.is_empty().then_some(())
         })
@@ -106,9 +106,9 @@ fn a_notice_that_did_not_go_out_is_seen_where_people_look() {
     common::process(async {
         let (running, _fakes) = lab.up_with(with(&lab, command)).await;
         let rollout = lab.begin("wish").await;
-        let shared = running.shared();
+        let shared = running.context();
         let id = rollout.parse().unwrap();
-        until("a notice to fail", || shared.has_unsent(&id).then_some(())).await;
+        until("a notice to fail", || shared.has_delivery_failure(&id).then_some(())).await;
         for command in [&["rollout", "status", &rollout][..], &["explain", &rollout]] {
             let said = grayfin(&lab, command).await.expect(0).out;
             let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -169,7 +169,7 @@ fn what_could_not_be_told_is_told_by_whoever_leads_next_with_the_same_id() {
             let there = || (posted.lock().unwrap().len() >= count).then_some(());
             until("the end to be posted", there).await;
             if count == 2 {
-                let pending = || running.shared().store.state().notices.pending.len();
+                let pending = || running.context().store.state().notices.pending.len();
                 until("that to be recorded", || (pending() == 0).then_some(())).await;
             }
             running.stop().await.unwrap();

@@ -151,7 +151,7 @@ fn an_upload_goes_on_after_a_restart_and_only_what_is_right_is_added() {
 
         let removed = ann.remove(wish("remove", &package)).await.unwrap().into_inner();
         assert!(removed.accepted, "{}", removed.why);
-        let folder = running.shared().shelf.folder().to_owned();
+        let folder = running.context().shelf.dir().to_owned();
         until("the file to go", || {
             let left = std::fs::read_dir(&folder).unwrap().flatten();
             let left = left.filter(|one| one.file_name().to_string_lossy().starts_with(FILE));
@@ -222,7 +222,7 @@ fn a_host_agent_hears_of_packages_and_is_heard() {
         let arrival = TransferState::Coming { bytes: 7 };
         let cluster = CLUSTER.parse().unwrap();
         let one = PackageTransfer { cluster, file: FILE.to_owned(), arrival: arrival.clone() };
-        say.send(documents::wrap(&vec![one])).await.unwrap();
+        say.send(documents::to_document(&vec![one])).await.unwrap();
         until_told("it to be shown", async || {
             let answer = ann.clone().list(Empty {}).await.unwrap();
             let lines: Vec<PackageLine> = read(answer.get_ref());
@@ -253,15 +253,15 @@ fn coordinators_fetch_packages_from_each_other_and_for_host_agents() {
         let leader = [&one, &two, &three][site.leads(&[&one, &two, &three]).await];
         upload(&mut operator(&site.pki, leader.port), &package, &bytes).await;
         for coordinator in [&one, &two, &three] {
-            let shelf = &coordinator.running.shared().shelf;
-            until("each coordinator to have it", || shelf.has(&package).then_some(())).await;
+            let shelf = &coordinator.running.context().shelf;
+            until("each coordinator to have it", || shelf.contains(&package).then_some(())).await;
             let mut db1 = agent(&site.pki, coordinator.port);
             assert!(fetch(&mut db1, &package).await == bytes, "{}", coordinator.id);
         }
 
         let lose = |all: &[&One]| {
             for one in all {
-                drop(std::fs::remove_dir_all(one.running.shared().shelf.folder()));
+                drop(std::fs::remove_dir_all(one.running.context().shelf.dir()));
             }
         };
         // One that has lost it gives a host agent what another one has.
@@ -350,7 +350,7 @@ fn a_zip_is_judged_before_it_is_sent_and_added_under_the_vendors_name() {
             let said = add(FILE, &bytes).await.expect(1).err;
             assert!(said.contains(code) && said.contains(cause), "{said}");
         }
-        assert!(!running.shared().shelf.folder().exists(), "nothing was sent");
+        assert!(!running.context().shelf.dir().exists(), "nothing was sent");
 
         let repacked = zip_of(&[("download\\server\\dolphindb", b"program")]);
         let name = "DolphinDB_Linux64_V2.00.16.2 (1).ZIP";

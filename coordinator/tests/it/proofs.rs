@@ -66,7 +66,7 @@ async fn typed(lab: &Lab, args: &[&str], answers: &str) -> String {
 /// Waits until the one rollout of a cluster is in a state. A busy machine may take minutes for that, but not for a step.
 async fn until_state(running: &CoordinatorHandle, cluster: &str, wanted: RolloutState) {
     let now = || {
-        let state = running.shared().store.state();
+        let state = running.context().store.state();
         let rollout = state.rollouts.values().find(|it| it.cluster.as_str() == cluster)?;
         Some((rollout.state, rollout.hosts.iter().map(|it| it.phase()).collect::<Vec<_>>()))
     };
@@ -89,7 +89,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
     common::process(async {
         let (running, _fakes) = lab.up().await;
         let _others = play(&fakes(&first, &lab.pki, lab.port));
-        let store = &running.shared().store;
+        let store = &running.context().store;
         until_told("the hosts of the first cluster", async || {
             let cluster = "test".parse().unwrap();
             (store.state().hosts_of(&cluster).count() == 3).then_some(())
@@ -128,7 +128,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         let request = FleetRequest { target: NEW.to_owned(), strategy: String::new(), terms };
         let wish = CampaignStart {
             request_id: "campaign".to_owned(),
-            request: Some(documents::wrap(&request)),
+            request: Some(documents::to_document(&request)),
         };
         let answer = fleet.start(wish).await.unwrap().into_inner();
         assert_eq!((answer.code.as_str(), answer.campaign.as_str()), ("GF0330", ""), "{answer:?}");

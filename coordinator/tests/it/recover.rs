@@ -146,7 +146,7 @@ fn the_one_that_is_left_goes_on_alone_and_knows_whom_it_left() {
         assert_eq!(store.members().len(), 1);
         let removed = store.state().coordinators.removed.clone();
         assert_eq!(removed.into_iter().collect::<Vec<_>>(), [2, 3]);
-        store.linearizable().await.unwrap();
+        store.ensure_linearizable().await.unwrap();
         store.propose(common::enrol("db4")).await.unwrap();
     });
 }

@@ -30,7 +30,7 @@ fn a_reused_id_an_empty_rollout_and_an_unknown_key_change_nothing() {
         ] {
             let mut asked = serde_json::to_value(plan_request()).unwrap();
             asked[key] = value;
-            let (request_id, request) = (key.to_owned(), Some(documents::wrap(&asked)));
+            let (request_id, request) = (key.to_owned(), Some(documents::to_document(&asked)));
             let start = StartRequest { request_id, request, plan_hash: String::new() };
             let refused = client.start(start).await.unwrap_err();
             assert_eq!(refused.code(), tonic::Code::InvalidArgument);

@@ -118,7 +118,7 @@ fn an_older_generation_is_refused_and_a_foreign_ledger_may_only_look() {
         let other = v1::Hello { ledger_id: "another".to_owned(), ..stale_ledger.hello() };
         let (_out, _stream, welcome) = stale_ledger.connect(other).await.unwrap();
         assert!(welcome.leads);
-        let state = running.shared().store.state();
+        let state = running.context().store.state();
         assert!(state.hosts[&host("db2")].stale_ledger.is_some());
     });
 }
@@ -130,12 +130,12 @@ fn a_host_agent_that_speaks_for_another_host_loses_its_session() {
         let running = setup.up().await;
         let fake = setup.fake("db1");
         let (out, mut stream, _) = fake.connect(fake.hello()).await.unwrap();
-        let foreign = documents::wrap(&setup.world.host_facts(&host("db2")));
+        let foreign = documents::to_document(&setup.world.host_facts(&host("db2")));
         let message = v1::FromHost { message: Some(Message::HostFacts(foreign)) };
         out.send(message).await.unwrap();
         let end = end_of(&mut stream).await;
         assert_eq!(end.code(), Code::PermissionDenied, "{end}");
-        let shared = running.shared();
+        let shared = running.context();
         common::until("the view forgets it", || {
             (!shared.view.read(|view| view.is_connected(&host("db1")))).then_some(())
         })
@@ -154,7 +154,7 @@ fn a_look_that_finds_the_same_is_told_in_short_and_kept_in_full() {
         let mut written = HostFacts { look: 3, asked_ms: Some(7), ..first.clone() };
         written.volumes[0].free_bytes -= 1;
         let other = |look| HostFacts { look, boot_id: "another".to_owned(), ..written.clone() };
-        let (mut told, mut told_older) = (SentFacts::after(&welcome), SentFacts::default());
+        let (mut told, mut told_older) = (SentFacts::for_session(&welcome), SentFacts::default());
         // The look that began second ends third.
         for (facts, is_short, kept) in [
             (first.clone(), false, first.clone()),
@@ -163,8 +163,8 @@ fn a_look_that_finds_the_same_is_told_in_short_and_kept_in_full() {
             (other(4), false, other(4)),
             (other(5), true, other(5)),
         ] {
-            assert!(matches!(told_older.message(facts.clone()), Message::HostFacts(_)));
-            let message = told.message(facts);
+            assert!(matches!(told_older.encode(facts.clone()), Message::HostFacts(_)));
+            let message = told.encode(facts);
             assert_eq!(matches!(message, Message::LookedAgain(_)), is_short, "{message:?}");
             for message in
                 [message, Message::Ping(v1::Ping { nonce: kept.look * 2 + u64::from(is_short) })]
@@ -174,14 +174,14 @@ fn a_look_that_finds_the_same_is_told_in_short_and_kept_in_full() {
             let is_echo =
                 |it: v1::ToHost| matches!(it.message, Some(v1::to_host::Message::Ping(_)));
             while !is_echo(stream.message().await.unwrap().unwrap()) {}
-            let view = &running.shared().view;
+            let view = &running.context().view;
             assert_eq!(
                 view.read(|view| view.facts(&kept.host, &kept.cluster).unwrap().value.clone()),
                 kept
             );
         }
-        told.message(other(6));
-        out.send(v1::FromHost { message: Some(told.message(other(7))) }).await.unwrap();
+        told.encode(other(6));
+        out.send(v1::FromHost { message: Some(told.encode(other(7))) }).await.unwrap();
         let end = end_of(&mut stream).await;
         assert_eq!(
             end.code(),
@@ -214,7 +214,7 @@ fn a_second_session_of_a_host_ends_the_first() {
             }
         });
         assert_eq!(echo.await.unwrap(), 7);
-        assert!(running.shared().view.read(|view| view.is_connected(&host("db1"))));
+        assert!(running.context().view.read(|view| view.is_connected(&host("db1"))));
     });
 }
 
@@ -268,7 +268,7 @@ fn a_coordinator_that_does_not_lead_says_nothing_of_a_host_that_is_to_be_removed
         let shared = CoordinatorContext::new(config, Arc::new(store));
         shared.store.propose(common::enrol("db1")).await.unwrap();
         let pages = grayfin_coordinator::web::WebService::new(&shared, None);
-        tokio::spawn(serve::serve_calls(shared, group, pages, tls, listener));
+        tokio::spawn(serve::serve_grpc(shared, group, pages, tls, listener));
         let files = setup.pki.files(&Identity::Operator("ann".to_owned()));
         let channel = files.channel(&format!("127.0.0.1:{}", setup.port)).unwrap();
         let name = HostName { name: "db1".to_owned(), ..HostName::default() };
@@ -283,7 +283,7 @@ fn a_host_that_was_declared_dead_is_not_awaited_by_a_new_leader() {
     let setup = Setup::new();
     common::process(async {
         let running = setup.up().await;
-        let store = &running.shared().store;
+        let store = &running.context().store;
         store.propose(common::enrol("db1")).await.unwrap();
         let dead = ControlAction::AttestPoweredOff { host: host("db1"), token: Token(0) };
         let first = common::control("wish", &common::rollout_id("none"), dead);
@@ -308,12 +308,14 @@ fn a_cluster_is_looked_at_closely_for_one_question_at_a_time() {
         let running = setup.up().await;
         let fakes = fakes(&setup.world, &setup.pki, setup.port);
         let _playing = play(&fakes);
-        let enrolled = || (running.shared().store.state().hosts.len() == fakes.len()).then_some(());
+        let enrolled =
+            || (running.context().store.state().hosts.len() == fakes.len()).then_some(());
         common::until("the host agents", enrolled).await;
         let slow = |slow| fakes.iter().for_each(|fake| fake.slow.store(slow, Ordering::SeqCst));
         let asked = |version: &str| fakes[0].asked.lock().unwrap().contains(version);
         let plan = |mut client: OperatorClient<Channel>, version: &str| {
-            let request = documents::wrap(&PlanRequest::new(CLUSTER.parse().unwrap(), version));
+            let request =
+                documents::to_document(&PlanRequest::new(CLUSTER.parse().unwrap(), version));
             tokio::spawn(async move { client.plan(request).await })
         };
 
@@ -341,7 +343,8 @@ fn one_person_has_so_many_calls_under_way_and_others_are_served() {
         let fakes = fakes(&setup.world, &setup.pki, setup.port);
         fakes.iter().for_each(|fake| fake.slow.store(true, Ordering::SeqCst));
         let _playing = play(&fakes);
-        let enrolled = || (running.shared().store.state().hosts.len() == fakes.len()).then_some(());
+        let enrolled =
+            || (running.context().store.state().hosts.len() == fakes.len()).then_some(());
         common::until("the host agents", enrolled).await;
         // A connection takes 64 of them, and each one waits for a look that does not end.
         let mut waiting = JoinSet::new();
@@ -369,7 +372,7 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
         let running = setup.up().await;
         let mut client = operator(&setup.pki, setup.port);
         // Nothing is known of the cluster: a plan is no error, but nothing is ready.
-        let request = documents::wrap(&plan_request());
+        let request = documents::to_document(&plan_request());
         let answer: PlanResponse = read(client.plan(request).await.unwrap().get_ref());
         assert!(!answer.ready && answer.plan.is_none());
         let answer = client.start(wish("w")).await.unwrap().into_inner();
@@ -383,7 +386,7 @@ fn requests_that_make_no_sense_are_refused_with_codes() {
         let refused = client.watch(missing).await.unwrap_err();
         assert_eq!(code_of(&refused), "GF0704");
 
-        let store = &running.shared().store;
+        let store = &running.context().store;
         for name in ["db1", "db2", "db3"] {
             store.propose(common::enrol(name)).await.unwrap();
         }
@@ -423,7 +426,7 @@ fn what_an_operator_did_is_recorded_with_the_certificates_serial_number() {
     let setup = Setup::new();
     common::process(async {
         let running = setup.up().await;
-        let store = &running.shared().store;
+        let store = &running.context().store;
         for name in ["db1", "db2", "db3"] {
             store.propose(common::enrol(name)).await.unwrap();
         }
@@ -512,7 +515,7 @@ fn everything_is_checked_before_a_port_is_bound() {
         running.stop().await.unwrap();
         // Stopped, it can be started again in the same place.
         let again = setup.up().await;
-        again.shared().store.propose(Cmd::Enrol(enrol())).await.unwrap();
+        again.context().store.propose(Cmd::Enrol(enrol())).await.unwrap();
         again.stop().await.unwrap();
     });
 }
@@ -544,12 +547,12 @@ fn a_store_that_fails_ends_the_coordinator() {
         let raw = rusqlite::Connection::open(file).unwrap();
         raw.busy_timeout(DEADLINE).unwrap();
         raw.execute("DROP TABLE log", []).unwrap();
-        let refused = running.shared().store.propose(common::enrol("db1")).await.unwrap_err();
+        let refused = running.context().store.propose(common::enrol("db1")).await.unwrap_err();
         assert!(
             matches!(refused, grayfin_coordinator::raft::StoreRefusal::Stopped(_)),
             "{refused}"
         );
-        let end = tokio::time::timeout(DEADLINE, running.failed()).await.unwrap();
+        let end = tokio::time::timeout(DEADLINE, running.wait_for_failure()).await.unwrap();
         assert!(matches!(end, serve::Error::Fatal(_)), "{end}");
     });
 }

@@ -163,9 +163,9 @@ fn a_command_that_runs_keeps_its_access_and_setup_gives_back_one_that_was_lost()
         let access = site.dir().join("access");
         let cert = access.join("operator.pem");
         let files = TlsFiles { ca: access.join("ca.pem"), key: access.join("operator.key"), cert };
-        let caller = files.caller().unwrap();
+        let caller = files.connector().unwrap();
         let greet = async |caller: &Connector| {
-            let channel = caller.channel_without(&site.address, Arc::default()).unwrap();
+            let channel = caller.channel_with_revoked(&site.address, Arc::default()).unwrap();
             AdmissionClient::new(channel).greet(Empty {}).await
         };
         let others = pki.files(&Identity::Operator("ann".to_owned()));
@@ -174,7 +174,10 @@ fn a_command_that_runs_keeps_its_access_and_setup_gives_back_one_that_was_lost()
         {
             fs::copy(from, to).unwrap();
         }
-        assert!(greet(&files.caller().unwrap()).await.is_err(), "these are for other coordinators");
+        assert!(
+            greet(&files.connector().unwrap()).await.is_err(),
+            "these are for other coordinators"
+        );
         greet(&caller).await.unwrap();
 
         // Nobody answers whom these files are for.

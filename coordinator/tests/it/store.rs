@@ -83,7 +83,7 @@ impl RaftLogStorage<TypeConfig> for WithoutHoles {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), EngineError> {
-        self.0.discard(upto).map_err(|e| StorageIOError::write(&e).into())
+        self.0.purge_up_to(upto).map_err(|e| StorageIOError::write(&e).into())
     }
 }
 
@@ -152,7 +152,7 @@ fn nothing_acknowledged_is_lost_when_the_process_just_ends() {
 
 async fn check_all_there(pki: &Pki, dir: &Path, rollout: RolloutId) {
     let store = pki.open_store(dir).await;
-    store.linearizable().await.unwrap();
+    store.ensure_linearizable().await.unwrap();
     let state = store.state();
     assert_eq!(state.group, "g1");
     assert_eq!(state.hosts.len(), 3);
@@ -179,7 +179,7 @@ fn a_state_rebuilt_from_the_log_equals_the_one_that_was_applied() {
     let read = |close: bool| {
         common::process(async {
             let store = pki.open_store(dir.path()).await;
-            store.linearizable().await.unwrap();
+            store.ensure_linearizable().await.unwrap();
             let events = store.events_from(&rollout, Seq(1), usize::MAX).unwrap();
             if close {
                 store.close().await.unwrap();
@@ -199,13 +199,13 @@ fn a_snapshot_and_a_purged_log_keep_everything() {
     let rollout = filled(&pki, dir.path(), 30);
     let before = common::process(async {
         let store = pki.open_store(dir.path()).await;
-        store.linearizable().await.unwrap();
+        store.ensure_linearizable().await.unwrap();
         common::purge_everything(store.raft()).await;
         (store.state(), store.events_from(&rollout, Seq(1), usize::MAX).unwrap())
     });
     let after = common::process(async {
         let store = pki.open_store(dir.path()).await;
-        store.linearizable().await.unwrap();
+        store.ensure_linearizable().await.unwrap();
         (store.state(), store.events_from(&rollout, Seq(1), usize::MAX).unwrap())
     });
     assert_eq!(after, before);
@@ -421,7 +421,7 @@ async fn propose_concurrently(pki: &Pki, dir: &Path) {
     let entries = store.raft().metrics().borrow().last_applied.unwrap().index;
     assert!(entries < 150, "{entries} entries for 200 commands");
     assert_eq!(store.state().last_token, Token(0));
-    assert!(store.state().newest(Some(&CLUSTER.parse().unwrap())).is_none());
+    assert!(store.state().newest_rollout(Some(&CLUSTER.parse().unwrap())).is_none());
 }
 
 /// Copies what is in a state folder while a coordinator works on it, as a crash would leave it.

@@ -264,7 +264,7 @@ async fn request(lab: &Lab, renews: bool) -> RolloutName {
     let turn = MaintenanceTurn { host: host("db1"), tool: "sh".to_owned(), boot_id: None, renews };
     let cluster = lab.world.cluster.clone();
     let request =
-        documents::wrap(&PlanRequest { turn: Some(turn), ..PlanRequest::new(cluster, "") });
+        documents::to_document(&PlanRequest { turn: Some(turn), ..PlanRequest::new(cluster, "") });
     let request_id = "turn".to_owned();
     let wish = StartRequest { request_id, request: Some(request), ..StartRequest::default() };
     let id = operator(&lab.pki, lab.port).start(wish).await.unwrap().into_inner().rollout;

@@ -82,11 +82,11 @@ fn host_agents_are_replaced_between_two_hosts_and_under_an_open_lock() {
         let id = lab.begin("wish").await;
         let between = |event: &Event| released(event, "db1");
         follow(&lab, &id, between).await;
-        fake(&lab, "db1").replace(Dialect::Newer);
-        fake(&lab, "db3").replace(Dialect::Older);
+        fake(&lab, "db1").replace_build(Dialect::Newer);
+        fake(&lab, "db3").replace_build(Dialect::Older);
         follow(&lab, &id, |event| granted(event, "db2")).await;
         // Its disk, and what is open on it, stay: the newer one can read it.
-        fake(&lab, "db2").replace(Dialect::Newer);
+        fake(&lab, "db2").replace_build(Dialect::Newer);
         common::until_told("the newer one to be connected", async || {
             let lines = host_lines(&lab).await;
             let line = lines.iter().find(|line| line.host == host("db2"))?;
@@ -105,7 +105,7 @@ fn a_build_that_cannot_be_understood_holds_its_host_until_it_can() {
         let (_running, _fakes) = lab.up().await;
         let id = lab.begin("wish").await;
         follow(&lab, &id, |event| granted(event, "db1")).await;
-        fake(&lab, "db2").replace(Dialect::Beyond);
+        fake(&lab, "db2").replace_build(Dialect::Beyond);
         let waits = common::until_told("it waits for the one that is not understood", async || {
             let status = status(&lab, &id).await;
             let codes = [Code::AgentMissing, Code::FactUnknown];
@@ -116,7 +116,7 @@ fn a_build_that_cannot_be_understood_holds_its_host_until_it_can() {
         let reason = waits.await;
         assert!(!reason.remedy.is_empty());
         assert!(lab.world.look(&host("db2")).down.is_empty());
-        fake(&lab, "db2").replace(Dialect::Same);
+        fake(&lab, "db2").replace_build(Dialect::Same);
         ends_well(&lab, &id).await;
     });
 }

@@ -58,7 +58,7 @@ async fn text(answer: Response<Body>) -> String {
 
 /// Returns a browser's connection, and the path of a viewer's link.
 async fn link(lab: &Lab, running: &CoordinatorHandle) -> (Channel, String) {
-    let web = running.shared().config.web.clone().unwrap();
+    let web = running.context().config.web.clone().unwrap();
     let mut calls = WebClient::new(channel(lab, &viewer(), running.address()));
     let url = calls.login(Empty {}).await.unwrap().into_inner().url;
     (
@@ -126,7 +126,7 @@ fn an_address_has_few_connections_without_a_login_and_a_person_few_different_pag
         let (browser, link) = link(&lab, &running).await;
         let cookie = cookie(&browser, &link).await;
         let mut streams = Vec::new();
-        let listen = running.shared().config.web.as_ref().unwrap().listen;
+        let listen = running.context().config.web.as_ref().unwrap().listen;
         let another = || channel(&lab, &viewer(), listen);
         // With a login, a connection does not count for its address.
         for number in 0..64 {
@@ -178,7 +178,7 @@ fn cookies_end_when_the_coordinator_gets_another_key() {
             clusters: &[],
             life: certificates::YEAR,
         };
-        let (new, own) = (lab.pki.issue(&terms, "new"), &running.shared().config.tls);
+        let (new, own) = (lab.pki.issue(&terms, "new"), &running.context().config.tls);
         fs::rename(new.key, &own.key).unwrap();
         fs::rename(new.cert, &own.cert).unwrap();
         running.reload_tls();
@@ -278,7 +278,7 @@ fn metrics_are_for_viewers_and_have_what_the_rules_and_the_board_name() {
     let lab = Lab::new();
     common::process(async {
         let (running, _fakes) = lab.up_with(with_page(&lab)).await;
-        let address = running.shared().config.metrics.unwrap();
+        let address = running.context().config.metrics.unwrap();
         let agent = Identity::HostAgent { host: host("db1"), generation: Generation(1) };
         let refused = send(&channel(&lab, &agent, address), "GET", "/metrics", "").await;
         assert_eq!(refused.status(), StatusCode::FORBIDDEN);

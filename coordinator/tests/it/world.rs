@@ -9,7 +9,7 @@ use std::{
 
 pub use fake_agent::alias;
 use fake_agent::{Dialect, Machine};
-pub use fakes::ledger;
+pub use fakes::ledger_id;
 use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, v1};
 use grayfin_types::{
     ClusterId, Generation, HostId, NodeAlias,
@@ -110,7 +110,7 @@ impl World {
             standing: AgentStatus {
                 version: "0.1.0".to_owned(),
                 generation: Generation(1),
-                ledger_id: ledger(host),
+                ledger_id: ledger_id(host),
                 ledger_position: machine.position,
                 floor: machine.floor,
                 open_lock: machine.open_lock,
@@ -127,7 +127,7 @@ impl World {
                 path: "/ddb/server".to_owned(),
                 bytes: Observed::Known(Some(machine.weighed.1)),
             }],
-            settings: Observed::Known(SettingsFacts::of(machine.settings)),
+            settings: Observed::Known(SettingsFacts::from_values(machine.settings)),
             temporary: Some(temporary),
             ..fakes::host(&self.cluster, host)
         }
@@ -182,15 +182,15 @@ impl fake_agent::World for World {
         self.cluster.clone()
     }
 
-    fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+    fn with_host<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
         self.change(host, change)
     }
 
-    fn looked(&self, host: &HostId) -> HostFacts {
+    fn host_facts(&self, host: &HostId) -> HostFacts {
         self.host_facts(host)
     }
 
-    fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts {
+    fn cluster_facts(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts {
         ClusterFacts { asked_ms: Some(asked.asked_ms), ..self.cluster_facts(from, asked.chunks) }
     }
 }

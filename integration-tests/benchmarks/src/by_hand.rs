@@ -68,12 +68,12 @@ async fn restart(lab: &Lab, host: u8, version: Option<&str>) -> anyhow::Result<T
     if let Some(version) = version {
         upload(lab, host, version)?;
     }
-    super::large::settle(lab)?;
+    super::large::flush_to_disk(lab)?;
     let begun = Instant::now();
     running.iter().for_each(|process| process.signal(Signal::TERM));
-    gone(&running).await?;
+    wait_exited(&running).await?;
     let stop_ms = millis(begun.elapsed());
-    let folders = metadata(lab, &controlling, &working)?;
+    let folders = metadata_dirs(lab, &controlling, &working)?;
     let copy = lab.paths().machine(&lab.host(host)?.name).join("copied-by-hand");
     let to = copy.clone();
     let copy_ms = tokio::task::spawn_blocking(move || copy_all(&folders, &to)).await??;
@@ -87,14 +87,14 @@ async fn restart(lab: &Lab, host: u8, version: Option<&str>) -> anyhow::Result<T
     let begun = Instant::now();
     for node in &controlling {
         lab.start_node(node).await?;
-        until("a node to answer", || answers(node)).await?;
+        poll_until("a node to answer", || is_responding(node)).await?;
     }
-    until("the leader to take the order", || async {
-        ask_leader(lab, "startDataNode", &working).await.is_ok()
+    poll_until("the leader to take the order", || async {
+        call_on_leader(lab, "startDataNode", &working).await.is_ok()
     })
     .await?;
     for node in &working {
-        until("a node to be ready", || ready(node)).await?;
+        poll_until("a node to be ready", || is_ready(node)).await?;
     }
     let start_ms = millis(begun.elapsed());
 
@@ -108,7 +108,7 @@ async fn restart(lab: &Lab, host: u8, version: Option<&str>) -> anyhow::Result<T
 /// Puts the package beside the script, which removes it.
 fn upload(lab: &Lab, host: u8, version: &str) -> anyhow::Result<()> {
     let (name, file) =
-        (&lab.host(host)?.name, Release::of(version).context("no such release")?.zip_name());
+        (&lab.host(host)?.name, Release::find(version).context("no such release")?.zip_name());
     let beside = lab.paths().work(name, lab.cluster()).join(&file);
     std::fs::hard_link(lab.paths().packages(name).join(&file), beside).context("upload the package")
 }
@@ -124,7 +124,11 @@ async fn upgrade(lab: &Lab, host: u8, version: &str) -> anyhow::Result<()> {
 }
 
 /// The directories that the tutorial says to copy, as far as these nodes have them.
-fn metadata(lab: &Lab, controlling: &[&Node], working: &[&Node]) -> anyhow::Result<Vec<PathBuf>> {
+fn metadata_dirs(
+    lab: &Lab,
+    controlling: &[&Node],
+    working: &[&Node],
+) -> anyhow::Result<Vec<PathBuf>> {
     let mut folders = Vec::new();
     for node in controlling {
         folders.push(lab.home(node)?);
@@ -157,29 +161,29 @@ fn processes(lab: &Lab, nodes: &[&Node]) -> anyhow::Result<Vec<ProcessId>> {
     Ok(found)
 }
 
-async fn ask_leader(lab: &Lab, function: &str, nodes: &[&Node]) -> anyhow::Result<()> {
+async fn call_on_leader(lab: &Lab, function: &str, nodes: &[&Node]) -> anyhow::Result<()> {
     let quoted: Vec<String> = nodes.iter().map(|node| format!("\"{}\"", node.alias())).collect();
     let leader = lab.leader(lab.cluster()).await?;
     let script = format!("{function}([{}])", quoted.join(","));
-    Ddb::at(leader.site.address()).run(&script).await.map(drop)
+    Ddb::for_address(leader.site.address()).run(&script).await.map(drop)
 }
 
-async fn answers(node: &Node) -> bool {
+async fn is_responding(node: &Node) -> bool {
     // A DolphinDB agent takes no login.
-    Ddb::at(node.site.address()).as_guest().text("version()").await.is_ok()
+    Ddb::for_address(node.site.address()).as_guest().text("version()").await.is_ok()
 }
 
-async fn ready(node: &Node) -> bool {
-    let asked = Ddb::at(node.site.address()).eval("isDataNodeInitialized()").await;
+async fn is_ready(node: &Node) -> bool {
+    let asked = Ddb::for_address(node.site.address()).eval("isDataNodeInitialized()").await;
     asked.is_ok_and(|value| value.as_bool() == Some(true))
 }
 
-async fn gone(processes: &[ProcessId]) -> anyhow::Result<()> {
-    until("processes to end", || async { !processes.iter().any(|process| process.is_alive()) })
+async fn wait_exited(processes: &[ProcessId]) -> anyhow::Result<()> {
+    poll_until("processes to end", || async { !processes.iter().any(|process| process.is_alive()) })
         .await
 }
 
-async fn until<F>(what: &str, mut look: impl FnMut() -> F) -> anyhow::Result<()>
+async fn poll_until<F>(what: &str, mut look: impl FnMut() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = bool>,
 {

@@ -18,7 +18,7 @@ const FILE_MIB: u64 = 64;
 
 /// For each host, the time from its first node going down until all were up again. The DolphinDB agent does not count:
 /// clients do not notice whether it runs.
-pub(super) fn times(lab: &Lab, seen: &Report) -> Vec<u64> {
+pub(super) fn per_host(lab: &Lab, seen: &Report) -> Vec<u64> {
     let of_host = |host: u8| {
         let serving = lab.cluster().nodes.iter().filter(|node| node.role != Role::DdbAgent);
         let records =
@@ -51,5 +51,5 @@ pub(super) fn add_metadata(lab: &Lab, mebibytes: u64) -> anyhow::Result<()> {
             }
         }
     }
-    super::large::settle(lab)
+    super::large::flush_to_disk(lab)
 }

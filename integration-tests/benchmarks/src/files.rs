@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use grayfin_agent::{
     backup::{
-        BackupHeader, BackupRequest, BackupStore, PrecopyRequest, copy_before_stop, create_backup,
+        BackupHeader, BackupRequest, BackupStore, PrecopyRequest, create_backup, run_precopy,
     },
     files::{DiskSpace, IoControl, RealDisk},
-    host::state_folders::{BackupSource, InstallationSource, NodeSource, select},
+    host::state_folders::{BackupSource, InstallationSource, NodeSource, select_parts},
 };
 use grayfin_types::{ClusterId, HostId, Token, host::NodeSpec, ids::NodeRole, text::millis};
 
 use super::table::{Aim, Row, Samples};
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 
 /// The backup's name.
 const NAME: &str = "one";
@@ -76,7 +76,7 @@ struct Early {
 pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::Result<Vec<Row>> {
     // The files, what was copied of them early, and what `cp` makes.
     let needed = amount.files.saturating_mul(amount.bytes).saturating_mul(3).saturating_add(SPARE);
-    let free = DiskSpace::of(folder)?.free_bytes;
+    let free = DiskSpace::for_path(folder)?.free_bytes;
     let (needed_mib, free_mib) = (needed >> 20, free >> 20);
     ensure!(
         free >= needed,
@@ -85,13 +85,13 @@ pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::R
     );
     // Removed with whatever becomes of this.
     let files = tempfile::tempdir_in(folder).context("make a folder for files")?;
-    let place = Place::make(files.path(), amount)?;
-    let early = place.copy_early(amount)?;
-    say(&format!("    copied before the nodes stop, in {} ms", early.took_ms));
+    let place = Place::create(files.path(), amount)?;
+    let early = place.precopy(amount)?;
+    print_line(&format!("    copied before the nodes stop, in {} ms", early.took_ms));
     let mut rows = Vec::new();
     for cache in [Cache::Warm, Cache::Cold] {
         let row = place.measure(cache, amount, times, &early)?;
-        row.tell();
+        row.print();
         rows.push(row);
     }
     place.verify()?;
@@ -100,7 +100,7 @@ pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::R
 }
 
 impl Place {
-    fn make(root: &Path, amount: &Amount) -> anyhow::Result<Self> {
+    fn create(root: &Path, amount: &Amount) -> anyhow::Result<Self> {
         let server = root.join("server");
         let work_dir = server.join("clusterDemo");
         let home = work_dir.join("data/node1");
@@ -123,7 +123,7 @@ impl Place {
             compute_group: String::new(),
         };
         let node = NodeSource { spec, home, config: BTreeMap::new() };
-        let place = Self { root: root.to_owned(), parts: select(&source, &[node]) };
+        let place = Self { root: root.to_owned(), parts: select_parts(&source, &[node]) };
         for number in 0..amount.files {
             place.write(number, amount.bytes, 0)?;
         }
@@ -150,7 +150,10 @@ impl Place {
             let down = self.back_up(cache, amount, early, u64::from(round))?;
             ours.push(down);
             let took = begun.elapsed();
-            say(&format!("    {word}, round {round}: {down} ms, after {} s", took.as_secs()));
+            print_line(&format!(
+                "    {word}, round {round}: {down} ms, after {} s",
+                took.as_secs()
+            ));
             if took + took / round > ROUNDS_MAX {
                 break;
             }
@@ -162,8 +165,8 @@ impl Place {
             format!("median of {}; {} ms more before the nodes stopped", ours.len(), early.took_ms);
         let what = format!("backup with the nodes down, {}, {word}", amount.name);
         let ours = ours.into_iter().collect::<Samples>().median_ms();
-        let row = Row::new(what, ours).beside("`cp -r`", median(cp));
-        Ok(row.beside("`rsync`", median(rsync)).aim(Aim::NoMore).note(note))
+        let row = Row::new(what, ours).with_baseline("`cp -r`", median(cp));
+        Ok(row.with_baseline("`rsync`", median(rsync)).with_goal(Aim::NoMore).with_note(note))
     }
 
     fn backups(&self) -> PathBuf {
@@ -199,7 +202,7 @@ impl Place {
             return Ok(None);
         }
         let to = self.root.join("copied");
-        settle(cache, &self.metadata())?;
+        prepare_cache(cache, &self.metadata())?;
         let from = format!("{}{slash}", self.metadata().display());
         let begun = Instant::now();
         let status = Command::new(name).args(arguments).arg(from).arg(&to).status();
@@ -211,11 +214,11 @@ impl Place {
     }
 
     /// Copies everything, as a host agent does before the nodes stop.
-    fn copy_early(&self, amount: &Amount) -> anyhow::Result<Early> {
+    fn precopy(&self, amount: &Amount) -> anyhow::Result<Early> {
         let (host, cluster): (HostId, ClusterId) = ("host1".parse()?, "bench".parse()?);
         let (control, backups) = (IoControl::default(), self.backups());
         let begun = Instant::now();
-        let copied = copy_before_stop(&PrecopyRequest {
+        let copied = run_precopy(&PrecopyRequest {
             disk: &RealDisk,
             control: &control,
             backup_dir: &backups,
@@ -232,7 +235,7 @@ impl Place {
         ensure!(copied.files >= amount.files, "only {} files were copied", copied.files);
         let folder = fs::read_dir(&backups)?.next().context("there is no early copy")??.path();
         let mut lists = Vec::new();
-        for name in files_in(&folder)? {
+        for name in file_names(&folder)? {
             let content = fs::read(folder.join(&name))?;
             lists.push((name, content));
         }
@@ -241,9 +244,9 @@ impl Place {
 
     /// Resets the last backup to its state before the nodes stopped. Files that were copied again since then have no
     /// copy: they are rewritten in each round.
-    fn put_back(&self, early: &Early) -> anyhow::Result<()> {
+    fn reset_to_precopy(&self, early: &Early) -> anyhow::Result<()> {
         let made = self.backups().join(NAME);
-        for name in files_in(&made)? {
+        for name in file_names(&made)? {
             fs::remove_file(made.join(name))?;
         }
         for (name, content) in &early.lists {
@@ -263,12 +266,12 @@ impl Place {
         let (host, cluster): (HostId, ClusterId) = ("host1".parse()?, "bench".parse()?);
         let (control, backups) = (IoControl::default(), self.backups());
         if backups.join(NAME).exists() {
-            self.put_back(early)?;
+            self.reset_to_precopy(early)?;
         }
         for number in (0..amount.files).step_by(usize::try_from(CHANGED)?) {
             self.write(number, amount.bytes, turn)?;
         }
-        settle(cache, &self.root)?;
+        prepare_cache(cache, &self.root)?;
         for (name, _) in &early.lists {
             // It was written last, and so is in memory in any case.
             drop(fs::read(early.folder.join(name))?);
@@ -306,7 +309,7 @@ impl Place {
 }
 
 /// Names of the files directly in a directory.
-fn files_in(folder: &Path) -> anyhow::Result<Vec<OsString>> {
+fn file_names(folder: &Path) -> anyhow::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -319,18 +322,18 @@ fn files_in(folder: &Path) -> anyhow::Result<Vec<OsString>> {
 
 /// Flushes all files under a directory to disk, and leaves them in the page cache or not, as requested. No writeback is
 /// left for the next measurement: reading the files has changed their timestamps.
-fn settle(cache: Cache, folder: &Path) -> anyhow::Result<()> {
+fn prepare_cache(cache: Cache, folder: &Path) -> anyhow::Result<()> {
     let volume = File::open(folder)?;
     rustix::fs::syncfs(&volume)?;
-    settle_below(cache, folder)?;
+    prepare_cache_recursive(cache, folder)?;
     Ok(rustix::fs::syncfs(&volume)?)
 }
 
-fn settle_below(cache: Cache, folder: &Path) -> anyhow::Result<()> {
+fn prepare_cache_recursive(cache: Cache, folder: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            settle_below(cache, &entry.path())?;
+            prepare_cache_recursive(cache, &entry.path())?;
             continue;
         }
         let mut file = File::open(entry.path())?;

@@ -13,7 +13,7 @@ use standin::package::Release;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-use super::rollouts::{agents, rollout, used};
+use super::rollouts::{agent_processes, cpu_times_ms, run_rollout};
 use super::table::{Aim, Figure, Row, Samples, kib};
 use super::{Arguments, idle, large, releases};
 use integration_tests::{Lab, Target, wait};
@@ -31,7 +31,7 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     let (first, targets) = releases(arguments)?;
     let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
     tokio::task::block_in_place(|| large::enlarge(lab, &versions, arguments.package_mib))?;
-    let agents = agents(lab).await?;
+    let agents = agent_processes(lab).await?;
     // Of the host agent that has most.
     let memory = async |time| {
         let seen = idle::watch(&agents, time).await?;
@@ -40,11 +40,12 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     let fresh = memory(Duration::ZERO).await?;
     let (mut used_ms, mut last) = (Vec::new(), None);
     for target in &targets {
-        let before = used(&agents)?;
-        rollout(lab, arguments, target).await?;
-        used_ms
-            .extend(used(&agents)?.into_iter().zip(before).map(|(after, before)| after - before));
-        last = Release::of(target);
+        let before = cpu_times_ms(&agents)?;
+        run_rollout(lab, arguments, target).await?;
+        used_ms.extend(
+            cpu_times_ms(&agents)?.into_iter().zip(before).map(|(after, before)| after - before),
+        );
+        last = Release::find(target);
     }
     let zip = lab.paths().root().join(last.context("there was no rollout")?.zip_name());
     let (package, count) = (format!("{} MiB", arguments.package_mib), targets.len());
@@ -53,20 +54,20 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
             format!("processor time of a host agent in a rollout with a package of {package}"),
             used_ms.into_iter().collect::<Samples>().median_ms(),
         )
-        .beside("`sha256sum` of the package", Some(hashing(&zip).await?)),
+        .with_baseline("`sha256sum` of the package", Some(measure_hashing(&zip).await?)),
         Row::new(
             format!("idle host agent after {count} such rollouts, anonymous memory"),
             memory(Duration::from_secs(arguments.scale.idle_seconds)).await?,
         )
-        .beside("before them", Some(fresh))
-        .aim(Aim::AtMost(kib(MEMORY_AIM_KIB))),
+        .with_baseline("before them", Some(fresh))
+        .with_goal(Aim::AtMost(kib(MEMORY_AIM_KIB))),
     ];
-    rows.iter().for_each(Row::tell);
-    rows.extend(ledgers(lab, arguments.turns).await?.inspect(Row::tell));
+    rows.iter().for_each(Row::print);
+    rows.extend(measure_ledgers(lab, arguments.turns).await?.inspect(Row::print));
     Ok(rows)
 }
 
-async fn hashing(file: &Path) -> anyhow::Result<Figure> {
+async fn measure_hashing(file: &Path) -> anyhow::Result<Figure> {
     let began = Instant::now();
     let done = Command::new("sha256sum").arg(file).output().await.context("run `sha256sum`")?;
     ensure!(done.status.success(), "{done:?}");
@@ -74,7 +75,10 @@ async fn hashing(file: &Path) -> anyhow::Result<Figure> {
 }
 
 /// Measures the first host with a ledger of many turns, and with one of few.
-async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item = Row> + use<>> {
+async fn measure_ledgers(
+    lab: &Lab,
+    turns: usize,
+) -> anyhow::Result<impl Iterator<Item = Row> + use<>> {
     let name = &lab.host(1)?.name;
     let folder = lab.paths().agent(name);
     lab.kill(&Target::Agent(1)).await?;
@@ -83,12 +87,12 @@ async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item =
     let staging = state.clusters.values().find_map(|it| it.staging.clone());
     let plan = staging.context("the host was never prepared")?.plan;
     let measure = async |turns| {
-        let bytes = tokio::task::block_in_place(|| written(&name.parse()?, &plan, turns))?;
+        let bytes = tokio::task::block_in_place(|| ledger_bytes(&name.parse()?, &plan, turns))?;
         let size = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
         fs::write(folder.join("state").join(ledger::FILE), bytes)?;
         let mut times = Vec::new();
         for _ in 0..STARTS {
-            times.push(start(&lab.program(name, "grayfin-agent"), &folder).await?);
+            times.push(time_startup(&lab.binary(name, "grayfin-agent"), &folder).await?);
         }
         times.sort();
         let median = times.get(STARTS / 2).copied().unwrap_or_default();
@@ -98,19 +102,20 @@ async fn ledgers(lab: &Lab, turns: usize) -> anyhow::Result<impl Iterator<Item =
     let beside = format!("after {FEW_TURNS}");
     let size = Row::new(format!("ledger after {turns} turns, without its reserve"), many.0);
     let time = Row::new("start of a host agent with that ledger", many.1);
-    Ok([size.beside(&beside, Some(few.0)), time.beside(&beside, Some(few.1))].into_iter())
+    Ok([size.with_baseline(&beside, Some(few.0)), time.with_baseline(&beside, Some(few.1))]
+        .into_iter())
 }
 
 /// Returns the content of a ledger that has seen this many turns of every host.
-fn written(host: &HostId, plan: &Plan, turns: usize) -> anyhow::Result<Vec<u8>> {
+fn ledger_bytes(host: &HostId, plan: &Plan, turns: usize) -> anyhow::Result<Vec<u8>> {
     let file = LossyFile::default();
-    let ledger = Ledger::open_on(Box::new(file.clone()), Path::new(ledger::FILE), host)?;
+    let ledger = Ledger::open_with_storage(Box::new(file.clone()), Path::new(ledger::FILE), host)?;
     (0..turns).try_for_each(|_| take_turn(&ledger, plan))?;
-    Ok(file.bytes())
+    Ok(file.durable_bytes())
 }
 
 /// Starts a host agent and stops it once it has read its ledger. Returns how long that took.
-async fn start(program: &Path, folder: &Path) -> anyhow::Result<Duration> {
+async fn time_startup(program: &Path, folder: &Path) -> anyhow::Result<Duration> {
     let began = Instant::now();
     let mut command = Command::new(program);
     command.args(["run", "--config"]).arg(folder.join("agent.toml")).env_clear();

@@ -32,10 +32,10 @@ pub(super) struct Idle {
 
 /// Watches processes for a while, all at once.
 pub(super) async fn watch(processes: &[ProcessId], time: Duration) -> anyhow::Result<Vec<Idle>> {
-    let before = ticks_of(processes)?;
+    let before = cpu_ticks(processes)?;
     let begun = Instant::now();
     tokio::time::sleep(time).await;
-    let after = ticks_of(processes)?;
+    let after = cpu_ticks(processes)?;
     let passed = begun.elapsed().as_secs_f64();
     #[expect(clippy::cast_precision_loss, reason = "ticks of some seconds")]
     let used =
@@ -53,13 +53,13 @@ pub(super) async fn watch_one(process: ProcessId, time: Duration) -> anyhow::Res
 }
 
 /// CPU time that a process has used so far, in milliseconds.
-pub(super) fn used_ms(process: ProcessId) -> anyhow::Result<u64> {
-    let ticks = ticks_of(&[process])?.into_iter().sum::<u64>();
+pub(super) fn cpu_time_ms(process: ProcessId) -> anyhow::Result<u64> {
+    let ticks = cpu_ticks(&[process])?.into_iter().sum::<u64>();
     // A tick is 10 ms.
     Ok(ticks * 10)
 }
 
-fn ticks_of(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> {
+fn cpu_ticks(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> {
     let one = |process: &ProcessId| {
         anyhow::ensure!(process.is_alive(), "process {} ended while it was watched", process.pid);
         let path = format!("/proc/{}/stat", process.pid);
@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test]
     async fn this_process_can_be_watched() {
-        let own = ProcessId::of(std::process::id().try_into().unwrap()).unwrap();
+        let own = ProcessId::from_pid(std::process::id().try_into().unwrap()).unwrap();
         let found = watch(&[own], Duration::from_millis(1)).await.unwrap();
         assert!(found[0].memory.resident >= found[0].memory.anonymous);
         assert!(found[0].memory.anonymous > 0);

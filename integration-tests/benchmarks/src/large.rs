@@ -29,7 +29,8 @@ const SMALL_FILES: u64 = 1_000;
 pub(super) fn enlarge(lab: &Lab, versions: &[&str], mebibytes: u64) -> anyhow::Result<()> {
     let builder = Builder::new(&Binaries::ensure()?.node())?;
     for (at, version) in versions.iter().enumerate() {
-        let release = Release::of(version).with_context(|| format!("{version} is not modelled"))?;
+        let release =
+            Release::find(version).with_context(|| format!("{version} is not modelled"))?;
         let mut files = ballast(&release, mebibytes << 20)?;
         if at == 0 {
             for host in &lab.topology().hosts {
@@ -46,11 +47,11 @@ pub(super) fn enlarge(lab: &Lab, versions: &[&str], mebibytes: u64) -> anyhow::R
             fs::hard_link(&zip, &small)?;
         }
     }
-    settle(lab)
+    flush_to_disk(lab)
 }
 
 /// Flushes dirty pages, so that the next measurement does not wait for them.
-pub(super) fn settle(lab: &Lab) -> anyhow::Result<()> {
+pub(super) fn flush_to_disk(lab: &Lab) -> anyhow::Result<()> {
     rustix::fs::syncfs(File::open(lab.paths().root())?).context("write the lab to the disk")
 }
 

@@ -39,7 +39,7 @@ use tempfile::TempDir;
 use self::files::Amount;
 pub use self::table::{Aim, Figure, Row};
 use integration_tests::binaries::Binaries;
-use integration_tests::demo::{run_to_end, say};
+use integration_tests::demo::{print_line, run_to_end};
 use integration_tests::{Lab, Options, Target, wait};
 
 /// Files of the backup that has few and large ones.
@@ -89,7 +89,7 @@ impl Part {
         Self::Page,
     ];
 
-    const fn words(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::SmallFiles => "backups of many small files",
             Self::LargeFiles => "backups of few large files",
@@ -189,61 +189,68 @@ pub fn main(arguments: &Arguments) -> std::process::ExitCode {
 
 async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     ensure_optimised(arguments.scale.release, "cargo bench-lab --release")?;
-    say("The database is a stand-in (a test double), not a DolphinDB server.");
-    say(&format!("build profile: {}; {}", profile(), machine()));
+    print_line("The database is a stand-in (a test double), not a DolphinDB server.");
+    print_line(&format!("build profile: {}; {}", profile(), machine()));
     if let Some(programs) = &arguments.programs {
-        say(&format!(
+        print_line(&format!(
             "labs run the programs in `{}`, whatever that profile is",
             programs.display()
         ));
     }
     // Whatever has to be built is built before anything is measured.
     tokio::task::spawn_blocking(Binaries::ensure).await??;
-    each(&arguments.scale.chosen(&Part::ALL), async |part| measure(part, arguments).await).await
+    measure_parts(&arguments.scale.selected_parts(&Part::ALL), async |part| {
+        measure(part, arguments).await
+    })
+    .await
 }
 
 /// Measures the parts in sequence. Returns whether all produced figures.
-async fn each(
+async fn measure_parts(
     parts: &[Part],
     measure: impl AsyncFn(Part) -> anyhow::Result<Vec<Row>>,
 ) -> anyhow::Result<bool> {
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
     for part in parts {
-        let words = part.words();
-        say(&format!("\n{words} …"));
+        let words = part.description();
+        print_line(&format!("\n{words} …"));
         let begun = Instant::now();
         let outcome = wait::within(words, PART_MAX, measure(*part)).await;
         let took = begun.elapsed().as_secs();
         match outcome.map_err(anyhow::Error::from).and_then(|outcome| outcome) {
             Ok(known) => {
                 rows.extend(known);
-                say(&format!("{words}: {took} s"));
+                print_line(&format!("{words}: {took} s"));
             }
             Err(error) => {
-                say(&format!("FAILED after {took} s: {words}: {error:#}"));
+                print_line(&format!("FAILED after {took} s: {words}: {error:#}"));
                 failed.push(words);
             }
         }
     }
-    table::tell_all(&rows);
+    table::print_table(&rows);
     if !failed.is_empty() {
-        say(&format!("\nnot measured, or not to the end: {}", failed.join("; ")));
+        print_line(&format!("\nnot measured, or not to the end: {}", failed.join("; ")));
     }
     Ok(failed.is_empty())
 }
 
 async fn measure(part: Part, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
-    let folder = folder(arguments.scale.dir.as_deref())?;
+    let folder = scratch_dir(arguments.scale.dir.as_deref())?;
     match part {
-        Part::SmallFiles => backups(arguments.small(), arguments.times, folder.path()).await,
-        Part::LargeFiles => backups(arguments.large(), arguments.times, folder.path()).await,
-        Part::Down => Box::pin(in_own_lab(arguments, folder, hosts_down)).await,
-        Part::Footprint => Box::pin(in_own_lab(arguments, folder, footprint)).await,
+        Part::SmallFiles => {
+            measure_backups(arguments.small(), arguments.times, folder.path()).await
+        }
+        Part::LargeFiles => {
+            measure_backups(arguments.large(), arguments.times, folder.path()).await
+        }
+        Part::Down => Box::pin(in_own_lab(arguments, folder, measure_downtime)).await,
+        Part::Footprint => Box::pin(in_own_lab(arguments, folder, measure_footprint)).await,
         Part::DownDocumented => {
             let (time_scale, rollouts) = (DOCUMENTED, arguments.rollouts.min(2));
             let documented =
                 Arguments { time_scale, rollouts, metadata_mib: 0, ..arguments.clone() };
-            Box::pin(in_own_lab(&documented, folder, hosts_down)).await
+            Box::pin(in_own_lab(&documented, folder, measure_downtime)).await
         }
         Part::Hosts | Part::Plans | Part::Watchers | Part::Campaign | Part::Page => {
             Box::pin(scale::measure(part, &arguments.scale, folder.path())).await
@@ -273,13 +280,16 @@ async fn in_own_lab(
 ///
 /// # Errors
 /// If something cannot be copied.
-pub async fn both_backups(arguments: &Arguments, folder: &Path) -> anyhow::Result<Vec<Row>> {
-    let mut rows = backups(arguments.small(), arguments.times, folder).await?;
-    rows.extend(backups(arguments.large(), arguments.times, folder).await?);
+pub async fn measure_both_backups(
+    arguments: &Arguments,
+    folder: &Path,
+) -> anyhow::Result<Vec<Row>> {
+    let mut rows = measure_backups(arguments.small(), arguments.times, folder).await?;
+    rows.extend(measure_backups(arguments.large(), arguments.times, folder).await?);
     Ok(rows)
 }
 
-async fn backups(amount: Amount, times: usize, folder: &Path) -> anyhow::Result<Vec<Row>> {
+async fn measure_backups(amount: Amount, times: usize, folder: &Path) -> anyhow::Result<Vec<Row>> {
     let folder = folder.to_owned();
     tokio::task::spawn_blocking(move || files::measure(&folder, &amount, times)).await?
 }
@@ -288,7 +298,7 @@ async fn backups(amount: Amount, times: usize, folder: &Path) -> anyhow::Result<
 ///
 /// # Errors
 /// If a rollout fails, or a process does not come back.
-pub async fn hosts_down(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+pub async fn measure_downtime(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
     Box::pin(rollouts::measure(lab, arguments)).await
 }
 
@@ -297,7 +307,7 @@ pub async fn hosts_down(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<
 ///
 /// # Errors
 /// If a rollout fails, or the host agent does not start.
-pub async fn footprint(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
+pub async fn measure_footprint(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
     Box::pin(footprint::measure(lab, arguments)).await
 }
 
@@ -329,7 +339,7 @@ pub fn options(arguments: &Arguments) -> anyhow::Result<Options> {
 
 /// The release to begin with, and those to upgrade to.
 fn releases(arguments: &Arguments) -> anyhow::Result<(String, Vec<String>)> {
-    let mut versions = line().into_iter();
+    let mut versions = first_line_releases().into_iter();
     let first = versions.next().context("no release is modelled")?;
     let targets: Vec<String> = versions.collect();
     ensure!(
@@ -342,15 +352,16 @@ fn releases(arguments: &Arguments) -> anyhow::Result<(String, Vec<String>)> {
 }
 
 /// The releases of the first major line, oldest first: servers of another one do not talk to them.
-fn line() -> Vec<String> {
+fn first_line_releases() -> Vec<String> {
     let major = |version: &str| version.split('.').next().map(str::to_owned);
-    let all: Vec<String> = Release::row().into_iter().map(|release| release.version).collect();
+    let all: Vec<String> =
+        Release::upgrade_chain().into_iter().map(|release| release.version).collect();
     let first = all.first().and_then(|version| major(version));
     all.into_iter().take_while(|version| major(version) == first).collect()
 }
 
 /// Creates a directory on a disk, under the given one or the temporary directory: memory has none of a disk's costs.
-fn folder(given: Option<&Path>) -> anyhow::Result<TempDir> {
+fn scratch_dir(given: Option<&Path>) -> anyhow::Result<TempDir> {
     /// What `statfs` calls a file system in memory.
     const TMPFS: i64 = 0x0102_1994;
     let usual = std::env::temp_dir();
@@ -402,7 +413,7 @@ mod tests {
     #[tokio::test]
     async fn a_part_that_fails_does_not_take_the_others_with_it() {
         let asked = std::sync::Mutex::new(Vec::new());
-        let whole = each(&[Part::Down, Part::Plans], async |part| {
+        let whole = measure_parts(&[Part::Down, Part::Plans], async |part| {
             asked.lock().unwrap().push(part);
             ensure!(part == Part::Plans, "it fails");
             Ok(Vec::new())
@@ -413,7 +424,7 @@ mod tests {
 
     #[test]
     fn rollouts_stay_within_one_major_line() {
-        let line = line();
+        let line = first_line_releases();
         assert!(line.len() > 3 && line.iter().all(|version| version.starts_with("2.")), "{line:?}");
     }
 }

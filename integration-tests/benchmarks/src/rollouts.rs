@@ -12,7 +12,7 @@ use super::idle;
 use super::table::{Aim, Row, Samples};
 use super::timeline::{self, HostTimeline};
 use super::{Arguments, DOCUMENTED, down, large, releases};
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 use integration_tests::processes::ProcessId;
 use integration_tests::{Lab, Target};
 
@@ -47,13 +47,13 @@ impl ByHand {
         self.taken
             .extend(by_hand::restart_all(lab, version).await.context("the tutorial's steps")?);
         lab.wait_healthy().await?;
-        let down_ms = down::times(lab, &observer.stop());
+        let down_ms = down::per_host(lab, &observer.stop());
         self.down_ms.extend(&down_ms);
-        large::settle(lab)?;
+        large::flush_to_disk(lab)?;
         Ok(down_ms)
     }
 
-    fn of(&self, part: impl Fn(&Taken) -> u64) -> Samples {
+    fn samples(&self, part: impl Fn(&Taken) -> u64) -> Samples {
         self.taken.iter().map(part).collect()
     }
 }
@@ -67,17 +67,17 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
     let light = if arguments.metadata_mib > 0 { targets.len().div_ceil(2) } else { targets.len() };
     let (light, heavy) = upgrades.split_at(light);
     let what = format!("host down, documented times × {}", arguments.time_scale);
-    let mut rows = several(lab, arguments, light, &what).await?;
+    let mut rows = measure_rollouts(lab, arguments, light, &what).await?;
     if !heavy.is_empty() {
         down::add_metadata(lab, arguments.metadata_mib)?;
         let what = format!("{what}, {} MiB of metadata more", arguments.metadata_mib);
-        rows.extend(several(lab, arguments, heavy, &what).await?);
+        rows.extend(measure_rollouts(lab, arguments, heavy, &what).await?);
     }
     Ok(rows)
 }
 
 /// Measures several rollouts, each from one version to another, and prints the results, even if one fails.
-async fn several(
+async fn measure_rollouts(
     lab: &Lab,
     arguments: &Arguments,
     upgrades: &[&[&str]],
@@ -86,7 +86,7 @@ async fn several(
     let (mut measured, mut failed) = (Measured::default(), None);
     for upgrade in upgrades {
         let [from, to] = upgrade else { bail!("an upgrade has two versions") };
-        let one = Box::pin(measured.one(lab, arguments, from, to)).await;
+        let one = Box::pin(measured.measure_round(lab, arguments, from, to)).await;
         if let Err(error) = one.with_context(|| format!("{what}, {to}")) {
             failed = Some(error);
             break;
@@ -98,24 +98,24 @@ async fn several(
     let median = |of: &[u64]| of.iter().copied().collect::<Samples>().median_ms();
     let ours = Row::new(what, median(&measured.down_ms));
     let restarting =
-        |row: Row| row.beside("only restarted", Some(median(&measured.restarting.down_ms)));
+        |row: Row| row.with_baseline("only restarted", Some(median(&measured.restarting.down_ms)));
     let upgrading =
-        ours.clone().beside("with `upgrade.sh`", Some(median(&measured.upgrading.down_ms)));
-    let upgrading = upgrading.aim(Aim::NoMore);
+        ours.clone().with_baseline("with `upgrade.sh`", Some(median(&measured.upgrading.down_ms)));
+    let upgrading = upgrading.with_goal(Aim::NoMore);
     // Only at the documented times does a restart take what it takes.
     let rows = if arguments.time_scale >= DOCUMENTED {
-        vec![upgrading, restarting(ours).aim(Aim::Times(1.5))]
+        vec![upgrading, restarting(ours).with_goal(Aim::Times(1.5))]
     } else {
         vec![restarting(upgrading)]
     };
-    rows.iter().for_each(Row::tell);
-    tell(arguments, &measured);
+    rows.iter().for_each(Row::print);
+    print_summary(arguments, &measured);
     failed.map_or(Ok(rows), Err)
 }
 
 impl Measured {
     /// Runs both scripts on every host, and then a rollout over all of them.
-    async fn one(
+    async fn measure_round(
         &mut self,
         lab: &Lab,
         arguments: &Arguments,
@@ -125,24 +125,25 @@ impl Measured {
         let restarted = self.restarting.run(lab, None).await?;
         let upgraded = self.upgrading.run(lab, Some(from)).await?;
         let observer = lab.observer()?;
-        let (agents, coordinators) = (agents(lab).await?, coordinators(lab).await?);
-        let before = (used(&agents)?, used(&coordinators)?);
-        self.turns.extend(rollout(lab, arguments, to).await?);
-        let ours = down::times(lab, &observer.stop());
-        say(&format!(
+        let (agents, coordinators) =
+            (agent_processes(lab).await?, coordinator_processes(lab).await?);
+        let before = (cpu_times_ms(&agents)?, cpu_times_ms(&coordinators)?);
+        self.turns.extend(run_rollout(lab, arguments, to).await?);
+        let ours = down::per_host(lab, &observer.stop());
+        print_line(&format!(
             "    {to}: down for {ours:?} ms, with `upgrade.sh` {upgraded:?} ms, only restarted {restarted:?} ms"
         ));
         self.down_ms.extend(ours);
         let differ = |before: Vec<u64>, after: Vec<u64>| {
             after.into_iter().zip(before).map(|(after, before)| after.saturating_sub(before))
         };
-        self.agent_used_ms.extend(differ(before.0, used(&agents)?));
-        self.coordinator_used_ms.extend(differ(before.1, used(&coordinators)?));
+        self.agent_used_ms.extend(differ(before.0, cpu_times_ms(&agents)?));
+        self.coordinator_used_ms.extend(differ(before.1, cpu_times_ms(&coordinators)?));
         Ok(())
     }
 }
 
-pub(super) async fn agents(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
+pub(super) async fn agent_processes(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
     let mut agents = Vec::new();
     for host in &lab.topology().hosts {
         agents.extend(lab.processes_of(&Target::Agent(host.number)).await?);
@@ -151,7 +152,7 @@ pub(super) async fn agents(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
     Ok(agents)
 }
 
-async fn coordinators(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
+async fn coordinator_processes(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
     let mut found = Vec::new();
     for coordinator in &lab.topology().coordinators {
         found.extend(lab.processes_of(&Target::Coordinator(coordinator.number)).await?);
@@ -159,11 +160,11 @@ async fn coordinators(lab: &Lab) -> anyhow::Result<Vec<ProcessId>> {
     Ok(found)
 }
 
-pub(super) fn used(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> {
-    processes.iter().map(|process| idle::used_ms(*process)).collect()
+pub(super) fn cpu_times_ms(processes: &[ProcessId]) -> anyhow::Result<Vec<u64>> {
+    processes.iter().map(|process| idle::cpu_time_ms(*process)).collect()
 }
 
-pub(super) async fn rollout(
+pub(super) async fn run_rollout(
     lab: &Lab,
     arguments: &Arguments,
     target: &str,
@@ -182,7 +183,7 @@ pub(super) async fn rollout(
     let mut lines = Vec::new();
     let watch = ["rollout", "watch", &id, "--json"];
     let code = lab.stream(&watch, ROLLOUT_LIMIT, |line| lines.push(line.to_owned())).await?;
-    let status = lab.rollout(&id).await?;
+    let status = lab.rollout_status(&id).await?;
     if code != Some(0) || status.state != RolloutState::Succeeded {
         bail!("the rollout to {target} is {}: {:?}", status.state, status.waiting);
     }
@@ -199,11 +200,11 @@ pub(super) async fn rollout(
 }
 
 /// Prints each step's duration while a host is down, next to that of the scripts.
-fn tell_steps(measured: &Measured) {
-    say("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
+fn print_steps(measured: &Measured) {
+    print_line("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
     let by_hand = |it: &Taken| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];
     let all: [Vec<[u64; 4]>; 3] = [
-        measured.turns.iter().filter_map(HostTimeline::down).collect(),
+        measured.turns.iter().filter_map(HostTimeline::downtime_phases).collect(),
         measured.upgrading.taken.iter().map(by_hand).collect(),
         measured.restarting.taken.iter().map(by_hand).collect(),
     ];
@@ -211,42 +212,44 @@ fn tell_steps(measured: &Measured) {
         let [ours, upgrading, restarting] = all.each_ref().map(|hosts| {
             hosts.iter().filter_map(|steps| steps.get(at).copied()).collect::<Samples>().median()
         });
-        say(&format!("| {step} | {ours} ms | {upgrading} ms | {restarting} ms |"));
+        print_line(&format!("| {step} | {ours} ms | {upgrading} ms | {restarting} ms |"));
     }
 }
 
-fn tell(arguments: &Arguments, measured: &Measured) {
-    tell_steps(measured);
+fn print_summary(arguments: &Arguments, measured: &Measured) {
+    print_steps(measured);
     let turns = &measured.turns;
     let of = |part: fn(&HostTimeline) -> u64| turns.iter().map(part).collect::<Samples>();
-    let lock = of(HostTimeline::lock);
-    say(&format!(
+    let lock = of(HostTimeline::lock_ms);
+    print_line(&format!(
         "  Per host, median of {} (least to most); look interval {} ms, canary {}:",
         lock.count(),
         arguments.look_interval_ms,
         arguments.canary
     ));
-    say(&lock.line("lock, from grant to release"));
-    say(&of(|turn| turn.order).line("  order to first step"));
+    print_line(&lock.line("lock, from grant to release"));
+    print_line(&of(|turn| turn.order).line("  order to first step"));
     for step in Step::ALL {
         let times: Samples = turns.iter().map(|turn| turn.step(step)).collect();
-        say(&times.line(&format!("  step {step}")));
+        print_line(&times.line(&format!("  step {step}")));
     }
-    say(&of(|turn| turn.between_steps).line("  between steps"));
-    say(&of(|turn| turn.gates).line("  gates after the host, canary's rows included"));
-    say(&of(|turn| turn.close).line("  close"));
-    say(&measured
-        .upgrading
-        .of(|taken| taken.whole_ms)
-        .line("the script, until the cluster is whole"));
+    print_line(&of(|turn| turn.between_steps).line("  between steps"));
+    print_line(&of(|turn| turn.gates).line("  gates after the host, canary's rows included"));
+    print_line(&of(|turn| turn.close).line("  close"));
+    print_line(
+        &measured
+            .upgrading
+            .samples(|taken| taken.whole_ms)
+            .line("the script, until the cluster is whole"),
+    );
     let later: Samples = turns
         .iter()
         .filter(|turn| turn.before_token > 0)
         .map(HostTimeline::between_hosts)
         .collect();
-    say(&later.line("between two hosts, from release to grant"));
+    print_line(&later.line("between two hosts, from release to grant"));
     let agents: Samples = measured.agent_used_ms.iter().copied().collect();
-    say(&agents.line("processor time of a host agent per rollout"));
+    print_line(&agents.line("processor time of a host agent per rollout"));
     let coordinators: Samples = measured.coordinator_used_ms.iter().copied().collect();
-    say(&coordinators.line("processor time of the coordinator per rollout"));
+    print_line(&coordinators.line("processor time of the coordinator per rollout"));
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 
 /// A measured value.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
@@ -76,18 +76,18 @@ impl Row {
 
     /// Adds a figure to compare with.
     #[must_use]
-    pub(super) fn beside(mut self, name: &str, figure: Option<Figure>) -> Self {
+    pub(super) fn with_baseline(mut self, name: &str, figure: Option<Figure>) -> Self {
         self.beside.push((name.to_owned(), figure));
         self
     }
 
     #[must_use]
-    pub(super) fn aim(self, aim: Aim) -> Self {
+    pub(super) fn with_goal(self, aim: Aim) -> Self {
         Self { aim: Some(aim), ..self }
     }
 
     #[must_use]
-    pub(super) fn note(self, note: String) -> Self {
+    pub(super) fn with_note(self, note: String) -> Self {
         Self { note, ..self }
     }
 
@@ -131,21 +131,21 @@ impl Row {
     }
 
     /// Prints the row. Called as soon as it is known, so that a later failure does not lose it.
-    pub fn tell(&self) {
-        say(&self.line());
+    pub fn print(&self) {
+        print_line(&self.line());
         if !self.note.is_empty() {
-            say(&format!("    {}", self.note));
+            print_line(&format!("    {}", self.note));
         }
     }
 }
 
 /// Prints rows once more, as the one table that they are in the manual.
-pub(super) fn tell_all(rows: &[Row]) {
+pub(super) fn print_table(rows: &[Row]) {
     if rows.is_empty() {
         return;
     }
-    say("\n| measure | Grayfin | beside it | ratio | aim |\n|---|---|---|---|---|");
-    rows.iter().for_each(|row| say(&row.line()));
+    print_line("\n| measure | Grayfin | beside it | ratio | aim |\n|---|---|---|---|---|");
+    rows.iter().for_each(|row| print_line(&row.line()));
 }
 
 /// Samples of one figure.
@@ -213,18 +213,19 @@ mod tests {
 
     #[test]
     fn a_row_shows_ours_as_a_multiple_of_the_first_beside_it() {
-        let row = Row::new("backup", ms(150)).beside("`cp -r`", Some(ms(100)));
-        let row = row.beside("`rsync`", None).aim(Aim::NoMore);
+        let row = Row::new("backup", ms(150)).with_baseline("`cp -r`", Some(ms(100)));
+        let row = row.with_baseline("`rsync`", None).with_goal(Aim::NoMore);
         assert_eq!(
             row.line(),
             "| backup | 150 ms | `cp -r` 100 ms, `rsync` not measured | 1.50 | ≤ 1.0, not met |"
         );
-        assert!(row.aim(Aim::Times(1.5)).line().ends_with("| 1.50 | ≤ 1.5 |"));
-        let alone = Row::new("memory", kib(1 << 20)).aim(Aim::Below(kib(1 << 20)));
+        assert!(row.with_goal(Aim::Times(1.5)).line().ends_with("| 1.50 | ≤ 1.5 |"));
+        let alone = Row::new("memory", kib(1 << 20)).with_goal(Aim::Below(kib(1 << 20)));
         assert_eq!(alone.line(), "| memory | 1024 MiB |  |  | < 1024 MiB, not met |");
-        let beside = Row::new("backup", ms(7)).beside("`cp -r`", None).aim(Aim::NoMore);
+        let beside =
+            Row::new("backup", ms(7)).with_baseline("`cp -r`", None).with_goal(Aim::NoMore);
         assert_eq!(beside.is_met(), None, "there is nothing to compare with");
-        let lost = Row::new("lost", Figure::Count(0.0)).aim(Aim::AtMost(Figure::Count(0.0)));
+        let lost = Row::new("lost", Figure::Count(0.0)).with_goal(Aim::AtMost(Figure::Count(0.0)));
         assert_eq!(lost.is_met(), Some(true));
     }
 

@@ -38,7 +38,7 @@ pub(super) struct HostTimeline {
 
 impl HostTimeline {
     /// From the grant to the release.
-    pub(super) fn lock(&self) -> u64 {
+    pub(super) fn lock_ms(&self) -> u64 {
         self.order + self.steps.values().sum::<u64>() + self.between_steps + self.gates + self.close
     }
 
@@ -49,7 +49,7 @@ impl HostTimeline {
 
     /// The downtime, split into a script's phases: stop, backup, upgrade, start. The probe before a step counts towards
     /// that step.
-    pub(super) fn down(&self) -> Option<[u64; 4]> {
+    pub(super) fn downtime_phases(&self) -> Option<[u64; 4]> {
         let [stop, backup, upgrade] =
             [Step::Stop, Step::Backup, Step::Upgrade].map(|step| self.ended_ms.get(&step).copied());
         let between = |from: Option<u64>, to: Option<u64>| Some(to?.saturating_sub(from?));
@@ -101,13 +101,13 @@ pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
             EventBody::Granted { .. } => advance(&mut open, at, |turn| &mut turn.promises),
             EventBody::Reported { report } => {
                 if let Some(open) = &mut open {
-                    reported(open, at, report, &unnoticed);
+                    apply_report(open, at, report, &unnoticed);
                 }
             }
             EventBody::HostVerified { .. } => advance(&mut open, at, |turn| &mut turn.gates),
             EventBody::Released { host, .. } => {
                 advance(&mut open, at, |turn| &mut turn.close);
-                if let Some(open) = open.take().filter(|open| is(host, &open.turn)) {
+                if let Some(open) = open.take().filter(|open| is_turn_of(host, &open.turn)) {
                     done.push(open.turn);
                 }
                 released_ms = Some(at);
@@ -130,7 +130,7 @@ pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
     done
 }
 
-fn is(host: &HostId, turn: &HostTimeline) -> bool {
+fn is_turn_of(host: &HostId, turn: &HostTimeline) -> bool {
     host.as_str() == turn.host
 }
 
@@ -144,8 +144,8 @@ fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut HostTimeline
 
 /// Applies a host agent's report at its own timestamp, not at its arrival. Both clocks are this machine's. Clients do
 /// not notice whether DolphinDB agents run.
-fn reported(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSet<&NodeAlias>) {
-    if !is(&report.host, &open.turn) || report.token.0 == 0 || report.undo {
+fn apply_report(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSet<&NodeAlias>) {
+    if !is_turn_of(&report.host, &open.turn) || report.token.0 == 0 || report.undo {
         return;
     }
     let at = report.at_ms.min(heard_ms).max(open.since);
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!((first.order, first.between_steps), (5, 2));
         assert_eq!(first.steps, BTreeMap::from([(Step::Guard, 25), (Step::Join, 37)]));
         assert_eq!((first.gates, first.close), (51, 7));
-        assert_eq!(first.lock(), 157 - 30);
+        assert_eq!(first.lock_ms(), 157 - 30);
         assert_eq!(found[1].before_token, 2_010 - 1_157);
         assert_eq!(found[1].between_hosts(), 2_010 - 1_157 + 20);
     }
@@ -259,8 +259,11 @@ mod tests {
         let ended_ms =
             [(Step::Quiesce, 30), (Step::Stop, 40), (Step::Backup, 45), (Step::Upgrade, 65)].into();
         let turn = HostTimeline { ended_ms, told_ms: Some(10), ..HostTimeline::default() };
-        assert_eq!(turn.down(), None, "no node was ready");
-        assert_eq!(HostTimeline { ready_ms: Some(100), ..turn }.down(), Some([30, 5, 20, 35]));
+        assert_eq!(turn.downtime_phases(), None, "no node was ready");
+        assert_eq!(
+            HostTimeline { ready_ms: Some(100), ..turn }.downtime_phases(),
+            Some([30, 5, 20, 35])
+        );
     }
 
     #[test]

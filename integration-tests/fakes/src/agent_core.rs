@@ -43,7 +43,7 @@ impl AgentCore {
             call: None,
             outcome: None,
         };
-        new.append(EntryBody::Made { ledger: crate::ledger(host), host: host.clone() });
+        new.append(EntryBody::Made { ledger: crate::ledger_id(host), host: host.clone() });
         new
     }
 
@@ -57,18 +57,18 @@ impl AgentCore {
         let entry = LedgerEntry { at_ms: 1, body };
         let is_legal = self.state.apply(&entry).is_ok();
         if is_legal {
-            self.reports.extend(entries::report_of(&self.host, self.state.position, "", &entry));
+            self.reports.extend(entries::entry_report(&self.host, self.state.position, "", &entry));
         }
         is_legal
     }
 
     fn write(&mut self, event: Event) -> bool {
-        let token = self.state.open_lock().unwrap_or_default();
+        let token = self.state.open_token().unwrap_or_default();
         self.append(EntryBody::Sequence { token, event })
     }
 
     pub fn promise(&mut self, cluster: &ClusterId, token: Token) -> Result<(), Refusal> {
-        match fence::promise(&self.state, &Self::authority(), cluster, token, None) {
+        match fence::check_promise(&self.state, &Self::authority(), cluster, token, None) {
             PromiseVerdict::Record(body) => assert!(self.append(body), "the fence has allowed it"),
             PromiseVerdict::Already => {}
             PromiseVerdict::Refuse(refusal) => return Err(refusal),
@@ -78,7 +78,7 @@ impl AgentCore {
 
     /// Returns the response, and whether the order is new and accepted.
     pub fn order(&mut self, order: &Order) -> (OrderResponse, bool) {
-        match fence::order(&self.state, order, &self.boot_id) {
+        match fence::check_order(&self.state, order, &self.boot_id) {
             OrderVerdict::Record(body, response) => {
                 assert!(self.append(*body), "the fence has allowed it");
                 let is_accepted = response.accepted;
@@ -95,7 +95,7 @@ impl AgentCore {
     pub fn stage(&mut self, cluster: &ClusterId) {
         let mut outcome = None;
         while let Some(now) = self.state.cluster(cluster).and_then(|it| it.staging.as_ref()) {
-            let event = match staging::next(now, outcome.as_ref()) {
+            let event = match staging::next_action(now, outcome.as_ref()) {
                 StagingAction::Rest => return,
                 StagingAction::Write(event) | StagingAction::Run { intent: event, .. } => event,
             };
@@ -109,7 +109,7 @@ impl AgentCore {
         self.call.take_if(|_| self.state.lock.is_none());
         while self.call.is_none() {
             let now = Circumstances { boot_id: &self.boot_id, outcome: self.outcome.take() };
-            match host_sequence::next(self.state.lock.as_ref()?, &now) {
+            match host_sequence::next_action(self.state.lock.as_ref()?, &now) {
                 NextAction::Rest => return None,
                 NextAction::Write(event) => assert!(self.write(event), "the core has asked for it"),
                 NextAction::Check(step) => {
@@ -141,7 +141,7 @@ impl AgentCore {
     }
 
     /// Records the intent to stop nodes. False if an abort has come first.
-    pub fn going_down(&mut self, nodes: &[NodeAlias]) -> bool {
+    pub fn record_going_down(&mut self, nodes: &[NodeAlias]) -> bool {
         self.write(Event::GoingDown { nodes: nodes.to_vec(), marks: Vec::new() })
     }
 

@@ -16,12 +16,12 @@ use grayfin_types::{
 };
 
 /// A fact that every test has to supply itself.
-fn not_played<T>() -> Observed<T> {
+fn not_faked<T>() -> Observed<T> {
     Observed::Unknown("it is not played".to_owned())
 }
 
 /// The id of a host's ledger.
-pub fn ledger(host: &HostId) -> LedgerId {
+pub fn ledger_id(host: &HostId) -> LedgerId {
     LedgerId::new(format!("ledger-{host}")).expect("a host's name is part of a good id")
 }
 
@@ -36,13 +36,13 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         standing: AgentStatus {
             version: "0.1.0".to_owned(),
             generation: Generation(1),
-            ledger_id: ledger(host),
+            ledger_id: ledger_id(host),
             ledger_position: 1,
             floor: Token(0),
             open_lock: None,
         },
         server_dir: "/ddb/server".to_owned(),
-        installed: not_played(),
+        installed: not_faked(),
         upgrade_mode: "native".to_owned(),
         nodes: Vec::new(),
         configured: Vec::new(),
@@ -58,7 +58,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         }),
         plugins: Observed::Known(Vec::new()),
         memory: Observed::Known(Vec::new()),
-        settings: Observed::Known(SettingsFacts::of(Vec::new())),
+        settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         problems: Vec::new(),
         notes: Vec::new(),
         other_tools: Vec::new(),
@@ -71,8 +71,8 @@ pub fn node(spec: NodeSpec) -> NodeFacts {
     NodeFacts {
         spec,
         process: ProcessState::Absent,
-        version: not_played(),
-        ready: not_played(),
+        version: not_faked(),
+        ready: not_faked(),
         leader: None,
         start_marker: None,
         unit: String::new(),
@@ -88,21 +88,21 @@ pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
         seen_from: seen_from.clone(),
         look: 1,
         asked_ms: None,
-        leader: not_played(),
+        leader: not_faked(),
         leader_votes: Vec::new(),
-        nodes: not_played(),
+        nodes: not_faked(),
         replication_factor: Observed::Known(2),
         zones: Vec::new(),
         reliability_level: Observed::Known(1),
         recovery_wait_ms: Observed::Known(0),
         restart_interval_s: Observed::Known(0),
         election_tick: Observed::Known(800),
-        chunks: not_played(),
+        chunks: not_faked(),
         recovery_tasks: Observed::Known(0),
         copies_to: Vec::new(),
         raft_groups: Observed::Known(Vec::new()),
         group_progress: None,
-        settings: Observed::Known(SettingsFacts::of(Vec::new())),
+        settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         uses: Observed::Known(FeaturesInUse::default()),
     }
 }

@@ -12,7 +12,7 @@
 pub mod mutate;
 mod targets;
 
-pub use targets::{TARGETS, Target, reply};
+pub use targets::{TARGETS, Target, decode_reply};
 
 /// Feeds the reader of this name.
 pub fn run(name: &str, bytes: &[u8]) {

@@ -44,15 +44,15 @@ impl Rng {
 }
 
 /// Changes the input in one to four places.
-pub fn mutated(input: &[u8], dice: &mut Rng) -> Vec<u8> {
+pub fn mutate_input(input: &[u8], dice: &mut Rng) -> Vec<u8> {
     let mut bytes = input.to_vec();
     for _ in 0..=dice.roll(4) {
-        once(&mut bytes, dice);
+        mutate_once(&mut bytes, dice);
     }
     bytes
 }
 
-fn once(bytes: &mut Vec<u8>, dice: &mut Rng) {
+fn mutate_once(bytes: &mut Vec<u8>, dice: &mut Rng) {
     let at = dice.roll(bytes.len().saturating_add(1)).min(bytes.len());
     match dice.roll(9) {
         0 => bytes.truncate(at),

@@ -59,7 +59,7 @@ pub const TARGETS: &[Target] = &[
 ];
 
 /// Decodes a reply. Never blocks, because all bytes are in memory.
-pub fn reply(bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
+pub fn decode_reply(bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, String> {
     let mut decoding = pin!(ddb::decode(bytes, little, limits));
     match decoding.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -67,16 +67,16 @@ pub fn reply(bytes: &[u8], little: bool, limits: &ReplyLimits) -> Result<Value, 
     }
 }
 
-fn short(error: &dyn std::fmt::Display) {
+fn assert_short_error(error: &dyn std::fmt::Display) {
     let length = error.to_string().len();
     assert!(length <= ERROR_MAX, "an error of {length} bytes");
 }
 
 fn ddb_reply(bytes: &[u8]) {
     for little in [true, false] {
-        match reply(bytes, little, &ReplyLimits::default()) {
+        match decode_reply(bytes, little, &ReplyLimits::default()) {
             Ok(value) => drop(format!("{value:?}")),
-            Err(why) => short(&why),
+            Err(why) => assert_short_error(&why),
         }
     }
 }
@@ -84,7 +84,7 @@ fn ddb_reply(bytes: &[u8]) {
 fn agent_config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Err(error) = AgentConfig::parse(Path::new("agent.toml"), text) {
-        short(&error);
+        assert_short_error(&error);
         assert!(error.to_string().contains("agent.toml"), "{error}");
     }
 }
@@ -93,28 +93,28 @@ fn coordinator_config(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let parsed = grayfin_coordinator::config::Config::parse(Path::new("coordinator.toml"), text);
     if let Err(error) = parsed {
-        short(&error);
+        assert_short_error(&error);
         assert!(error.to_string().contains("coordinator.toml"), "{error}");
     }
 }
 
 fn dolphindb_files(bytes: &[u8]) {
     let text = documents::decode(bytes);
-    let (properties, bad) = Properties::read("controller.cfg", &text);
+    let (properties, bad) = Properties::parse_lenient("controller.cfg", &text);
     for (key, _) in properties.pairs() {
         assert!(properties.get(&key).is_some(), "`{key}` was read and is not there");
     }
-    let (nodes, not_nodes) = ConfiguredNodes::read("cluster.nodes", &text);
+    let (nodes, not_nodes) = ConfiguredNodes::parse_lenient("cluster.nodes", &text);
     drop(format!("{nodes:?}"));
-    bad.iter().chain(&not_nodes).for_each(|bad| short(bad));
+    bad.iter().chain(&not_nodes).for_each(|bad| assert_short_error(bad));
     for line in text.text.lines().take(100) {
         if let Err(why) = NodeAddress::parse(line) {
-            short(&why);
+            assert_short_error(&why);
         }
     }
     drop(Plugin::parse(&text.text));
-    for value in config_files::effective(&properties.pairs(), "node1").values() {
-        drop(config_files::expand(value, "node1"));
+    for value in config_files::effective_settings(&properties.pairs(), "node1").values() {
+        drop(config_files::expand_alias(value, "node1"));
     }
 }
 
@@ -148,7 +148,7 @@ fn manifest(bytes: &[u8]) {
             }
             for line in &lines {
                 // A name never leads out of the folder that it is restored to.
-                if let Some(relative) = line.entry.relative() {
+                if let Some(relative) = line.entry.relative_path() {
                     let inside = relative
                         .components()
                         .all(|part| matches!(part, std::path::Component::Normal(_)));
@@ -158,7 +158,7 @@ fn manifest(bytes: &[u8]) {
             drop(header);
         }
         Err(error) => {
-            short(&error);
+            assert_short_error(&error);
             assert!(error.to_string().contains("input"), "{error}");
         }
     });
@@ -166,14 +166,14 @@ fn manifest(bytes: &[u8]) {
 
 fn read_ledger(bytes: &[u8]) {
     let Ok(host) = "db1".parse() else { return };
-    let storage = Box::new(LossyFile::of(bytes.to_vec()));
-    match Ledger::open_on(storage, Path::new("/state/ledger"), &host) {
+    let storage = Box::new(LossyFile::from_bytes(bytes.to_vec()));
+    match Ledger::open_with_storage(storage, Path::new("/state/ledger"), &host) {
         Ok(ledger) => {
             // What was found, or begun anew, takes the next entry.
             assert!(ledger.position() > 0, "a ledger without an owner");
         }
         Err(error) => {
-            short(&error);
+            assert_short_error(&error);
             let text = error.to_string();
             assert!(text.contains("/state/ledger"), "no file is named: {text}");
             if let ledger::Error::Damaged { .. } = error {
@@ -184,7 +184,7 @@ fn read_ledger(bytes: &[u8]) {
 }
 
 fn canary_journal(bytes: &[u8]) {
-    understand_journal(bytes);
+    interpret_journal(bytes);
     // Behind the sums too, for a program that errs writes good ones.
     let mut summed = Vec::new();
     for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
@@ -193,11 +193,11 @@ fn canary_journal(bytes: &[u8]) {
         summed.extend(json);
         summed.push(b'\n');
     }
-    understand_journal(&summed);
+    interpret_journal(&summed);
 }
 
-fn understand_journal(bytes: &[u8]) {
-    let damage = match journal::understand(Path::new("/state/canary/1.journal"), bytes) {
+fn interpret_journal(bytes: &[u8]) {
+    let damage = match journal::replay(Path::new("/state/canary/1.journal"), bytes) {
         Ok(Some(told)) => {
             drop(told.tally.status("ended"));
             told.damage
@@ -210,7 +210,7 @@ fn understand_journal(bytes: &[u8]) {
         Err(error) => Some(error.to_string()),
     };
     if let Some(damage) = damage {
-        short(&damage);
+        assert_short_error(&damage);
         let told = ["/state/canary/1.journal", "line", "mv"].iter().all(|w| damage.contains(w));
         assert!(told, "no file, line or remedy: {damage}");
     }
@@ -223,7 +223,7 @@ fn sealed(bytes: &[u8]) {
             drop(serde_json::from_slice::<State>(json));
             drop(serde_json::from_slice::<Event>(json));
         }
-        Err(why) => short(&why),
+        Err(why) => assert_short_error(&why),
     }
     // Behind the seal too: a peer of the group sends what it likes.
     drop(serde_json::from_slice::<StampedCmd>(bytes));
@@ -234,7 +234,7 @@ fn sealed(bytes: &[u8]) {
 fn as_document<T: DeserializeOwned>(bytes: &[u8]) {
     let whole = Document { schema: grayfin_types::SCHEMA, json: bytes.to_vec() };
     if let Err(error) = documents::read::<T>("plan", Some(&whole)) {
-        short(&error);
+        assert_short_error(&error);
     }
 }
 

@@ -6,7 +6,7 @@ use std::{fs, panic, path::PathBuf, time::SystemTime};
 
 use fuzzing::{
     TARGETS, Target,
-    mutate::{Rng, mutated},
+    mutate::{Rng, mutate_input},
 };
 use grayfin_coordinator_core::State;
 use grayfin_types::{
@@ -60,7 +60,7 @@ fn all(targets: &[Target], first: u64, mutations: u64) {
             // Long inputs take longer each.
             let times = if bytes.len() > 4_096 { mutations / 10 } else { mutations };
             for seed in (1..=times).map(|number| first + number) {
-                feed(target, &name, seed, &mutated(&bytes, &mut Rng::new(seed)));
+                feed(target, &name, seed, &mutate_input(&bytes, &mut Rng::new(seed)));
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use fuzzing::{TARGETS, reply};
+use fuzzing::{TARGETS, decode_reply};
 use peak_alloc::PeakAlloc;
 
 #[global_allocator]
@@ -22,7 +22,7 @@ fn no_input_takes_much_more_memory_than_it_has_bytes() {
     let limits = grayfin_agent::ddb::ReplyLimits::default();
     let before = MEMORY.current_usage();
     MEMORY.reset_peak_usage();
-    reply(&huge, true, &limits).unwrap_err();
+    decode_reply(&huge, true, &limits).unwrap_err();
     let peak = MEMORY.peak_usage().saturating_sub(before);
     assert!(peak < 256 << 10, "{peak} bytes for a reply of {}", huge.len());
 

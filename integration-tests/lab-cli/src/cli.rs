@@ -153,7 +153,7 @@ enum Verb {
 pub fn main() -> ExitCode {
     let outcome = match Arguments::parse().verb {
         Verb::Demo { arguments } if arguments.vendor.packages().is_some() => {
-            arguments.wish.grant();
+            arguments.wish.apply();
             return demo::run_to_end(crate::trial::run(&arguments));
         }
         Verb::Demo { arguments } => return demo::main(&arguments),
@@ -193,7 +193,7 @@ fn run_in_runtime(verb: Verb) -> anyhow::Result<()> {
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = run(verb) => outcome,
-            () = asked_to_end() => Err(anyhow::anyhow!("interrupted")),
+            () = shutdown_signal() => Err(anyhow::anyhow!("interrupted")),
         }
     });
     // A nested build may still be running in the background; it is not waited for.
@@ -202,7 +202,7 @@ fn run_in_runtime(verb: Verb) -> anyhow::Result<()> {
 }
 
 /// Completes on Ctrl-C, SIGTERM or a closed terminal.
-pub async fn asked_to_end() {
+pub async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     let wait_for = |kind| async move {
         match signal(kind) {
@@ -223,8 +223,8 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
     match verb {
         Verb::Up { folder, options } => {
             let lab = Lab::up(&folder.dir, &options).await?;
-            if options.no_grayfin && lab.not_fresh().is_none() {
-                lab.add_programs().await?;
+            if options.no_grayfin && lab.fresh_unsupported_reason().is_none() {
+                lab.add_binaries().await?;
                 lab.make_fresh().await?;
             }
             let words = summary(&lab);
@@ -234,7 +234,7 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Env { folder } => print(&exports(&Lab::open(&folder.dir)?)),
         Verb::On { folder, host, argv } => {
             let lab = Lab::open(&folder.dir)?;
-            let mut command = lab.at_terminal(lab.host(host)?, &argv)?;
+            let mut command = lab.terminal_command(lab.host(host)?, &argv)?;
             // It has the terminal until it ends.
             Err(anyhow::Error::new(command.exec()).context("run `nsenter`"))
         }
@@ -243,7 +243,7 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
             if json {
                 print(&format!("{}\n", serde_json::to_string(&status)?))
             } else {
-                print(&table(&status))
+                print(&status_table(&status))
             }
         }
         Verb::Kill { folder, target } => {
@@ -261,7 +261,7 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
         }
         Verb::Suite { arguments } => runner::run(&arguments).await,
         Verb::Chaos { arguments, dir } => {
-            let temporary = integration_tests::lab::temporary("grayfin-chaos-")?;
+            let temporary = integration_tests::lab::temp_lab_dir("grayfin-chaos-")?;
             let folder = dir.unwrap_or_else(|| temporary.path().to_owned());
             let outcome = chaos::run(&arguments, &folder).await;
             if outcome.is_err() {
@@ -280,7 +280,7 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
                     print(&text)
                 }
                 Some(kind) if clear => lab.clear_fault(&node, kind),
-                Some(kind) => lab.fault(&node, kind, &argument),
+                Some(kind) => lab.inject_fault(&node, kind, &argument),
             }
         }
         Verb::Down { folder, keep_files } => {
@@ -303,7 +303,7 @@ fn print(text: &str) -> anyhow::Result<()> {
 fn summary(lab: &Lab) -> String {
     let topology = lab.topology();
     let folder = lab.paths().root().display();
-    let first = topology.hosts.first().filter(|host| lab.own_root(&host.name).is_dir());
+    let first = topology.hosts.first().filter(|host| lab.private_root(&host.name).is_dir());
     let fresh = first.map(|host| {
         format!(
             "Grayfin is not set up. `lab on --dir {folder} 1` is a shell on `{}`; type there:\n\
@@ -355,18 +355,18 @@ fn exports(lab: &Lab) -> String {
     );
     let mut text = String::new();
     for (name, value) in variables {
-        text.push_str(&format!("export {name}={}\n", quoted(&value)));
+        text.push_str(&format!("export {name}={}\n", shell_quote(&value)));
     }
-    let programs = lab.paths().programs().display().to_string();
-    text.push_str(&format!("export PATH={}:\"$PATH\"\n", quoted(&programs)));
+    let programs = lab.paths().bin_dir().display().to_string();
+    text.push_str(&format!("export PATH={}:\"$PATH\"\n", shell_quote(&programs)));
     text
 }
 
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-fn table(status: &Status) -> String {
+fn status_table(status: &Status) -> String {
     let mut text = format!("{}\n", status.isolation);
     for machine in &status.machines {
         let grayfin = machine.grayfin_pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
@@ -406,6 +406,6 @@ mod tests {
 
     #[test]
     fn values_survive_a_shell() {
-        assert_eq!(quoted("it's"), "'it'\\''s'");
+        assert_eq!(shell_quote("it's"), "'it'\\''s'");
     }
 }

@@ -32,10 +32,10 @@ struct Part {
 
 impl Lab {
     /// Copies a host's whole installation, including the nodes' data, and returns the path of the copy.
-    pub fn keep_installation(&self, host: u8) -> anyhow::Result<PathBuf> {
+    pub fn snapshot_installation(&self, host: u8) -> anyhow::Result<PathBuf> {
         let name = &self.host(host)?.name;
         let kept = self.paths().machine(name).join("installation-kept");
-        suite::copy_folder(&self.paths().server(name, self.cluster()), &kept)?;
+        suite::copy_dir(&self.paths().server(name, self.cluster()), &kept)?;
         // A host agent that has stopped them may hold the executable already.
         let held = kept.join(".grayfin-held");
         if held.exists() {
@@ -63,17 +63,17 @@ impl Lab {
         for part in one.backup.parts.iter().filter(|part| part.present) {
             let place = part.path.strip_prefix(&server);
             let place = place.with_context(|| format!("{part:?} is elsewhere"))?;
-            same(&scratch.join(&part.id), &kept.join(place), part.scope == "whole")?;
+            ensure_same_tree(&scratch.join(&part.id), &kept.join(place), part.scope == "whole")?;
             compared += 1;
         }
         ensure!(compared > 0, "the backup `{}` is empty", one.name);
-        suite::say(&format!("{compared} parts of `{}` are as they were", one.name));
+        suite::print_line(&format!("{compared} parts of `{}` are as they were", one.name));
         Ok(())
     }
 }
 
 /// Compares two trees byte by byte; with `whole`, the original must hold nothing else.
-fn same(restored: &Path, original: &Path, whole: bool) -> anyhow::Result<()> {
+fn ensure_same_tree(restored: &Path, original: &Path, whole: bool) -> anyhow::Result<()> {
     let mut command = std::process::Command::new("diff");
     let output = command.args(["-r", "--no-dereference"]).arg(restored).arg(original).output()?;
     let said = String::from_utf8_lossy(&output.stdout);

@@ -50,7 +50,7 @@ impl Binaries {
         if let Some(binaries) = &*found {
             return Ok(binaries.clone());
         }
-        let binaries = Self { folder: profile_folder()? };
+        let binaries = Self { folder: profile_dir()? };
         // The lab of a tarball has its programs beside it.
         if std::env::var_os(NO_BUILD).is_none() && binaries.folder.join("deps").is_dir() {
             build(&binaries.folder, targets)?;
@@ -81,7 +81,7 @@ impl Binaries {
 }
 
 /// The profile's directory: that of this binary, or its parent for a test in `deps`.
-fn profile_folder() -> anyhow::Result<PathBuf> {
+fn profile_dir() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe().context("find this program")?;
     let folder = program.parent().context("this program has no folder")?;
     let folder = match folder.file_name().and_then(|name| name.to_str()) {
@@ -156,6 +156,6 @@ mod tests {
         assert_eq!(of("/t/debug"), "build --workspace --target-dir /t");
         assert_eq!(of("/t/release"), "build --workspace --release --target-dir /t");
         assert_eq!(of("/t/fast"), "build --workspace --profile fast --target-dir /t");
-        assert!(!profile_folder().unwrap().ends_with("deps"));
+        assert!(!profile_dir().unwrap().ends_with("deps"));
     }
 }

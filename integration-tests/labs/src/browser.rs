@@ -29,7 +29,7 @@ pub async fn send(mut request: Request<String>) -> anyhow::Result<Response<Incom
 }
 
 /// Sends one request and parses the response as JSON.
-pub async fn ask(request: Request<String>) -> anyhow::Result<Value> {
+pub async fn send_json(request: Request<String>) -> anyhow::Result<Value> {
     let answer = send(request).await?;
     let (status, body) = (answer.status(), answer.into_body().collect().await?.to_bytes());
     ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
@@ -37,7 +37,7 @@ pub async fn ask(request: Request<String>) -> anyhow::Result<Value> {
 }
 
 /// Returns whether all of these programs are in the path; if not, reports the lab as skipped.
-pub fn installed(programs: &[&str]) -> bool {
+pub fn are_installed(programs: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_there =
         |name: &&str| std::env::split_paths(&path).any(|folder| folder.join(name).is_file());
@@ -80,29 +80,30 @@ impl Browser {
         args.push("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*".to_owned());
         args.extend(rustix::process::geteuid().is_root().then(|| "--no-sandbox".to_owned()));
         let wanted = json!({ "acceptInsecureCerts": true, "goog:chromeOptions": { "args": args }, "goog:loggingPrefs": { "browser": "SEVERE" } });
-        let made = browser.tell("", json!({ "capabilities": { "alwaysMatch": wanted } })).await?;
+        let made =
+            browser.send_command("", json!({ "capabilities": { "alwaysMatch": wanted } })).await?;
         browser.session =
             format!("{}/{}", browser.session, made["sessionId"].as_str().context("a session")?);
         Ok(browser)
     }
 
-    async fn tell(&self, what: &str, how: Value) -> anyhow::Result<Value> {
+    async fn send_command(&self, what: &str, how: Value) -> anyhow::Result<Value> {
         let request = Request::post(format!("{}{what}", self.session)).body(how.to_string())?;
-        Ok(ask(request).await?["value"].take())
+        Ok(send_json(request).await?["value"].take())
     }
 
     /// Loads a page.
     pub async fn open(&self, url: &str) -> anyhow::Result<()> {
-        self.tell("/url", json!({ "url": url })).await.map(drop)
+        self.send_command("/url", json!({ "url": url })).await.map(drop)
     }
 
     /// Runs the body of a function in the page.
     pub async fn run(&self, script: &str) -> anyhow::Result<Value> {
-        self.tell("/execute/sync", json!({ "script": script, "args": [] })).await
+        self.send_command("/execute/sync", json!({ "script": script, "args": [] })).await
     }
 
     /// Waits until all of these texts are visible.
-    pub async fn shows(&self, words: &[&str]) -> anyhow::Result<()> {
+    pub async fn wait_for_text(&self, words: &[&str]) -> anyhow::Result<()> {
         wait::until(&format!("the page to show {words:?}"), NOTICE_LIMIT, || async {
             let text =
                 self.run("return document.body.innerText").await.map_err(|e| format!("{e:#}"))?;
@@ -118,22 +119,23 @@ impl Browser {
 
     /// Returns the errors since the last call: of scripts, of what was not loaded, of what the headers forbid.
     pub async fn errors(&self) -> anyhow::Result<Value> {
-        self.tell("/se/log", json!({ "type": "browser" })).await
+        self.send_command("/se/log", json!({ "type": "browser" })).await
     }
 
     /// Checks that the page fits a phone and a desktop screen. With `GRAYFIN_PICTURES=FOLDER` screenshots are saved
     /// there.
-    pub async fn look(&self, name: &str) -> anyhow::Result<()> {
+    pub async fn check_layout(&self, name: &str) -> anyhow::Result<()> {
         for (device, width, height) in [("phone", 390, 1_500), ("desk", 1_060, 860)] {
             let screen = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
             let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
-            self.tell("/goog/cdp/execute", command).await?;
+            self.send_command("/goog/cdp/execute", command).await?;
             let wide = self.run("return document.documentElement.scrollWidth").await?;
             ensure!(wide == width, "{name} is {wide} wide on a {device}");
             if let Some(folder) = std::env::var_os("GRAYFIN_PICTURES") {
-                let taken =
-                    ask(Request::get(format!("{}/screenshot", self.session)).body(String::new())?)
-                        .await?;
+                let taken = send_json(
+                    Request::get(format!("{}/screenshot", self.session)).body(String::new())?,
+                )
+                .await?;
                 let png = data_encoding::BASE64
                     .decode(taken["value"].as_str().unwrap_or_default().as_bytes())?;
                 std::fs::write(Path::new(&folder).join(format!("{name}-{device}.png")), png)?;

@@ -7,7 +7,7 @@ use crate::Lab;
 impl Lab {
     /// Has every host that wrote for the canary read its acknowledged rows back. Returns whether all are there, and the
     /// output.
-    pub async fn canary_says(&self) -> anyhow::Result<(bool, String)> {
+    pub async fn verify_canary(&self) -> anyhow::Result<(bool, String)> {
         let (mut content, mut said) = (true, String::new());
         for host in &self.topology().hosts {
             let done = self.agent_cli(host.number, &["canary", "check"]).await?;

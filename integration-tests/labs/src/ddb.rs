@@ -31,7 +31,7 @@ pub struct Ddb {
 
 impl Ddb {
     /// A client of the node at `host:port`, logged in as the administrator.
-    pub fn at(address: impl Into<String>) -> Self {
+    pub fn for_address(address: impl Into<String>) -> Self {
         Self { address: address.into(), guest: false, limit: LIMIT }
     }
 
@@ -43,14 +43,14 @@ impl Ddb {
     }
 
     #[must_use]
-    pub fn within(mut self, limit: Duration) -> Self {
+    pub fn with_timeout(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
     }
 
     /// Runs a script; `None` is a script without a value.
     pub async fn run(&self, script: &str) -> anyhow::Result<Option<Value>> {
-        wait::within("an answer", self.limit, self.talk(script))
+        wait::within("an answer", self.limit, self.connect_and_run(script))
             .await
             .map_err(anyhow::Error::from)
             .and_then(|outcome| outcome)
@@ -83,7 +83,7 @@ impl Ddb {
         value.to_texts().with_context(|| format!("`{script}` is no vector of texts: {value:?}"))
     }
 
-    async fn talk(&self, script: &str) -> anyhow::Result<Option<Value>> {
+    async fn connect_and_run(&self, script: &str) -> anyhow::Result<Option<Value>> {
         let stream = TcpStream::connect(&self.address).await.context("connect")?;
         stream.set_nodelay(true)?;
         let mut stream = BufReader::new(stream);

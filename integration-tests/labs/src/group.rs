@@ -31,7 +31,7 @@ impl Lab {
     }
 
     /// Waits until a coordinator other than `not` is the leader.
-    pub async fn leads_other_than(&self, not: u8) -> anyhow::Result<u8> {
+    pub async fn wait_new_leader(&self, not: u8) -> anyhow::Result<u8> {
         wait::until(&format!("another one than coordinator {not} to lead"), SOON, || async {
             let found = self.leading_coordinator().await.map_err(|error| format!("{error:#}"))?;
             if found == not { Err(format!("{found} leads")) } else { Ok(found) }
@@ -40,7 +40,7 @@ impl Lab {
     }
 
     /// Waits until every member of the group responds and has caught up.
-    pub async fn group_is_whole(&self) -> anyhow::Result<()> {
+    pub async fn wait_group_healthy(&self) -> anyhow::Result<()> {
         wait::until("the group to be whole", SOON, || async {
             let done = self.cli(&["coordinator", "status", "--json"]).await;
             let out = done.map_err(|error| format!("{error:#}"))?.out;
@@ -55,15 +55,15 @@ impl Lab {
     }
 
     /// Numbers of the coordinators but one.
-    pub fn coordinators_but(&self, not: u8) -> Vec<u8> {
+    pub fn coordinators_except(&self, not: u8) -> Vec<u8> {
         let all = self.topology().coordinators.iter().map(|it| it.number);
         all.filter(|number| *number != not).collect()
     }
 
     /// Runs the command line on a coordinator's own machine, knowing that coordinator only.
-    pub async fn grayfin_beside(&self, number: u8, words: &[&str]) -> anyhow::Result<Finished> {
+    pub async fn cli_on_coordinator(&self, number: u8, words: &[&str]) -> anyhow::Result<Finished> {
         let Coordinator { name, address, .. } = self.coordinator(number)?;
-        let program = self.paths().programs().join("grayfin").display().to_string();
+        let program = self.paths().bin_dir().join("grayfin").display().to_string();
         let mut argv = vec![program];
         argv.extend(words.iter().map(|word| (*word).to_owned()));
         let mut env = self.grayfin_environment();
@@ -88,18 +88,19 @@ impl Lab {
 
     /// Checks that a partitioned coordinator is no leader: it serves what it has, marked as stale, refuses changes, and
     /// reports who is missing.
-    pub async fn ensure_powerless(&self, number: u8, rollout: &str) -> anyhow::Result<()> {
-        let status = self.grayfin_beside(number, &["coordinator", "status", "--json"]).await?;
+    pub async fn ensure_read_only(&self, number: u8, rollout: &str) -> anyhow::Result<()> {
+        let status = self.cli_on_coordinator(number, &["coordinator", "status", "--json"]).await?;
         let answer: serde_json::Value = serde_json::from_str(&status.output)
             .with_context(|| format!("coordinator {number} says {}", status.output))?;
         ensure!(answer["confirmed"] == false, "coordinator {number} confirms a lead: {answer}");
-        let old = self.grayfin_beside(number, &["rollout", "status", rollout, "--json"]).await?;
+        let old =
+            self.cli_on_coordinator(number, &["rollout", "status", rollout, "--json"]).await?;
         ensure!(
             old.output.contains(r#""stale":true"#),
             "coordinator {number} does not say that it is old: {}",
             old.output
         );
-        let pause = self.grayfin_beside(number, &["rollout", "pause", rollout]).await?;
+        let pause = self.cli_on_coordinator(number, &["rollout", "pause", rollout]).await?;
         // Knowing this one only, the command line gives up: it says what that one said.
         let said = ["GF0701", "GF0702", "are needed; missing: "];
         let refused = said.iter().any(|words| pause.output.contains(words));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::FlockOperation;
 
 use crate::hostns::Isolation;
-use crate::suite::say;
+use crate::suite::print_line;
 use crate::verdict::{Doubtful, Verdict};
 use crate::wait::{self, PastDeadline};
 use crate::{Lab, Options};
@@ -27,7 +27,7 @@ const LINE_LETTERS: usize = 300;
 
 /// How many labs run at once: one for each processor. A lab has a dozen processes that wake up often; with more than
 /// that it is the scheduler that is tested.
-pub(crate) fn labs_at_once() -> usize {
+pub(crate) fn max_concurrent_labs() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
     processors.clamp(*AT_ONCE.start(), *AT_ONCE.end())
 }
@@ -39,17 +39,17 @@ pub(crate) fn labs_at_once() -> usize {
 /// # Panics
 /// If the test fails or takes too long.
 pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::Result<()>) {
-    if !may_isolate(options) {
+    if !can_isolate(options) {
         return;
     }
-    let _place = Place::take().await.expect("a place for a lab becomes free");
-    let folder = Folder::make();
+    let _place = Place::acquire().await.expect("a place for a lab becomes free");
+    let folder = Folder::create();
     let began = Instant::now();
     let lab = match Lab::up_for_test(&folder.lab(), options).await {
         Ok(lab) => lab,
         Err(error) => fail(&error.context("the lab did not come up"), None, &folder.lab()),
     };
-    say(&format!("the lab is up after {:.1} s", began.elapsed().as_secs_f64()));
+    print_line(&format!("the lab is up after {:.1} s", began.elapsed().as_secs_f64()));
     let outcome = match tokio::time::timeout(TEST_LIMIT, test(&lab)).await {
         Ok(outcome) => outcome,
         Err(_) => {
@@ -57,13 +57,13 @@ pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::R
             Err(PastDeadline { what, limit: TEST_LIMIT, missing }.into())
         }
     };
-    let outcome = no_panic(&folder.lab()).and(outcome);
-    say(&format!("the test took {:.1} s", began.elapsed().as_secs_f64()));
+    let outcome = ensure_no_panic(&folder.lab()).and(outcome);
+    print_line(&format!("the test took {:.1} s", began.elapsed().as_secs_f64()));
     if let Err(error) = outcome {
-        let is_late = Verdict::of(&error).is_late();
-        let harm = if is_late { Box::pin(lab.harm()).await } else { None };
+        let is_late = Verdict::from_error(&error).is_late();
+        let harm = if is_late { Box::pin(lab.safety_violation()).await } else { None };
         if let Err(left) = lab.down_keeping_files() {
-            say(&format!("something of the lab may still run: {left:#}"));
+            print_line(&format!("something of the lab may still run: {left:#}"));
         }
         fail(&error, harm, &folder.lab());
     }
@@ -76,11 +76,11 @@ pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::R
 /// Tells why, to the runner of the suite and to whoever reads the log.
 #[expect(clippy::panic, reason = "it fails the test")]
 fn fail(error: &anyhow::Error, harm: Option<String>, kept: &Path) -> ! {
-    let verdict = Verdict::of(error).unless(harm);
-    verdict.tell();
+    let verdict = Verdict::from_error(error).with_violation(harm);
+    verdict.report();
     let said = format!("{error:#}");
     let judged = Some(verdict.to_string()).filter(|judged| *judged != said).unwrap_or_default();
-    panic!("{said}\n{judged}\n{}the lab's files: {}", last_words(kept), kept.display());
+    panic!("{said}\n{judged}\n{}the lab's files: {}", log_tails(kept), kept.display());
 }
 
 /// The logs of Grayfin's parts, each with the name of its machine.
@@ -94,7 +94,7 @@ fn logs(lab: &Path) -> impl Iterator<Item = (String, String)> {
 }
 
 /// A part outlives the panic of one of its tasks, so a test may pass in spite of it.
-fn no_panic(lab: &Path) -> anyhow::Result<()> {
+fn ensure_no_panic(lab: &Path) -> anyhow::Result<()> {
     for (machine, log) in logs(lab) {
         if let Some((_, rest)) = log.split_once(" panicked at ") {
             let words: Vec<&str> = rest.lines().take(2).collect();
@@ -105,7 +105,7 @@ fn no_panic(lab: &Path) -> anyhow::Result<()> {
 }
 
 /// The last log lines of Grayfin's processes: a reader of a remote CI log has no access to the files.
-fn last_words(lab: &Path) -> String {
+fn log_tails(lab: &Path) -> String {
     let mut words = String::new();
     for (machine, log) in logs(lab) {
         let lines: Vec<&str> = log.lines().collect();
@@ -118,14 +118,14 @@ fn last_words(lab: &Path) -> String {
 }
 
 /// Returns whether a lab can have networks here; if not, reports the test as skipped.
-pub fn may_make_networks() -> bool {
-    may_isolate(&Options { netns: true, ..Options::default() })
+pub fn can_create_networks() -> bool {
+    can_isolate(&Options { netns: true, ..Options::default() })
 }
 
 /// Hosts should be namespaces; a test that cannot have them is skipped, loudly.
-fn may_isolate(options: &Options) -> bool {
+fn can_isolate(options: &Options) -> bool {
     let why = if options.netns {
-        crate::lab::net::obstacle()
+        crate::lab::net::unsupported_reason()
     } else if options.names && !rustix::process::geteuid().is_root() {
         Some("only root can give hosts names of their own".to_owned())
     } else if options.no_namespaces || Isolation::detect() != Isolation::Signals {
@@ -145,11 +145,11 @@ struct Place {
 }
 
 impl Place {
-    async fn take() -> anyhow::Result<Self> {
+    async fn acquire() -> anyhow::Result<Self> {
         let folder = std::env::temp_dir().join("grayfin-lab-places");
         fs::create_dir_all(&folder)?;
         wait::until("a place for a lab", PLACE_LIMIT, || async {
-            for number in 0..labs_at_once() {
+            for number in 0..max_concurrent_labs() {
                 let path = folder.join(format!("{number}.lock"));
                 let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
                 let file = file.map_err(|error| format!("open `{}`: {error}", path.display()))?;
@@ -170,8 +170,8 @@ struct Folder {
 }
 
 impl Folder {
-    fn make() -> Self {
-        let place = crate::lab::temporary("suite-");
+    fn create() -> Self {
+        let place = crate::lab::temp_lab_dir("suite-");
         Self { place: Some(place.expect("a temporary folder can be made")) }
     }
 
@@ -201,14 +201,14 @@ mod tests {
         let log = lab.path().join("host43").join(LOGS[1]);
         fs::create_dir_all(log.parent().unwrap()).unwrap();
         fs::write(&log, "INFO host agent started\n").unwrap();
-        no_panic(lab.path()).unwrap();
+        ensure_no_panic(lab.path()).unwrap();
         fs::write(&log, "\nthread 'worker' (73) panicked at src/a.rs:7:5:\nwhy\nINFO more\n")
             .unwrap();
-        let error = no_panic(lab.path()).unwrap_err();
+        let error = ensure_no_panic(lab.path()).unwrap_err();
         assert_eq!(
             error.to_string(),
             "a part of Grayfin on `host43` panicked at src/a.rs:7:5: why"
         );
-        assert!(!Verdict::of(&error).is_late());
+        assert!(!Verdict::from_error(&error).is_late());
     }
 }

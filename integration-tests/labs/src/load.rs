@@ -35,19 +35,18 @@ impl Lab {
     pub async fn write_rows(&self) -> anyhow::Result<Load> {
         let nodes = self.data_nodes()?;
         wait::until("a table for the rows", NOTICE_LIMIT, || async {
-            match run_somewhere(&nodes, MAKE).await {
+            match run_on_any(&nodes, MAKE).await {
                 // Made by an attempt whose answer did not come.
                 Err(refused) if refused.contains("already exist") => Ok(()),
                 made => made,
             }
         })
         .await?;
-        wait::until("rows in every partition", NOTICE_LIMIT, || run_somewhere(&nodes, WRITE))
-            .await?;
+        wait::until("rows in every partition", NOTICE_LIMIT, || run_on_any(&nodes, WRITE)).await?;
         Ok(Load(tokio::spawn(async move {
             loop {
                 // Leaders change and nodes go down: the next rows come anyway.
-                run_somewhere(&nodes, WRITE).await.ok();
+                run_on_any(&nodes, WRITE).await.ok();
                 tokio::time::sleep(PAUSE).await;
             }
         })))
@@ -56,13 +55,13 @@ impl Lab {
     /// The data nodes of the first cluster, each to be asked for a short time only.
     pub fn data_nodes(&self) -> anyhow::Result<Vec<Ddb>> {
         let nodes = self.cluster().with_role(Role::DataNode);
-        nodes.map(|node| Ok(self.ddb(node.alias())?.within(Duration::from_secs(3)))).collect()
+        nodes.map(|node| Ok(self.ddb(node.alias())?.with_timeout(Duration::from_secs(3)))).collect()
     }
 }
 
 /// Runs a script on the first node that takes it: the nodes of a held host are down, and leaders
 /// change.
-pub async fn run_somewhere(nodes: &[Ddb], script: &str) -> Result<(), String> {
+pub async fn run_on_any(nodes: &[Ddb], script: &str) -> Result<(), String> {
     let mut refused = "there is no data node".to_owned();
     for node in nodes {
         match node.run(script).await {

@@ -70,7 +70,7 @@ impl Packages {
     }
 
     /// Puts every zip into a directory, by hard link where that works.
-    pub fn put_all(&self, folder: &Path) -> anyhow::Result<()> {
+    pub fn link_all(&self, folder: &Path) -> anyhow::Result<()> {
         fs::create_dir_all(folder).with_context(|| format!("make `{}`", folder.display()))?;
         for release in Release::all() {
             let (from, to) = (self.zip(&release), folder.join(release.zip_name()));

@@ -39,7 +39,7 @@ pub struct Stat {
 
 impl ProcessId {
     /// Identifies the process that has this PID now.
-    pub fn of(pid: i32) -> Option<Self> {
+    pub fn from_pid(pid: i32) -> Option<Self> {
         stat(pid).map(|stat| Self { pid, started: stat.started })
     }
 
@@ -81,7 +81,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
     Some(Stat { state, parent, started })
 }
 
-pub fn all() -> Vec<i32> {
+pub fn all_pids() -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
     };
@@ -97,7 +97,7 @@ pub fn executable(pid: i32) -> Option<PathBuf> {
     }
 }
 
-pub fn working_folder(pid: i32) -> Option<PathBuf> {
+pub fn working_dir(pid: i32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/cwd")).ok()
 }
 
@@ -111,14 +111,14 @@ pub fn arguments(pid: i32) -> Vec<String> {
 }
 
 /// A process's PID inside its own PID namespace.
-pub fn inner_number(pid: i32) -> Option<i32> {
+pub fn namespace_pid(pid: i32) -> Option<i32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
     line.split_ascii_whitespace().next_back()?.parse().ok()
 }
 
 pub fn children(parent: i32) -> Vec<ProcessId> {
-    all()
+    all_pids()
         .into_iter()
         .filter_map(|pid| {
             let stat = stat(pid)?;
@@ -129,7 +129,7 @@ pub fn children(parent: i32) -> Vec<ProcessId> {
 
 /// Children, their children, and so on.
 pub fn descendants(root: i32) -> Vec<ProcessId> {
-    let everybody: Vec<(ProcessId, i32)> = all()
+    let everybody: Vec<(ProcessId, i32)> = all_pids()
         .into_iter()
         .filter_map(|pid| {
             stat(pid).map(|stat| (ProcessId { pid, started: stat.started }, stat.parent))
@@ -154,16 +154,16 @@ pub fn descendants(root: i32) -> Vec<ProcessId> {
 /// `folder`. This one is never among them.
 pub fn belonging_to(folder: &Path, programs: &Path) -> Vec<ProcessId> {
     let own = std::process::id().try_into().unwrap_or(0);
-    all()
+    all_pids()
         .into_iter()
         .filter(|pid| *pid != own)
-        .filter_map(ProcessId::of)
+        .filter_map(ProcessId::from_pid)
         .filter(|process| process.is_alive())
         .filter(|process| {
             executable(process.pid).is_some_and(|program| {
                 program.starts_with(folder)
                     || (program.starts_with(programs)
-                        && working_folder(process.pid).is_some_and(|cwd| cwd.starts_with(folder)))
+                        && working_dir(process.pid).is_some_and(|cwd| cwd.starts_with(folder)))
             })
         })
         .collect()
@@ -180,7 +180,7 @@ pub fn listening() -> BTreeSet<String> {
 }
 
 /// The listening addresses in a process's network namespace, which may differ from ours.
-pub fn listening_beside(pid: i32) -> BTreeSet<String> {
+pub fn listening_in_netns(pid: i32) -> BTreeSet<String> {
     listening_in(&format!("/proc/{pid}/net/tcp"))
 }
 
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn this_process_is_alive_and_a_predecessor_is_not() {
-        let own = ProcessId::of(std::process::id().try_into().unwrap()).unwrap();
+        let own = ProcessId::from_pid(std::process::id().try_into().unwrap()).unwrap();
         assert!(own.is_alive());
         assert!(!ProcessId { started: own.started - 1, ..own }.is_alive());
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

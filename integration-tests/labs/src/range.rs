@@ -28,7 +28,7 @@ pub struct Claim {
 
 impl Claim {
     /// Another handle of the locked file, for a second holder.
-    pub fn copy(&self) -> anyhow::Result<File> {
+    pub fn duplicate(&self) -> anyhow::Result<File> {
         let file = self.file.as_ref().context("the claim is being given back")?;
         file.try_clone().context("copy the claim's file")
     }
@@ -38,21 +38,21 @@ impl Drop for Claim {
     fn drop(&mut self) {
         self.file = None;
         // Does nothing while somebody else holds it.
-        forget(self.range);
+        remove_lock_file(self.range);
     }
 }
 
-fn folder() -> PathBuf {
+fn lock_dir() -> PathBuf {
     std::env::temp_dir().join("grayfin-lab-ranges")
 }
 
 fn lock_path(range: Range) -> PathBuf {
-    folder().join(format!("127.{}.{}.lock", range.a, range.b))
+    lock_dir().join(format!("127.{}.{}.lock", range.a, range.b))
 }
 
 /// Claims a range that nobody has.
 pub fn claim() -> anyhow::Result<Claim> {
-    let folder = folder();
+    let folder = lock_dir();
     fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
     // For other users' labs; if the folder is theirs already, this is not ours to change.
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).ok();
@@ -73,12 +73,12 @@ pub fn claim() -> anyhow::Result<Claim> {
 
 /// Claims a known range again, for a host that is started later; `None` while the lab's others hold
 /// it, and then nothing is needed.
-pub fn claim_again(range: Range) -> Option<File> {
+pub fn reclaim(range: Range) -> Option<File> {
     try_lock(&lock_path(range))
 }
 
 /// Removes the lock file of a range that nobody holds any more.
-pub fn forget(range: Range) {
+pub fn remove_lock_file(range: Range) {
     let path = lock_path(range);
     if let Some(_held) = try_lock(&path) {
         fs::remove_file(&path).ok();
@@ -119,17 +119,17 @@ mod tests {
     fn a_range_is_claimed_once_and_can_be_given_back() {
         let first = claim().unwrap();
         assert!(is_claimed(first.range));
-        assert!(claim_again(first.range).is_none());
+        assert!(reclaim(first.range).is_none());
         let second = claim().unwrap();
         assert_ne!(first.range, second.range);
         let range = first.range;
-        let copy = first.copy().unwrap();
+        let copy = first.duplicate().unwrap();
         drop(first);
         assert!(is_claimed(range), "a copy holds it");
         drop(copy);
         until(|| !is_claimed(range));
         until(|| {
-            forget(range);
+            remove_lock_file(range);
             !lock_path(range).exists()
         });
         drop(second);

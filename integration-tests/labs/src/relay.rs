@@ -27,7 +27,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    fn passes(self) -> Option<Duration> {
+    fn delay(self) -> Option<Duration> {
         match self {
             Self::Open => Some(Duration::ZERO),
             Self::Slow(late) => Some(late),
@@ -55,7 +55,7 @@ impl Relay {
             while let Ok((from, _)) = listener.accept().await {
                 // A cut one refuses by ending the connection at once.
                 if *seen.borrow() != Mode::Cut {
-                    tokio::spawn(pass(from, target.clone(), seen.clone()));
+                    tokio::spawn(forward(from, target.clone(), seen.clone()));
                 }
             }
         });
@@ -74,7 +74,7 @@ impl Drop for Relay {
     }
 }
 
-async fn pass(from: TcpStream, target: String, mode: watch::Receiver<Mode>) {
+async fn forward(from: TcpStream, target: String, mode: watch::Receiver<Mode>) {
     let Ok(to) = TcpStream::connect(target).await else { return };
     let (from_read, from_write) = from.into_split();
     let (to_read, to_write) = to.into_split();
@@ -96,7 +96,7 @@ async fn pump(
         let mut buffer = vec![0; 16 << 10];
         loop {
             let now = seen.wait_for(|mode| *mode != Mode::Frozen).await.map(|mode| *mode);
-            let Some(late) = now.ok().and_then(Mode::passes) else { return };
+            let Some(late) = now.ok().and_then(Mode::delay) else { return };
             tokio::select! {
                 read = from.read(&mut buffer) => {
                     let Some(bytes) = read.ok().and_then(|count| buffer.get(..count)) else { return };
@@ -118,7 +118,7 @@ async fn pump(
         while let Some((due, bytes)) = arriving.recv().await {
             sleep_until(due).await;
             let now = mode.wait_for(|mode| *mode != Mode::Frozen).await.map(|mode| *mode);
-            if now.ok().and_then(Mode::passes).is_none() || to.write_all(&bytes).await.is_err() {
+            if now.ok().and_then(Mode::delay).is_none() || to.write_all(&bytes).await.is_err() {
                 return;
             }
         }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::lab::Question;
 use crate::observer::Report;
-use crate::suite::{NOTICE_LIMIT, words};
+use crate::suite::{NOTICE_LIMIT, combined_output};
 use crate::topology::Node;
 use crate::verdict::Doubtful;
 use crate::{Lab, wait};
@@ -58,21 +58,21 @@ impl From<std::process::Output> for Finished {
 
 impl Finished {
     /// Tells whether it failed and names one of these codes.
-    fn failed_by(&self, codes: &[Code]) -> bool {
+    fn failed_with(&self, codes: &[Code]) -> bool {
         let named =
             |code: &Code| [&self.out, &self.err].iter().any(|it| it.contains(code.as_str()));
         self.code != Some(0) && codes.iter().any(named)
     }
 
     /// Whether the request was refused for a reason that clears automatically.
-    pub fn may_pass(&self) -> bool {
-        self.failed_by(&PASSING) || self.failed_by(&GAVE_UP)
+    pub fn is_transient_refusal(&self) -> bool {
+        self.failed_with(&PASSING) || self.failed_with(&GAVE_UP)
     }
 
     /// Returns the output if a coordinator has responded, whatever the response. On a busy machine none may for a
     /// while.
-    pub fn answered(self) -> Result<Self, Doubtful> {
-        if self.failed_by(&GAVE_UP) { Err(Doubtful(words(&self))) } else { Ok(self) }
+    pub fn ensure_answered(self) -> Result<Self, Doubtful> {
+        if self.failed_with(&GAVE_UP) { Err(Doubtful(combined_output(&self))) } else { Ok(self) }
     }
 }
 
@@ -85,8 +85,8 @@ impl Lab {
     }
 
     /// Runs the CLI and reads the one document that it prints.
-    pub async fn ask<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
-        let done = self.cli(arguments).await?.answered()?;
+    pub async fn cli_json<T: DeserializeOwned>(&self, arguments: &[&str]) -> anyhow::Result<T> {
+        let done = self.cli(arguments).await?.ensure_answered()?;
         ensure!(
             done.code == Some(0),
             "`grayfin {}` ended with {:?}: {}{}",
@@ -112,24 +112,26 @@ impl Lab {
         let what = format!("a rollout to {target} to begin");
         let begun = wait::until(&what, NOTICE_LIMIT, || async {
             let done = self.cli(&arguments).await.map_err(|error| format!("{error:#}"))?;
-            if done.may_pass() { Err(words(&done)) } else { Ok(done) }
+            if done.is_transient_refusal() { Err(combined_output(&done)) } else { Ok(done) }
         });
         let done = Box::pin(begun).await?;
-        ensure!(done.code == Some(0), "no rollout to {target} begins: {}", words(&done));
-        let answer: serde_json::Value = serde_json::from_slice(done.out.as_bytes())
-            .with_context(|| format!("`rollout start` printed no document: {}", words(&done)))?;
+        ensure!(done.code == Some(0), "no rollout to {target} begins: {}", combined_output(&done));
+        let answer: serde_json::Value =
+            serde_json::from_slice(done.out.as_bytes()).with_context(|| {
+                format!("`rollout start` printed no document: {}", combined_output(&done))
+            })?;
         let id = answer.get("id").and_then(serde_json::Value::as_str);
         Ok(id.with_context(|| format!("no rollout id in {answer}"))?.to_owned())
     }
 
-    pub async fn rollout(&self, id: &str) -> anyhow::Result<RolloutStatus> {
-        self.answer(Question::Rollout(id)).await
+    pub async fn rollout_status(&self, id: &str) -> anyhow::Result<RolloutStatus> {
+        self.query(Question::Rollout(id)).await
     }
 
     /// Waits until a rollout is in a final state, within a limit.
     pub async fn wait_rollout(&self, id: &str, limit: Duration) -> anyhow::Result<RolloutStatus> {
         wait::until(&format!("rollout {id} to end"), limit, || async {
-            let status = self.rollout(id).await.map_err(|e| format!("{e:#}"))?;
+            let status = self.rollout_status(id).await.map_err(|e| format!("{e:#}"))?;
             if status.state.is_final() {
                 Ok(status)
             } else {
@@ -195,18 +197,18 @@ impl Lab {
     ) -> anyhow::Result<crate::hostns::Finished> {
         let host = self.host(host)?;
         let folder = self.paths().agent(&host.name);
-        let program = self.program(&host.name, "grayfin-agent").display().to_string();
+        let program = self.binary(&host.name, "grayfin-agent").display().to_string();
         let config = folder.join("agent.toml").display().to_string();
         let mut argv = vec![program.as_str()];
         argv.extend_from_slice(verb);
         argv.extend_from_slice(&["--config", &config]);
         let done = self.run_on(&host.name, folder, &argv, ASK_LIMIT).await?;
-        Ok(wait::ended(&argv.join(" "), ASK_LIMIT, done)?)
+        Ok(wait::ensure_in_time(&argv.join(" "), ASK_LIMIT, done)?)
     }
 
     /// Checks that the DolphinDB controllers' leader changed at most once over a rollout. On a busy machine they may
     /// elect another at any time.
-    pub fn ensure_led(&self, seen: &Report) -> Result<(), Doubtful> {
+    pub fn ensure_stable_leader(&self, seen: &Report) -> Result<(), Doubtful> {
         let changes = seen.leader_changes(&self.cluster().name);
         if changes.len() <= 1 {
             return Ok(());
@@ -218,7 +220,7 @@ impl Lab {
     }
 
     /// How many nodes of the first cluster have a role.
-    pub fn count(&self, role: Role) -> usize {
+    pub fn count_nodes(&self, role: Role) -> usize {
         self.cluster().with_role(role).count()
     }
 }

@@ -22,7 +22,7 @@ use crate::rollout::Finished;
 use crate::{Lab, Target, wait};
 
 pub use crate::changed::Changed;
-pub use crate::in_lab::{in_lab, may_make_networks};
+pub use crate::in_lab::{can_create_networks, in_lab};
 
 /// The versions between which most suites upgrade: only the fourth number differs.
 pub const FROM: &str = "2.00.8.10";
@@ -54,7 +54,7 @@ pub const ROLLOUT_LIMIT: Duration = Duration::from_secs(420);
 pub const NOTICE_LIMIT: Duration = Duration::from_secs(90);
 
 /// Prints a line for the person who runs the test.
-pub fn say(text: &str) {
+pub fn print_line(text: &str) {
     // Nobody can be told that standard error is gone.
     writeln!(std::io::stderr(), "{text}").ok();
 }
@@ -65,17 +65,17 @@ pub fn say(text: &str) {
 /// Under any other runner, such as `cargo test -- --ignored`.
 #[track_caller]
 pub fn skip(why: impl fmt::Display) {
-    assert!(crate::verdict::is_awaited(), "it cannot run here: {why}");
-    say(&format!("{}{why}", crate::runner::SKIPPED));
+    assert!(crate::verdict::is_under_runner(), "it cannot run here: {why}");
+    print_line(&format!("{}{why}", crate::runner::SKIPPED));
 }
 
 /// Everything that a command printed.
-pub fn words(done: &Finished) -> String {
+pub fn combined_output(done: &Finished) -> String {
     format!("exit code {:?}\n{}{}", done.code, done.out, done.err)
 }
 
 /// The page of a code is there and is about it.
-pub fn ensure_page(code: Code) -> anyhow::Result<()> {
+pub fn ensure_code_page(code: Code) -> anyhow::Result<()> {
     let pages = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors");
     let page = fs::read_to_string(pages.join(format!("{code}.md")))
         .with_context(|| format!("the page of {code}"))?;
@@ -92,7 +92,7 @@ pub async fn ensure_untouched(observer: &Observer) -> anyhow::Result<()> {
     })
     .await?;
     let report = observer.report();
-    let changed = report.nodes_that_changed();
+    let changed = report.changed_nodes();
     ensure!(changed.is_empty(), "these nodes were stopped or restarted: {changed:?}");
     ensure!(
         report.nodes.iter().all(|node| node.processes.len() == 1),
@@ -118,7 +118,7 @@ pub struct Refusal<'a> {
 
 impl Refusal<'_> {
     /// Whether its code blocks a rollout, with no other reason that would mislead.
-    fn is_what_stands(&self, answer: &PlanResponse) -> bool {
+    fn matches_plan(&self, answer: &PlanResponse) -> bool {
         let reasons = answer.findings.iter().flat_map(|finding| finding.decision.reasons());
         let codes: Vec<Code> = reasons.map(|reason| reason.code).collect();
         let is_known = |code: &Code| *code == self.code || self.also.contains(code);
@@ -134,7 +134,7 @@ impl Lab {
         arguments.extend_from_slice(more);
         let done = self.cli(&arguments).await?;
         serde_json::from_slice(done.out.as_bytes())
-            .with_context(|| format!("`preflight` printed no document: {}", words(&done)))
+            .with_context(|| format!("`preflight` printed no document: {}", combined_output(&done)))
     }
 
     /// Waits until a rollout could start.
@@ -147,28 +147,28 @@ impl Lab {
         let what = format!("a rollout to {to} to be possible");
         wait::until(&what, NOTICE_LIMIT, || async {
             let answer = self.preflight(to, more).await.map_err(|error| format!("{error:#}"))?;
-            let against = against(&answer);
+            let against = blocking_reasons(&answer);
             answer.plan.filter(|_| answer.ready).ok_or_else(|| format!("{against:?}"))
         })
         .await
     }
 
     /// The hosts in the order of the plan, by number.
-    pub async fn order(&self) -> anyhow::Result<Vec<u8>> {
-        self.order_to(TO, &CANARY).await
+    pub async fn host_order(&self) -> anyhow::Result<Vec<u8>> {
+        self.host_order_for(TO, &CANARY).await
     }
 
     /// The hosts in the order of a plan to another version.
-    pub async fn order_to(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
+    pub async fn host_order_for(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
         let plan = self.plan(to, more).await?;
-        plan.hosts.iter().map(|host| self.number_of(&host.host)).collect()
+        plan.hosts.iter().map(|host| self.host_number(&host.host)).collect()
     }
 
     /// The hosts of the plan that do not run the version yet.
-    pub async fn due(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
+    pub async fn pending_hosts(&self, to: &str, more: &[&str]) -> anyhow::Result<Vec<u8>> {
         let plan = self.plan(to, more).await?;
         let due = plan.hosts.iter().filter(|host| !host.already_done);
-        due.map(|host| self.number_of(&host.host)).collect()
+        due.map(|host| self.host_number(&host.host)).collect()
     }
 
     /// `rollout start` is refused as it should be, and nothing was stopped or begun.
@@ -178,15 +178,15 @@ impl Lab {
         wait::until(&what, NOTICE_LIMIT, || async {
             let answer = self.preflight(expected.to, expected.more).await;
             let answer = answer.map_err(|error| format!("{error:#}"))?;
-            let found = || format!("ready: {}; {:?}", answer.ready, against(&answer));
-            if expected.is_what_stands(&answer) { Ok(()) } else { Err(found()) }
+            let found = || format!("ready: {}; {:?}", answer.ready, blocking_reasons(&answer));
+            if expected.matches_plan(&answer) { Ok(()) } else { Err(found()) }
         })
         .await?;
         let name = self.cluster().name.clone();
         let mut arguments = vec!["rollout", "start", &name, "--to", expected.to, "--yes"];
         arguments.extend_from_slice(expected.more);
-        let done = self.refused_by(&arguments, expected.code).await?;
-        let said = words(&done);
+        let done = self.expect_refusal(&arguments, expected.code).await?;
+        let said = combined_output(&done);
         ensure!(done.code == Some(1), "it must be refused with exit code 1: {said}");
         ensure!(
             said.contains(expected.code.as_str()),
@@ -199,24 +199,28 @@ impl Lab {
         ensure!(self.rollout_ids().await? == rollouts, "a rollout was begun: {said}");
         let now = self.node_processes();
         ensure!(now == processes, "nodes were stopped or started: {processes:?}, then {now:?}");
-        ensure_page(expected.code)
+        ensure_code_page(expected.code)
     }
 
     /// Runs a command that must be refused with this code. A transient refusal may come first: then nothing has
     /// happened, and the command is retried.
-    pub async fn refused_by(&self, arguments: &[&str], code: Code) -> anyhow::Result<Finished> {
+    pub async fn expect_refusal(&self, arguments: &[&str], code: Code) -> anyhow::Result<Finished> {
         let what = format!("a refusal for {code}");
         let refused = wait::until(&what, NOTICE_LIMIT, || async {
             let done = self.cli(arguments).await.map_err(|error| format!("{error:#}"))?;
-            let said = words(&done);
-            if done.may_pass() && !said.contains(code.as_str()) { Err(said) } else { Ok(done) }
+            let said = combined_output(&done);
+            if done.is_transient_refusal() && !said.contains(code.as_str()) {
+                Err(said)
+            } else {
+                Ok(done)
+            }
         });
         Box::pin(refused).await
     }
 
     /// Ids of all rollouts, newest first.
     pub async fn rollout_ids(&self) -> anyhow::Result<Vec<String>> {
-        let all: Vec<RolloutStatus> = self.answer(Question::Rollouts).await?;
+        let all: Vec<RolloutStatus> = self.query(Question::Rollouts).await?;
         Ok(all.into_iter().map(|rollout| rollout.id.to_string()).collect())
     }
 
@@ -230,13 +234,13 @@ impl Lab {
     pub async fn wait_halted(&self, id: &str, names: &[&str]) -> anyhow::Result<RolloutStatus> {
         let status = self.wait_state(id, RolloutState::Halted).await?;
         let said = summary(&status);
-        say(&said);
+        print_line(&said);
         for name in names {
             ensure!(said.contains(name), "it does not name `{name}`: {said}");
         }
         // While a host agent is still at work, `explain` says to watch, and names no other way yet.
         let explained = wait::until("`explain` to name a way on", NOTICE_LIMIT, || async {
-            let named = self.named_verbs(id).await.map_err(|error| format!("{error:#}"))?;
+            let named = self.suggested_verbs(id).await.map_err(|error| format!("{error:#}"))?;
             let leads_on = named.iter().any(|verb| verb == "retry" || verb == "resume");
             let at_work = named.first().is_some_and(|verb| verb == "watch");
             if at_work && !leads_on { Err(format!("{named:?}")) } else { Ok((leads_on, named)) }
@@ -255,7 +259,7 @@ impl Lab {
     ) -> anyhow::Result<RolloutStatus> {
         let waited = format!("rollout {id} {what}");
         let found = wait::until(&waited, ROLLOUT_LIMIT, || async {
-            let status = self.rollout(id).await.map_err(|error| format!("{error:#}"))?;
+            let status = self.rollout_status(id).await.map_err(|error| format!("{error:#}"))?;
             if wanted(&status) {
                 Ok(Ok(status))
             } else if status.state.is_final() {
@@ -281,7 +285,7 @@ impl Lab {
         seen: &Report,
     ) -> anyhow::Result<RolloutStatus> {
         self.wait_rollout(id, ROLLOUT_LIMIT).await?;
-        let status: RolloutStatus = self.ask(&["rollout", "status", id, "--json"]).await?;
+        let status: RolloutStatus = self.cli_json(&["rollout", "status", id, "--json"]).await?;
         ensure!(status.state == RolloutState::Succeeded, "{}", summary(&status));
         for (alias, version) in self.versions().await? {
             ensure!(version == to, "`{alias}` answers {version}, not {to}");
@@ -336,12 +340,12 @@ impl Lab {
     }
 
     /// Whether a host agent is stopped at a fail point.
-    pub async fn agent_stands(&self, host: u8) -> anyhow::Result<bool> {
+    pub async fn is_agent_stopped(&self, host: u8) -> anyhow::Result<bool> {
         Ok(self.processes_of(&Target::Agent(host)).await?.into_iter().any(ProcessId::is_stopped))
     }
 
     /// Waits until a host agent is stopped, and returns the fail point that it logged.
-    pub async fn wait_agent_stands(&self, host: u8) -> anyhow::Result<String> {
+    pub async fn wait_agent_stopped(&self, host: u8) -> anyhow::Result<String> {
         // Finding it takes a look at every process of this machine.
         let found = Cell::new(None::<ProcessId>);
         wait::until(&format!("the agent of host {host} to stand still"), ROLLOUT_LIMIT, || async {
@@ -363,7 +367,7 @@ impl Lab {
 
     /// The place at which a host's agent stood last.
     pub fn last_stop(&self, host: u8) -> anyhow::Result<String> {
-        self.last_place(host, "stop point reached")
+        self.last_fail_point(host, "stop point reached")
     }
 
     /// How many lines of a host agent's log have these words.
@@ -377,7 +381,7 @@ impl Lab {
     }
 
     /// The last fail point that a host agent logged after this text.
-    pub fn last_place(&self, host: u8, words: &str) -> anyhow::Result<String> {
+    pub fn last_fail_point(&self, host: u8, words: &str) -> anyhow::Result<String> {
         let log = self.agent_log(host)?;
         let line = log.lines().rev().find(|line| line.contains(words));
         let line = line.with_context(|| format!("no `{words}` in the log of host {host}"))?;
@@ -388,12 +392,12 @@ impl Lab {
     }
 
     /// Lets a stopped host agent continue.
-    pub async fn agent_goes_on(&self, host: u8) -> anyhow::Result<()> {
+    pub async fn resume_agent(&self, host: u8) -> anyhow::Result<()> {
         self.signal(&Target::Agent(host), rustix::process::Signal::CONT).await
     }
 
     /// The number of the host with a name.
-    pub fn number_of(&self, name: impl fmt::Display) -> anyhow::Result<u8> {
+    pub fn host_number(&self, name: impl fmt::Display) -> anyhow::Result<u8> {
         let name = name.to_string();
         let host = self.topology().hosts.iter().find(|host| host.name == name);
         Ok(host.with_context(|| format!("there is no host `{name}`"))?.number)
@@ -401,7 +405,7 @@ impl Lab {
 }
 
 /// The reasons of the checks that block a rollout.
-pub fn against(answer: &PlanResponse) -> Vec<String> {
+pub fn blocking_reasons(answer: &PlanResponse) -> Vec<String> {
     let findings = answer.findings.iter().filter(|finding| finding.overridden.is_none());
     let reasons = findings.flat_map(|finding| {
         let reasons = finding.decision.reasons().iter();
@@ -426,7 +430,7 @@ pub fn summary(status: &RolloutStatus) -> String {
 }
 
 /// Copies a directory recursively, as an administrator would.
-pub fn copy_folder(from: &Path, to: &Path) -> anyhow::Result<()> {
+pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     let done = std::process::Command::new("cp").arg("-aT").arg(from).arg(to).status()?;
     anyhow::ensure!(done.success(), "copy `{}`", from.display());
     Ok(())

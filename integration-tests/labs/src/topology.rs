@@ -134,7 +134,7 @@ pub struct Options {
 
 impl Options {
     /// Adds what follows from the vendor's packages. A real server may listen on all addresses.
-    pub(crate) fn settled(&self) -> anyhow::Result<Self> {
+    pub(crate) fn resolved(&self) -> anyhow::Result<Self> {
         let Some([old, _]) = self.vendor.packages() else { return Ok(self.clone()) };
         self.vendor.check()?;
         let version = crate::vendor::version(old)?.to_string();
@@ -142,7 +142,7 @@ impl Options {
     }
 
     /// Whether the database is the simulated server.
-    pub fn is_played(&self) -> bool {
+    pub fn is_simulated(&self) -> bool {
         self.vendor.server.is_none()
     }
 }

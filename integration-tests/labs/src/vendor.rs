@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use zip::ZipArchive;
 
 /// The program in a package.
-pub(crate) const PROGRAM: &str = "server/dolphindb";
-pub(crate) const LICENCE: &str = "server/dolphindb.lic";
+pub const PROGRAM: &str = "server/dolphindb";
+pub const LICENCE: &str = "server/dolphindb.lic";
 
 /// Packages of a real server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
@@ -36,7 +36,7 @@ impl Vendor {
     }
 
     /// Fails for a file that cannot serve, before anything is made.
-    pub(crate) fn check(&self) -> anyhow::Result<()> {
+    pub fn check(&self) -> anyhow::Result<()> {
         for package in self.packages().into_iter().flatten() {
             version(package)?;
             let has_program = open(package)?.index_for_name(PROGRAM).is_some();
@@ -53,7 +53,7 @@ impl Vendor {
     }
 
     /// Unpacks a package into a folder, as the vendor's tutorial has it.
-    pub(crate) fn install(&self, package: &Path, folder: &Path) -> anyhow::Result<()> {
+    pub fn install(&self, package: &Path, folder: &Path) -> anyhow::Result<()> {
         open(package)?
             .extract(folder)
             .with_context(|| format!("unpack `{}`", package.display()))?;
@@ -65,18 +65,18 @@ impl Vendor {
     }
 }
 
-pub(crate) fn open(package: &Path) -> anyhow::Result<ZipArchive<File>> {
+pub fn open(package: &Path) -> anyhow::Result<ZipArchive<File>> {
     let file = File::open(package).with_context(|| format!("open `{}`", package.display()))?;
     ZipArchive::new(file)
         .with_context(|| format!("`{}` is no whole zip file: download it again", package.display()))
 }
 
-pub(crate) fn name(package: &Path) -> String {
+pub fn name(package: &Path) -> String {
     package.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 /// The version that the name of a package says.
-pub(crate) fn version(package: &Path) -> anyhow::Result<DdbVersion> {
+pub fn version(package: &Path) -> anyhow::Result<DdbVersion> {
     let (_, version) = parse_name(&name(package)).with_context(|| {
         format!(
             "`{}` must keep the vendor's name, such as DolphinDB_Linux64_V3.00.5.zip",
@@ -87,7 +87,7 @@ pub(crate) fn version(package: &Path) -> anyhow::Result<DdbVersion> {
 }
 
 /// Puts a package into a directory, by hard link where that works.
-pub(crate) fn put(package: &Path, folder: &Path) -> anyhow::Result<()> {
+pub fn link_package(package: &Path, folder: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("make `{}`", folder.display()))?;
     let (from, to) = (package.canonicalize()?, folder.join(name(package)));
     if fs::hard_link(&from, &to).is_err() {

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::suite::say;
+use crate::suite::print_line;
 use crate::wait::PastDeadline;
 
 /// Names the file in which the runner of a suite expects the verdict.
 const FILE: &str = "GRAYFIN_LAB_VERDICT";
 
 /// Tells whether the runner of a suite has started this test.
-pub(crate) fn is_awaited() -> bool {
+pub(crate) fn is_under_runner() -> bool {
     std::env::var_os(FILE).is_some()
 }
 
@@ -34,7 +34,7 @@ pub enum Verdict {
 
 impl Verdict {
     /// Classifies an error.
-    pub fn of(error: &anyhow::Error) -> Self {
+    pub fn from_error(error: &anyhow::Error) -> Self {
         let why = format!("{error:#}");
         if error.chain().any(|cause| cause.is::<PastDeadline>() || cause.is::<Doubtful>()) {
             Self::Late(why)
@@ -50,7 +50,7 @@ impl Verdict {
 
     /// A safety violation that was seen meanwhile outweighs a missed deadline.
     #[must_use]
-    pub fn unless(self, harm: Option<String>) -> Self {
+    pub fn with_violation(self, harm: Option<String>) -> Self {
         match (harm, self) {
             (Some(harm), Self::Late(_)) => Self::Wrong(harm),
             (_, verdict) => verdict,
@@ -58,24 +58,24 @@ impl Verdict {
     }
 
     /// Reports the verdict to the suite's runner, if there is one.
-    pub fn tell(&self) {
+    pub fn report(&self) {
         let Some(file) = std::env::var_os(FILE) else { return };
         let written = serde_json::to_vec(self)
             .map_err(std::io::Error::other)
             .and_then(|text| fs::write(&file, text));
         if let Err(error) = written {
-            say(&format!("`{}` could not be written: {error}", Path::new(&file).display()));
+            print_line(&format!("`{}` could not be written: {error}", Path::new(&file).display()));
         }
     }
 
     /// Reads the verdict that a failed test left; one that left none counts as wrong.
-    pub(crate) fn told(file: &Path) -> Self {
+    pub(crate) fn read(file: &Path) -> Self {
         let text = fs::read(file).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_else(|_| Self::Wrong("see its log".to_owned()))
     }
 
     /// The environment variable that makes a test report its verdict.
-    pub(crate) fn variable(file: PathBuf) -> (&'static str, PathBuf) {
+    pub(crate) fn env_var(file: PathBuf) -> (&'static str, PathBuf) {
         (FILE, file)
     }
 }
@@ -106,27 +106,30 @@ mod tests {
     fn a_deadline_is_one_however_it_is_wrapped_and_harm_outweighs_it() {
         let wrapped = Err::<(), _>(late()).context("in the evening").unwrap_err();
         let said = "in the evening: waited 0ns for the moon: it is cloudy";
-        assert_eq!(Verdict::of(&wrapped), Verdict::Late(said.to_owned()));
-        assert!(Verdict::of(&wrapped).unless(None).is_late());
+        assert_eq!(Verdict::from_error(&wrapped), Verdict::Late(said.to_owned()));
+        assert!(Verdict::from_error(&wrapped).with_violation(None).is_late());
         let harm = "two hosts were down".to_owned();
-        assert_eq!(Verdict::of(&wrapped).unless(Some(harm.clone())), Verdict::Wrong(harm));
+        assert_eq!(
+            Verdict::from_error(&wrapped).with_violation(Some(harm.clone())),
+            Verdict::Wrong(harm)
+        );
         let other = anyhow::anyhow!("a row is missing");
-        assert_eq!(Verdict::of(&other), Verdict::Wrong("a row is missing".to_owned()));
+        assert_eq!(Verdict::from_error(&other), Verdict::Wrong("a row is missing".to_owned()));
     }
 
     #[test]
     fn what_is_doubtful_may_run_once_more() {
         let doubtful: anyhow::Error = Doubtful("the leader changed twice".to_owned()).into();
-        assert!(Verdict::of(&doubtful.context("at night")).is_late());
+        assert!(Verdict::from_error(&doubtful.context("at night")).is_late());
     }
 
     #[test]
     fn who_tells_nothing_was_wrong() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("verdict");
-        assert!(matches!(Verdict::told(&file), Verdict::Wrong(_)));
+        assert!(matches!(Verdict::read(&file), Verdict::Wrong(_)));
         let late = Verdict::Late("it was late".to_owned());
         fs::write(&file, serde_json::to_vec(&late).unwrap()).unwrap();
-        assert_eq!(Verdict::told(&file), late);
+        assert_eq!(Verdict::read(&file), late);
     }
 }

@@ -33,7 +33,7 @@ impl Drop for Hanging {
 
 impl Lab {
     /// Mounts a volume that can be frozen over a host's directory, with the directory's content.
-    pub async fn own_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
+    pub async fn mount_freezable_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         let image = self.paths().machine(&self.host(host)?.name).join("volume.img");
         let (image, path) = (image.display(), folder.display());
         let command = format!(
@@ -45,7 +45,7 @@ impl Lab {
     }
 
     /// Makes every write to such a volume block.
-    pub async fn hang(&self, host: u8, folder: &Path) -> anyhow::Result<Hanging> {
+    pub async fn freeze_volume(&self, host: u8, folder: &Path) -> anyhow::Result<Hanging> {
         let agent = self.processes_of(&Target::Agent(host)).await?;
         let pid = agent.first().context("the host agent runs")?.pid;
         let mut freeze = Command::new("bash");
@@ -57,21 +57,21 @@ impl Lab {
     }
 
     /// Runs a shell command on a machine, in its mount namespace; returns its output.
-    async fn shell_of(&self, machine: &str, command: &str) -> anyhow::Result<String> {
+    async fn shell_on_machine(&self, machine: &str, command: &str) -> anyhow::Result<String> {
         let folder = self.paths().machine(machine);
         let done = self.run_on(machine, folder, &["bash", "-c", command], COMMAND_LIMIT).await?;
-        let done = wait::ended(command, COMMAND_LIMIT, done)?;
+        let done = wait::ensure_in_time(command, COMMAND_LIMIT, done)?;
         ensure!(done.is_success(), "`{command}` on `{machine}`: {done:?}");
         Ok(done.output)
     }
 
-    async fn lay_volume(&self, machine: &str, folder: &Path, kib: u64) -> anyhow::Result<()> {
+    async fn mount_volume(&self, machine: &str, folder: &Path, kib: u64) -> anyhow::Result<()> {
         let path = folder.display();
         let command = format!(
             "set -e; mkdir -p {path} {path}.under; mount --bind {path} {path}.under; \
              mount -t tmpfs -o size={kib}k none {path}; cp -a {path}.under/. {path}/"
         );
-        self.shell_of(machine, &command).await.map(drop)
+        self.shell_on_machine(machine, &command).await.map(drop)
     }
 
     async fn fill_volume(&self, machine: &str, folder: &Path) -> anyhow::Result<()> {
@@ -79,27 +79,32 @@ impl Lab {
         let path = path.display();
         // It ends with an error when there is no room left, which is what is wanted.
         let command = format!("dd if=/dev/zero of={path} bs=64k 2>/dev/null; test -s {path}");
-        self.shell_of(machine, &command).await.map(drop)
+        self.shell_on_machine(machine, &command).await.map(drop)
     }
 
     async fn empty_volume(&self, machine: &str, folder: &Path) -> anyhow::Result<()> {
         let command = format!("rm -f {}", folder.join(FILLER).display());
-        self.shell_of(machine, &command).await.map(drop)
+        self.shell_on_machine(machine, &command).await.map(drop)
     }
 
     /// Runs a shell command on a host, in its mount namespace; returns what it said.
     pub async fn shell(&self, host: u8, command: &str) -> anyhow::Result<String> {
-        self.shell_of(&self.host(host)?.name, command).await
+        self.shell_on_machine(&self.host(host)?.name, command).await
     }
 
     /// Mounts a small volume over a host's directory, with the directory's content. It is visible on that host only,
     /// and is lost when the host loses power.
-    pub async fn small_volume(&self, host: u8, folder: &Path, kib: u64) -> anyhow::Result<()> {
-        self.lay_volume(&self.host(host)?.name, folder, kib).await
+    pub async fn mount_small_volume(
+        &self,
+        host: u8,
+        folder: &Path,
+        kib: u64,
+    ) -> anyhow::Result<()> {
+        self.mount_volume(&self.host(host)?.name, folder, kib).await
     }
 
     /// Unmounts a volume, discarding what was written to it.
-    pub async fn without_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
+    pub async fn unmount_volume(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         let path = folder.display();
         let command =
             format!("set -e; umount -l {path}; umount -l {path}.under; rmdir {path}.under");
@@ -107,13 +112,13 @@ impl Lab {
     }
 
     /// Makes a host's directory read-only. Files that are open for writing stay so.
-    pub async fn read_only(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
+    pub async fn set_read_only(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         let path = folder.display();
         let command = format!("mount --bind {path} {path} && mount -o remount,ro,bind {path}");
         self.shell(host, &command).await.map(drop)
     }
 
-    pub async fn writable(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
+    pub async fn set_writable(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         self.shell(host, &format!("umount -l {}", folder.display())).await.map(drop)
     }
 
@@ -123,29 +128,29 @@ impl Lab {
     }
 
     /// Frees the disk space again.
-    pub async fn make_room(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
+    pub async fn free_space(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         self.empty_volume(&self.host(host)?.name, folder).await
     }
 
     /// Puts a small volume over the state folder of a coordinator that does not run.
     pub async fn limit_state(&self, coordinator: u8, kib: u64) -> anyhow::Result<()> {
-        let state = self.state_of(coordinator)?;
-        self.lay_volume(&self.coordinator(coordinator)?.name, &state, kib).await
+        let state = self.state_dir(coordinator)?;
+        self.mount_volume(&self.coordinator(coordinator)?.name, &state, kib).await
     }
 
     /// Fills that volume to its last byte.
     pub async fn fill_state(&self, coordinator: u8) -> anyhow::Result<()> {
-        let state = self.state_of(coordinator)?;
+        let state = self.state_dir(coordinator)?;
         self.fill_volume(&self.coordinator(coordinator)?.name, &state).await
     }
 
     /// Makes room on it again.
     pub async fn empty_state(&self, coordinator: u8) -> anyhow::Result<()> {
-        let state = self.state_of(coordinator)?;
+        let state = self.state_dir(coordinator)?;
         self.empty_volume(&self.coordinator(coordinator)?.name, &state).await
     }
 
-    fn state_of(&self, coordinator: u8) -> anyhow::Result<PathBuf> {
+    fn state_dir(&self, coordinator: u8) -> anyhow::Result<PathBuf> {
         let name = &self.coordinator(coordinator)?.name;
         Ok(self.paths().machine(name).join("state"))
     }

@@ -67,7 +67,11 @@ pub async fn within<T>(
 }
 
 /// Returns the result of a command on a machine. One that was killed for its timeout is late, whatever it printed.
-pub(crate) fn ended(what: &str, limit: Duration, done: Finished) -> Result<Finished, PastDeadline> {
+pub(crate) fn ensure_in_time(
+    what: &str,
+    limit: Duration,
+    done: Finished,
+) -> Result<Finished, PastDeadline> {
     if done.timed_out {
         let missing = format!("it was killed; until then it had said: {}", done.output);
         return Err(PastDeadline { what: what.to_owned(), limit, missing });

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::node::{Node, append_to, locked};
 use crate::run::append;
-use crate::value::{LONG, STRING, Table, Value, dictionary, number, one};
+use crate::value::{LONG, STRING, Table, Value, dictionary, number, scalar};
 
 /// A line of `cluster.nodes`.
 #[derive(Debug, Clone)]
@@ -41,7 +41,7 @@ impl Site {
         Ok(TcpStream::connect_timeout(&address, Duration::from_secs(1))?)
     }
 
-    pub(crate) fn ask(&self, function: &str, argument: &Value) -> Result<Value> {
+    pub(crate) fn call(&self, function: &str, argument: &Value) -> Result<Value> {
         let (mut stream, body) = (self.connect()?, format!("function\n{function}\n1\n1"));
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         let mut request = format!("API 0 {}\n{body}", body.len()).into_bytes();
@@ -83,18 +83,18 @@ impl Node {
     }
 
     /// Who leads, as this node knows, and the entries from a number on.
-    pub(crate) fn since(&self, from: usize) -> Value {
+    pub(crate) fn entries_since(&self, from: usize) -> Value {
         let journal = locked(&self.journal);
         let entries = journal.entries.iter().enumerate().skip(from);
         let entries = entries.map(|(at, it)| (at.to_string(), it.clone())).collect();
         dictionary([
-            ("leader", one(STRING, locked(&self.leader))),
+            ("leader", scalar(STRING, locked(&self.leader))),
             ("entries", Value::Dictionary(entries)),
         ])
     }
 
     /// Appends the entries that follow its own. A controller persists them.
-    pub(crate) fn take(&self, told: &Value) -> Result<()> {
+    pub(crate) fn append_entries(&self, told: &Value) -> Result<()> {
         let Value::Dictionary(entries) = told.key("entries") else { return Ok(()) };
         let mut journal = locked(&self.journal);
         for (at, entry) in entries {
@@ -114,9 +114,9 @@ impl Node {
     fn catch_up(&self) -> (Vec<&Site>, Option<&Site>) {
         let (mut running, mut leader) = (Vec::new(), None);
         for site in self.with_mode("controller") {
-            let from = one(LONG, locked(&self.journal).entries.len());
-            if let Ok(told) = site.ask("secondSince", &from)
-                && self.take(&told).is_ok()
+            let from = scalar(LONG, locked(&self.journal).entries.len());
+            if let Ok(told) = site.call("secondSince", &from)
+                && self.append_entries(&told).is_ok()
             {
                 running.push(site);
                 leader =
@@ -142,20 +142,23 @@ impl Node {
 
     pub(crate) fn record(&self, name: &str, word: &str, rows: &Table) -> Result<Value> {
         let rows = Value::Table(rows.clone());
-        let entry =
-            dictionary([("name", one(STRING, name)), ("word", one(STRING, word)), ("rows", rows)]);
-        self.refresh()?.ask("secondWrite", &entry).context("<ControllerNotAvail>")?;
-        Ok(one(STRING, name))
+        let entry = dictionary([
+            ("name", scalar(STRING, name)),
+            ("word", scalar(STRING, word)),
+            ("rows", rows),
+        ]);
+        self.refresh()?.call("secondWrite", &entry).context("<ControllerNotAvail>")?;
+        Ok(scalar(STRING, name))
     }
 
     /// The leader hands an entry to every controller before it answers.
-    pub(crate) fn spread(&self, entry: &Value) -> Result<()> {
+    pub(crate) fn replicate(&self, entry: &Value) -> Result<()> {
         let _turn = locked(&self.turn);
         let next = locked(&self.journal).entries.len().to_string();
         let told = dictionary([("entries", dictionary([(&next, entry.clone())]))]);
-        self.take(&told)?;
+        self.append_entries(&told)?;
         for site in self.with_mode("controller").filter(|it| it.alias != self.me.alias) {
-            drop(site.ask("secondTake", &told));
+            drop(site.call("secondTake", &told));
         }
         Ok(())
     }

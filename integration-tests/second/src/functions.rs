@@ -9,9 +9,9 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::node::{Node, append_to, locked, read_settings};
 use crate::run::{Arguments, append};
-use crate::script::day;
+use crate::script::parse_day;
 use crate::value::{
-    DATE, INT, LONG, STRING, Table, Value, answer, dictionary, flag, number, one, rows,
+    DATE, INT, LONG, STRING, Table, Value, dictionary, flag, number, result_table, rows, scalar,
 };
 
 const FOR_ADMINISTRATORS: &str = "getUserAccess suspendRecovery resumeRecovery startDataNode \
@@ -20,7 +20,7 @@ const FOR_ADMINISTRATORS: &str = "getUserAccess suspendRecovery resumeRecovery s
 /// The Raft group of a stream table that has none.
 const NO_GROUP: &str = "-1";
 
-fn done<T>(_: T) -> Value {
+fn to_void<T>(_: T) -> Value {
     Value::Void
 }
 
@@ -30,23 +30,23 @@ impl Node {
         let is_allowed = is_admin || FOR_ADMINISTRATORS.split(' ').all(|it| it != name);
         ensure!(is_allowed, "Only administrators execute function {name}");
         Ok(match (name, self.me.mode.as_str()) {
-            ("version", _) => one(STRING, &self.version),
-            ("getHomeDir", _) => one(STRING, self.home.display()),
+            ("version", _) => scalar(STRING, &self.version),
+            ("getHomeDir", _) => scalar(STRING, self.home.display()),
             ("getConfig", _) if all.is_empty() => Value::Dictionary(
-                self.settings.iter().map(|(key, it)| (key.clone(), one(STRING, it))).collect(),
+                self.settings.iter().map(|(key, it)| (key.clone(), scalar(STRING, it))).collect(),
             ),
             ("getConfig", _) => {
-                self.settings.get(first.text()).map_or(Value::Void, |it| one(STRING, it))
+                self.settings.get(first.text()).map_or(Value::Void, |it| scalar(STRING, it))
             }
             ("license", _) => self.licence(first.text())?,
             ("secondStart", "agent") => {
                 let mut child = Command::new(env::current_exe()?).args(first.cells().1).spawn()?;
-                done(thread::spawn(move || child.wait()))
+                to_void(thread::spawn(move || child.wait()))
             }
             (_, "agent") => bail!("Can't recognize function name {name}"),
-            ("getUserAccess", _) => answer(name, ["userId=admin isAdmin=1".to_owned()]),
-            (_, "controller") => self.of_controller(name, first)?,
-            _ => self.of_data_node(name, all)?,
+            ("getUserAccess", _) => result_table(name, ["userId=admin isAdmin=1".to_owned()]),
+            (_, "controller") => self.call_controller(name, first)?,
+            _ => self.call_data_node(name, all)?,
         })
     }
 
@@ -54,28 +54,28 @@ impl Node {
         let file = self.server.join(if file.is_empty() { "dolphindb.lic" } else { file });
         let entries = read_settings(file)?.into_iter().map(|(key, text)| {
             let kind = if text.parse::<i32>().is_ok() { INT } else { STRING };
-            (key, day(&text).map_or_else(|_| one(kind, &text), |day| one(DATE, day)))
+            (key, parse_day(&text).map_or_else(|_| scalar(kind, &text), |day| scalar(DATE, day)))
         });
         Ok(Value::Dictionary(entries.chain([("bindCPU".to_owned(), flag(false))]).collect()))
     }
 
-    fn of_controller(&self, name: &str, first: &Value) -> Result<Value> {
+    fn call_controller(&self, name: &str, first: &Value) -> Result<Value> {
         let leader = locked(&self.leader).clone();
         let leads = || {
             ensure!(leader == self.me.alias, "Only the leader supports function {name}");
             Ok(())
         };
         Ok(match name {
-            "secondSince" => self.since(first.text().parse()?),
-            "secondTake" => done(self.take(first)?),
-            "secondWrite" => done(leads().and_then(|()| self.spread(first))?),
-            "getActiveMaster" => one(STRING, &leader),
+            "secondSince" => self.entries_since(first.text().parse()?),
+            "secondTake" => to_void(self.append_entries(first)?),
+            "secondWrite" => to_void(leads().and_then(|()| self.replicate(first))?),
+            "getActiveMaster" => scalar(STRING, &leader),
             "isControllerInitialized" => leads().map(|()| flag(*locked(&self.is_ready)))?,
-            "getClusterPerf" => answer(name, self.nodes(&leader, first.text() == "1")),
-            "getClusterChunksStatus" => answer(name, self.chunks()),
-            "getRecoveryTaskStatus" => answer(name, []),
+            "getClusterPerf" => result_table(name, self.nodes(&leader, first.text() == "1")),
+            "getClusterChunksStatus" => result_table(name, self.chunks()),
+            "getRecoveryTaskStatus" => result_table(name, []),
             "suspendRecovery" | "resumeRecovery" => Value::Void,
-            "getDatanodeRestartInterval" => one(INT, locked(&self.restart_interval)),
+            "getDatanodeRestartInterval" => scalar(INT, locked(&self.restart_interval)),
             "setDatanodeRestartInterval" => {
                 first.text().clone_into(&mut locked(&self.restart_interval));
                 Value::Void
@@ -84,7 +84,9 @@ impl Node {
                 let text = fs::read_to_string(self.setting("clusterConfig"))?;
                 Value::Many(STRING, text.lines().map(str::to_owned).collect())
             }
-            "startDataNode" => done(first.cells().1.iter().try_for_each(|it| self.start_node(it))?),
+            "startDataNode" => {
+                to_void(first.cells().1.iter().try_for_each(|it| self.start_node(it))?)
+            }
             _ => bail!("Can't recognize function name {name}"),
         })
     }
@@ -116,7 +118,7 @@ impl Node {
         }
         let agent =
             self.with_mode("agent").find(|it| it.host == site.host).context("It has no agent.")?;
-        let home = agent.ask("getHomeDir", &Value::Void)?;
+        let home = agent.call("getHomeDir", &Value::Void)?;
         let sites =
             self.sites.iter().map(|it| format!("{}:{}:{}", it.address(), it.alias, it.mode));
         let mut settings = read_settings(self.setting("clusterConfig"))?;
@@ -130,7 +132,7 @@ impl Node {
         ];
         settings.extend(own.map(|(key, value)| (key.to_owned(), value)));
         let words = settings.into_iter().flat_map(|(key, value)| [format!("-{key}"), value]);
-        agent.ask("secondStart", &Value::Many(STRING, words.collect())).map(drop)
+        agent.call("secondStart", &Value::Many(STRING, words.collect())).map(drop)
     }
 
     /// One chunk for each value of a table's partitioning column. Its path says where its replicas lie.
@@ -162,16 +164,16 @@ impl Node {
     }
 
     /// A database or a table by its name.
-    pub(crate) fn kept(&self, name: &str) -> Result<(String, Table)> {
+    pub(crate) fn lookup(&self, name: &str) -> Result<(String, Table)> {
         if let Some(own) = locked(&self.shared).get(name) {
             return Ok(own.clone());
         }
-        self.word(name)?;
+        self.attribute(name)?;
         locked(&self.journal).things.get(name).cloned().context("It is gone.")
     }
 
     /// The attribute of an object in the journal.
-    fn word(&self, name: &str) -> Result<String> {
+    fn attribute(&self, name: &str) -> Result<String> {
         let known = || locked(&self.journal).things.get(name).map(|it| it.0.clone());
         self.refresh()?;
         known().with_context(|| format!("{name} does not exist."))
@@ -200,7 +202,7 @@ impl Node {
                 .filter(|it| !it.0.contains('/'))
                 .map(|(name, it)| (name.clone(), it.clone())),
         );
-        let files = fs::read_dir(self.folder("persistenceDir")).into_iter().flatten().flatten();
+        let files = fs::read_dir(self.dir("persistenceDir")).into_iter().flatten().flatten();
         let files = files.filter(|it| it.path().join("index.log").exists());
         let on_disk: Vec<String> = files.map(|it| it.file_name().display().to_string()).collect();
         let loaded = all.iter().map(|(name, (group, table))| {
@@ -215,21 +217,21 @@ impl Node {
         loaded.chain(unloaded.map(|name| format!("name={name} persisted=1 loaded=0"))).collect()
     }
 
-    fn of_data_node(&self, name: &str, all: &Arguments) -> Result<Value> {
+    fn call_data_node(&self, name: &str, all: &Arguments) -> Result<Value> {
         let at = |at: usize| all.get(at).map_or(&Value::Void, |it| &it.1);
         let named = |name: &str| all.iter().find(|it| it.0 == name).map(|it| it.1.text());
         let (first, second) = (at(0).text(), at(1).text());
-        let jobs = self.own("sysmgmt/jobEditlog.meta");
+        let jobs = self.own_path("sysmgmt/jobEditlog.meta");
         let tables = |names: &str, rows: &[String]| {
             let rows = |name| rows.iter().filter(move |_| name == "subWorkers").cloned();
             Value::Dictionary(
-                names.split(' ').map(|it| (it.to_owned(), answer(it, rows(it)))).collect(),
+                names.split(' ').map(|it| (it.to_owned(), result_table(it, rows(it)))).collect(),
             )
         };
         Ok(match name {
             "isDataNodeInitialized" => flag(*locked(&self.is_ready)),
-            "getLoadedPlugins" | "getRecentJobs" | "getRedoLogGCStat" => answer(name, []),
-            "getHaMvccRaftGroups" if self.version.as_str() >= "3.00.5" => answer(name, []),
+            "getLoadedPlugins" | "getRecentJobs" | "getRedoLogGCStat" => result_table(name, []),
+            "getHaMvccRaftGroups" if self.version.as_str() >= "3.00.5" => result_table(name, []),
             "flushOLAPCache" | "flushTSDBCache" | "flushPKEYCache" => Value::Void,
             "getMarketCalendar" => self.calendar(first)?,
             "scheduleJob" => {
@@ -237,12 +239,12 @@ impl Node {
                     &jobs,
                     format!("userId=admin jobId={first} jobDesc={second}\n").as_bytes(),
                 )?;
-                one(STRING, first)
+                scalar(STRING, first)
             }
             "getScheduledJobs" => {
-                answer(name, fs::read_to_string(jobs)?.lines().map(str::to_owned))
+                result_table(name, fs::read_to_string(jobs)?.lines().map(str::to_owned))
             }
-            "objs" | "getStreamTables" => answer(name, self.stream_tables(name != "objs")),
+            "objs" | "getStreamTables" => result_table(name, self.stream_tables(name != "objs")),
             "getStreamEngineStat" => tables("TimeSeriesEngine CrossSectionalEngine", &[]),
             "getStreamingStat" => tables(
                 "pubConns subConns pubTables persistWorkers subWorkers udpPubTables",
@@ -264,30 +266,31 @@ impl Node {
                         !self.setting("persistenceDir").is_empty(),
                         "persistenceDir is not set."
                     );
-                    append_to(&self.folder("persistenceDir").join(second).join("index.log"), b"")?;
+                    append_to(&self.dir("persistenceDir").join(second).join("index.log"), b"")?;
                 }
-                done(
+                to_void(
                     locked(&self.shared)
                         .insert(second.to_owned(), (NO_GROUP.to_owned(), at(0).table()?.clone())),
                 )
             }
-            "undef" => done(locked(&self.shared).remove(first)),
+            "undef" => to_void(locked(&self.shared).remove(first)),
             "haStreamTable" => {
                 let is_plain = matches!(at(1), Value::Table(table) if rows(table) == 0);
                 ensure!(is_plain, "haStreamTable takes only an empty table that `table` has made.");
                 self.streaming_leader(first)?;
                 self.record(at(2).text(), first, at(1).table()?)?
             }
-            "getStreamingLeader" => one(STRING, &self.streaming_leader(first)?.alias),
-            "objByName" => self.kept(first).map(|_| one(STRING, first))?,
+            "getStreamingLeader" => scalar(STRING, &self.streaming_leader(first)?.alias),
+            "objByName" => self.lookup(first).map(|_| scalar(STRING, first))?,
             "getPersistenceMeta" => {
-                let (group, table) = self.kept(first)?;
-                let last = if group == NO_GROUP { one(LONG, -1) } else { one(LONG, rows(&table)) };
-                dictionary([("lastLogSeqNum", last), ("raftGroup", one(INT, group))])
+                let (group, table) = self.lookup(first)?;
+                let last =
+                    if group == NO_GROUP { scalar(LONG, -1) } else { scalar(LONG, rows(&table)) };
+                dictionary([("lastLogSeqNum", last), ("raftGroup", scalar(INT, group))])
             }
-            "database" if all.len() == 1 => self.word(first).map(|_| one(STRING, first))?,
+            "database" if all.len() == 1 => self.attribute(first).map(|_| scalar(STRING, first))?,
             "database" => self.record(first, named("engine").unwrap_or("OLAP"), &Table::new())?,
-            "schema" => dictionary([("engineType", one(STRING, self.word(first)?))]),
+            "schema" => dictionary([("engineType", scalar(STRING, self.attribute(first)?))]),
             "getClusterDFSDatabases" => {
                 self.refresh()?;
                 let all = &locked(&self.journal).things;
@@ -299,18 +302,18 @@ impl Node {
             "createPartitionedTable" => {
                 self.record(&format!("{first}/{}", at(2).text()), at(3).text(), at(1).table()?)?
             }
-            "existsTable" => {
-                self.refresh().map(|_| flag(self.word(&format!("{first}/{second}")).is_ok()))?
-            }
+            "existsTable" => self
+                .refresh()
+                .map(|_| flag(self.attribute(&format!("{first}/{second}")).is_ok()))?,
             "loadTable" => self
-                .word(&format!("{first}/{second}"))
-                .map(|_| one(STRING, format!("{first}/{second}")))?,
+                .attribute(&format!("{first}/{second}"))
+                .map(|_| scalar(STRING, format!("{first}/{second}")))?,
             "tableInsert" => self.insert(first, at(1).table()?)?,
             "getAllChunks" => {
                 let alias = &self.me.alias;
                 let is_own = |row: &String| row.split(['=', ',', ':']).any(|it| it == alias);
                 let own = self.refresh().map(|_| self.chunks())?.into_iter().filter(is_own);
-                answer(name, own.map(|row| format!("{row} site={alias} type=1")))
+                result_table(name, own.map(|row| format!("{row} site={alias} type=1")))
             }
             _ => bail!("Can't recognize function name {name}"),
         })
@@ -319,10 +322,10 @@ impl Node {
     fn insert(&self, name: &str, more: &Table) -> Result<Value> {
         if let Some(own) = locked(&self.shared).get_mut(name) {
             append(&mut own.1, more);
-            return Ok(one(INT, rows(more)));
+            return Ok(scalar(INT, rows(more)));
         }
         if !name.contains('/') {
-            let leader = self.streaming_leader(&self.word(name)?)?;
+            let leader = self.streaming_leader(&self.attribute(name)?)?;
             ensure!(
                 leader.alias == self.me.alias,
                 "<NotLeader>{}:{}",
@@ -330,7 +333,7 @@ impl Node {
                 leader.alias
             );
         }
-        self.record(name, "", more).map(|_| one(INT, rows(more)))
+        self.record(name, "", more).map(|_| scalar(INT, rows(more)))
     }
 
     /// The weekdays of the years in a market's file that are not in it.
@@ -338,8 +341,8 @@ impl Node {
         let text = fs::read_to_string(self.server.join(format!("marketHoliday/{market}.csv")))?;
         let years = || text.lines().filter_map(|it| Some(number(it.split_once('.')?.0)));
         let (first, last) = years().min().zip(years().max()).context("The file is empty.")?;
-        let closed: Vec<i32> = text.lines().flat_map(day).collect();
-        let days = day(&format!("{first}.01.01"))?..=day(&format!("{last}.12.31"))?;
+        let closed: Vec<i32> = text.lines().flat_map(parse_day).collect();
+        let days = parse_day(&format!("{first}.01.01"))?..=parse_day(&format!("{last}.12.31"))?;
         let open = days.filter(|day| (day + 3) % 7 < 5 && !closed.contains(day));
         Ok(Value::Many(DATE, open.map(|it| it.to_string()).collect()))
     }

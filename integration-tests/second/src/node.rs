@@ -134,12 +134,12 @@ impl Node {
         self.settings.get(key).map_or("", String::as_str)
     }
 
-    pub(crate) fn folder(&self, key: &str) -> PathBuf {
+    pub(crate) fn dir(&self, key: &str) -> PathBuf {
         self.home.join(self.setting(key))
     }
 
     /// Data and compute nodes have their own home; the others have a directory in theirs.
-    pub(crate) fn own(&self, path: &str) -> PathBuf {
+    pub(crate) fn own_path(&self, path: &str) -> PathBuf {
         self.home.join(if self.me.mode.ends_with("node") { "" } else { &self.me.alias }).join(path)
     }
 
@@ -149,9 +149,9 @@ impl Node {
 
     pub(crate) fn journal_file(&self) -> PathBuf {
         if self.has_raft() {
-            self.own("raft/raftWAL1")
+            self.own_path("raft/raftWAL1")
         } else {
-            self.folder("dfsMetaDir").join("DFSMetaLog.0")
+            self.dir("dfsMetaDir").join("DFSMetaLog.0")
         }
     }
 
@@ -171,15 +171,15 @@ impl Node {
         if self.me.mode == "controller" {
             let raft = if self.has_raft() { "enabled" } else { "disabled" };
             say(&format!("Initializing AclManager with Raft {raft}"))?;
-            touch(self.own(if self.has_raft() {
+            touch(self.own_path(if self.has_raft() {
                 "raft/raftHardstate1"
             } else {
                 "sysmgmt/aclEditlog.meta"
             }))?;
-            touch(self.own("keys/aclPublic.key"))?;
-            touch(self.own("keys/aclPrivate.key"))?;
+            touch(self.own_path("keys/aclPublic.key"))?;
+            touch(self.own_path("keys/aclPrivate.key"))?;
             say(&format!("Initialization of AclManager is completed with Raft {raft}"))?;
-            fs::create_dir_all(self.folder("dfsMetaDir"))?;
+            fs::create_dir_all(self.dir("dfsMetaDir"))?;
             touch(self.journal_file())?;
             let mut file = BufReader::new(File::open(self.journal_file())?);
             while let Ok(entry) = Value::read(&mut file) {
@@ -191,14 +191,14 @@ impl Node {
                 "Controller initialization completed."
             })?;
         } else if self.me.mode == "datanode" {
-            touch(self.folder("chunkMetaDir").join("CHUNK_METADATA/editlog.0"))?;
-            fs::create_dir_all(self.folder("chunkMetaDir").join("LOG"))?;
-            fs::create_dir_all(self.folder("volumes").join("CHUNKS"))?;
+            touch(self.dir("chunkMetaDir").join("CHUNK_METADATA/editlog.0"))?;
+            fs::create_dir_all(self.dir("chunkMetaDir").join("LOG"))?;
+            fs::create_dir_all(self.dir("volumes").join("CHUNKS"))?;
             say("ChunkMgmt initialization completed.")?;
-            touch(self.folder("TSDBRedoLogDir").with_file_name("TSDBMeta/iotEditLog.meta"))?;
+            touch(self.dir("TSDBRedoLogDir").with_file_name("TSDBMeta/iotEditLog.meta"))?;
             say("Restore TSDB meta successfuly.")?;
             for key in ["redoLogDir", "TSDBRedoLogDir"] {
-                touch(self.folder(key).join("head.log"))?;
+                touch(self.dir(key).join("head.log"))?;
                 say("No available redo log files were found. Redo log replay was skipped.")?;
             }
         }
@@ -219,7 +219,7 @@ impl Node {
         }
         say("Job scheduler start to initialize.")?;
         if self.me.mode != "agent" {
-            touch(self.own("sysmgmt/jobEditlog.meta"))?;
+            touch(self.own_path("sysmgmt/jobEditlog.meta"))?;
         }
         *locked(&self.is_ready) = true;
         say("Job scheduler initialization completed.")

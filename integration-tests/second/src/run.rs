@@ -8,7 +8,7 @@ use regex::Regex;
 use crate::node::Node;
 use crate::script::{Expression, Query, parse};
 use crate::value::{
-    self, BOOL, Cell, INT, LONG, STRING, TIMESTAMP, Table, Value, flag, number, one, rows,
+    self, BOOL, Cell, INT, LONG, STRING, TIMESTAMP, Table, Value, flag, number, rows, scalar,
 };
 
 pub(crate) struct Session {
@@ -28,7 +28,7 @@ impl Session {
     pub(crate) fn run(&mut self, source: &str) -> Result<Value> {
         let mut last = Value::Void;
         for (name, statement) in parse(source)? {
-            last = self.value(&statement, &Table::new())?;
+            last = self.eval(&statement, &Table::new())?;
             if !name.is_empty() {
                 self.variables.insert(name, std::mem::replace(&mut last, Value::Void));
             }
@@ -36,68 +36,73 @@ impl Session {
         Ok(last)
     }
 
-    fn value(&self, expression: &Expression, within: &Table) -> Result<Value> {
+    fn eval(&self, expression: &Expression, within: &Table) -> Result<Value> {
         match expression {
             Expression::Constant(value) => Ok(value.clone()),
-            Expression::Name(name) => self.name(name, within),
+            Expression::Name(name) => self.resolve_name(name, within),
             Expression::Query(query) => self.query(query),
             Expression::Call(name, all) => {
-                let all = all.iter().map(|(name, it)| Ok((name.clone(), self.value(it, within)?)));
+                let all = all.iter().map(|(name, it)| Ok((name.clone(), self.eval(it, within)?)));
                 self.call(name, &all.collect::<Result<Vec<_>>>()?)
             }
         }
     }
 
     /// Types, shared tables and the like stand for themselves by their names.
-    fn name(&self, name: &str, within: &Table) -> Result<Value> {
+    fn resolve_name(&self, name: &str, within: &Table) -> Result<Value> {
         if let Some((_, kind, cells)) = within.iter().find(|it| it.0 == name) {
             return Ok(Value::Many(*kind, cells.clone()));
         }
         Ok(match (name, self.variables.get(name)) {
             (_, Some(value)) => value.clone(),
-            ("*", _) => one(INT, rows(within)),
+            ("*", _) => scalar(INT, rows(within)),
             ("true" | "false", _) => flag(name == "true"),
             ("NULL", _) => Value::Void,
-            ("VALUE" | "SHARED" | "version", _) => one(STRING, name),
-            _ if value::kind(name).is_some() || self.node.kept(name).is_ok() => one(STRING, name),
+            ("VALUE" | "SHARED" | "version", _) => scalar(STRING, name),
+            _ if value::type_code(name).is_some() || self.node.lookup(name).is_ok() => {
+                scalar(STRING, name)
+            }
             _ => bail!("Syntax Error: [line #1] Cannot recognize the token {name}"),
         })
     }
 
     fn query(&self, query: &Query) -> Result<Value> {
-        let from = self.value(&query.from, &Table::new())?;
+        let from = self.eval(&query.from, &Table::new())?;
         let mut table =
-            from.table().cloned().or_else(|_| self.node.kept(from.text()).map(|it| it.1))?;
+            from.table().cloned().or_else(|_| self.node.lookup(from.text()).map(|it| it.1))?;
         let mut chosen: Vec<usize> = (0..rows(&table)).collect();
         if let Some(condition) = &query.condition {
-            let holds = self.value(condition, &table)?;
+            let holds = self.eval(condition, &table)?;
             chosen.retain(|at| cell(&holds, *at) == "1");
         }
         for (_, key) in query.order.iter().rev() {
-            let key = self.value(key, &table)?;
+            let key = self.eval(key, &table)?;
             chosen.sort_by_key(|at| cell(&key, *at));
         }
-        table = pick(&table, &chosen);
+        table = select_rows(&table, &chosen);
         let mut found = self.columns(query, &table)?;
         if !query.groups.is_empty() {
             let keys: Result<Vec<_>> =
-                query.groups.iter().map(|it| self.value(&it.1, &table)).collect();
+                query.groups.iter().map(|it| self.eval(&it.1, &table)).collect();
             let (keys, mut groups) = (keys?, BTreeMap::<Vec<&str>, Vec<usize>>::new());
             for at in 0..rows(&table) {
                 groups.entry(keys.iter().map(|key| cell(key, at)).collect()).or_default().push(at);
             }
-            found = pick(&found, &[]);
+            found = select_rows(&found, &[]);
             for group in groups.values() {
-                append(&mut found, &pick(&self.columns(query, &pick(&table, group))?, &[0]));
+                append(
+                    &mut found,
+                    &select_rows(&self.columns(query, &select_rows(&table, group))?, &[0]),
+                );
             }
         }
         let top: Vec<usize> = (query.top.start..query.top.end.min(rows(&found))).collect();
-        let found = pick(&found, &top);
+        let found = select_rows(&found, &top);
         let ([(_, kind, cells)], true) = (found.as_slice(), query.is_exec) else {
             return Ok(Value::Table(found));
         };
-        let is_one = matches!(self.value(&query.columns[0].1, &table)?, Value::One(..));
-        Ok(if is_one { one(*kind, cells.concat()) } else { Value::Many(*kind, cells.clone()) })
+        let is_one = matches!(self.eval(&query.columns[0].1, &table)?, Value::One(..));
+        Ok(if is_one { scalar(*kind, cells.concat()) } else { Value::Many(*kind, cells.clone()) })
     }
 
     fn columns(&self, query: &Query, table: &Table) -> Result<Table> {
@@ -111,7 +116,7 @@ impl Session {
                 | Expression::Constant(_)
                 | Expression::Query(_) => given,
             };
-            let value = self.value(expression, table)?;
+            let value = self.eval(expression, table)?;
             found.push((name.clone(), value.cells().0, value.cells().1.to_vec()));
         }
         Ok(found)
@@ -164,9 +169,9 @@ impl Session {
                 each(STRING, &|text, _, by| pattern.replace_all(text, by).into_owned())
             }
             "count" => at(0).clone(),
-            "first" => one(kind, at(0).text()),
-            "sum" => one(LONG, cells.iter().map(|it| number(it).max(0)).sum::<i64>()),
-            "now" => one(TIMESTAMP, jiff::Timestamp::now().as_millisecond()),
+            "first" => scalar(kind, at(0).text()),
+            "sum" => scalar(LONG, cells.iter().map(|it| number(it).max(0)).sum::<i64>()),
+            "now" => scalar(TIMESTAMP, jiff::Timestamp::now().as_millisecond()),
             "throwIf" => {
                 ensure!(at(0).text() != "1", "{}", at(1).text());
                 Value::Void
@@ -174,7 +179,11 @@ impl Session {
             "streamTable" => Value::Stream(self.call("table", all)?.table()?.clone()),
             "table" if cells.is_empty() => {
                 let columns = at(1).cells().1.iter().zip(at(2).cells().1).map(|(name, kind)| {
-                    Ok((name.clone(), value::kind(kind).context("Invalid data type")?, Vec::new()))
+                    Ok((
+                        name.clone(),
+                        value::type_code(kind).context("Invalid data type")?,
+                        Vec::new(),
+                    ))
                 });
                 Value::Table(columns.collect::<Result<_>>()?)
             }
@@ -194,7 +203,7 @@ fn cell(value: &Value, row: usize) -> &str {
     cells.get(if cells.len() == 1 { 0 } else { row }).map_or("", String::as_str)
 }
 
-fn pick(table: &Table, rows: &[usize]) -> Table {
+fn select_rows(table: &Table, rows: &[usize]) -> Table {
     let cells = |all: &[Cell]| rows.iter().filter_map(|at| all.get(*at).cloned()).collect();
     table.iter().map(|(name, kind, all)| (name.clone(), *kind, cells(all))).collect()
 }

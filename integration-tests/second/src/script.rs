@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use jiff::civil::{Date, date};
 use regex::Regex;
 
-use crate::value::{DATE, INT, LONG, STRING, Value, one};
+use crate::value::{DATE, INT, LONG, STRING, Value, scalar};
 
 /// From the loosest to the tightest.
 const OPERATORS: [&[&str]; 5] =
@@ -42,7 +42,7 @@ pub(crate) struct Query {
 }
 
 /// Days since 1970.
-pub(crate) fn day(text: &str) -> Result<i32> {
+pub(crate) fn parse_day(text: &str) -> Result<i32> {
     Ok((Date::strptime("%Y.%m.%d", text)? - date(1970, 1, 1)).get_days())
 }
 
@@ -51,7 +51,7 @@ fn call(name: &str, arguments: impl IntoIterator<Item = Expression>) -> Expressi
 }
 
 fn word(text: &str) -> Expression {
-    Expression::Constant(one(STRING, text))
+    Expression::Constant(scalar(STRING, text))
 }
 
 /// The statements, each with the variable that it sets.
@@ -60,7 +60,7 @@ pub(crate) fn parse(source: &str) -> Result<Named> {
     let tokens: Vec<&str> = tokens.filter(|it| !it.starts_with("//")).collect();
     let (mut reader, mut all) = (Reader(&tokens), Vec::new());
     while !reader.0.is_empty() {
-        if !reader.takes("\n") && !reader.takes(";") {
+        if !reader.eat("\n") && !reader.eat(";") {
             all.push(reader.named()?);
         }
     }
@@ -74,12 +74,12 @@ impl<'a> Reader<'a> {
         self.0.split_off_first().copied().context("Syntax Error: the script ends too early")
     }
 
-    fn takes(&mut self, token: &str) -> bool {
+    fn eat(&mut self, token: &str) -> bool {
         self.0.first() == Some(&token) && self.next().is_ok()
     }
 
-    fn needs(&mut self, token: &str) -> Result<()> {
-        ensure!(self.takes(token), "Syntax Error: [line #1] {token} expected");
+    fn expect(&mut self, token: &str) -> Result<()> {
+        ensure!(self.eat(token), "Syntax Error: [line #1] {token} expected");
         Ok(())
     }
 
@@ -90,12 +90,12 @@ impl<'a> Reader<'a> {
             return Ok(((*name).to_owned(), self.expression(0)?));
         }
         let found = self.expression(0)?;
-        Ok((if self.takes("as") { self.next()? } else { "" }.to_owned(), found))
+        Ok((if self.eat("as") { self.next()? } else { "" }.to_owned(), found))
     }
 
     fn list(&mut self) -> Result<Named> {
         let mut all = vec![self.named()?];
-        while self.takes(",") {
+        while self.eat(",") {
             all.push(self.named()?);
         }
         Ok(all)
@@ -103,27 +103,27 @@ impl<'a> Reader<'a> {
 
     fn list_until(&mut self, end: &str) -> Result<Named> {
         let all = if self.0.first() == Some(&end) { Vec::new() } else { self.list()? };
-        self.needs(end).map(|()| all)
+        self.expect(end).map(|()| all)
     }
 
     fn expression(&mut self, level: usize) -> Result<Expression> {
         let Some(operators) = OPERATORS.get(level) else { return self.member() };
         let mut left = self.expression(level + 1)?;
-        while let Some(operator) = operators.iter().find(|it| self.takes(it)) {
+        while let Some(operator) = operators.iter().find(|it| self.eat(it)) {
             left = call(operator, [left, self.expression(level + 1)?]);
         }
         Ok(left)
     }
 
     fn member(&mut self) -> Result<Expression> {
-        let mut left = self.simple()?;
+        let mut left = self.primary()?;
         loop {
-            if self.takes("[") {
+            if self.eat("[") {
                 left = call(".", [left, self.expression(0)?]);
-                self.needs("]")?;
-            } else if self.takes(".") {
+                self.expect("]")?;
+            } else if self.eat(".") {
                 let name = self.next()?;
-                left = if self.takes("(") {
+                left = if self.eat("(") {
                     let all = [(String::new(), left)].into_iter().chain(self.list_until(")")?);
                     Expression::Call(name.to_owned(), all.collect())
                 } else {
@@ -135,42 +135,42 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn simple(&mut self) -> Result<Expression> {
+    fn primary(&mut self) -> Result<Expression> {
         let token = self.next()?;
         Ok(match (token, token.chars().next().unwrap_or(' ')) {
             ("select" | "exec", _) => Expression::Query(Box::new(self.query(token == "exec")?)),
-            ("(", _) => self.expression(0).and_then(|it| self.needs(")").map(|()| it))?,
+            ("(", _) => self.expression(0).and_then(|it| self.expect(")").map(|()| it))?,
             ("[", _) => Expression::Call("[]".to_owned(), self.list_until("]")?),
             ("share", _) => self.named().map(|(name, table)| call(token, [table, word(&name)]))?,
             ("if", _) => {
-                let condition = self.simple()?;
-                self.needs("{").and_then(|()| self.needs("throw"))?;
-                let thrown = call("throwIf", [condition, self.simple()?]);
-                self.needs("}").map(|()| thrown)?
+                let condition = self.primary()?;
+                self.expect("{").and_then(|()| self.expect("throw"))?;
+                let thrown = call("throwIf", [condition, self.primary()?]);
+                self.expect("}").map(|()| thrown)?
             }
             (_, quote @ ('"' | '\'')) => word(token.trim_matches(quote)),
             (_, '`') => call("[]", token.split('`').skip(1).map(word)),
             (_, '0'..='9') => Expression::Constant(match token.strip_suffix('l') {
-                Some(long) => one(LONG, long),
-                None if token.contains('.') => one(DATE, day(token)?),
-                None => one(INT, token),
+                Some(long) => scalar(LONG, long),
+                None if token.contains('.') => scalar(DATE, parse_day(token)?),
+                None => scalar(INT, token),
             }),
             (_, first) if !first.is_alphabetic() && first != '*' => {
                 bail!("Syntax Error: [line #1] Cannot recognize the token {}", token.trim())
             }
-            _ if self.takes("(") => Expression::Call(token.to_owned(), self.list_until(")")?),
+            _ if self.eat("(") => Expression::Call(token.to_owned(), self.list_until(")")?),
             _ => Expression::Name(token.to_owned()),
         })
     }
 
     fn query(&mut self, is_exec: bool) -> Result<Query> {
-        let mut top = 0..if self.takes("top") { self.next()?.parse()? } else { usize::MAX };
-        if self.takes(":") {
+        let mut top = 0..if self.eat("top") { self.next()?.parse()? } else { usize::MAX };
+        if self.eat(":") {
             top = top.end..self.next()?.parse()?;
         }
         let (columns, from) = (self.list_until("from")?, self.member()?);
-        let condition = self.takes("where").then(|| self.expression(0)).transpose()?;
-        let mut by = |word| match self.takes(word) && self.takes("by") {
+        let condition = self.eat("where").then(|| self.expression(0)).transpose()?;
+        let mut by = |word| match self.eat(word) && self.eat("by") {
             true => self.list(),
             false => Ok(Vec::new()),
         };

@@ -14,7 +14,7 @@ const DOUBLE: u8 = 16;
 const ANY: u8 = 25;
 
 /// The code of a type by its name. Symbols are kept as strings.
-pub(crate) fn kind(name: &str) -> Option<u8> {
+pub(crate) fn type_code(name: &str) -> Option<u8> {
     Some(match name {
         "BOOL" => BOOL,
         "INT" => INT,
@@ -52,12 +52,12 @@ pub(crate) enum Value {
     Stream(Table),
 }
 
-pub(crate) fn one(kind: u8, cell: impl ToString) -> Value {
+pub(crate) fn scalar(kind: u8, cell: impl ToString) -> Value {
     Value::One(kind, cell.to_string())
 }
 
 pub(crate) fn flag(is: bool) -> Value {
-    one(BOOL, u8::from(is))
+    scalar(BOOL, u8::from(is))
 }
 
 pub(crate) fn dictionary<const N: usize>(entries: [(&str, Value); N]) -> Value {
@@ -65,7 +65,7 @@ pub(crate) fn dictionary<const N: usize>(entries: [(&str, Value); N]) -> Value {
 }
 
 /// A table with the columns that `columns.txt` has for a name. A row is `column=cell` between blanks; the rest is null.
-pub(crate) fn answer(name: &str, rows: impl IntoIterator<Item = String>) -> Value {
+pub(crate) fn result_table(name: &str, rows: impl IntoIterator<Item = String>) -> Value {
     let rows: Vec<String> = rows.into_iter().collect();
     let columns = include_str!("columns.txt").lines().filter_map(|it| it.split_once(' '));
     let columns = columns.filter(|it| it.0 == name).flat_map(|it| it.1.split(' ')).map(|column| {
@@ -74,7 +74,7 @@ pub(crate) fn answer(name: &str, rows: impl IntoIterator<Item = String>) -> Valu
             let found = row.split(' ').find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
             found.unwrap_or_default().to_owned()
         };
-        (name.to_owned(), kind(of).unwrap_or(STRING), rows.iter().map(cell).collect())
+        (name.to_owned(), type_code(of).unwrap_or(STRING), rows.iter().map(cell).collect())
     });
     Value::Table(columns.collect())
 }
@@ -130,20 +130,20 @@ impl Value {
     }
 
     pub(crate) fn read(from: &mut dyn BufRead) -> Result<Self> {
-        let [kind, form] = bytes(from)?;
+        let [kind, form] = read_bytes(from)?;
         Ok(match form {
             0 => Self::One(kind, read_cell(from, kind)?),
             1 => {
-                let (count, _) = (u32::from_le_bytes(bytes(from)?), bytes::<4>(from)?);
+                let (count, _) = (u32::from_le_bytes(read_bytes(from)?), read_bytes::<4>(from)?);
                 Self::Many(kind, (0..count).map(|_| read_cell(from, kind)).collect::<Result<_>>()?)
             }
             5 => {
-                let (keys, _) = (Self::read(from)?, bytes::<10>(from)?);
+                let (keys, _) = (Self::read(from)?, read_bytes::<10>(from)?);
                 let entries = keys.cells().1.iter().map(|key| Ok((key.clone(), Self::read(from)?)));
                 Self::Dictionary(entries.collect::<Result<_>>()?)
             }
             6 => {
-                let (_, count) = (bytes::<4>(from)?, u32::from_le_bytes(bytes(from)?));
+                let (_, count) = (read_bytes::<4>(from)?, u32::from_le_bytes(read_bytes(from)?));
                 let names: Result<Vec<_>> = (0..=count).map(|_| read_cell(from, STRING)).collect();
                 let columns = names?.into_iter().skip(1).map(|name| {
                     let column = Self::read(from)?;
@@ -171,7 +171,7 @@ fn write_cell(out: &mut Vec<u8>, kind: u8, cell: &str) {
     }
 }
 
-fn bytes<const N: usize>(from: &mut dyn BufRead) -> Result<[u8; N]> {
+fn read_bytes<const N: usize>(from: &mut dyn BufRead) -> Result<[u8; N]> {
     let mut bytes = [0; N];
     from.read_exact(&mut bytes)?;
     Ok(bytes)
@@ -179,11 +179,11 @@ fn bytes<const N: usize>(from: &mut dyn BufRead) -> Result<[u8; N]> {
 
 fn read_cell(from: &mut dyn BufRead, kind: u8) -> Result<Cell> {
     Ok(match kind {
-        0 => bytes::<1>(from).map(|_| String::new())?,
-        BOOL => bytes::<1>(from)?[0].to_string(),
-        INT | DATE => i32::from_le_bytes(bytes(from)?).to_string(),
-        LONG | TIMESTAMP => i64::from_le_bytes(bytes(from)?).to_string(),
-        DOUBLE => f64::from_le_bytes(bytes(from)?).to_string(),
+        0 => read_bytes::<1>(from).map(|_| String::new())?,
+        BOOL => read_bytes::<1>(from)?[0].to_string(),
+        INT | DATE => i32::from_le_bytes(read_bytes(from)?).to_string(),
+        LONG | TIMESTAMP => i64::from_le_bytes(read_bytes(from)?).to_string(),
+        DOUBLE => f64::from_le_bytes(read_bytes(from)?).to_string(),
         STRING => {
             let mut text = Vec::new();
             from.read_until(0, &mut text)?;

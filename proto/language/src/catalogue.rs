@@ -65,7 +65,7 @@ pub enum TemplateSegment {
 }
 
 /// Splits a template, or a `format!` string, at its braces.
-pub fn pieces(template: &str) -> Vec<TemplateSegment> {
+pub fn parse_template(template: &str) -> Vec<TemplateSegment> {
     let mut pieces = Vec::new();
     let mut letters = template.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -100,7 +100,7 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    fn letters(&self) -> impl Iterator<Item = &str> {
+    fn literals(&self) -> impl Iterator<Item = &str> {
         self.english.iter().filter_map(|piece| match piece {
             TemplateSegment::Letters(letters) => Some(letters.as_str()),
             TemplateSegment::Fact(..) => None,
@@ -109,7 +109,7 @@ impl Template {
 
     /// Its longest word that is not adjacent to a placeholder: every text formatted from the template contains this
     /// word.
-    fn key(&self) -> String {
+    fn index_word(&self) -> String {
         let whole = self.english.iter().map(|piece| match piece {
             TemplateSegment::Letters(letters) => letters.as_str(),
             TemplateSegment::Fact(..) => "§",
@@ -128,17 +128,20 @@ static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     let files = FILES.iter().filter_map(|(_, text)| toml::from_str::<CatalogueFile>(text).ok());
     for (english, twin) in files.flat_map(|file| file.texts.into_iter().chain(file.composed)) {
         let Translation::Chinese(chinese) = twin else { continue };
-        let mut template =
-            Template { english: pieces(&english), chinese: pieces(&chinese), weight: 0 };
-        template.weight = template.letters().map(|it| it.replace(' ', "").len()).sum();
-        all.entry(template.key()).or_default().push(template);
+        let mut template = Template {
+            english: parse_template(&english),
+            chinese: parse_template(&chinese),
+            weight: 0,
+        };
+        template.weight = template.literals().map(|it| it.replace(' ', "").len()).sum();
+        all.entry(template.index_word()).or_default().push(template);
     }
     all
 });
 
 /// Returns the templates that parts of a text may have been formatted from; of two that explain equally much, the first
 /// wins.
-pub(crate) fn candidates(text: &str) -> Vec<&'static Template> {
+pub(crate) fn candidate_templates(text: &str) -> Vec<&'static Template> {
     let small = text.to_ascii_lowercase();
     let mut words: Vec<&str> =
         small.split(|it: char| !it.is_ascii_alphabetic()).chain([""]).collect();
@@ -146,7 +149,7 @@ pub(crate) fn candidates(text: &str) -> Vec<&'static Template> {
     words.dedup();
     let all = words.into_iter().filter_map(|word| TEMPLATES.get(word)).flatten();
     let is_there = |letters: &str| small.contains(&letters.to_ascii_lowercase());
-    let mut found: Vec<&Template> = all.filter(|it| it.letters().all(is_there)).collect();
+    let mut found: Vec<&Template> = all.filter(|it| it.literals().all(is_there)).collect();
     found.sort_by_key(|it| Reverse(it.weight));
     found
 }

@@ -47,7 +47,7 @@ impl Language {
         match self {
             Self::English => Cow::Borrowed(text),
             Self::Chinese => {
-                text.split('\n').map(parser::line).collect::<Vec<_>>().join("\n").into()
+                text.split('\n').map(parser::translate_line).collect::<Vec<_>>().join("\n").into()
             }
         }
     }
@@ -114,9 +114,11 @@ pub fn translate(text: &str) -> Cow<'_, str> {
 
 /// Returns the placeholder values that the texts were formatted from, by name. For a duplicate name the first value
 /// wins.
-pub fn facts<'a>(texts: impl IntoIterator<Item = &'a str>) -> BTreeMap<&'static str, &'a str> {
+pub fn placeholder_values<'a>(
+    texts: impl IntoIterator<Item = &'a str>,
+) -> BTreeMap<&'static str, &'a str> {
     let mut all = BTreeMap::new();
-    for (name, value) in texts.into_iter().flat_map(parser::facts) {
+    for (name, value) in texts.into_iter().flat_map(parser::extract_values) {
         all.entry(name).or_insert(value);
     }
     all
@@ -192,7 +194,10 @@ mod tests {
                 let said = Chinese.translate(&text);
                 let (ours, behind) = said.split_once(quote).unwrap_or_else(|| panic!("{said}"));
                 assert!(ours.ends_with('：') && !behind.contains(char::is_lowercase), "{said}");
-                assert!(facts([text.as_str()]).values().any(|fact| *fact == quote), "{text}");
+                assert!(
+                    placeholder_values([text.as_str()]).values().any(|fact| *fact == quote),
+                    "{text}"
+                );
             }
         }
     }
@@ -213,7 +218,10 @@ mod tests {
         ] {
             assert!(Chinese.translate(text).contains(words), "{}", Chinese.translate(text));
         }
-        assert_eq!(facts(["2m 10s"]), BTreeMap::from([("minutes", "2"), ("seconds", "10")]));
+        assert_eq!(
+            placeholder_values(["2m 10s"]),
+            BTreeMap::from([("minutes", "2"), ("seconds", "10")])
+        );
     }
 
     #[test]

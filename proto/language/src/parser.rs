@@ -44,36 +44,37 @@ struct Parse<'a> {
 }
 
 impl Parse<'_> {
-    fn as_it_came(text: &str) -> Self {
+    fn verbatim(text: &str) -> Self {
         // A list of names is a value too, and so are a date with its time, and a command.
-        let spaces = outside(text).as_bytes().windows(3).filter(|it| parts_words(it)).count();
+        let spaces =
+            collapse_backticks(text).as_bytes().windows(3).filter(|it| is_word_gap(it)).count();
         let foreign = if is_command(text) && !text.contains([',', ';']) { 0 } else { spaces };
         Self { said: text.to_owned(), foreign, is_understood: foreign == 0, ..Self::default() }
     }
 
-    const fn worth(&self) -> (usize, Reverse<usize>) {
+    const fn score(&self) -> (usize, Reverse<usize>) {
         (self.explained, Reverse(self.foreign))
     }
 
-    fn or_better(&mut self, other: Self) {
-        if other.explained > 0 && other.worth() > self.worth() {
+    fn replace_if_better(&mut self, other: Self) {
+        if other.explained > 0 && other.score() > self.score() {
             *self = other;
         }
     }
 
-    fn or_as_good(&mut self, other: Self) {
-        if other.explained > 0 && other.worth() >= self.worth() {
+    fn replace_unless_worse(&mut self, other: Self) {
+        if other.explained > 0 && other.score() >= self.score() {
             *self = other;
         }
     }
 
-    fn then(&self, joint: &str, next: &Self) -> Self {
+    fn joined_with(&self, joint: &str, next: &Self) -> Self {
         let mut said = self.said.clone();
         if joint.starts_with("  ") || joint.contains('·') {
             said.extend([joint, &next.said]);
         } else {
-            append(&mut said, joint);
-            append(&mut said, &next.said);
+            append_spaced(&mut said, joint);
+            append_spaced(&mut said, &next.said);
         }
         Self {
             said,
@@ -86,7 +87,7 @@ impl Parse<'_> {
 }
 
 /// Appends text with Chinese spacing: a space between Chinese and Latin characters, and none elsewhere.
-fn append(said: &mut String, more: &str) {
+fn append_spaced(said: &mut String, more: &str) {
     let (before, after) = (said.trim_end(), more.trim_start());
     let (Some(last), Some(first)) = (before.chars().next_back(), after.chars().next()) else {
         return said.push_str(more);
@@ -103,12 +104,12 @@ fn append(said: &mut String, more: &str) {
 }
 
 /// Replaces each part in backticks with a single backtick.
-fn outside(text: &str) -> String {
+fn collapse_backticks(text: &str) -> String {
     text.split('`').step_by(2).collect::<Vec<_>>().join("`")
 }
 
 /// Whether three bytes are a space between two words.
-fn parts_words(three: &[u8]) -> bool {
+fn is_word_gap(three: &[u8]) -> bool {
     !matches!(three, [b',', b' ', _] | [b'0'..=b'9', b' ', b'0'..=b'9' | b'+' | b'-'])
         && three.get(1) == Some(&b' ')
 }
@@ -117,12 +118,12 @@ fn is_command(text: &str) -> bool {
     PROGRAMS.iter().any(|program| text.starts_with(program))
 }
 
-fn wide(mark: char) -> Option<&'static str> {
+fn full_width(mark: char) -> Option<&'static str> {
     MARKS.iter().find(|(narrow, _)| *narrow == mark).map(|(_, wide)| *wide)
 }
 
 /// Strips the prefix `letters`, ignoring the case of its first character: a sentence may have been capitalized.
-fn begins<'a>(text: &'a str, letters: &str) -> Option<&'a str> {
+fn strip_literal<'a>(text: &'a str, letters: &str) -> Option<&'a str> {
     let (head, rest) = text.split_at_checked(letters.len())?;
     let is_same = head.eq_ignore_ascii_case(letters) && head.get(1..) == letters.get(1..);
     is_same.then_some(rest)
@@ -141,24 +142,24 @@ struct LineParser<'a> {
 }
 
 impl<'a> LineParser<'a> {
-    fn of(line: &'a str) -> Rc<Parse<'a>> {
+    fn parse_line(line: &'a str) -> Rc<Parse<'a>> {
         let templates =
-            if line.len() > LINE_MAX { Vec::new() } else { catalogue::candidates(line) };
-        Self { templates, known: HashMap::new(), tries: 0, depth: 0 }.read(line, true)
+            if line.len() > LINE_MAX { Vec::new() } else { catalogue::candidate_templates(line) };
+        Self { templates, known: HashMap::new(), tries: 0, depth: 0 }.parse_part(line, true)
     }
 
-    fn read(&mut self, text: &'a str, is_sequence: bool) -> Rc<Parse<'a>> {
+    fn parse_part(&mut self, text: &'a str, is_sequence: bool) -> Rc<Parse<'a>> {
         let text = text.trim_matches(' ');
         if let Some(known) = self.known.get(&(text, is_sequence)) {
             return Rc::clone(known);
         }
-        let mut best = Parse::as_it_came(text);
+        let mut best = Parse::verbatim(text);
         if !self.templates.is_empty() && self.tries < TRIES_MAX && self.depth < DEPTH_MAX {
             self.depth += 1;
             if is_sequence {
-                self.sequence(text, &mut best);
+                self.parse_sequence(text, &mut best);
             } else {
-                self.sentence(text, &mut best);
+                self.parse_sentence(text, &mut best);
             }
             self.depth -= 1;
         }
@@ -168,30 +169,34 @@ impl<'a> LineParser<'a> {
     }
 
     /// Parses texts with punctuation between them, and at the ends.
-    fn sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
-        let nothing = Parse::as_it_came("");
+    fn parse_sequence(&mut self, text: &'a str, best: &mut Parse<'a>) {
+        let nothing = Parse::verbatim("");
         let mut letters = text.chars();
-        if let Some(mark) = letters.next().and_then(wide)
+        if let Some(mark) = letters.next().and_then(full_width)
             && letters.as_str().starts_with(' ')
         {
-            return best.or_better(nothing.then(mark, &self.read(letters.as_str(), true)));
+            return best.replace_if_better(
+                nothing.joined_with(mark, &self.parse_part(letters.as_str(), true)),
+            );
         }
         let mut letters = text.chars();
-        if let Some(mark) = letters.next_back().and_then(wide) {
-            return best.or_better(self.read(letters.as_str(), true).then(mark, &nothing));
+        if let Some(mark) = letters.next_back().and_then(full_width) {
+            return best.replace_if_better(
+                self.parse_part(letters.as_str(), true).joined_with(mark, &nothing),
+            );
         }
-        best.or_better((*self.read(text, false)).clone());
+        best.replace_if_better((*self.parse_part(text, false)).clone());
         if best.foreign == 0 && best.explained == 0 {
             // `controller, data` may be words, but `db1, backup` are names.
             let mut parts = text.split(", ");
-            if !parts.all(|part| self.read(part, false).explained > 0) {
+            if !parts.all(|part| self.parse_part(part, false).explained > 0) {
                 return;
             }
         }
-        let mut joints = self.joints(text);
+        let mut joints = self.find_separators(text);
         // The subject in front of a colon may be any name.
         let is_name = |(before, joint, _): &Conjunction<'_>| {
-            matches!(*joint, "：" | " ") && Parse::as_it_came(before).is_understood
+            matches!(*joint, "：" | " ") && Parse::verbatim(before).is_understood
         };
         joints.drain(..joints.iter().position(|it| it.1 == "：" && is_name(it)).unwrap_or(0));
         for whole @ (before, joint, after) in joints.into_iter().rev() {
@@ -200,20 +205,18 @@ impl<'a> LineParser<'a> {
                 return;
             }
             let first = if is_name(&whole) {
-                Rc::new(Parse::as_it_came(before))
+                Rc::new(Parse::verbatim(before))
             } else {
-                self.read(before, false)
+                self.parse_part(before, false)
             };
             if joint == " " && first.foreign > 0 {
                 continue;
             }
-            let mut rest = self.read(after, true);
+            let mut rest = self.parse_part(after, true);
             // A few words after foreign text are foreign too.
             if first.foreign > 0 && rest.explained < WEIGHT_SURE && joint != "；" {
-                rest = Rc::new(Parse {
-                    foreign: after.len(),
-                    ..Parse::as_it_came(after.trim_start())
-                });
+                rest =
+                    Rc::new(Parse { foreign: after.len(), ..Parse::verbatim(after.trim_start()) });
             }
             // With only a space between them, each part must match on its own.
             let is_whole = rest.is_understood && rest.explained > 0 && after.contains(' ');
@@ -221,19 +224,20 @@ impl<'a> LineParser<'a> {
                 continue;
             }
             // Appended text is not part of the last placeholder value. After a comma a list may continue.
-            let is_added =
-                rest.explained > 0 && joint != " " && (joint != "，" || self.opens(after));
-            let both = first.then(joint, &rest);
+            let is_added = rest.explained > 0
+                && joint != " "
+                && (joint != "，" || self.is_template_start(after));
+            let both = first.joined_with(joint, &rest);
             if is_added && first.explained > 0 {
-                best.or_as_good(both);
+                best.replace_unless_worse(both);
             } else {
-                best.or_better(both);
+                best.replace_if_better(both);
             }
         }
     }
 
     /// Finds where one text may end and the next begin: not in backticks or parentheses.
-    fn joints(&self, text: &'a str) -> Vec<Conjunction<'a>> {
+    fn find_separators(&self, text: &'a str) -> Vec<Conjunction<'a>> {
         let (mut joints, mut depth, mut is_quoted) = (Vec::new(), 0_usize, false);
         for (at, letter) in text.char_indices() {
             let (before, rest) = text.split_at(at);
@@ -248,9 +252,9 @@ impl<'a> LineParser<'a> {
                     let after = rest.trim_start_matches([' ', '·']);
                     joints.push((before, rest.split_at(rest.len() - after.len()).0, after));
                 }
-                ' ' if self.is_seam(before, after) => joints.push((before, " ", after)),
+                ' ' if self.is_separating_space(before, after) => joints.push((before, " ", after)),
                 _ if after.starts_with(' ') && !after.starts_with("  ") => {
-                    joints.extend(wide(letter).map(|mark| (before, mark, after)));
+                    joints.extend(full_width(letter).map(|mark| (before, mark, after)));
                 }
                 _ => {}
             }
@@ -259,28 +263,28 @@ impl<'a> LineParser<'a> {
     }
 
     /// Whether a text begins with the first words of a template.
-    fn opens(&self, text: &str) -> bool {
+    fn is_template_start(&self, text: &str) -> bool {
         let text = text.trim_start();
         self.templates.iter().any(|template| match template.english.first() {
             Some(TemplateSegment::Letters(letters)) => {
-                letters.contains(' ') && begins(text, letters).is_some()
+                letters.contains(' ') && strip_literal(text, letters).is_some()
             }
             Some(TemplateSegment::Fact(..)) | None => false,
         })
     }
 
     /// Whether a space alone may separate two texts: after a time, a code or a parenthesis, or before a template.
-    fn is_seam(&self, before: &str, after: &str) -> bool {
+    fn is_separating_space(&self, before: &str, after: &str) -> bool {
         let is_value = |last: char| last.is_ascii_digit() || matches!(last, '?' | ')' | '`');
         !before.ends_with(MARKS.map(|(mark, _)| mark))
             && !PROGRAMS.iter().any(|it| is_command(before) || it.trim_end() == before)
-            && (before.ends_with(is_value) || self.opens(after))
+            && (before.ends_with(is_value) || self.is_template_start(after))
     }
 
     /// Parses one template, optionally followed by a remark in parentheses.
-    fn sentence(&mut self, text: &'a str, best: &mut Parse<'a>) {
+    fn parse_sentence(&mut self, text: &'a str, best: &mut Parse<'a>) {
         for template in self.templates.clone().into_iter().filter(|_| !is_command(text)) {
-            self.fit(template, &template.english, text, &mut Vec::new(), best);
+            self.match_segments(template, &template.english, text, &mut Vec::new(), best);
         }
         let Some(open) = text.strip_suffix(')') else { return };
         for (at, _) in open.match_indices('(') {
@@ -288,15 +292,17 @@ impl<'a> LineParser<'a> {
             let inside = inside.get(1..).unwrap_or_default();
             let is_whole = inside.matches('(').count() == inside.matches(')').count();
             if is_whole && (before.is_empty() || before.ends_with(' ')) {
-                let both = self.read(before, false).then("（", &self.read(inside, true));
-                best.or_as_good(Parse { said: format!("{}）", both.said), ..both });
+                let both = self
+                    .parse_part(before, false)
+                    .joined_with("（", &self.parse_part(inside, true));
+                best.replace_unless_worse(Parse { said: format!("{}）", both.said), ..both });
             }
         }
     }
 
     /// Tries every match of a text against the remaining segments of a template. `taken` holds the placeholder values
     /// so far.
-    fn fit(
+    fn match_segments(
         &mut self,
         template: &'static Template,
         pieces: &'static [TemplateSegment],
@@ -306,11 +312,13 @@ impl<'a> LineParser<'a> {
     ) {
         match pieces {
             _ if self.tries >= TRIES_MAX => {}
-            [] if text.is_empty() => best.or_better(self.fill(template, taken).unwrap_or_default()),
+            [] if text.is_empty() => {
+                best.replace_if_better(self.fill_template(template, taken).unwrap_or_default())
+            }
             [] => {}
             [TemplateSegment::Letters(letters), more @ ..] => {
-                if let Some(rest) = begins(text, letters) {
-                    self.fit(template, more, rest, taken, best);
+                if let Some(rest) = strip_literal(text, letters) {
+                    self.match_segments(template, more, rest, taken, best);
                 }
             }
             [TemplateSegment::Fact(kind, name), more @ ..] => {
@@ -322,14 +330,14 @@ impl<'a> LineParser<'a> {
                     && matches!(template.chinese.first(), Some(TemplateSegment::Fact(_, it)) if it == name);
                 let is_first = !before.any(is_word) && !stays;
                 self.tries += 1 + text.len() / 50;
-                for (value, rest) in self.splits(text, more.first()) {
+                for (value, rest) in self.value_splits(text, more.first()) {
                     let differs = taken.iter().any(|it| it.1 == name && it.2 != value);
-                    if holds(*kind, value)
-                        && !(is_first && has_joint(value))
+                    if is_valid_value(*kind, value)
+                        && !(is_first && has_separator(value))
                         && (*kind == PlaceholderKind::Grammar || !differs)
                     {
                         taken.push((*kind, name, value));
-                        self.fit(template, more, rest, taken, best);
+                        self.match_segments(template, more, rest, taken, best);
                         taken.pop();
                     }
                 }
@@ -338,15 +346,22 @@ impl<'a> LineParser<'a> {
     }
 
     /// Finds where a placeholder value may end, given the next segment of its template.
-    fn splits(&self, text: &'a str, next: Option<&TemplateSegment>) -> Vec<(&'a str, &'a str)> {
+    fn value_splits(
+        &self,
+        text: &'a str,
+        next: Option<&TemplateSegment>,
+    ) -> Vec<(&'a str, &'a str)> {
         let places = text.char_indices().map(|(at, _)| at).chain([text.len()]);
         let all = places.map(|at| text.split_at(at));
         // Between two placeholders there is punctuation, or the second value begins like a template.
         let may_end = |(value, rest): &(&str, &str)| {
             let is_marked = rest.starts_with(MARKS.map(|it| it.0)) && rest.get(1..2) == Some(" ");
             let is_spaced = rest.starts_with(' ') || value.ends_with(' ');
-            let is_apart =
-                || !value.trim().contains(' ') || rest.starts_with(" (") || self.opens(rest);
+            let is_apart = || {
+                !value.trim().contains(' ')
+                    || rest.starts_with(" (")
+                    || self.is_template_start(rest)
+            };
             value.is_empty()
                 || rest.is_empty()
                 || is_marked
@@ -364,7 +379,7 @@ impl<'a> LineParser<'a> {
     }
 
     /// Fills the values into the Chinese template, unless they are implausible for it.
-    fn fill(
+    fn fill_template(
         &mut self,
         template: &'static Template,
         taken: &[(PlaceholderKind, &'static str, &'a str)],
@@ -378,15 +393,17 @@ impl<'a> LineParser<'a> {
             taken.iter().copied().filter(|it| it.0 != PlaceholderKind::Grammar)
         {
             // No name is like `3 hosts`.
-            let is_amount =
-                value.split_once(' ').is_some_and(|it| holds(PlaceholderKind::Number, it.0));
+            let is_amount = value
+                .split_once(' ')
+                .is_some_and(|it| is_valid_value(PlaceholderKind::Number, it.0));
             let kind = if is_amount { PlaceholderKind::Words } else { kind };
             let read = if kind == PlaceholderKind::Words {
-                self.read(value, true)
+                self.parse_part(value, true)
             } else {
-                Rc::new(Parse::as_it_came(value))
+                Rc::new(Parse::verbatim(value))
             };
-            if !read.is_understood && template.weight < WEIGHT_SURE && !is_set_off(template, name) {
+            if !read.is_understood && template.weight < WEIGHT_SURE && !is_delimited(template, name)
+            {
                 return None;
             }
             all.explained += read.explained;
@@ -405,7 +422,7 @@ impl<'a> LineParser<'a> {
                 }
             };
             if is_words || follows_words {
-                append(&mut all.said, text);
+                append_spaced(&mut all.said, text);
             } else {
                 all.said.push_str(text);
             }
@@ -416,7 +433,7 @@ impl<'a> LineParser<'a> {
 }
 
 /// Whether a placeholder follows a colon or is in quotes, where any value is allowed.
-fn is_set_off(template: &Template, name: &str) -> bool {
+fn is_delimited(template: &Template, name: &str) -> bool {
     template.english.windows(2).any(|pair| match pair {
         [TemplateSegment::Letters(before), TemplateSegment::Fact(_, it)] => {
             it == name && (before.ends_with(": ") || before.ends_with(['`', '"']))
@@ -426,18 +443,18 @@ fn is_set_off(template: &Template, name: &str) -> bool {
 }
 
 /// A placeholder with no word before it must not capture the preceding text: `86  canary: 0 lost`.
-fn has_joint(value: &str) -> bool {
-    let outside = outside(value) + " ";
+fn has_separator(value: &str) -> bool {
+    let outside = collapse_backticks(value) + " ";
     let is_list = || {
         let ends_with_count =
-            value.rsplit_once(' ').is_some_and(|it| holds(PlaceholderKind::Number, it.1));
-        Parse::as_it_came(value).is_understood && !ends_with_count
+            value.rsplit_once(' ').is_some_and(|it| is_valid_value(PlaceholderKind::Number, it.1));
+        Parse::verbatim(value).is_understood && !ends_with_count
     };
     [": ", "; ", ". ", "  "].iter().any(|joint| outside.trim_start().contains(joint))
         || outside.contains(", ") && !is_list()
 }
 
-fn holds(kind: PlaceholderKind, value: &str) -> bool {
+fn is_valid_value(kind: PlaceholderKind, value: &str) -> bool {
     let deeper = |depth: usize, letter| match letter {
         '(' => Some(depth + 1),
         ')' => depth.checked_sub(1),
@@ -459,10 +476,10 @@ fn holds(kind: PlaceholderKind, value: &str) -> bool {
 }
 
 /// Translates a line into Chinese.
-pub(crate) fn line(line: &str) -> String {
+pub(crate) fn translate_line(line: &str) -> String {
     let text = line.trim_start_matches(' ');
-    let covered = MaskedLine::of(text);
-    let reading = LineParser::of(&covered.line);
+    let covered = MaskedLine::from_line(text);
+    let reading = LineParser::parse_line(&covered.line);
     if reading.explained == 0 {
         return line.to_owned();
     }
@@ -470,15 +487,15 @@ pub(crate) fn line(line: &str) -> String {
     let (_, behind) = text.split_at(covered.line.trim_end_matches(' ').len());
     let is_closed = reading.said.ends_with(|last| WIDE_MARKS.contains(last));
     let behind = if is_closed { "" } else { behind };
-    covered.uncover(format!("{indent}{}{behind}", reading.said.trim()))
+    covered.unmask(format!("{indent}{}{behind}", reading.said.trim()))
 }
 
 /// Returns the placeholder values of a line, in order.
-pub(crate) fn facts(line: &str) -> Vec<(&'static str, &str)> {
-    let covered = MaskedLine::of(line).line;
+pub(crate) fn extract_values(line: &str) -> Vec<(&'static str, &str)> {
+    let covered = MaskedLine::from_line(line).line;
     let uncovered = |(name, value): &(&'static str, &str)| {
         let at = covered.find(value)?;
         Some((*name, line.get(at..at + value.len())?))
     };
-    LineParser::of(&covered).facts.iter().filter_map(uncovered).collect()
+    LineParser::parse_line(&covered).facts.iter().filter_map(uncovered).collect()
 }

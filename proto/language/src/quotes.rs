@@ -19,7 +19,7 @@ pub(crate) struct MaskedLine<'a> {
 }
 
 impl<'a> MaskedLine<'a> {
-    pub(crate) fn of(line: &'a str) -> Self {
+    pub(crate) fn from_line(line: &'a str) -> Self {
         let (mut covered, mut rest) = (Self { line: String::new(), quotes: Vec::new() }, line);
         for letter in COVERS {
             let behind = |opening: &&str| Some(rest.find(opening)? + opening.len());
@@ -43,7 +43,7 @@ impl<'a> MaskedLine<'a> {
     }
 
     /// Restores the quotes in the translated line.
-    pub(crate) fn uncover(&self, said: String) -> String {
+    pub(crate) fn unmask(&self, said: String) -> String {
         self.quotes.iter().fold(said, |said, (cover, quote)| said.replace(cover, quote))
     }
 }

@@ -31,7 +31,7 @@ impl RevocationFile {
     }
 
     /// Fails while the file cannot be read: no peer can be trusted then.
-    pub fn names(&self) -> io::Result<Arc<BTreeSet<String>>> {
+    pub fn revoked_names(&self) -> io::Result<Arc<BTreeSet<String>>> {
         let mut names = self.names.lock();
         if let Some(known) = &*names {
             return Ok(Arc::clone(known));
@@ -55,9 +55,9 @@ impl RevocationFile {
 
     /// Adds the revocations that a coordinator reports. None is ever removed: a shorter list proves nothing. If the
     /// file cannot be written, they still take effect, and the next call retries the write.
-    pub fn learn(&self, told: &[String]) -> io::Result<()> {
+    pub fn merge(&self, told: &[String]) -> io::Result<()> {
         let mut unsaved = self.unsaved.lock();
-        let known = self.names()?;
+        let known = self.revoked_names()?;
         *unsaved |= told.iter().any(|name| !known.contains(name));
         if !*unsaved {
             return Ok(());

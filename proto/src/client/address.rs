@@ -13,8 +13,8 @@ pub const PORT: u16 = 7430;
 pub struct AddressError(String);
 
 /// Parses an address: `db1:7430`, `db1`, `10.0.0.1:7430`, `[fd00::1]:7430`. The default port is [`PORT`].
-pub fn read_address(text: &str) -> Result<String, AddressError> {
-    let typed = text::plain(text);
+pub fn parse_address(text: &str) -> Result<String, AddressError> {
+    let typed = text::replace_lookalikes(text);
     let text = typed.trim();
     if let Some((_, rest)) = text.split_once("://") {
         let rest = rest.trim_end_matches('/');

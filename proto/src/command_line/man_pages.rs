@@ -22,7 +22,7 @@ pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
     fs::create_dir_all(&pages)?;
     clap_mangen::generate_to(command.clone(), pages)?;
     let name = command.get_name();
-    let mut visible = visible(command);
+    let mut visible = without_hidden(command);
     for (shell, folder) in SHELLS {
         let folder = share.join(folder);
         fs::create_dir_all(&folder)?;
@@ -36,11 +36,12 @@ pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
 }
 
 /// A copy of the command for completions, without the hidden subcommands, which they would otherwise offer.
-fn visible(command: &Command) -> Command {
+fn without_hidden(command: &Command) -> Command {
     let name = command.get_name().to_owned();
     let about = command.get_about().cloned().unwrap_or_default();
     let version = command.get_version().map(str::to_owned);
-    let subcommands = command.get_subcommands().filter(|one| !one.is_hide_set()).map(visible);
+    let subcommands =
+        command.get_subcommands().filter(|one| !one.is_hide_set()).map(without_hidden);
     let copy = Command::new(name).about(about).args(command.get_arguments().cloned());
     let copy = copy.subcommands(subcommands);
     match version {

@@ -19,39 +19,39 @@ const CLOSING: &str = "，。、；：！？）》」』】”’";
 const OPENING: &str = "（《「『【“‘";
 
 /// The width in columns, if `place` is a terminal.
-pub fn columns(place: impl AsFd + IsTerminal) -> Option<usize> {
+pub fn terminal_width(place: impl AsFd + IsTerminal) -> Option<usize> {
     let size = if place.is_terminal() { rustix::termios::tcgetwinsize(place).ok() } else { None };
     size.map(|size| usize::from(size.ws_col)).filter(|columns| *columns >= COLUMNS_MIN)
 }
 
 /// Prepares a text for stderr: translated, free of control characters, and wrapped if stderr is a terminal.
-pub fn for_stderr(text: &str) -> String {
-    for_reader(text, columns(io::stderr()))
+pub fn format_for_stderr(text: &str) -> String {
+    format_for_display(text, terminal_width(io::stderr()))
 }
 
 /// Prepares a text for stdout: translated, free of control characters, and wrapped if stdout is a terminal.
-pub fn for_stdout(text: &str) -> String {
-    for_reader(text, columns(io::stdout()))
+pub fn format_for_stdout(text: &str) -> String {
+    format_for_display(text, terminal_width(io::stdout()))
 }
 
-fn for_reader(text: &str, columns: Option<usize>) -> String {
+fn format_for_display(text: &str, columns: Option<usize>) -> String {
     let text = sanitize(&translate(text)).into_owned();
     match columns {
-        Some(columns) => fitted(&text, columns),
+        Some(columns) => wrap_long_lines(&text, columns),
         None => text,
     }
 }
 
 /// Whether a terminal would act on a character instead of showing it, or reorder other characters. File names and
 /// foreign text may contain such characters, and could hide or spoof a line.
-pub(super) fn is_obeyed(letter: char) -> bool {
+pub(super) fn is_terminal_control(letter: char) -> bool {
     let orders = ['\u{200e}'..='\u{200f}', '\u{2028}'..='\u{202e}', '\u{2066}'..='\u{2069}'];
     letter.is_control() || orders.iter().any(|range| range.contains(&letter))
 }
 
 /// Replaces control characters, except for newlines and tabs.
 pub fn sanitize(text: &str) -> Cow<'_, str> {
-    let obeyed = |letter: char| is_obeyed(letter) && !matches!(letter, '\n' | '\t');
+    let obeyed = |letter: char| is_terminal_control(letter) && !matches!(letter, '\n' | '\t');
     if text.contains(obeyed) {
         Cow::Owned(text.replace(obeyed, "\u{fffd}"))
     } else {
@@ -69,11 +69,15 @@ pub fn sanitize_line(text: &str) -> Cow<'_, str> {
 
 /// Rewrites the control characters in a JSON document as Unicode escapes, which parse to the same value.
 pub fn sanitize_json(document: &str) -> Cow<'_, str> {
-    if !document.contains(is_obeyed) {
+    if !document.contains(is_terminal_control) {
         return Cow::Borrowed(document);
     }
     let escaped = |letter: char| {
-        if is_obeyed(letter) { format!("\\u{:04x}", u32::from(letter)) } else { letter.to_string() }
+        if is_terminal_control(letter) {
+            format!("\\u{:04x}", u32::from(letter))
+        } else {
+            letter.to_string()
+        }
     };
     Cow::Owned(document.chars().map(escaped).collect())
 }
@@ -94,7 +98,7 @@ impl<W: Write> Write for SanitizingWriter<W> {
 }
 
 /// Wraps the lines that are too long. Continuation lines keep the line's indentation.
-pub fn fitted(text: &str, columns: usize) -> String {
+pub fn wrap_long_lines(text: &str, columns: usize) -> String {
     let mut out = String::new();
     for line in text.split_inclusive('\n') {
         let words = line.trim_start_matches(' ');
@@ -119,7 +123,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
     for word in split_words(text, width) {
-        for (at, part) in parts(&word).into_iter().enumerate() {
+        for (at, part) in split_at_breaks(&word).into_iter().enumerate() {
             let space = usize::from(at == 0 && !line.is_empty());
             if !line.is_empty() && line.width() + space + part.width() > width {
                 lines.push(std::mem::take(&mut line));
@@ -152,7 +156,7 @@ fn split_words(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Splits a word at its line break opportunities: next to double-width characters, but not in backticks.
-fn parts(word: &str) -> Vec<String> {
+fn split_at_breaks(word: &str) -> Vec<String> {
     let is_wide = |letter: char| letter.width() == Some(2);
     let mut parts: Vec<String> = Vec::new();
     let (is_closed, mut is_quoted) = (word.matches('`').count().is_multiple_of(2), false);

@@ -17,7 +17,7 @@ pub struct DecodedText {
 
 /// Decodes the bytes of a file.
 pub fn decode(bytes: &[u8]) -> DecodedText {
-    let mut decoded = decoded(bytes);
+    let mut decoded = detect_and_decode(bytes);
     // With classic Mac line endings the file would be a single line.
     if !decoded.text.contains('\n') {
         decoded.text = decoded.text.replace('\r', "\n");
@@ -25,9 +25,9 @@ pub fn decode(bytes: &[u8]) -> DecodedText {
     decoded
 }
 
-fn decoded(bytes: &[u8]) -> DecodedText {
+fn detect_and_decode(bytes: &[u8]) -> DecodedText {
     let marked = Encoding::for_bom(bytes);
-    let unmarked = || unmarked_utf16(bytes).map(|encoding| (encoding, 0));
+    let unmarked = || sniff_utf16(bytes).map(|encoding| (encoding, 0));
     if let Some((encoding, mark)) = marked.or_else(unmarked) {
         let bytes = bytes.get(mark..).unwrap_or_default();
         let (text, damaged) = encoding.decode_without_bom_handling(bytes);
@@ -44,7 +44,7 @@ fn decoded(bytes: &[u8]) -> DecodedText {
 }
 
 /// Detects UTF-16 without a byte-order mark: keys and addresses are ASCII, so every other byte is mostly zero.
-fn unmarked_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
+fn sniff_utf16(bytes: &[u8]) -> Option<&'static Encoding> {
     let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|b| **b == 0).count();
     let (even, odd) = (zeros(0), zeros(1));
     let mostly = |these: usize, others: usize| these > bytes.len() / 8 + 1 && others <= these / 8;

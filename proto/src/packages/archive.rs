@@ -126,8 +126,8 @@ impl Archive {
         let packed = file.metadata().map_err(|e| unusable(e.to_string()))?.len();
         let zip = ZipArchive::new(file);
         let mut zip = zip.map_err(|e| unusable(format!("it is not a readable zip: {e}")))?;
-        let records = records(&mut zip, packed).map_err(unusable)?;
-        let root = root_of(&records).map_err(unusable)?;
+        let records = read_records(&mut zip, packed).map_err(unusable)?;
+        let root = find_server_root(&records).map_err(unusable)?;
         let is_plain = root == Path::new(TOP)
             && !zip.has_duplicate_names()
             && records.iter().all(|record| record.is_plain(&root));
@@ -138,12 +138,12 @@ impl Archive {
             beside: is_plain.then(Vec::new),
             buffer: vec![0; BUFFER_BYTES],
         };
-        for record in records.iter().filter(|record| !record.is_litter()) {
+        for record in records.iter().filter(|record| !record.is_junk()) {
             if let Ok(inside) = record.path.strip_prefix(&root) {
                 let entry = archive.validate(record, inside)?;
                 archive.entries.push(entry);
             } else if let Some(beside) = archive.beside.as_mut().filter(|_| !record.is_folder) {
-                beside.push(record.entry(&record.path));
+                beside.push(record.to_entry(&record.path));
             }
         }
         check_tree(&archive.entries).map_err(unusable)?;
@@ -166,7 +166,7 @@ impl Archive {
     }
 
     /// The files outside `server/` that `unzip` would extract, and fail on if they are corrupt.
-    pub(super) fn beside(&self) -> &[ArchiveEntry] {
+    pub(super) fn outside_entries(&self) -> &[ArchiveEntry] {
         self.beside.as_deref().unwrap_or_default()
     }
 
@@ -198,7 +198,7 @@ impl Archive {
     }
 
     /// Reads a small entry into memory.
-    pub fn read_whole(&mut self, entry: &ArchiveEntry) -> Result<Vec<u8>, InvalidPackage> {
+    pub fn read_to_vec(&mut self, entry: &ArchiveEntry) -> Result<Vec<u8>, InvalidPackage> {
         let mut all = Vec::new();
         self.read::<InvalidPackage>(entry, &mut |bytes| {
             all.extend_from_slice(bytes);
@@ -213,23 +213,23 @@ impl Archive {
         record: &ZipRecord,
         inside: &Path,
     ) -> Result<ArchiveEntry, InvalidPackage> {
-        let name = shown(&record.name);
-        let mut entry = record.entry(inside);
+        let name = display_name(&record.name);
+        let mut entry = record.to_entry(inside);
         let why = if record.is_encrypted {
             format!("`{name}` is encrypted")
         } else if record.name.contains(char::is_control) {
             format!("the name `{name}` has a control character")
-        } else if record.is_file_or_folder() {
+        } else if record.is_file_or_dir() {
             return Ok(entry);
         } else if record.file_type != TYPE_LINK || record.bytes > NAME_BYTES_MAX as u64 {
             format!("`{name}` is neither a file nor a folder")
         } else {
-            let target = decode(&self.read_whole(&entry)?);
-            if !target.contains(char::is_control) && stays_inside(inside, Path::new(&target)) {
+            let target = decode_name(&self.read_to_vec(&entry)?);
+            if !target.contains(char::is_control) && is_contained_link(inside, Path::new(&target)) {
                 entry.kind = EntryKind::Link(target.into());
                 return Ok(entry);
             }
-            format!("the link `{name}` to `{}` could lead out of the folder", shown(&target))
+            format!("the link `{name}` to `{}` could lead out of the folder", display_name(&target))
         };
         Err(InvalidPackage::unusable(&self.path, why))
     }
@@ -237,7 +237,7 @@ impl Archive {
 
 /// Whether a link at a relative path stays inside the tree of that path. Its target may only go up first and then down:
 /// `..` after a name may follow another link, and end anywhere.
-pub fn stays_inside(link: &Path, target: &Path) -> bool {
+pub fn is_contained_link(link: &Path, target: &Path) -> bool {
     let mut parts = target.components().filter(|part| *part != Component::CurDir).peekable();
     let up = std::iter::from_fn(|| parts.next_if_eq(&Component::ParentDir)).count();
     !target.as_os_str().is_empty()
@@ -260,17 +260,17 @@ struct ZipRecord {
 }
 
 impl ZipRecord {
-    fn of(index: usize, raw: &ZipFile<'_, File>) -> Result<Self, String> {
+    fn from_raw(index: usize, raw: &ZipFile<'_, File>) -> Result<Self, String> {
         // Decode before splitting: the second byte of a GBK character may be that of a backslash.
-        let name = decode(raw.name_raw());
+        let name = decode_name(raw.name_raw());
         if raw.name_raw().len() > NAME_BYTES_MAX {
-            return Err(format!("the name `{}…` is too long", shown(&name)));
+            return Err(format!("the name `{}…` is too long", display_name(&name)));
         }
         let separators = ['/', '\\'];
         let parts = || name.split(separators).filter(|part| !matches!(*part, "" | "."));
         let has_drive = parts().next().is_some_and(|first| matches!(first.as_bytes(), [_, b':']));
         if name.starts_with(separators) || has_drive || parts().any(|part| part == "..") {
-            return Err(format!("the name `{}` could lead out of the folder", shown(&name)));
+            return Err(format!("the name `{}` could lead out of the folder", display_name(&name)));
         }
         let is_folder = name.ends_with(separators);
         Ok(Self {
@@ -286,11 +286,11 @@ impl ZipRecord {
     }
 
     /// Windows tools mark a directory by its name alone.
-    const fn is_file_or_folder(&self) -> bool {
+    const fn is_file_or_dir(&self) -> bool {
         matches!((self.file_type, self.is_folder), (0 | TYPE_FILE, _) | (TYPE_FOLDER, true))
     }
 
-    fn is_litter(&self) -> bool {
+    fn is_junk(&self) -> bool {
         let mut parts = self.path.iter().filter_map(|part| part.to_str());
         parts.any(|part| part.starts_with("._") || LITTER.contains(&part))
     }
@@ -299,11 +299,11 @@ impl ZipRecord {
     fn is_plain(&self, root: &Path) -> bool {
         let is_canonical = self.path.as_os_str() == self.name.trim_end_matches('/');
         let is_printable = self.name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-        let is_harmless = self.path.starts_with(root) || self.is_file_or_folder();
-        is_canonical && is_printable && is_harmless && !self.is_encrypted && !self.is_litter()
+        let is_harmless = self.path.starts_with(root) || self.is_file_or_dir();
+        is_canonical && is_printable && is_harmless && !self.is_encrypted && !self.is_junk()
     }
 
-    fn entry(&self, path: &Path) -> ArchiveEntry {
+    fn to_entry(&self, path: &Path) -> ArchiveEntry {
         let kind = if self.is_folder { EntryKind::Folder } else { EntryKind::File };
         let Self { index, mode, bytes, .. } = *self;
         ArchiveEntry { path: path.to_path_buf(), kind, mode, bytes, index }
@@ -311,14 +311,15 @@ impl ZipRecord {
 }
 
 /// Reads the directory, and checks the limits that hold for the whole zip.
-fn records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord>, String> {
+fn read_records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord>, String> {
     if zip.len() > ENTRIES_MAX {
         return Err(format!("it has more than {ENTRIES_MAX} entries"));
     }
     let limit = packed.saturating_mul(RATIO_MAX).saturating_add(RATIO_FREE_BYTES);
     let (mut all, mut total) = (Vec::new(), 0_u64);
     for index in 0..zip.len() {
-        let record = ZipRecord::of(index, &zip.by_index_raw(index).map_err(|e| e.to_string())?)?;
+        let record =
+            ZipRecord::from_raw(index, &zip.by_index_raw(index).map_err(|e| e.to_string())?)?;
         total = total.saturating_add(record.bytes);
         if total > limit.min(UNPACKED_BYTES_MAX) {
             return Err(format!("it would unpack to {total} bytes or more from {packed}"));
@@ -332,9 +333,9 @@ fn records(zip: &mut ZipArchive<File>, packed: u64) -> Result<Vec<ZipRecord>, St
 }
 
 /// Finds `server/` by the binary in it. The error describes what the zip holds instead.
-fn root_of(records: &[ZipRecord]) -> Result<PathBuf, String> {
+fn find_server_root(records: &[ZipRecord]) -> Result<PathBuf, String> {
     let binary = Path::new(TOP).join(BINARY);
-    let files = || records.iter().filter(|it| !it.is_folder && !it.is_litter());
+    let files = || records.iter().filter(|it| !it.is_folder && !it.is_junk());
     let mut roots: Vec<&Path> =
         files().filter(|it| it.path.ends_with(&binary)).filter_map(|it| it.path.parent()).collect();
     roots.sort_by_key(|root| root.components().count());
@@ -344,13 +345,13 @@ fn root_of(records: &[ZipRecord]) -> Result<PathBuf, String> {
             None => Ok(first.to_path_buf()),
             Some(second) => Err(format!(
                 "it holds two servers, `{}` and `{}`",
-                shown(&first.to_string_lossy()),
-                shown(&second.to_string_lossy())
+                display_name(&first.to_string_lossy()),
+                display_name(&second.to_string_lossy())
             )),
         };
     }
     let find = |wanted: &dyn Fn(&Path) -> bool| {
-        files().find(|it| wanted(&it.path)).map(|it| shown(&it.name))
+        files().find(|it| wanted(&it.path)).map(|it| display_name(&it.name))
     };
     let is_zip = |path: &Path| path.extension().is_some_and(|it| it.eq_ignore_ascii_case("zip"));
     Err(if let Some(name) = find(&|path| path.ends_with(binary.with_extension("exe"))) {
@@ -386,7 +387,7 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
 }
 
 /// Chinese Windows writes names in GBK without flagging it.
-fn decode(name: &[u8]) -> String {
+fn decode_name(name: &[u8]) -> String {
     match std::str::from_utf8(name) {
         Ok(name) => name.to_owned(),
         Err(_) => GB18030.decode_without_bom_handling(name).0.into_owned(),
@@ -394,6 +395,6 @@ fn decode(name: &[u8]) -> String {
 }
 
 /// Truncates a name and replaces its control characters, for use in a message.
-fn shown(name: &str) -> String {
+fn display_name(name: &str) -> String {
     name.chars().take(200).map(|it| if it.is_control() { '?' } else { it }).collect()
 }

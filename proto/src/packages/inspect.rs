@@ -17,7 +17,7 @@ use grayfin_types::{DdbVersion, packages::Platform};
 use crate::{
     documents,
     packages::{
-        Archive, BINARY, DESCRIPTION_BYTES, EntryKind, InvalidPackage, Plugin, may_describe,
+        Archive, BINARY, DESCRIPTION_BYTES, EntryKind, InvalidPackage, Plugin, can_be_description,
     },
 };
 
@@ -44,14 +44,14 @@ impl Archive {
         claimed: &DdbVersion,
         advance: &mut dyn FnMut(u64) -> Result<(), E>,
     ) -> Result<Vec<Plugin>, E> {
-        for entry in &self.beside().to_vec() {
+        for entry in &self.outside_entries().to_vec() {
             self.read(entry, &mut |bytes| advance(bytes.len() as u64))?;
         }
         let mut hints = PackageHints::default();
         for entry in self.entries().to_vec().iter().filter(|it| it.kind == EntryKind::File) {
             let mut search = (entry.path == Path::new(BINARY)).then(VersionScanner::default);
             let (mut text, mut head) = (Vec::new(), Vec::new());
-            let wants_text = entry.path.starts_with("plugins") && may_describe(&entry.path);
+            let wants_text = entry.path.starts_with("plugins") && can_be_description(&entry.path);
             self.read(entry, &mut |bytes| {
                 if let Some(search) = &mut search {
                     search.push(bytes);
@@ -62,7 +62,7 @@ impl Archive {
                 }
                 advance(bytes.len() as u64)
             })?;
-            if let Some(why) = for_another_processor(&head, platform) {
+            if let Some(why) = architecture_mismatch(&head, platform) {
                 return Err(InvalidPackage::unusable(self.path(), why).into());
             }
             hints.plugins.extend(Plugin::parse(&documents::decode(&text).text));
@@ -70,7 +70,7 @@ impl Archive {
                 hints.texts = search.finish();
             }
         }
-        if let Some(evidence) = hints.against(claimed) {
+        if let Some(evidence) = hints.refute_version(claimed) {
             let (path, claimed) = (self.path().to_path_buf(), claimed.clone());
             return Err(InvalidPackage::WrongVersion { path, claimed, evidence }.into());
         }
@@ -79,7 +79,7 @@ impl Archive {
 }
 
 /// An error message if this ELF header is not for the platform in the package's name.
-fn for_another_processor(head: &[u8], platform: Platform) -> Option<String> {
+fn architecture_mismatch(head: &[u8], platform: Platform) -> Option<String> {
     let [0x7f, b'E', b'L', b'F', .., low, high] = *head.first_chunk::<ELF_HEAD>()? else {
         return None;
     };
@@ -114,7 +114,7 @@ struct PackageHints {
 
 impl PackageHints {
     /// Explains why the package cannot have the version that its name claims; `None` if nothing contradicts it.
-    fn against(&self, claimed: &DdbVersion) -> Option<String> {
+    fn refute_version(&self, claimed: &DdbVersion) -> Option<String> {
         let newest = self.plugins.iter().max_by_key(|plugin| plugin.release())?;
         let (release, version) = (newest.release()?, newest.version.as_ref()?);
         if release != claimed.release() {
@@ -130,8 +130,8 @@ impl PackageHints {
         let versions: Vec<DdbVersion> =
             current.filter_map(|plugin| plugin.version.as_ref()?.parse().ok()).collect();
         // In a server's version string the variant follows the date; it is not part of the number.
-        let claimed = number(claimed);
-        let numbers: BTreeSet<String> = versions.iter().map(number).collect();
+        let claimed = version_number(claimed);
+        let numbers: BTreeSet<String> = versions.iter().map(version_number).collect();
         let other = numbers.first().filter(|it| numbers.len() == 1 && **it != claimed)?;
         let is_other = other.split('.').count() == 4
             && self.texts.contains(other)
@@ -146,7 +146,7 @@ impl PackageHints {
 }
 
 /// A version without its variant.
-fn number(version: &DdbVersion) -> String {
+fn version_number(version: &DdbVersion) -> String {
     let text = version.to_string();
     text.split('_').next().unwrap_or_default().to_owned()
 }
@@ -190,12 +190,12 @@ impl VersionScanner {
             if count == 0 || self.window.get(at.saturating_sub(1)) != Some(&b'.') {
                 return;
             }
-            at = self.around(at - 1, at_end).max(at);
+            at = self.scan_around_dot(at - 1, at_end).max(at);
         }
     }
 
     /// Examines the text around the dot at `point`; returns where that text ends.
-    fn around(&mut self, point: usize, at_end: bool) -> usize {
+    fn scan_around_dot(&mut self, point: usize, at_end: bool) -> usize {
         let part = |b: &u8| b.is_ascii_digit() || *b == b'.';
         let (left, right) = self.window.split_at(point);
         let before = left.iter().rev().take(TEXT_BYTES_MAX + 1).take_while(|b| part(b)).count();
@@ -230,7 +230,7 @@ mod tests {
                 plugins: plugins.iter().map(plugin).collect(),
                 texts: texts.iter().map(|t| (*t).to_owned()).collect(),
             };
-            hints.against(&claimed).is_some()
+            hints.refute_version(&claimed).is_some()
         };
         assert!(refuted(&["2.00.9.4"], &["2.00.8.12"]), "a plugin of a later release");
         assert!(
@@ -257,7 +257,7 @@ mod tests {
         let plugins = vec![plugin(&"2.00.8.10")];
         let jit = "2.00.8.12_JIT".parse().unwrap();
         assert_eq!(
-            PackageHints { plugins, texts }.against(&jit),
+            PackageHints { plugins, texts }.refute_version(&jit),
             None,
             "the number has no variant"
         );
@@ -277,8 +277,8 @@ mod tests {
     #[test]
     fn a_program_must_be_for_the_platform_of_its_name() {
         let program = |machine: u8| [&b"\x7fELF\x02\x01\x01"[..], &[0; 11], &[machine, 0]].concat();
-        assert_eq!(for_another_processor(&program(183), Platform::Arm64), None);
-        let why = for_another_processor(&program(62), Platform::Arm64).unwrap();
+        assert_eq!(architecture_mismatch(&program(183), Platform::Arm64), None);
+        let why = architecture_mismatch(&program(62), Platform::Arm64).unwrap();
         assert!(why.contains("`ARM64` package"), "{why}");
     }
 }

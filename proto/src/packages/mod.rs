@@ -5,6 +5,8 @@ mod inspect;
 mod partial_file;
 mod plugin;
 
-pub use archive::{Archive, ArchiveEntry, BINARY, EntryKind, InvalidPackage, TOP, stays_inside};
+pub use archive::{
+    Archive, ArchiveEntry, BINARY, EntryKind, InvalidPackage, TOP, is_contained_link,
+};
 pub use partial_file::{PIECE, PartialFile};
-pub use plugin::{DESCRIPTION_BYTES, Plugin, may_describe};
+pub use plugin::{DESCRIPTION_BYTES, Plugin, can_be_description};

@@ -42,13 +42,13 @@ impl PartialFile {
         self.have
     }
 
-    pub const fn is_whole(&self) -> bool {
+    pub const fn is_complete(&self) -> bool {
         self.have == self.bytes
     }
 
     /// Appends a chunk. One that does not start at the end of the file, or would make it too long, is ignored: it is a
     /// duplicate, or another sender was quicker. Returns the bytes received so far.
-    pub fn take(&mut self, offset: u64, data: &[u8]) -> io::Result<u64> {
+    pub fn write_chunk(&mut self, offset: u64, data: &[u8]) -> io::Result<u64> {
         let end = offset.saturating_add(data.len() as u64);
         if offset != self.have || end > self.bytes || data.is_empty() {
             return Ok(self.have);
@@ -56,7 +56,7 @@ impl PartialFile {
         self.file.write_all_at(data, offset)?;
         if offset / FLUSHED != end / FLUSHED {
             self.file.sync_data()?;
-            self.forget();
+            self.evict_page_cache();
         }
         self.have = end;
         Ok(end)
@@ -77,12 +77,12 @@ impl PartialFile {
             hash.update(read);
             at += count as u64;
         }
-        self.forget();
+        self.evict_page_cache();
         Ok(HEXLOWER.encode(&hash.finalize()))
     }
 
     /// The file is not read again soon: the memory is better used by the database.
-    fn forget(&self) {
+    fn evict_page_cache(&self) {
         // Advice only.
         rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed).unwrap_or_default();
     }
@@ -102,15 +102,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("part");
         let mut file = PartialFile::new(open(&path), 7).unwrap();
-        assert_eq!(file.take(0, b"abc").unwrap(), 3);
-        assert_eq!(file.take(0, b"xyz").unwrap(), 3, "it came twice");
-        assert_eq!(file.take(5, b"fg").unwrap(), 3, "it came early");
-        assert_eq!(file.take(3, b"defgh").unwrap(), 3, "it would be too long");
-        assert!(!file.is_whole());
+        assert_eq!(file.write_chunk(0, b"abc").unwrap(), 3);
+        assert_eq!(file.write_chunk(0, b"xyz").unwrap(), 3, "it came twice");
+        assert_eq!(file.write_chunk(5, b"fg").unwrap(), 3, "it came early");
+        assert_eq!(file.write_chunk(3, b"defgh").unwrap(), 3, "it would be too long");
+        assert!(!file.is_complete());
         // Another process goes on.
         let mut file = PartialFile::new(open(&path), 7).unwrap();
-        assert_eq!((file.received_bytes(), file.take(3, b"defg").unwrap()), (3, 7));
-        assert!(file.is_whole());
+        assert_eq!((file.received_bytes(), file.write_chunk(3, b"defg").unwrap()), (3, 7));
+        assert!(file.is_complete());
         assert_eq!(std::fs::read(&path).unwrap(), b"abcdefg");
         let expected = HEXLOWER.encode(&Sha256::digest(b"abcdefg"));
         assert_eq!(file.finish().unwrap(), expected);

@@ -51,7 +51,7 @@ fn is_library(name: &str) -> bool {
 }
 
 /// Whether a file of this name can be a plugin description.
-pub fn may_describe(name: &Path) -> bool {
+pub fn can_be_description(name: &Path) -> bool {
     name.extension().is_some_and(|it| it.eq_ignore_ascii_case("txt"))
 }
 

@@ -12,7 +12,7 @@ pub struct ConcurrencyLimits {
 
 impl ConcurrencyLimits {
     /// Acquires a slot, unless this client already has `max`.
-    pub fn take(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
+    pub fn try_acquire(self: &Arc<Self>, who: &str, max: usize) -> Option<CallSlot> {
         let mut taken = self.taken.lock();
         let count = taken.get(who).copied().unwrap_or_default();
         if count >= max {

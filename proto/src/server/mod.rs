@@ -40,7 +40,9 @@ use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
 
 pub use self::limits::{CallSlot, ConcurrencyLimits};
 use crate::{
-    certificate_files::{Error, Reloadable, TlsFiles, Validity, day, is_of_another_ca, is_over},
+    certificate_files::{
+        Error, Reloadable, TlsFiles, Validity, format_day, is_outside_validity, is_untrusted_issuer,
+    },
     certificates::{self, Identity},
     client, joining,
 };
@@ -48,25 +50,25 @@ use crate::{
 impl TlsFiles {
     /// Creates a TLS server that requires client certificates from the CA.
     pub fn server(&self) -> Result<TlsServer, Error> {
-        self.server_for(Connections::new(CONNECTIONS_MAX))
+        self.server_with_limits(Connections::new(CONNECTIONS_MAX))
     }
 
     /// Creates a TLS server for up to `connections_max` browser connections. Browsers have no certificate: the HTTP
     /// layer authenticates them.
     pub fn server_for_browsers(&self, connections_max: usize) -> Result<TlsServer, Error> {
         let verifier = WebPkiClientVerifier::no_client_auth();
-        self.server_with(Arc::new(Connections::new(connections_max)), verifier)
+        self.server_with_verifier(Arc::new(Connections::new(connections_max)), verifier)
     }
 
     /// Like `server`, with the given connection limits.
-    fn server_for(&self, guests: Connections) -> Result<TlsServer, Error> {
+    fn server_with_limits(&self, guests: Connections) -> Result<TlsServer, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let guests = Arc::new(guests);
-        let verifier = guests.verifier(self.roots()?, &provider)?;
-        self.server_with(guests, verifier)
+        let verifier = guests.client_verifier(self.root_store()?, &provider)?;
+        self.server_with_verifier(guests, verifier)
     }
 
-    fn server_with(
+    fn server_with_verifier(
         &self,
         guests: Arc<Connections>,
         verifier: Arc<dyn ClientCertVerifier>,
@@ -74,7 +76,7 @@ impl TlsFiles {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let resolver = Arc::new(Reloadable {
             files: self.clone(),
-            current: ArcSwap::from_pointee(self.certified()?),
+            current: ArcSwap::from_pointee(self.certified_key()?),
         });
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -84,9 +86,9 @@ impl TlsFiles {
                 Arc::clone(&resolver) as Arc<dyn rustls::server::ResolvesServerCert>
             );
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let joining = Some(Arc::new(joining::server(&resolver)?));
+        let joining = Some(Arc::new(joining::server_config(&resolver)?));
         let doors = TlsAcceptors { members: Arc::new(config), joining };
-        let secret = Arc::new(KeyMaterial::from(self.secret()?));
+        let secret = Arc::new(KeyMaterial::from(self.key_bytes()?));
         Ok(TlsServer { doors, resolver, guests, secret })
     }
 }
@@ -117,54 +119,55 @@ impl From<Vec<u8>> for KeyMaterial {
 
 impl fmt::Debug for KeyMaterial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Secret").finish_non_exhaustive()
+        f.debug_struct("KeyMaterial").finish_non_exhaustive()
     }
 }
 
 impl TlsServer {
     /// Reloads certificate and key. New connections use them; open streams continue.
     pub fn reload(&self) -> Result<(), Error> {
-        let (certified, secret) = (self.resolver.files.certified()?, self.resolver.files.secret()?);
+        let (certified, secret) =
+            (self.resolver.files.certified_key()?, self.resolver.files.key_bytes()?);
         self.secret.0.store(Arc::new(secret));
         self.resolver.current.store(Arc::new(certified));
         Ok(())
     }
 
     /// The server's private key, which is updated by each [`TlsServer::reload`].
-    pub fn secret(&self) -> Arc<KeyMaterial> {
+    pub fn key_material(&self) -> Arc<KeyMaterial> {
         Arc::clone(&self.secret)
     }
 
     /// Whether new connections get the certificate that is in the file now.
-    pub fn is_current(&self) -> Result<bool, Error> {
-        Ok(self.resolver.current.load().cert == self.resolver.files.chain()?)
+    pub fn is_certificate_current(&self) -> Result<bool, Error> {
+        Ok(self.resolver.current.load().cert == self.resolver.files.read_chain()?)
     }
 
     /// Refuses certificates with these serial numbers from now on, and closes their connections.
-    pub fn revoke(&self, serials: BTreeSet<String>) {
-        self.guests.revoke(serials);
+    pub fn set_revoked(&self, serials: BTreeSet<String>) {
+        self.guests.set_revoked(serials);
     }
 
     /// Accepts connections until the returned stream is dropped. The stream suits tonic's
     /// `serve_with_incoming_shutdown`.
     pub fn incoming(&self, listener: TcpListener) -> ReceiverStream<io::Result<ClientConnection>> {
-        self.members(listener).members
+        self.accept_members(listener).members
     }
 
     /// Accepts only clients with a certificate; joining is disabled.
-    pub fn members(&self, listener: TcpListener) -> Incoming {
+    pub fn accept_members(&self, listener: TcpListener) -> Incoming {
         self.guests.incoming(TlsAcceptors { joining: None, ..self.doors.clone() }, listener)
     }
 
     /// Also accepts clients that have no certificate yet, on a separate stream: they reach only the server of that
     /// stream. See [`crate::joining`].
-    pub fn arrivals(&self, listener: TcpListener) -> Incoming {
+    pub fn accept_with_joining(&self, listener: TcpListener) -> Incoming {
         self.guests.incoming(self.doors.clone(), listener)
     }
 
     /// The clients whose handshake was recently rejected.
-    pub fn rejected(&self) -> Vec<RejectedClient> {
-        self.guests.turned_away()
+    pub fn rejected_clients(&self) -> Vec<RejectedClient> {
+        self.guests.rejected_clients()
     }
 }
 
@@ -241,18 +244,18 @@ impl Connections {
     }
 
     /// Refuses these certificates from now on; their open connections are closed.
-    fn revoke(&self, serials: BTreeSet<String>) {
+    fn set_revoked(&self, serials: BTreeSet<String>) {
         if **self.revoked.load() != serials {
             self.revoked.store(Arc::new(serials));
         }
     }
 
     /// The clients whose handshake was recently rejected.
-    fn turned_away(&self) -> Vec<RejectedClient> {
-        self.memory.all()
+    fn rejected_clients(&self) -> Vec<RejectedClient> {
+        self.memory.list()
     }
 
-    fn verifier(
+    fn client_verifier(
         &self,
         roots: RootCertStore,
         provider: &Arc<CryptoProvider>,
@@ -279,8 +282,8 @@ impl Connections {
                     continue;
                 };
                 let address = peer.ip();
-                let of_this = guests.handshakes.take(&address.to_string(), HANDSHAKES_MAX);
-                let of_all = guests.handshakes.take("all", ALL_HANDSHAKES_MAX);
+                let of_this = guests.handshakes.try_acquire(&address.to_string(), HANDSHAKES_MAX);
+                let of_all = guests.handshakes.try_acquire("all", ALL_HANDSHAKES_MAX);
                 let (Some(of_this), Some(of_all)) = (of_this, of_all) else {
                     tracing::debug!(%peer, "too many handshakes are under way");
                     continue;
@@ -291,16 +294,18 @@ impl Connections {
                 let (doors, inside) = (doors.clone(), inside.clone());
                 let guests = Arc::clone(&guests);
                 tokio::spawn(async move {
-                    let shaking = guests.let_in(&doors, stream, address, &inside);
+                    let shaking = guests.handshake(&doors, stream, address, &inside);
                     let shaken = tokio::time::timeout(HANDSHAKE_MAX, shaking).await;
                     drop((of_this, of_all));
                     match shaken {
                         // A send error means that the server has shut down.
                         Ok(Ok((connection, to))) => drop(to.send(Ok(connection)).await),
                         // Load balancers' health checks connect and disconnect every few seconds.
-                        Ok(Err(error)) if has_left(&error) => tracing::debug!(%peer, "hung up"),
-                        Ok(Err(error)) => guests.complain(peer, &error),
-                        Err(_) => guests.complain(peer, &"the TLS handshake timed out"),
+                        Ok(Err(error)) if is_disconnect(&error) => {
+                            tracing::debug!(%peer, "hung up")
+                        }
+                        Ok(Err(error)) => guests.log_rejection(peer, &error),
+                        Err(_) => guests.log_rejection(peer, &"the TLS handshake timed out"),
                     }
                 });
             }
@@ -312,14 +317,14 @@ impl Connections {
     }
 
     /// Logs a refused connection, rate-limited so that repeats cannot fill the disk.
-    fn complain(&self, peer: SocketAddr, error: &dyn fmt::Display) {
-        if let Some(unsaid) = self.complaints.due(peer.ip(), Instant::now()) {
+    fn log_rejection(&self, peer: SocketAddr, error: &dyn fmt::Display) {
+        if let Some(unsaid) = self.complaints.try_log(peer.ip(), Instant::now()) {
             tracing::warn!(%peer, %error, unsaid, "connection refused");
         }
     }
 
     /// Runs the TLS handshake, and returns the connection with the channel that it belongs in.
-    async fn let_in<'a>(
+    async fn handshake<'a>(
         &self,
         doors: &TlsAcceptors,
         stream: TcpStream,
@@ -336,31 +341,38 @@ impl Connections {
         let person = begun.client_hello().alpn();
         let person = person.is_some_and(|mut all| all.any(|it| it == client::PERSON));
         let shaking = begun.into_stream(Arc::clone(&doors.members));
-        let stream = self.memory.shake(address, person, shaking).await?;
-        Ok((self.admit(stream, address)?, &inside.members))
+        let stream = self.memory.track_handshake(address, person, shaking).await?;
+        Ok((self.admit_member(stream, address)?, &inside.members))
     }
 
-    fn admit(&self, stream: TlsStream<TcpStream>, address: IpAddr) -> io::Result<ClientConnection> {
+    fn admit_member(
+        &self,
+        stream: TlsStream<TcpStream>,
+        address: IpAddr,
+    ) -> io::Result<ClientConnection> {
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let der = certificates.first().map(AsRef::as_ref).unwrap_or_default();
-        let names = RevocationKeys::of(der);
+        let names = RevocationKeys::from_der(der);
         let who = &names.holder;
-        if names.are_in(&self.revoked) {
+        if names.is_revoked_in(&self.revoked) {
             let why = format!("the certificate {} of `{who}` was revoked", names.serial);
-            return Err(refused(why));
+            return Err(permission_denied(why));
         }
         let anonymous = if der.is_empty() {
-            let places = self.anonymous_places(address);
-            places.ok_or_else(|| refused("too many connections have shown no login".to_owned()))?
+            let places = self.reserve_anonymous_slots(address);
+            places.ok_or_else(|| {
+                permission_denied("too many connections have shown no login".to_owned())
+            })?
         } else {
             Vec::new()
         };
         let max = self.connections_max;
-        let place = self.connections.take(who, max);
-        let place =
-            place.ok_or_else(|| refused(format!("`{who}` has {max} connections open already")))?;
+        let place = self.connections.try_acquire(who, max);
+        let place = place.ok_or_else(|| {
+            permission_denied(format!("`{who}` has {max} connections open already"))
+        })?;
         if !der.is_empty()
-            && let Err(error) = probe_when_silent(stream.get_ref().0)
+            && let Err(error) = enable_tcp_keepalive(stream.get_ref().0)
         {
             tracing::debug!(who, %error, "set SO_KEEPALIVE");
         }
@@ -373,23 +385,25 @@ impl Connections {
         stream: TlsStream<TcpStream>,
         address: IpAddr,
     ) -> io::Result<ClientConnection> {
-        let anonymous = self.anonymous_places(address);
-        let anonymous = anonymous.ok_or_else(|| refused("too many join at once".to_owned()))?;
+        let anonymous = self.reserve_anonymous_slots(address);
+        let anonymous =
+            anonymous.ok_or_else(|| permission_denied("too many join at once".to_owned()))?;
         let (names, revoked) = (RevocationKeys::default(), Arc::clone(&self.revoked));
         let ends = Some(Box::pin(tokio::time::sleep(JOINING_LASTS)));
         Ok(ClientConnection { stream, names, revoked, ends, anonymous, _place: None })
     }
 
     /// Counts a connection of an unauthenticated client, unless there are too many.
-    fn anonymous_places(&self, address: IpAddr) -> Option<Vec<CallSlot>> {
-        let of_this = self.connections.take(&format!("joining from {address}"), JOINING_MAX)?;
-        Some(vec![of_this, self.connections.take("joining", ALL_JOINING_MAX)?])
+    fn reserve_anonymous_slots(&self, address: IpAddr) -> Option<Vec<CallSlot>> {
+        let of_this =
+            self.connections.try_acquire(&format!("joining from {address}"), JOINING_MAX)?;
+        Some(vec![of_this, self.connections.try_acquire("joining", ALL_JOINING_MAX)?])
     }
 }
 
 /// Has the kernel close a connection whose peer has been gone for 9 s. Unlike a ping, this wakes no task here; and a
 /// host agent that reports its facts every 5 s is never probed.
-fn probe_when_silent(stream: &TcpStream) -> rustix::io::Result<()> {
+fn enable_tcp_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepidle(stream, Duration::from_secs(6))?;
     sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
     sockopt::set_tcp_keepcnt(stream, 3)?;
@@ -397,11 +411,11 @@ fn probe_when_silent(stream: &TcpStream) -> rustix::io::Result<()> {
 }
 
 /// Whether the client closed the connection itself.
-fn has_left(error: &io::Error) -> bool {
+fn is_disconnect(error: &io::Error) -> bool {
     [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset].contains(&error.kind())
 }
 
-fn refused(why: String) -> io::Error {
+fn permission_denied(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
@@ -414,15 +428,15 @@ pub(crate) struct RevocationKeys {
 }
 
 impl RevocationKeys {
-    pub(crate) fn of(der: &[u8]) -> Self {
-        let serial = certificates::serial(der);
+    pub(crate) fn from_der(der: &[u8]) -> Self {
+        let serial = certificates::serial_from_der(der);
         // A client without an identity gets that error from its first call.
-        let holder =
-            certificates::of_certificate(der).map_or_else(|_| serial.clone(), |it| it.to_string());
+        let holder = certificates::identity_from_der(der)
+            .map_or_else(|_| serial.clone(), |it| it.to_string());
         Self { serial, holder }
     }
 
-    fn are_in(&self, revoked: &RevocationList) -> bool {
+    fn is_revoked_in(&self, revoked: &RevocationList) -> bool {
         let revoked = revoked.load();
         revoked.contains(&self.serial) || revoked.contains(&self.holder)
     }
@@ -443,14 +457,14 @@ pub struct ClientConnection {
 impl ClientConnection {
     /// Takes the slots that count a connection without a certificate against its address. Drop them once the client has
     /// authenticated.
-    pub fn acquire_anonymous_slots(&mut self) -> Vec<CallSlot> {
+    pub fn take_anonymous_slots(&mut self) -> Vec<CallSlot> {
         std::mem::take(&mut self.anonymous)
     }
 }
 
 impl fmt::Debug for ClientConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("names", &self.names).finish_non_exhaustive()
+        f.debug_struct("ClientConnection").field("names", &self.names).finish_non_exhaustive()
     }
 }
 
@@ -468,9 +482,9 @@ impl AsyncRead for ClientConnection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.names.are_in(&self.revoked) {
+        if self.names.is_revoked_in(&self.revoked) {
             let why = "the certificate was revoked";
-            return Poll::Ready(Err(refused(why.to_owned())));
+            return Poll::Ready(Err(permission_denied(why.to_owned())));
         }
         if self.ends.as_mut().is_some_and(|ends| ends.as_mut().poll(cx).is_ready()) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -551,20 +565,20 @@ pub(crate) struct RecentRejections {
 impl RecentRejections {
     /// Runs a handshake with a client at this address, and records a rejection by either side. A `person` who rejects
     /// our certificate is not recorded: the CLI shows the error itself.
-    async fn shake<T>(
+    async fn track_handshake<T>(
         &self,
         address: IpAddr,
         person: bool,
         shaking: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
         let shaken = FROM.scope(address, shaking).await;
-        if !person && shaken.as_ref().is_err_and(refuses_us) {
-            self.note(address, None, RejectionReason::RefusesUs);
+        if !person && shaken.as_ref().is_err_and(is_rejected_by_peer) {
+            self.record(address, None, RejectionReason::RefusesUs);
         }
         shaken
     }
 
-    fn note(&self, address: IpAddr, who: Option<Identity>, reason: RejectionReason) {
+    fn record(&self, address: IpAddr, who: Option<Identity>, reason: RejectionReason) {
         let name = who.as_ref().map(ToString::to_string).unwrap_or_default();
         let now = Instant::now();
         let mut seen = self.seen.lock();
@@ -577,7 +591,7 @@ impl RecentRejections {
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<RejectedClient> {
+    pub(crate) fn list(&self) -> Vec<RejectedClient> {
         let seen = self.seen.lock();
         let lately = seen.values().filter(|(_, at)| at.elapsed() < REMEMBERED);
         lately.map(|(turned, _)| turned.clone()).collect()
@@ -596,7 +610,7 @@ struct RejectionLog {
 
 impl RejectionLog {
     /// If a log line is due, returns how many were suppressed before it.
-    fn due(&self, address: IpAddr, now: Instant) -> Option<u32> {
+    fn try_log(&self, address: IpAddr, now: Instant) -> Option<u32> {
         let mut said = self.said.lock();
         // Entries outlive the interval, so that the next line can report the suppressed count.
         said.retain(|_, (at, _)| now.duration_since(*at) < SAID_EVERY * 2);
@@ -624,21 +638,21 @@ tokio::task_local! {
 }
 
 /// Whether the peer rejected our certificate.
-fn refuses_us(error: &io::Error) -> bool {
+fn is_rejected_by_peer(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::AlertReceived(alert)) = inner else { return false };
     matches!(alert, AlertDescription::UnknownCA | AlertDescription::DecryptError)
 }
 
 /// Why a certificate was refused, if an operator can fix it.
-fn reason(certificate: &[u8], why: &CertificateError) -> Option<RejectionReason> {
-    if is_over(why) {
-        let ends_ms = Validity::of(certificate).map_or(0, |life| life.until_ms);
-        Some(RejectionReason::Ended(day(ends_ms)))
+fn rejection_reason(certificate: &[u8], why: &CertificateError) -> Option<RejectionReason> {
+    if is_outside_validity(why) {
+        let ends_ms = Validity::from_der(certificate).map_or(0, |life| life.until_ms);
+        Some(RejectionReason::Ended(format_day(ends_ms)))
     } else if matches!(why, CertificateError::Revoked) {
         Some(RejectionReason::Revoked)
     } else {
-        is_of_another_ca(why).then_some(RejectionReason::OtherCa)
+        is_untrusted_issuer(why).then_some(RejectionReason::OtherCa)
     }
 }
 
@@ -663,17 +677,18 @@ impl ClientVerifier {
         Ok(Self { inner, revoked, memory })
     }
 
-    fn note(&self, certificate: &[u8], error: &rustls::Error) {
+    fn record_rejection(&self, certificate: &[u8], error: &rustls::Error) {
         if let rustls::Error::InvalidCertificate(why) = error
-            && let Some(reason) = reason(certificate, why)
+            && let Some(reason) = rejection_reason(certificate, why)
             && let Ok(address) = FROM.try_get()
         {
-            self.memory.note(address, certificates::of_certificate(certificate).ok(), reason);
+            self.memory.record(address, certificates::identity_from_der(certificate).ok(), reason);
         }
     }
 
     fn is_revoked(&self, certificate: &[u8]) -> bool {
-        !self.revoked.load().is_empty() && RevocationKeys::of(certificate).are_in(&self.revoked)
+        !self.revoked.load().is_empty()
+            && RevocationKeys::from_der(certificate).is_revoked_in(&self.revoked)
     }
 }
 
@@ -701,7 +716,7 @@ impl ClientCertVerifier for ClientVerifier {
             let revoked = rustls::Error::InvalidCertificate(CertificateError::Revoked);
             if self.is_revoked(own) { Err(revoked) } else { Ok(verified) }
         });
-        verified.inspect_err(|error| self.note(own, error))
+        verified.inspect_err(|error| self.record_rejection(own, error))
     }
 
     fn verify_tls12_signature(

@@ -71,7 +71,7 @@ async fn greet_all(server: &TlsServer) -> SocketAddr {
 async fn connect(files: &TlsFiles, to: SocketAddr) -> Option<client::TlsStream<TcpStream>> {
     let name = ServerName::try_from(crate::COORDINATOR_NAME).unwrap();
     let stream = TcpStream::connect(to).await.unwrap();
-    let config = Arc::new(files.client().unwrap());
+    let config = Arc::new(files.client_config().unwrap());
     let mut stream = TlsConnector::from(config).connect(name, stream).await.unwrap();
     // The server greets whom it serves, and hangs up on others.
     stream.read_u8().await.ok().map(|_| stream)
@@ -80,9 +80,9 @@ async fn connect(files: &TlsFiles, to: SocketAddr) -> Option<client::TlsStream<T
 #[tokio::test]
 async fn one_holder_has_so_many_connections_and_nobody_else_has_fewer() {
     let dir = tempfile::tempdir().unwrap();
-    certificates::make_ca(dir.path()).unwrap();
+    certificates::create_ca(dir.path()).unwrap();
     let server = files(dir.path(), &Identity::Coordinator(1), "server");
-    let at = greet_all(&server.server_for(Connections::new(2)).unwrap()).await;
+    let at = greet_all(&server.server_with_limits(Connections::new(2)).unwrap()).await;
     let ann = Identity::Operator("ann".to_owned());
     let (laptop, desk) = (files(dir.path(), &ann, "laptop"), files(dir.path(), &ann, "desk"));
     let wall = files(dir.path(), &Identity::Viewer("wall".to_owned()), "wall");
@@ -107,8 +107,8 @@ async fn certificates_of_the_first_builds_keep_working_beside_new_ones() {
     let (old, new) = (first_files(dir.path(), &ann, "old"), files(dir.path(), &ann, "new"));
     assert!(connect(&old, at).await.is_some());
     assert!(connect(&new, at).await.is_some(), "the old CA issues new ones");
-    let life = old.lifetime().unwrap();
-    assert!(!life.is_late(crate::clock::system_ms()), "nobody has to renew it: {life:?}");
+    let life = old.validity().unwrap();
+    assert!(!life.is_renewal_due(crate::clock::system_ms()), "nobody has to renew it: {life:?}");
 }
 
 #[test]
@@ -116,14 +116,14 @@ fn the_log_has_one_line_a_minute_of_whoever_is_refused() {
     let (complaints, begin) = (RejectionLog::default(), Instant::now());
     let at = |last: u8, secs: u64| {
         let address = IpAddr::from([10, 0, 0, last]);
-        complaints.due(address, begin + Duration::from_secs(secs))
+        complaints.try_log(address, begin + Duration::from_secs(secs))
     };
     assert_eq!([at(1, 0), at(1, 1), at(1, 59), at(2, 59)], [Some(0), None, None, Some(0)]);
     assert_eq!([at(1, 60), at(1, 61)], [Some(2), None]);
     // However many addresses there are, they do not fill the log either.
     let many = (0..2_000_u32).filter(|number| {
         let address = IpAddr::from(number.to_be_bytes());
-        complaints.due(address, begin + Duration::from_secs(61)).is_some()
+        complaints.try_log(address, begin + Duration::from_secs(61)).is_some()
     });
     assert!(many.count() <= KEPT + 1);
 }
@@ -141,10 +141,10 @@ async fn the_same_one_is_counted_and_not_listed_twice() {
         io::ErrorKind::UnexpectedEof.into(),
         alert(AlertDescription::CloseNotify),
     ] {
-        memory.shake(address, false, async { Err::<(), _>(error) }).await.unwrap_err();
+        memory.track_handshake(address, false, async { Err::<(), _>(error) }).await.unwrap_err();
     }
     let person = async { Err::<(), _>(alert(AlertDescription::UnknownCA)) };
-    memory.shake(address, true, person).await.unwrap_err();
+    memory.track_handshake(address, true, person).await.unwrap_err();
     let reason = RejectionReason::RefusesUs;
-    assert_eq!(memory.all(), [RejectedClient { address, who: None, reason, times: 2 }]);
+    assert_eq!(memory.list(), [RejectedClient { address, who: None, reason, times: 2 }]);
 }

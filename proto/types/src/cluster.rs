@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, DdbVersion, HostId, NodeAlias, RolloutId,
-    host::{NodeSpec, settings_unasked},
+    host::{NodeSpec, settings_not_reported},
     ids::NodeRole,
     known_problems::SettingsFacts,
     proofs::FeaturesInUse,
@@ -90,17 +90,17 @@ pub struct ClusterFacts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_progress: Option<Vec<GroupProgress>>,
     /// What the live `cluster.cfg` says for data and compute nodes: they start with it next time.
-    #[serde(default = "settings_unasked")]
+    #[serde(default = "settings_not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// The DolphinDB features that the cluster uses.
-    #[serde(default = "crate::proofs::unasked")]
+    #[serde(default = "crate::proofs::features_not_reported")]
     pub uses: Observed<FeaturesInUse>,
 }
 
 impl ClusterFacts {
     /// How many replicas a new partition needs, and among which data nodes: among all of them, or per zone. The first
     /// element describes the zone, for messages.
-    pub fn needed_for_partitions<'a>(
+    pub fn replica_requirements<'a>(
         &'a self,
         factor: u32,
         data_nodes: &BTreeSet<&'a NodeAlias>,
@@ -294,45 +294,45 @@ impl<'a> ReplicaLoss<'a> {
 type ChunkGroup<'a> = (&'a str, u64, &'a str);
 
 impl Placement {
-    fn alike(&self) -> ChunkGroup<'_> {
+    fn chunk_group(&self) -> ChunkGroup<'_> {
         (&self.state, self.chunks, &self.example)
     }
 }
 
 impl Spread {
-    fn alike(&self) -> ChunkGroup<'_> {
+    fn chunk_group(&self) -> ChunkGroup<'_> {
         (&self.state, self.chunks, &self.example)
     }
 }
 
 impl ChunkFacts {
     /// The number of chunks whose placement or spread is known.
-    pub fn placed(&self) -> u64 {
-        self.alike().map(|(_, chunks, _)| chunks).fold(0, u64::saturating_add)
+    pub fn placed_count(&self) -> u64 {
+        self.chunk_groups().map(|(_, chunks, _)| chunks).fold(0, u64::saturating_add)
     }
 
     /// The state, chunk count and an example path of each placement and spread.
-    pub fn alike(&self) -> impl Iterator<Item = (&str, u64, &str)> {
+    pub fn chunk_groups(&self) -> impl Iterator<Item = (&str, u64, &str)> {
         let others = self.others.iter().flat_map(|others| &others.groups);
-        self.placements.iter().map(Placement::alike).chain(others.map(Spread::alike))
+        self.placements.iter().map(Placement::chunk_group).chain(others.map(Spread::chunk_group))
     }
 
     /// How much older than other facts the scan may be, in milliseconds. Scans are rate-limited: after one that took a
     /// second, the next one comes 20 seconds later, and after a long one ten minutes later. That scan may also take
     /// longer.
-    pub fn rationed_ms(&self) -> u64 {
+    pub fn staleness_allowance_ms(&self) -> u64 {
         let longest_ms = self.scan_ms.saturating_mul(3).saturating_add(600_000);
         self.scan_ms.saturating_mul(21).min(longest_ms)
     }
 
     /// For each host, given by its nodes, what would be lost if it alone went down. Each placement is visited once,
     /// however many hosts there are.
-    pub fn without(
+    pub fn replica_losses(
         &self,
         alive: impl Fn(&NodeAlias) -> bool,
         hosts: &[BTreeSet<NodeAlias>],
     ) -> Vec<ReplicaLoss<'_>> {
-        let owners = owners(hosts);
+        let owners = hosts_by_node(hosts);
         let mut losses = vec![ReplicaLoss::default(); hosts.len()];
         for placement in &self.placements {
             let live = placement.current_on.iter().filter(|node| alive(node));
@@ -351,12 +351,12 @@ impl ChunkFacts {
         }
         if let Some(others) = &self.others {
             let least = others.groups.iter().min_by_key(|group| group.addresses);
-            let dead = others.dead(&alive).map(|(_, address)| address);
+            let dead = others.dead_nodes(&alive).map(|(_, address)| address);
             let dead: BTreeSet<&str> = dead.collect();
             for (own, loss) in hosts.iter().zip(&mut losses) {
                 let away: BTreeSet<&str> =
                     others.addresses(own).chain(dead.iter().copied()).collect();
-                loss.unsure = least.filter(|group| size(group.addresses) <= away.len());
+                loss.unsure = least.filter(|group| to_usize(group.addresses) <= away.len());
             }
         }
         losses
@@ -364,19 +364,20 @@ impl ChunkFacts {
 
     /// Counts the complete chunks that have fewer than `factor` current replicas on live nodes, and names one. If that
     /// cannot be known, the error is a node that has gone down since the chunks were counted.
-    pub fn short_of(
+    pub fn count_under_replicated(
         &self,
         factor: u32,
         alive: impl Fn(&NodeAlias) -> bool,
     ) -> Result<(u64, &str), &NodeAlias> {
         let others = self.others.iter();
-        if let Some((node, _)) = others.clone().flat_map(|others| others.dead(&alive)).next() {
+        if let Some((node, _)) = others.clone().flat_map(|others| others.dead_nodes(&alive)).next()
+        {
             return Err(node);
         }
         let live = |placement: &Placement| placement.current_on.iter().filter(|n| alive(n)).count();
-        let listed = self.placements.iter().filter(|p| live(p) < size(factor));
+        let listed = self.placements.iter().filter(|p| live(p) < to_usize(factor));
         let spread = others.flat_map(|others| &others.groups).filter(|s| s.replicas < factor);
-        let short = listed.map(Placement::alike).chain(spread.map(Spread::alike));
+        let short = listed.map(Placement::chunk_group).chain(spread.map(Spread::chunk_group));
         let mut found = (0_u64, "");
         for (_, chunks, example) in short.filter(|(state, ..)| *state == "COMPLETE") {
             let first = if found.0 == 0 { example } else { found.1 };
@@ -387,12 +388,12 @@ impl ChunkFacts {
 
     /// For each host, given by its nodes, how many current replicas on live nodes the worst chunk has while that host
     /// alone is down; `None` if there is no chunk. For unlisted chunks a lower bound is used.
-    pub fn least_kept(
+    pub fn min_surviving_replicas(
         &self,
         alive: impl Fn(&NodeAlias) -> bool,
         hosts: &[BTreeSet<NodeAlias>],
     ) -> Vec<Option<usize>> {
-        let owners = owners(hosts);
+        let owners = hosts_by_node(hosts);
         // Placement counts by number of live replicas: overall, and per host for the placements that include it.
         let mut all: BTreeMap<usize, usize> = BTreeMap::new();
         let mut touched: Vec<BTreeMap<usize, usize>> = vec![BTreeMap::new(); hosts.len()];
@@ -421,7 +422,10 @@ impl ChunkFacts {
         let judged = hosts.iter().zip(touched.iter().zip(least));
         judged
             .map(|(own, (touched, least))| {
-                let others = self.others.as_ref().and_then(|others| others.least_kept(&alive, own));
+                let others = self
+                    .others
+                    .as_ref()
+                    .and_then(|others| others.min_surviving_replicas(&alive, own));
                 least.into_iter().chain(untouched(touched)).chain(others).min()
             })
             .collect()
@@ -430,7 +434,10 @@ impl ChunkFacts {
 
 impl UnlistedChunks {
     /// The nodes that have gone down since the count.
-    fn dead(&self, alive: impl Fn(&NodeAlias) -> bool) -> impl Iterator<Item = (&NodeAlias, &str)> {
+    fn dead_nodes(
+        &self,
+        alive: impl Fn(&NodeAlias) -> bool,
+    ) -> impl Iterator<Item = (&NodeAlias, &str)> {
         let all = self.nodes.iter().map(|(node, address)| (node, address.as_str()));
         all.filter(move |(node, _)| !alive(node))
     }
@@ -443,7 +450,7 @@ impl UnlistedChunks {
             .map(|(_, address)| address.as_str())
     }
 
-    fn least_kept(
+    fn min_surviving_replicas(
         &self,
         alive: impl Fn(&NodeAlias) -> bool,
         own: &BTreeSet<NodeAlias>,
@@ -453,15 +460,15 @@ impl UnlistedChunks {
         let addresses: BTreeSet<&str> = away.clone().map(|(_, address)| address.as_str()).collect();
         let nodes = away.count();
         let kept = |group: &Spread| {
-            let by_node = size(group.replicas).saturating_sub(nodes);
-            by_node.max(size(group.addresses).saturating_sub(addresses.len()))
+            let by_node = to_usize(group.replicas).saturating_sub(nodes);
+            by_node.max(to_usize(group.addresses).saturating_sub(addresses.len()))
         };
         self.groups.iter().map(kept).min()
     }
 }
 
 /// Maps each node to the indexes of the hosts that have it.
-fn owners(hosts: &[BTreeSet<NodeAlias>]) -> HashMap<&NodeAlias, Vec<usize>> {
+fn hosts_by_node(hosts: &[BTreeSet<NodeAlias>]) -> HashMap<&NodeAlias, Vec<usize>> {
     let mut owners: HashMap<&NodeAlias, Vec<usize>> = HashMap::new();
     for (at, own) in hosts.iter().enumerate() {
         own.iter().for_each(|node| owners.entry(node).or_default().push(at));
@@ -469,7 +476,7 @@ fn owners(hosts: &[BTreeSet<NodeAlias>]) -> HashMap<&NodeAlias, Vec<usize>> {
     owners
 }
 
-fn size(count: u32) -> usize {
+fn to_usize(count: u32) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
@@ -516,10 +523,10 @@ pub struct LaggingMember {
 // What must stay up while a host is down (S4). Coordinators evaluate these rules on the facts from the cluster's
 // observer, and the host agent on its own fresh probe. Neither trusts the other.
 //
-// `ChunkFacts::without` checks whether every chunk keeps a replica.
+// `ChunkFacts::replica_losses` checks whether every chunk keeps a replica.
 
 /// The nodes that count as up: the leading DolphinDB controller says so, and they answered the direct probe.
-pub fn up(nodes: &[ClusterNode]) -> BTreeSet<NodeAlias> {
+pub fn up_nodes(nodes: &[ClusterNode]) -> BTreeSet<NodeAlias> {
     let answers = |node: &&ClusterNode| {
         node.up && check_rule("node-answers-itself", node.answers == Observed::Known(true))
     };
@@ -560,31 +567,31 @@ pub struct DataNodeShortage {
 }
 
 impl Outage<'_> {
-    fn stays(&self, node: &NodeAlias) -> bool {
+    fn stays_up(&self, node: &NodeAlias) -> bool {
         self.up.contains(node) && !self.gone.contains(node)
     }
 
-    fn majority(&self, name: &str, members: &BTreeSet<&NodeAlias>) -> QuorumMargin {
-        let stay = members.iter().filter(|member| self.stays(member)).count();
+    fn quorum_margin(&self, name: &str, members: &BTreeSet<&NodeAlias>) -> QuorumMargin {
+        let stay = members.iter().filter(|member| self.stays_up(member)).count();
         let of = members.len();
         let untouched = !members.iter().any(|member| self.gone.contains(*member));
         QuorumMargin { stay, of, enough: untouched || check_rule(name, stay * 2 > of) }
     }
 
     /// Counts the DolphinDB controllers that stay up, of all that are configured.
-    pub fn controllers(&self, all: &BTreeSet<NodeAlias>) -> QuorumMargin {
-        self.majority("controller-quorum", &all.iter().collect())
+    pub fn controller_margin(&self, all: &BTreeSet<NodeAlias>) -> QuorumMargin {
+        self.quorum_margin("controller-quorum", &all.iter().collect())
     }
 
     /// Counts the members of a streaming or MVCC Raft group that stay up.
-    pub fn raft_group(&self, group: &RaftGroup) -> QuorumMargin {
-        self.majority("raft-groups", &group.members.iter().collect())
+    pub fn raft_group_margin(&self, group: &RaftGroup) -> QuorumMargin {
+        self.quorum_margin("raft-groups", &group.members.iter().collect())
     }
 
     /// Finds where new partitions would have too few data nodes: as many as the replication factor must stay up, and on
     /// as many hosts if replicas must be on different ones (level 1). Of several zones, one may have too few. `place`
     /// names the host of a node.
-    pub fn partitions(
+    pub fn data_node_shortages(
         &self,
         facts: &ClusterFacts,
         nodes: &[ClusterNode],
@@ -594,13 +601,13 @@ impl Outage<'_> {
         let data: Vec<&ClusterNode> =
             nodes.iter().filter(|node| node.spec.role == NodeRole::DataNode).collect();
         let all: BTreeSet<&NodeAlias> = data.iter().map(|node| &node.spec.alias).collect();
-        let needed_for_partitions = facts.needed_for_partitions(factor, &all);
+        let needed_for_partitions = facts.replica_requirements(factor, &all);
         let zones = needed_for_partitions.len();
         let (mut scarce, mut others) = (Vec::new(), 0_usize);
         for (zone, needed, members) in needed_for_partitions {
-            let staying = data
-                .iter()
-                .filter(|node| members.contains(&node.spec.alias) && self.stays(&node.spec.alias));
+            let staying = data.iter().filter(|node| {
+                members.contains(&node.spec.alias) && self.stays_up(&node.spec.alias)
+            });
             let (stay, what) = if level == 1 {
                 let hosts: BTreeSet<String> = staying.map(|node| place(node)).collect();
                 (hosts.len(), "hosts with live data nodes")

@@ -100,7 +100,7 @@ impl FleetConfig {
     }
 
     /// Validates the values, and the references between sections.
-    pub fn check(&self) -> Result<(), SettingsError> {
+    pub fn validate(&self) -> Result<(), SettingsError> {
         for (cluster, declared) in &self.clusters {
             let wrong = |key: &str, why: String| {
                 let key = ["cluster", cluster.as_str(), key].map(str::to_owned).to_vec();
@@ -112,9 +112,9 @@ impl FleetConfig {
                 return wrong("calendar", format!("there is no `[calendar.{calendar}]`"));
             }
             if let Some(market) = &declared.market
-                && !is_market(market)
+                && !is_market_name(market)
             {
-                let market = crate::text::cut(market);
+                let market = crate::text::truncate_foreign(market);
                 let why = format!("`{market}` is no market: use DolphinDB's name, such as `XSHG`");
                 return wrong("calendar", why);
             }
@@ -153,7 +153,7 @@ impl FleetConfig {
 }
 
 /// DolphinDB names calendars by four letters, older versions by any word.
-fn is_market(text: &str) -> bool {
+fn is_market_name(text: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     (1..=32).contains(&text.len()) && text.chars().all(word)
 }
@@ -222,7 +222,7 @@ pub struct Wave {
 
 impl Wave {
     /// A wave of all remaining clusters, one at a time.
-    pub fn of_all(name: impl Into<String>) -> Self {
+    pub fn catch_all(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
             select: Selector::default(),
@@ -244,9 +244,9 @@ impl Wave {
 
 impl Strategy {
     /// The default if no strategy is named: one cluster first, then one at a time.
-    pub fn usual() -> Self {
-        let first = Wave { take: Some(1), ..Wave::of_all("first") };
-        Self { waves: vec![first, Wave::of_all("others")] }
+    pub fn builtin() -> Self {
+        let first = Wave { take: Some(1), ..Wave::catch_all("first") };
+        Self { waves: vec![first, Wave::catch_all("others")] }
     }
 }
 
@@ -487,7 +487,7 @@ impl Default for RolloutOptions {
 
 impl RolloutOptions {
     /// Builds the request for one cluster.
-    pub fn request(&self, cluster: &ClusterId, target: &DdbVersion, by: &str) -> PlanRequest {
+    pub fn plan_request(&self, cluster: &ClusterId, target: &DdbVersion, by: &str) -> PlanRequest {
         PlanRequest {
             cluster: cluster.clone(),
             target: target.to_string(),

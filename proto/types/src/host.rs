@@ -77,7 +77,7 @@ pub struct NodeFacts {
 
 impl NodeFacts {
     /// The message that the node has no process, with the error that it exited with.
-    pub fn no_process(&self) -> String {
+    pub fn no_process_message(&self) -> String {
         let said = if self.last_words.is_empty() { "" } else { "; " };
         format!("no process{said}{}", self.last_words)
     }
@@ -216,7 +216,7 @@ pub struct Problem {
 }
 
 /// The default for host agents that are too old to report settings.
-pub(crate) fn settings_unasked() -> Observed<SettingsFacts> {
+pub(crate) fn settings_not_reported() -> Observed<SettingsFacts> {
     Observed::Unknown("its host agent is too old to report settings: upgrade it".to_owned())
 }
 
@@ -279,7 +279,7 @@ pub struct HostFacts {
     /// What lives only in memory on this host's nodes.
     pub memory: Observed<Vec<MemoryObject>>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
-    #[serde(default = "settings_unasked")]
+    #[serde(default = "settings_not_reported")]
     pub settings: Observed<SettingsFacts>,
     /// What is wrong.
     pub problems: Vec<Problem>,

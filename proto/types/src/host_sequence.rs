@@ -121,7 +121,7 @@ pub mod node_state {
 impl ReportKind {
     /// Whether a probe of the cluster would find something new. A node that is still starting or stopping changes
     /// nothing yet.
-    pub fn changes_the_cluster(&self) -> bool {
+    pub fn affects_cluster(&self) -> bool {
         use node_state::{READY, STARTED, STOPPED};
         if let Self::Node { state, .. } = self {
             return matches!(state.as_str(), STOPPED | STARTED | READY);

@@ -21,7 +21,7 @@ pub struct SettingsFacts {
 
 impl SettingsFacts {
     /// The facts of a host agent that queried every setting and found these values.
-    pub fn of(values: Vec<SettingValue>) -> Self {
+    pub fn from_values(values: Vec<SettingValue>) -> Self {
         Self { looked_for: setting_names().map(str::to_owned).collect(), values }
     }
 }
@@ -124,39 +124,40 @@ static KNOWLEDGE: LazyLock<ReleaseNotes> =
     LazyLock::new(|| toml::from_str(include_str!("releases.toml")).unwrap_or_default());
 
 /// The built-in release notes.
-pub fn knowledge() -> &'static ReleaseNotes {
+pub fn release_notes() -> &'static ReleaseNotes {
     &KNOWLEDGE
 }
 
 /// The names of all settings that entries refer to, aliases included: these are what host agents report.
 pub fn setting_names() -> impl Iterator<Item = &'static str> {
-    let settings = knowledge().setting.iter();
+    let settings = release_notes().setting.iter();
     settings
         .flat_map(|(name, setting)| std::iter::once(name).chain(&setting.aliases))
         .map(String::as_str)
 }
 
 /// The known problems of a running version, each with whether it is certain.
-pub fn faults_of(
+pub fn known_faults(
     version: &DdbVersion,
 ) -> impl Iterator<Item = (&'static ReleaseNote, VersionVerdict)> {
-    let entries = knowledge().entry.iter();
+    let entries = release_notes().entry.iter();
     entries.filter(|entry| entry.target.is_none() && entry.change.is_empty()).filter_map(|entry| {
-        let standing = entry.running.as_ref().or(entry.either.as_ref())?.status(version);
+        let standing = entry.running.as_ref().or(entry.either.as_ref())?.verdict(version);
         (standing != VersionVerdict::Clear).then_some((entry, standing))
     })
 }
 
 /// The release note by which a DolphinDB controller of this version keeps running after SIGTERM. `get` returns the
 /// controller's own settings. If the vendor's notes are unclear, the controller is assumed to exit.
-pub fn controller_outlives_sigterm(
+pub fn controller_sigterm_fault(
     version: &DdbVersion,
     get: &dyn Fn(&str) -> Option<String>,
 ) -> Option<&'static ReleaseNote> {
-    let certain = faults_of(version).filter(|(_, standing)| *standing == VersionVerdict::Affected);
+    let certain =
+        known_faults(version).filter(|(_, standing)| *standing == VersionVerdict::Affected);
     certain.map(|(entry, _)| entry).find(|entry| {
         entry.topic == Some(Topic::ControllerStop)
-            && entry.when.iter().all(|condition| condition.outcome(get) != ConditionResult::No)
+            && entry.when.iter().all(|condition| condition.evaluate(get) != ConditionResult::No)
     })
 }
 
@@ -207,7 +208,7 @@ pub enum ConditionResult {
 impl Condition {
     /// Returns the names of the setting, the older ones last.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        let aliases = knowledge().setting.get(&self.key).into_iter().flat_map(|it| &it.aliases);
+        let aliases = release_notes().setting.get(&self.key).into_iter().flat_map(|it| &it.aliases);
         std::iter::once(&self.key).chain(aliases).map(String::as_str)
     }
 
@@ -217,15 +218,15 @@ impl Condition {
     }
 
     /// Evaluates the condition on one node, whose settings `get` returns.
-    pub fn outcome(&self, get: &dyn Fn(&str) -> Option<String>) -> ConditionResult {
+    pub fn evaluate(&self, get: &dyn Fn(&str) -> Option<String>) -> ConditionResult {
         let value = self.value(get);
-        let default = || knowledge().setting.get(&self.key).and_then(|s| s.default.clone());
+        let default = || release_notes().setting.get(&self.key).and_then(|s| s.default.clone());
         match self.is {
             SettingPredicate::Set => yes_if(value.is_some()),
             SettingPredicate::Unset | SettingPredicate::UnsetEverywhere => yes_if(value.is_none()),
             SettingPredicate::On | SettingPredicate::Off => {
                 let text = value.or_else(default).unwrap_or_else(|| "false".to_owned());
-                match switch(&text) {
+                match parse_switch(&text) {
                     Some(on) => yes_if(on == (self.is == SettingPredicate::On)),
                     None => ConditionResult::Unknown(format!(
                         "`{}={text}` is neither on nor off",
@@ -234,24 +235,24 @@ impl Condition {
                 }
             }
             SettingPredicate::AboveHalfOfMemory | SettingPredicate::WithoutMemoryLimit => {
-                self.memory(value, get)
+                self.evaluate_memory(value, get)
             }
         }
     }
 
     /// An unset size is the vendor's default, which fits unless the memory is tiny. The manual does not define half of
     /// an unlimited memory.
-    fn memory(
+    fn evaluate_memory(
         &self,
         value: Option<String>,
         get: &dyn Fn(&str) -> Option<String>,
     ) -> ConditionResult {
         let Some(text) = value else { return ConditionResult::No };
-        let Some(size) = gigabytes(&text) else {
+        let Some(size) = parse_gigabytes(&text) else {
             return ConditionResult::Unknown(format!("`{}={text}` is no size", self.key));
         };
         let memory = get(MEMORY).unwrap_or_else(|| "0".to_owned());
-        match gigabytes(&memory) {
+        match parse_gigabytes(&memory) {
             _ if size == 0.0 => ConditionResult::No,
             Some(memory) if memory > 0.0 => {
                 yes_if(self.is == SettingPredicate::AboveHalfOfMemory && size > memory / 2.0)
@@ -267,7 +268,7 @@ const fn yes_if(holds: bool) -> ConditionResult {
 }
 
 /// A number is on unless it is 0.
-fn switch(text: &str) -> Option<bool> {
+fn parse_switch(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" => Some(true),
         "false" => Some(false),
@@ -275,7 +276,7 @@ fn switch(text: &str) -> Option<bool> {
     }
 }
 
-fn gigabytes(text: &str) -> Option<f64> {
+fn parse_gigabytes(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|size: &f64| size.is_finite() && *size >= 0.0)
 }
 
@@ -307,13 +308,13 @@ pub enum VersionVerdict {
 
 impl VersionRange {
     /// Whether a version is affected. The build variant makes no difference.
-    pub fn status(&self, version: &DdbVersion) -> VersionVerdict {
+    pub fn verdict(&self, version: &DdbVersion) -> VersionVerdict {
         if self.unclear.iter().any(|release| release.release() == version.release()) {
             return VersionVerdict::Unclear;
         }
         let numbers = version.numbers();
         let ended = self.below.as_ref().is_some_and(|below| numbers >= below.numbers());
-        if numbers < self.since.numbers() || ended || has_release(&self.fixed, version) {
+        if numbers < self.since.numbers() || ended || includes_change(&self.fixed, version) {
             return VersionVerdict::Clear;
         }
         VersionVerdict::Affected
@@ -322,7 +323,7 @@ impl VersionRange {
 
 /// Whether `version` includes the change that the versions in `brought` introduced. A listed release has it from the
 /// listed fourth number on; any other if it is newer than all listed versions of its line.
-pub fn has_release(brought: &[DdbVersion], version: &DdbVersion) -> bool {
+pub fn includes_change(brought: &[DdbVersion], version: &DdbVersion) -> bool {
     if let Some(same) = brought.iter().find(|v| v.release() == version.release()) {
         return version.patch() >= same.patch();
     }

@@ -33,7 +33,7 @@ pub struct Readmit {
 
 impl Readmit {
     /// Whether an operator vouched for the host's state; an enrolment only takes over a floor.
-    pub const fn proven(&self) -> bool {
+    pub const fn is_proven(&self) -> bool {
         self.forget || self.closes.is_some()
     }
 }

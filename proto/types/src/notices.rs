@@ -49,7 +49,7 @@ pub struct Notice {
 
 impl Notice {
     /// A notification that only tests the channel.
-    pub fn test(id: String, text: String, at_ms: u64) -> Self {
+    pub fn for_test(id: String, text: String, at_ms: u64) -> Self {
         Self {
             form: NOTICE_FORM,
             id,

@@ -93,7 +93,7 @@ pub enum RecoveryPolicy {
 const STAGE_WATCH_MS: u64 = 60_000;
 
 /// The default is not serialized, so that older plans keep their hash. Older host agents would refuse an unknown field.
-const fn is_shipped_watch(stage_watch_ms: &u64) -> bool {
+const fn is_default_watch(stage_watch_ms: &u64) -> bool {
     *stage_watch_ms == STAGE_WATCH_MS
 }
 
@@ -131,7 +131,7 @@ pub struct Policy {
     pub recover_timeout_ms: u64,
     /// How long the nodes of the first prepared host must run undisturbed before other hosts are prepared; 0 prepares
     /// all concurrently (S15).
-    #[serde(skip_serializing_if = "is_shipped_watch")]
+    #[serde(skip_serializing_if = "is_default_watch")]
     pub stage_watch_ms: u64,
     /// How often a node that died at startup is restarted after the first start.
     pub start_attempts: u32,
@@ -233,7 +233,7 @@ pub struct HostPlan {
 
 impl HostPlan {
     /// A host plan without nodes or facts: tests and tools fill in what they need.
-    pub fn bare(host: HostId) -> Self {
+    pub fn minimal(host: HostId) -> Self {
         Self {
             host,
             reason: String::new(),
@@ -313,7 +313,7 @@ pub struct Plan {
 impl Plan {
     /// A plan without canary, overrides, windows or package digest, and with the default policy: tests and tools fill
     /// in what they need.
-    pub fn bare(cluster: ClusterId, target: DdbVersion, hosts: Vec<HostPlan>) -> Self {
+    pub fn minimal(cluster: ClusterId, target: DdbVersion, hosts: Vec<HostPlan>) -> Self {
         let package = Package { file: "p.zip".to_owned(), sha256: String::new(), bytes: 0 };
         Self {
             hash: String::new(),
@@ -345,12 +345,12 @@ impl Plan {
         self.hosts.iter().find(|h| &h.host == host)
     }
 
-    /// See [`step_limit_ms`]. After another tool's turn a person may have to start the nodes.
-    pub fn step_limit_ms(&self, step: Step, undo: bool, nodes: usize) -> u64 {
+    /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
+    pub fn step_timeout_ms(&self, step: Step, undo: bool, nodes: usize) -> u64 {
         if self.turn.is_some() && step == Step::Join {
             return self.policy.recover_timeout_ms;
         }
-        step_limit_ms(step, undo, &self.policy, nodes)
+        step_timeout_ms(step, undo, &self.policy, nodes)
     }
 
     /// Returns every node's alias, in the plan's order.
@@ -482,7 +482,7 @@ impl HasReasons for PlanResponse {
 const MARGIN_MS: u64 = 60_000;
 
 /// The timeout of a step, or of its rollback, on a host with this many nodes.
-pub fn step_limit_ms(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
+pub fn step_timeout_ms(step: Step, undo: bool, policy: &Policy, nodes: usize) -> u64 {
     // Nodes start in parallel, except that the DolphinDB agent waits for the controller and data nodes for both.
     let waves = u64::try_from(nodes).unwrap_or(u64::MAX).clamp(1, 3);
     let terms = match step.spec().rollback {

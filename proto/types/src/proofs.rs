@@ -87,7 +87,7 @@ pub mod features {
 }
 
 /// The default for host agents that are too old to report the features in use.
-pub(crate) fn unasked() -> Observed<FeaturesInUse> {
+pub(crate) fn features_not_reported() -> Observed<FeaturesInUse> {
     Observed::Unknown(
         "its host agent is too old to report what the cluster uses: upgrade it".to_owned(),
     )

@@ -88,7 +88,7 @@ macro_rules! codes {
             }
 
             /// Who can clear a reason with this code.
-            pub const fn who(self) -> Responsible {
+            pub const fn responsible(self) -> Responsible {
                 match self { $(Self::$name => Responsible::$who,)* }
             }
 
@@ -326,7 +326,7 @@ impl Reason {
     }
 
     /// The subject, as a key that distinguishes reasons with the same code.
-    pub const fn about(&self) -> ReasonKey<'_> {
+    pub const fn subject_key(&self) -> ReasonKey<'_> {
         ReasonKey(self.subject.as_str())
     }
 }
@@ -353,7 +353,7 @@ pub enum Decision {
 }
 
 impl Decision {
-    pub const fn passes(&self) -> bool {
+    pub const fn is_pass(&self) -> bool {
         matches!(self, Self::Pass)
     }
 

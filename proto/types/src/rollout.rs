@@ -188,7 +188,7 @@ pub struct EngineRows {
 
 impl EngineRows {
     /// Returns the entry of an engine, inserting one if there is none.
-    pub fn of<'a>(engines: &'a mut Vec<Self>, name: &str) -> &'a mut Self {
+    pub fn get_or_insert<'a>(engines: &'a mut Vec<Self>, name: &str) -> &'a mut Self {
         let at = engines.iter().position(|it| it.engine == name).unwrap_or_else(|| {
             engines.push(Self { engine: name.to_owned(), ..Self::default() });
             engines.len() - 1
@@ -238,7 +238,7 @@ pub struct RolloutStatus {
 }
 
 impl RolloutStatus {
-    pub fn open_loss(&self) -> Option<&DataLoss> {
+    pub fn unacknowledged_loss(&self) -> Option<&DataLoss> {
         self.data_loss.as_ref().filter(|loss| loss.acknowledged.is_none())
     }
 }

@@ -20,7 +20,7 @@ pub enum TestSwitch {
 impl TestSwitch {
     pub const ALL: [Self; 4] = [Self::Breaks, Self::FailPoint, Self::StopPoints, Self::ClockOffset];
 
-    pub const fn variable(self) -> &'static str {
+    pub const fn env_var(self) -> &'static str {
         match self {
             Self::Breaks => "GRAYFIN_BREAKS",
             Self::FailPoint => "GRAYFIN_FAILPOINT",
@@ -32,17 +32,17 @@ impl TestSwitch {
     /// Returns its value. A release build has none, and does not even contain the name.
     pub fn value(self) -> Option<String> {
         #[cfg(debug_assertions)]
-        return std::env::var(self.variable()).ok().filter(|value| !value.is_empty());
+        return std::env::var(self.env_var()).ok().filter(|value| !value.is_empty());
         #[cfg(not(debug_assertions))]
         None
     }
 
     /// Lists the switches that are set, as `NAME=VALUE`.
-    pub fn in_force() -> Vec<String> {
+    pub fn list_active() -> Vec<String> {
         #[cfg(debug_assertions)]
         return Self::ALL
             .into_iter()
-            .filter_map(|switch| Some(format!("{}={}", switch.variable(), switch.value()?)))
+            .filter_map(|switch| Some(format!("{}={}", switch.env_var(), switch.value()?)))
             .collect();
         #[cfg(not(debug_assertions))]
         Vec::new()
@@ -50,7 +50,7 @@ impl TestSwitch {
 }
 
 /// The variable of [`TestSwitch::Breaks`].
-pub const VARIABLE: &str = TestSwitch::Breaks.variable();
+pub const VARIABLE: &str = TestSwitch::Breaks.env_var();
 
 /// Whether rules can be disabled in this build. Tests check this, not the debug assertions of their own crate: crates
 /// that are optimised for tests do without them.
@@ -66,7 +66,7 @@ pub fn check_rule(name: &str, kept: bool) -> bool {
 #[inline]
 pub fn mutant_active(name: &str) -> bool {
     #[cfg(debug_assertions)]
-    return switch::breaks(name);
+    return switch::is_disabled(name);
     #[cfg(not(debug_assertions))]
     {
         let _ = name;
@@ -75,9 +75,9 @@ pub fn mutant_active(name: &str) -> bool {
 }
 
 /// Disables exactly these rules in this thread. Does nothing in a release build.
-pub fn set(rules: &'static [&'static str]) {
+pub fn set_mutants(rules: &'static [&'static str]) {
     #[cfg(debug_assertions)]
-    switch::choose(rules);
+    switch::set_for_thread(rules);
     #[cfg(not(debug_assertions))]
     let _ = rules;
 }
@@ -97,11 +97,11 @@ mod switch {
         names.iter().flat_map(|names| names.split(',')).map(str::to_owned).collect()
     });
 
-    pub(super) fn choose(rules: &'static [&'static str]) {
+    pub(super) fn set_for_thread(rules: &'static [&'static str]) {
         OF_THE_THREAD.set(rules);
     }
 
-    pub(super) fn breaks(name: &str) -> bool {
+    pub(super) fn is_disabled(name: &str) -> bool {
         OF_THE_THREAD.get().contains(&name) || OF_THE_PROCESS.iter().any(|rule| rule == name)
     }
 }

@@ -42,9 +42,12 @@ pub struct TemporaryFacts {
 }
 
 /// Adds the changes that are not listed yet, so that each original value is recorded once.
-pub fn add(changes: &mut Vec<TemporarySetting>, more: impl IntoIterator<Item = TemporarySetting>) {
+pub fn merge_changes(
+    changes: &mut Vec<TemporarySetting>,
+    more: impl IntoIterator<Item = TemporarySetting>,
+) {
     for one in more {
-        if !changes.iter().any(|known| known.is_alike(one)) {
+        if !changes.iter().any(|known| known.is_same_setting(one)) {
             changes.push(one);
         }
     }
@@ -65,7 +68,7 @@ pub enum TemporarySetting {
 
 impl TemporarySetting {
     /// Whether both change the same setting, regardless of the original value.
-    pub const fn is_alike(self, other: Self) -> bool {
+    pub const fn is_same_setting(self, other: Self) -> bool {
         matches!(
             (self, other),
             (Self::SuspendedRecovery, Self::SuspendedRecovery)
@@ -74,7 +77,7 @@ impl TemporarySetting {
     }
 
     /// The script that an operator would run on a DolphinDB controller to undo it.
-    pub fn undone_by_hand(self) -> String {
+    pub fn undo_script(self) -> String {
         match self {
             Self::SuspendedRecovery => "resumeRecovery()".to_owned(),
             Self::RestartInterval { original_s } => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::FOREIGN_MAX;
 
 /// Truncates foreign text to [`FOREIGN_MAX`] bytes for an error.
-pub fn cut(text: &str) -> std::borrow::Cow<'_, str> {
+pub fn truncate_foreign(text: &str) -> std::borrow::Cow<'_, str> {
     if text.len() <= FOREIGN_MAX {
         return text.into();
     }
@@ -16,13 +16,13 @@ pub fn cut(text: &str) -> std::borrow::Cow<'_, str> {
 /// Up to this length a time and its limit are both written in seconds: `6 of 16 s`.
 const SECONDS_MAX_MS: u64 = 120_000;
 
-pub fn bytes(count: u64) -> String {
-    let (number, unit) = scaled(count);
+pub fn format_bytes(count: u64) -> String {
+    let (number, unit) = scale_bytes(count);
     format!("{number} {unit}")
 }
 
 /// Formats a number with thousands separators.
-pub fn count(number: u64) -> String {
+pub fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.chars().enumerate() {
@@ -35,34 +35,34 @@ pub fn count(number: u64) -> String {
 }
 
 /// Formats a noun with its number: `1 host`, `3 hosts`.
-pub fn some(number: usize, noun: &str) -> String {
+pub fn pluralize(number: usize, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{ending}")
 }
 
 /// `unit` is `bytes`, `ms` or a plural noun; a total of 0 means unknown.
-pub fn part(done: u64, total: u64, unit: &str) -> String {
+pub fn format_progress(done: u64, total: u64, unit: &str) -> String {
     // A step reads and writes in several passes: once it exceeds its total, the total counts as unknown.
     let total = if done > total { 0 } else { total };
     match (unit, total) {
-        ("ms", 0) => duration(done),
-        ("ms", _) => time(done, total),
-        ("bytes", 0) => bytes(done),
+        ("ms", 0) => format_duration(done),
+        ("ms", _) => format_time_progress(done, total),
+        ("bytes", 0) => format_bytes(done),
         ("bytes", _) => {
-            let ((number, unit), (of, of_unit)) = (scaled(done), scaled(total));
+            let ((number, unit), (of, of_unit)) = (scale_bytes(done), scale_bytes(total));
             let unit = if unit == of_unit { String::new() } else { format!(" {unit}") };
             format!("{number}{unit} of {of} {of_unit}")
         }
-        (_, 0) => format!("{} {unit}", count(done)),
-        (_, _) => format!("{} of {} {unit}", count(done), count(total)),
+        (_, 0) => format!("{} {unit}", format_count(done)),
+        (_, _) => format!("{} of {} {unit}", format_count(done), format_count(total)),
     }
 }
 
 /// Formats the elapsed part of a total time.
-pub fn time(done_ms: u64, total_ms: u64) -> String {
+pub fn format_time_progress(done_ms: u64, total_ms: u64) -> String {
     let done_ms = done_ms.min(total_ms);
     if total_ms > SECONDS_MAX_MS {
-        return format!("{} of {}", duration(done_ms), duration(total_ms));
+        return format!("{} of {}", format_duration(done_ms), format_duration(total_ms));
     }
     // Tenths of a second for short totals.
     let seconds = |ms: u64| {
@@ -76,7 +76,7 @@ pub fn time(done_ms: u64, total_ms: u64) -> String {
 }
 
 /// Formats an estimated duration coarsely, so that nobody takes it for a promise.
-pub fn about(ms: u64) -> String {
+pub fn format_estimate(ms: u64) -> String {
     let minutes = ms.div_ceil(60_000);
     match minutes {
         0 | 1 => "1 min".to_owned(),
@@ -85,7 +85,7 @@ pub fn about(ms: u64) -> String {
     }
 }
 
-fn scaled(count: u64) -> (String, &'static str) {
+fn scale_bytes(count: u64) -> (String, &'static str) {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;
     let mut scale: u64 = 1;
@@ -107,7 +107,7 @@ pub fn millis(time: Duration) -> u64 {
 }
 
 /// Formats a duration given in milliseconds.
-pub fn duration(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         0 if ms < 100 => format!("{ms} ms"),
@@ -122,7 +122,7 @@ pub fn duration(ms: u64) -> String {
 // processors substitute them.
 
 /// The intended ASCII character, if `letter` is a lookalike.
-fn meant(letter: char) -> Option<char> {
+fn ascii_equivalent(letter: char) -> Option<char> {
     Some(match letter {
         '“' | '”' | '„' => '"',
         '‘' | '’' => '\'',
@@ -137,13 +137,14 @@ fn meant(letter: char) -> Option<char> {
 }
 
 /// Replaces lookalike characters with their ASCII equivalents.
-pub fn plain(text: &str) -> String {
-    text.chars().map(|letter| meant(letter).unwrap_or(letter)).collect()
+pub fn replace_lookalikes(text: &str) -> String {
+    text.chars().map(|letter| ascii_equivalent(letter).unwrap_or(letter)).collect()
 }
 
 /// A message that names the first lookalike character of a text, if there is one.
-pub fn misleading(text: &str) -> Option<String> {
-    let (letter, meant) = text.chars().find_map(|letter| Some((letter, meant(letter)?)))?;
+pub fn lookalike_hint(text: &str) -> Option<String> {
+    let (letter, meant) =
+        text.chars().find_map(|letter| Some((letter, ascii_equivalent(letter)?)))?;
     Some(if meant == ' ' {
         "one of the spaces is another letter that looks like one: type it anew".to_owned()
     } else {
@@ -153,14 +154,14 @@ pub fn misleading(text: &str) -> Option<String> {
 
 /// The lookalike hint for a line of a configuration, to append to its error; empty if the line has no lookalike. Lines
 /// count from 1, and comments are ignored.
-pub fn misleading_in(text: &str, line: usize) -> String {
+pub fn line_lookalike_hint(text: &str, line: usize) -> String {
     let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
-    let why = misleading(line.split('#').next().unwrap_or_default());
+    let why = lookalike_hint(line.split('#').next().unwrap_or_default());
     why.map_or_else(String::new, |why| format!("; {why}"))
 }
 
 /// Quotes a word for a shell, if needed. Names that others chose may contain metacharacters.
-pub fn typed(word: &str) -> String {
+pub fn shell_quote(word: &str) -> String {
     let plain = |letter: char| letter.is_alphanumeric() || "/._-+:,@%=".contains(letter);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();

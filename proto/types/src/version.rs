@@ -32,7 +32,7 @@ pub struct BadVersion(pub String);
 
 impl DdbVersion {
     /// Parses the result of `version()`: the version, then a date, then perhaps platform, variant and architecture.
-    pub fn from_answer(answer: &str) -> Result<Self, BadVersion> {
+    pub fn from_server_reply(answer: &str) -> Result<Self, BadVersion> {
         let mut words = answer.split_ascii_whitespace();
         let mut version: Self =
             words.next().ok_or_else(|| BadVersion(answer.to_owned()))?.parse()?;
@@ -55,10 +55,10 @@ impl DdbVersion {
 
     /// Whether this build's variant can replace the installed one. Variants never mix, but from 3.00.6 on the `ABI`
     /// build succeeds `JIT`, and on ARM64 also the plain build.
-    pub fn continues(&self, installed: &Self, on_arm64: bool) -> bool {
+    pub fn is_successor_variant(&self, installed: &Self, on_arm64: bool) -> bool {
         let into_abi = self.variant == ABI && self.release() >= ABI_CONTINUES;
         let ended = installed.variant == JIT || (on_arm64 && installed.variant.is_empty());
-        self.same_variant(installed) || (into_abi && ended)
+        self.has_same_variant(installed) || (into_abi && ended)
     }
 
     /// Returns the first three numbers: what DolphinDB calls a release, and what plugins must
@@ -83,7 +83,7 @@ impl DdbVersion {
     }
 
     /// Variants never mix in one installation.
-    pub fn same_variant(&self, other: &Self) -> bool {
+    pub fn has_same_variant(&self, other: &Self) -> bool {
         self.variant == other.variant
     }
 
@@ -97,7 +97,7 @@ impl DdbVersion {
     }
 
     /// Ignores the variant.
-    pub fn same_numbers(&self, other: &Self) -> bool {
+    pub fn has_same_numbers(&self, other: &Self) -> bool {
         self.numbers == other.numbers
     }
 }

@@ -32,12 +32,12 @@ impl VouchedFact {
     }
 
     /// Finds a fact by the name that `--override` takes.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|fact| fact.name() == name)
     }
 
     /// The DolphinDB script with which an operator checks the fact.
-    pub const fn query(self) -> &'static str {
+    pub const fn check_script(self) -> &'static str {
         match self {
             Self::Memory => "[objs(true),getStreamingStat(),getStreamEngineStat(),getRecentJobs()]",
             Self::Version => "version()",
@@ -45,7 +45,7 @@ impl VouchedFact {
         }
     }
 
-    pub fn command(self, rollout: &RolloutId, host: &HostId) -> String {
+    pub fn vouch_command(self, rollout: &RolloutId, host: &HostId) -> String {
         format!("grayfin rollout retry {rollout} --host {host} --override {}=REASON", self.name())
     }
 
@@ -53,8 +53,8 @@ impl VouchedFact {
     pub fn remedy(self, rollout: &RolloutId, host: &HostId) -> String {
         format!(
             "if this stays, run `{}` on the nodes of {host} yourself; if all is well, `{}`",
-            self.query(),
-            self.command(rollout, host)
+            self.check_script(),
+            self.vouch_command(rollout, host)
         )
     }
 

@@ -39,7 +39,7 @@ impl FromStr for Selector {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        let bad = || BadSelector(crate::text::cut(text).into_owned());
+        let bad = || BadSelector(crate::text::truncate_foreign(text).into_owned());
         let mut labels = BTreeMap::new();
         for part in text.split(',') {
             let (label, value) = part.split_once('=').ok_or_else(bad)?;
@@ -156,7 +156,7 @@ impl FromStr for TimeOfDay {
         let time = parts.and_then(|(hour, minute)| {
             Some(Self { hour: number(hour, 24)?, minute: number(minute, 60)? })
         });
-        time.ok_or_else(|| BadTime(crate::text::cut(text).into_owned()))
+        time.ok_or_else(|| BadTime(crate::text::truncate_foreign(text).into_owned()))
     }
 }
 

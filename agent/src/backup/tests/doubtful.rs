@@ -46,25 +46,25 @@ fn what_a_doubtful_backup_says_of_rights_does_not_count() {
     let folder = host.path("backups");
     let store = BackupStore { disk: &RealDisk, folder: &folder };
     let mut one = store.open("one").unwrap();
-    assert_eq!(one.doubt(), None, "{:?}", one.doubt());
+    assert_eq!(one.tamper_risk(), None, "{:?}", one.tamper_risk());
     for line in &mut one.lines {
         line.entry.attributes.mode |= 0o6000;
         for name in ["security.capability", "trusted.x", "user.x"] {
             line.entry.attributes.xattrs.insert(name.to_owned(), "00".to_owned());
         }
     }
-    for backup in [one.clone().disarmed(), one.clone().owner_for((7, 8))] {
+    for backup in [one.clone().without_privileges(), one.clone().with_owner((7, 8))] {
         for TreeEntry { kind, attributes, .. } in backup.lines.iter().map(|line| &line.entry) {
             assert!(*kind == FileKind::Folder || attributes.mode & 0o6000 == 0, "{attributes:?}");
             assert_eq!(attributes.xattrs.keys().collect::<Vec<_>>(), ["user.x"]);
         }
     }
-    let given = one.owner_for((7, 8));
+    let given = one.with_owner((7, 8));
     let all = given.lines.iter().map(|line| &line.entry.attributes);
     assert!(all.clone().all(|it| (it.uid, it.gid, it.mode & 0o6000) == (7, 8, 0)));
 
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
-    let doubt = given.doubt().unwrap();
+    let doubt = given.tamper_risk().unwrap();
     assert!(doubt.contains(&folder.display().to_string()), "{doubt}");
 }
 
@@ -77,17 +77,17 @@ fn a_doubtful_backup_goes_only_where_the_nodes_own_folders_are() {
     let one = store.open("one").unwrap();
     let (own, server) = (rustix::process::geteuid().as_raw(), host.path("server"));
     let parts = ["HActl43-raft".to_owned()];
-    let writes = one.would_write(&parts, true).unwrap();
+    let writes = one.planned_writes(&parts, true).unwrap();
     assert!(writes.len() == 1 && writes[0].files > 0 && writes[0].bytes > 0, "{writes:?}");
-    one.stays_inside_target(&writes, own, &server).unwrap();
-    one.stays_inside_target(&writes, own + 1, &server).unwrap_err();
+    one.check_destinations(&writes, own, &server).unwrap();
+    one.check_destinations(&writes, own + 1, &server).unwrap_err();
     let at = |place: PathBuf| [RestoreWrites { place, ..writes[0].clone() }];
     // Gone, and to be there again.
-    one.stays_inside_target(&at(server.join("gone")), own, &server).unwrap();
-    one.stays_inside_target(&at(server.join("gone/deeper")), own, &server).unwrap_err();
+    one.check_destinations(&at(server.join("gone")), own, &server).unwrap();
+    one.check_destinations(&at(server.join("gone/deeper")), own, &server).unwrap_err();
     if own == 0 {
         for place in ["/etc/cron.d".into(), server.join("../../../../../../etc/cron.d")] {
-            one.stays_inside_target(&at(place), own, &server).unwrap_err();
+            one.check_destinations(&at(place), own, &server).unwrap_err();
         }
     }
 }

@@ -25,7 +25,7 @@ impl Host {
 
     fn copy_early_with(&self, disk: &dyn Disk, floor_bytes: u64) -> Result<PrecopySummary, Error> {
         let (host, cluster) = self.owner();
-        let copied = copy_before_stop(&PrecopyRequest {
+        let copied = run_precopy(&PrecopyRequest {
             disk,
             control: &IoControl::default(),
             backup_dir: &self.path("backups"),
@@ -210,7 +210,7 @@ fn other_bytes_are_found_whatever_size_and_times_say() {
     let list = early.join("EARLY.jsonl");
     let (header, mut lines, _): (serde_json::Value, Vec<serde_json::Value>, String) =
         read_manifest(&RealDisk, &list).unwrap();
-    let stamp = files::FileStamp::of(&fs::metadata(&copy).unwrap());
+    let stamp = files::FileStamp::from_metadata(&fs::metadata(&copy).unwrap());
     let line = lines.iter_mut().find(|line| line[1] == "raftWAL").unwrap();
     (line[2], line[3]) = (serde_json::to_value(stamp).unwrap(), digest.into());
     line[4] = quick.finish().1.into();
@@ -272,7 +272,7 @@ fn an_early_copy_is_no_backup_and_goes_with_its_lock() {
     others.iter().for_each(|name| fs::create_dir(host.path("backups").join(name)).unwrap());
     let (own, cluster) = host.owner();
     let remove = |keep| {
-        remove_early(&RealDisk, &host.path("backups"), (&own, &cluster), keep).unwrap();
+        remove_precopies(&RealDisk, &host.path("backups"), (&own, &cluster), keep).unwrap();
         host.path("backups").join(name).exists()
     };
     assert!(remove(Some(Token(7))), "that of the open lock stays");
@@ -292,10 +292,10 @@ fn a_full_disk_is_named_and_nothing_is_left_on_it() {
     let host = Host::new();
     let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
     host.copy_early_with(&disk, 0).unwrap();
-    for at in (0..disk.operations()).step_by(3) {
+    for at in (0..disk.operation_count()).step_by(3) {
         let disk = FaultyDisk::new(&host.path("trash"), Fault::None);
-        remove_early(&RealDisk, &host.path("backups"), owner(&host.owner()), None).unwrap();
-        disk.set(Fault::At(at, io::ErrorKind::StorageFull));
+        remove_precopies(&RealDisk, &host.path("backups"), owner(&host.owner()), None).unwrap();
+        disk.set_fault(Fault::At(at, io::ErrorKind::StorageFull));
         let error = host.copy_early_with(&disk, 0).unwrap_err();
         assert_eq!(error.code(), Code::DiskTooSmall, "operation {at}: {error}");
         assert_eq!(fs::read_dir(host.path("backups")).unwrap().count(), 0, "operation {at}");
@@ -321,7 +321,7 @@ fn a_life_that_ends_anywhere_leaves_a_whole_backup_to_the_next() {
             }
             fs::write(host.path(WAL), "changed").unwrap();
             let taken = host.take_with(&disk, &IoControl::default(), "one", 1);
-            if disk.crashed() {
+            if disk.has_crashed() {
                 taken.unwrap_err();
                 end();
                 store!(host, store, control);

@@ -54,7 +54,7 @@ fn found(root: &Path, node: NodeSource) -> (BTreeSet<String>, BTreeSet<String>) 
             continue;
         }
         let id = part.id.split_once('-').unwrap().1;
-        for file in walk(&part.path(), &*part.left_out()).unwrap() {
+        for file in walk(&part.path(), &*part.exclusions()).unwrap() {
             if file.metadata.is_file() {
                 let file = below(&part.path().join(file.relative));
                 copied.insert(format!("{id}:{}", file.trim_end_matches('/')));
@@ -144,9 +144,9 @@ fn software_behind_a_link_is_copied_and_a_nodes_data_in_it_are_not() {
     let parts = find_parts(&installation(&root), &[node]);
     let copied = |id: &str| {
         let part = parts.iter().find(|part| part.id == id).unwrap();
-        let all = walk(&part.path(), &*part.left_out()).unwrap();
+        let all = walk(&part.path(), &*part.exclusions()).unwrap();
         let copied = all.iter().filter(|found| found.metadata.is_file());
-        copied.map(files::WalkEntry::encoded).collect::<Vec<_>>()
+        copied.map(files::WalkEntry::encoded_path).collect::<Vec<_>>()
     };
     assert_eq!(copied("software"), ["libDolphinDB.so"]);
     assert_eq!(copied("scripts"), ["startAgent.sh"]);
@@ -181,7 +181,7 @@ fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
         }
         false
     };
-    assert_eq!(state_folders::bytes_in(dir.path(), &goes), Ok(10));
+    assert_eq!(state_folders::tree_size(dir.path(), &goes), Ok(10));
 }
 
 /// DolphinDB has dumps made by default, in the folder in which a node works.
@@ -198,8 +198,8 @@ fn what_nodes_leave_beside_the_software_is_not_copied_with_it() {
         fs::write(folder.join("core.4711"), &dump).unwrap();
         fs::write(folder.join("libcore.so"), &program).unwrap();
     }
-    for part in select(&installation(dir.path()), &[]) {
-        let left_out = part.left_out();
+    for part in select_parts(&installation(dir.path()), &[]) {
+        let left_out = part.exclusions();
         let names = [
             "agent.nohup-20250101.gz",
             "clean.log.sh",

@@ -9,7 +9,7 @@ fn retention_keeps_the_newest_good_ones() {
         host.take(&format!("b{at}"), at);
     }
     let partial = |host: &str, cluster: &str| {
-        let name = name(&cluster.parse().unwrap(), 7, Token(9));
+        let name = backup_name(&cluster.parse().unwrap(), 7, Token(9));
         partial_name(&host.parse().unwrap(), &name)
     };
     let others = [partial("host43", "trade-2"), partial("host44", "trade")];

@@ -34,7 +34,7 @@ impl Bench {
     }
 
     fn calls(&self, function: &str) -> usize {
-        self.nodes.iter().map(|node| node.count(function)).sum()
+        self.nodes.iter().map(|node| node.call_count(function)).sum()
     }
 }
 
@@ -51,7 +51,10 @@ async fn an_idle_writer_rests_and_goes_on_in_the_same_epoch_without_a_gap() {
     assert_eq!(after.longest_gap_ms, before.longest_gap_ms, "a rest is no gap");
     assert_eq!(bench.rows().rows() as u64, before.acknowledged);
     // A crash now would forget no acknowledged row.
-    assert_eq!(bench.canaries.kept(&cluster(), &order(1)).acknowledged, before.acknowledged);
+    assert_eq!(
+        bench.canaries.persisted_status(&cluster(), &order(1)).acknowledged,
+        before.acknowledged
+    );
 
     bench.canaries.start(&cluster(), &order(1)).await;
     let woken = bench.until("writing", |status| status.state == "writing").await;
@@ -142,14 +145,13 @@ async fn a_table_that_is_not_provably_ours_is_never_dropped() {
 async fn a_refused_drop_stops_nobody_and_one_of_unknown_outcome_holds_rows_back() {
     let bench = Bench::start().await;
     let old = bench.write(&order(1)).await;
-    bench.nodes.iter().for_each(|node| node.act("dropTable", FakeBehaviour::Break));
+    bench.nodes.iter().for_each(|node| node.set_behaviour("dropTable", FakeBehaviour::Break));
     bench.canaries.start(&cluster(), &first_of("r2")).await;
     let status = bench.until("more attempts", |_| bench.calls("dropTable") > 2).await;
     assert_eq!(status.sent, 0);
-    bench
-        .nodes
-        .iter()
-        .for_each(|node| node.act("dropTable", FakeBehaviour::Error("no right".to_owned())));
+    bench.nodes.iter().for_each(|node| {
+        node.set_behaviour("dropTable", FakeBehaviour::Error("no right".to_owned()))
+    });
     bench.acked(5).await;
     let new = bench.canaries.stop(&cluster(), &first_of("r2")).await.acknowledged;
     assert_eq!(bench.rows().rows() as u64, old + new);

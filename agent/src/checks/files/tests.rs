@@ -64,9 +64,9 @@ impl Place {
         if rustix::process::geteuid().is_root() {
             command.uid(uid).gid(uid);
         }
-        let child = process::started(&mut command);
+        let child = process::spawn_visible(&mut command);
         let process = process::identify(child.id()).unwrap().unwrap();
-        let spec = NodeAddress::parse("127.0.0.1:1:c1").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("127.0.0.1:1:c1").unwrap().to_spec(NodeRole::Controller);
         let source = NodeSource { spec, home: work.join("data"), config: BTreeMap::new() };
         Self { folder, installation, child, node: RunningNode { source, process, unit: None } }
     }
@@ -200,7 +200,7 @@ fn only_files_of_a_disk_that_are_open_for_writing_count() {
     let output = &found[&place.at("controller.nohup").canonicalize().unwrap()];
     assert!(output.is_output, "{output:?}");
     assert_eq!(found.len(), 2, "{found:?}");
-    let mut cat = process::waiting(Command::new("cat").stdout(Stdio::null()));
+    let mut cat = process::spawn_waiting(Command::new("cat").stdout(Stdio::null()));
     let none: Vec<_> = open_files(cat.id()).into_keys().collect();
     drop(cat.stdin.take());
     cat.wait().unwrap();
@@ -217,9 +217,9 @@ fn a_folder_on_the_way_keeps_a_user_from_a_file() {
     fs::set_permissions(&folder, Permissions::from_mode(0o700)).unwrap();
     let uid = fs::metadata(&file).unwrap().uid() + 4_711;
     let stranger = User { uid, groups: vec![] };
-    assert_eq!(barrier(&stranger, &file, READ), Some(folder.clone()));
-    assert_eq!(barrier(&stranger, &file, READ_WRITE), Some(file));
-    assert_eq!(barrier(&stranger, &folder.join("none"), READ), None);
+    assert_eq!(blocking_path(&stranger, &file, READ), Some(folder.clone()));
+    assert_eq!(blocking_path(&stranger, &file, READ_WRITE), Some(file));
+    assert_eq!(blocking_path(&stranger, &folder.join("none"), READ), None);
 }
 
 /// Only root can play somebody else.
@@ -230,7 +230,7 @@ fn a_process_may_read_what_its_user_may() {
     let secret = dir.path().join("secret");
     fs::write(&secret, "").unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o700)).unwrap();
-    let mut cat = process::waiting(Command::new("cat").uid(4321).gid(4321));
+    let mut cat = process::spawn_waiting(Command::new("cat").uid(4321).gid(4321));
     let may = readable_by(cat.id());
     let found = (may(&secret), may(Path::new("/etc/passwd")), may(Path::new("/none")));
     cat.kill().unwrap();

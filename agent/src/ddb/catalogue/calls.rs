@@ -6,7 +6,7 @@ use crate::ddb::{
     Value,
     catalogue::{
         Account, CHANGES, CallTarget, Function, PartialApplication, Privilege, READS, ReturnShape,
-        Script, Shape, column, maybe,
+        Script, Shape, column, optional,
     },
 };
 
@@ -90,7 +90,7 @@ pub(super) const CANARY_TABLE: &[&Function] =
 
 /// Creates the canary's own database and table, with `partitions` partitions. The names are interpolated into the
 /// script: the caller must have validated them.
-pub fn make_canary_table(database: &str, table: &str, engine: &str, partitions: u32) -> Script {
+pub fn create_canary_table(database: &str, table: &str, engine: &str, partitions: u32) -> Script {
     let last = partitions.saturating_sub(1);
     // OLAP is the default engine in every version.
     let (chosen, more) = match engine {
@@ -171,10 +171,10 @@ pub static GET_CLUSTER_PERF: Function = Function {
         column("mode", Shape::Whole),
         column("state", Shape::Flag),
         column("name", Shape::Text),
-        maybe("isLeader", Shape::Flag),
-        maybe("computeGroup", Shape::Text),
-        maybe("memoryUsed", Shape::Number),
-        maybe("maxMemSize", Shape::Number),
+        optional("isLeader", Shape::Flag),
+        optional("computeGroup", Shape::Text),
+        optional("memoryUsed", Shape::Number),
+        optional("maxMemSize", Shape::Number),
     ]),
     purpose: "tell which nodes the leading controller counts as alive",
     without: UNKNOWN_CLUSTER,
@@ -259,10 +259,10 @@ pub static OBJS: Function = Function {
     trial: Some(|| vec![Value::bool(true)]),
     answer: ReturnShape::Table(&[
         column("name", Shape::Text),
-        maybe("type", Shape::Text),
+        optional("type", Shape::Text),
         column("form", Shape::Text),
         column("shared", Shape::Flag),
-        maybe("extra", Shape::Text),
+        optional("extra", Shape::Text),
     ]),
     purpose: "list shared tables, which a restart takes away",
     ..HELD
@@ -277,8 +277,8 @@ pub static GET_STREAM_TABLES: Function = Function {
     trial: Some(|| vec![Value::int(0)]),
     answer: ReturnShape::Table(&[
         column("name", Shape::Text),
-        maybe("persisted", Shape::Flag),
-        maybe("loaded", Shape::Flag),
+        optional("persisted", Shape::Flag),
+        optional("loaded", Shape::Flag),
     ]),
     purpose: "list stream tables and see whether they are loaded again",
     ..HELD
@@ -305,7 +305,7 @@ pub static GET_STREAMING_STAT: Function = Function {
     name: "getStreamingStat",
     answer: ReturnShape::Tables(
         "subWorkers",
-        &[maybe("topic", Shape::Text), maybe("raftGroup", Shape::Whole)],
+        &[optional("topic", Shape::Text), optional("raftGroup", Shape::Whole)],
     ),
     purpose: "list subscriptions to stream tables",
     ..HELD
@@ -476,16 +476,16 @@ pub fn count_own_chunks() -> Script {
 
 /// The Raft group of each persisted stream table, in order. The names are interpolated into the script: the caller must
 /// have validated them.
-pub fn groups_of_tables(names: &[&String]) -> Script {
-    told_of_tables(names, "raftGroup")
+pub fn table_raft_groups(names: &[&String]) -> Script {
+    persistence_meta_field(names, "raftGroup")
 }
 
 /// The last Raft log sequence number of each of these stream tables.
-pub fn numbers_of_tables(names: &[&String]) -> Script {
-    told_of_tables(names, "lastLogSeqNum")
+pub fn table_log_positions(names: &[&String]) -> Script {
+    persistence_meta_field(names, "lastLogSeqNum")
 }
 
-fn told_of_tables(names: &[&String], key: &str) -> Script {
+fn persistence_meta_field(names: &[&String], key: &str) -> Script {
     let one = |name: &&String| format!("getPersistenceMeta(objByName(\"{name}\", true)).{key}");
     let all: Vec<String> = names.iter().map(one).collect();
     Script::new(&GET_PERSISTENCE_META, &[&OBJ_BY_NAME], format!("[{}]", all.join(", ")))
@@ -592,8 +592,8 @@ pub static LICENSE: Function = Function {
     right: Privilege::Guest,
     answer: ReturnShape::Dictionary(&[
         column("expiration", Shape::Moment),
-        maybe("version", Shape::Text),
-        maybe("productKey", Shape::Text),
+        optional("version", Shape::Text),
+        optional("productKey", Shape::Text),
     ]),
     purpose: "find out whether the licence lets the new version start",
     without: "whether the licence allows the new version is unknown, and no rollout starts",
@@ -762,20 +762,20 @@ pub(super) const ORDERS: &[&Function] = &[
     &GET_DATANODE_RESTART_INTERVAL,
 ];
 
-/// Stores in the session the deadline for [`in_time`] to begin, by the node's own clock.
-pub fn latest(function: &'static Function, from_now: Duration) -> Script {
+/// Stores in the session the deadline for [`call_before_deadline`] to begin, by the node's own clock.
+pub fn set_call_deadline(function: &'static Function, from_now: Duration) -> Script {
     let source = format!("grayfinLatest = now() + {}", from_now.as_millis());
     Script::new(function, &[], source)
 }
 
-/// Calls a function unless the deadline set by [`latest`] has passed.
-pub fn in_time(function: &'static Function, arguments: &str) -> Script {
+/// Calls a function unless the deadline set by [`set_call_deadline`] has passed.
+pub fn call_before_deadline(function: &'static Function, arguments: &str) -> Script {
     let late = "if(now() > grayfinLatest){ throw \"it came too late\" }";
     Script::new(function, &[], format!("{late}\n{function}({arguments})"))
 }
 
 /// Calls a function without a deadline. Only for tests that break a rule on purpose.
-pub fn whenever(function: &'static Function, arguments: &str) -> Script {
+pub fn call_without_deadline(function: &'static Function, arguments: &str) -> Script {
     Script::new(function, &[], format!("{function}({arguments})"))
 }
 
@@ -822,7 +822,7 @@ pub(super) const USED: &[&Function] = &[&GET_CLUSTER_DFS_DATABASES, &SCHEMA, &OP
 
 /// The engine of each database, in order; an empty string is OLAP. The paths are interpolated into the script: the
 /// caller must have validated them.
-pub fn engines_of(databases: &[&str]) -> Script {
+pub fn database_engines(databases: &[&str]) -> Script {
     let one = |path: &&str| format!("string(schema(database(\"{path}\"))[\"engineType\"])");
     let all: Vec<String> = databases.iter().map(one).collect();
     Script::new(&SCHEMA, &[&OPEN_DATABASE], format!("[{}]", all.join(", ")))

@@ -23,7 +23,7 @@ const REPLICAS_MAX: usize = 6;
 /// Pads a list of aliases. No alias contains this character.
 const NO_NODE: &str = "?";
 
-fn scan(source: impl Into<String>) -> Script {
+fn scan_script(source: impl Into<String>) -> Script {
     Script::new(&GET_CLUSTER_CHUNKS_STATUS, &[], source)
 }
 
@@ -40,7 +40,7 @@ pub enum ChunkGroups {
 }
 
 impl ChunkGroups {
-    const fn table(self) -> &'static str {
+    const fn table_name(self) -> &'static str {
         match self {
             Self::Whole => "grayfin_e",
             Self::Uneven { .. } => "grayfin_u",
@@ -48,7 +48,7 @@ impl ChunkGroups {
     }
 
     /// How many replicas of each chunk have a flag column.
-    pub const fn told_apart(self) -> usize {
+    pub const fn flag_count(self) -> usize {
         match self {
             Self::Whole => 0,
             Self::Uneven { replicas } => replicas,
@@ -56,8 +56,8 @@ impl ChunkGroups {
     }
 
     /// The columns that flag current replicas, each preceded by a comma.
-    fn flags(self) -> String {
-        (1..=self.told_apart()).map(|at| format!(", c{at}")).collect()
+    fn flag_columns(self) -> String {
+        (1..=self.flag_count()).map(|at| format!(", c{at}")).collect()
     }
 }
 
@@ -65,7 +65,7 @@ impl ChunkGroups {
 /// number prefix can be distinguished from the alias.
 pub fn fetch_chunks(volumes: bool) -> Script {
     let aside = if volumes { ":[^,]*|P[0-9]+-" } else { ":[^,]*" };
-    scan(format!(
+    scan_script(format!(
         "grayfin_c = select chunkId, file, version, state, replicaCount, replicas, \
          regexReplace(replicas, \"{aside}\", \"\") as place from getClusterChunksStatus()"
     ))
@@ -73,11 +73,11 @@ pub fn fetch_chunks(volumes: bool) -> Script {
 
 /// One `replicas` value, to detect its format.
 pub fn sample_replicas() -> Script {
-    scan("exec top 1 replicas from grayfin_c where replicas != \"\"")
+    scan_script("exec top 1 replicas from grayfin_c where replicas != \"\"")
 }
 
 /// The value of the `corrupt` field for an intact replica, in the sample's format.
-fn sound(sample: &str) -> &'static str {
+fn not_corrupt_literal(sample: &str) -> &'static str {
     let first = sample.split(',').next().unwrap_or_default();
     let corrupt = first.split(':').nth(2).unwrap_or_default();
     if matches!(corrupt, "false" | "true") { "false" } else { "0" }
@@ -87,7 +87,7 @@ fn sound(sample: &str) -> &'static str {
 pub fn split_replicas(sample: &str) -> Script {
     let first = sample.split(',').next().unwrap_or_default();
     let more = first.split(':').count().saturating_sub(3);
-    let sound = sound(sample);
+    let sound = not_corrupt_literal(sample);
     // What follows the third field of an entry, up to the comma.
     let tail = if more == 0 { ",".to_owned() } else { format!("(:[^:,]*){{{more}}},") };
     let mut whole = Vec::new();
@@ -97,7 +97,7 @@ pub fn split_replicas(sample: &str) -> Script {
         sum.push_str(" + one");
     }
     let columns = "chunkId, file, version, state, replicaCount, replicas, place";
-    scan(format!(
+    scan_script(format!(
         "grayfin_s = select {columns}, \
          regexReplace(\";\" + regexReplace(replicas + \",\", \"{tail}\", \";\"), \";[^:;]*:\", \"|\") as held, \
          \"|\" + string(version) + \":{sound}\" as one from grayfin_c\n\
@@ -108,9 +108,9 @@ pub fn split_replicas(sample: &str) -> Script {
 }
 
 /// Groups the chunks whose replicas are all current by placement, and counts them.
-pub fn group_whole_chunks() -> Script {
-    let table = ChunkGroups::Whole.table();
-    scan(format!(
+pub fn group_current_chunks() -> Script {
+    let table = ChunkGroups::Whole.table_name();
+    scan_script(format!(
         "{table} = select count(*) as n, first(file) as example from grayfin_s where whole == 1 \
          group by state, replicaCount, place"
     ))
@@ -118,31 +118,33 @@ pub fn group_whole_chunks() -> Script {
 
 /// Counts the chunks that have a replica that is not current.
 pub fn count_uneven_chunks() -> Script {
-    scan("exec count(*) from grayfin_s where whole == 0")
+    scan_script("exec count(*) from grayfin_s where whole == 0")
 }
 
 /// Lists the chunks that have a replica that is not current.
 pub fn uneven_chunks(limit: usize) -> Script {
-    scan(format!(
+    scan_script(format!(
         "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where whole == 0"
     ))
 }
 
 /// The number of commas in the longest replica list among the uneven chunks.
 pub fn widest_uneven_chunk() -> Script {
-    scan("exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from grayfin_s where whole == 0")
+    scan_script(
+        "exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from grayfin_s where whole == 0",
+    )
 }
 
 /// Groups the uneven chunks by placement and by which of their first `replicas` replicas are current, and counts them.
 pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
     let groups = ChunkGroups::Uneven { replicas };
-    let (table, sound) = (groups.table(), sound(sample));
+    let (table, sound) = (groups.table_name(), not_corrupt_literal(sample));
     let mut lines = vec![format!(
         "{table} = select file, state, replicaCount, place, regexReplace(\"@\" + held, \"@[|]?\", \"\") as held, \
          string(version) + \":{sound}\" as one from grayfin_s where whole == 0"
     )];
     for at in 1..=replicas {
-        let before = ChunkGroups::Uneven { replicas: at - 1 }.flags();
+        let before = ChunkGroups::Uneven { replicas: at - 1 }.flag_columns();
         lines.push(format!(
             "{table} = select file, state, replicaCount, place{before}, \
              iif(regexReplace(held, \"[|;].*\", \"\") == one, 1, 0) as c{at}, \
@@ -152,18 +154,21 @@ pub fn group_uneven_chunks(replicas: usize, sample: &str) -> Script {
     lines.push(format!(
         "{table} = select count(*) as n, first(file) as example from {table} \
          group by state, replicaCount, place{}",
-        groups.flags()
+        groups.flag_columns()
     ));
-    scan(lines.join("\n"))
+    scan_script(lines.join("\n"))
 }
 
 pub fn count_groups(groups: ChunkGroups) -> Script {
-    scan(format!("exec count(*) from {}", groups.table()))
+    scan_script(format!("exec count(*) from {}", groups.table_name()))
 }
 
 /// The number of commas in the longest replica list among the groups.
 pub fn widest_group(groups: ChunkGroups) -> Script {
-    scan(format!("exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from {}", groups.table()))
+    scan_script(format!(
+        "exec max(strlen(regexReplace(place, \"[^,]\", \"\"))) from {}",
+        groups.table_name()
+    ))
 }
 
 /// Computes for each group how many current replicas are on these nodes, and at how many distinct addresses. Only the
@@ -173,7 +178,7 @@ pub fn measure_groups(
     replicas: usize,
     nodes: &[(NodeAlias, String)],
 ) -> Script {
-    let (table, flags) = (groups.table(), groups.flags());
+    let (table, flags) = (groups.table_name(), groups.flag_columns());
     let mut by_address: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (alias, address) in nodes {
         by_address.entry(address).or_default().push(alias.as_str());
@@ -191,7 +196,7 @@ pub fn measure_groups(
     let mut lines = vec![format!("grayfin_n = [{}]", names.join(", "))];
     let (mut known, mut rest) = (String::new(), "place");
     for at in 1..=replicas {
-        let current = if at <= groups.told_apart() { format!(" * c{at}") } else { String::new() };
+        let current = if at <= groups.flag_count() { format!(" * c{at}") } else { String::new() };
         // 0 for a node that is not in the list.
         let address = format!(
             "(find(grayfin_n, regexReplace({rest}, \",.*\", \"\")) + {room}) / {room}{current}"
@@ -216,23 +221,23 @@ pub fn measure_groups(
         addresses.join(" + "),
         live.join(" + ")
     ));
-    scan(lines.join("\n"))
+    scan_script(lines.join("\n"))
 }
 
 /// Counts measured groups, and the chunks in them, by state, address count and live replica count.
 pub fn count_measured(groups: ChunkGroups) -> Script {
-    scan(format!(
+    scan_script(format!(
         "select count(*) as places, sum(n) as chunks, first(example) as example from {} \
          group by state, addresses, live",
-        groups.table()
+        groups.table_name()
     ))
 }
 
 /// Lists all groups, or those measured at up to `addresses` addresses.
 pub fn list_groups(groups: ChunkGroups, addresses: Option<u32>) -> Script {
     let which = addresses.map(|most| format!(" where addresses <= {most}")).unwrap_or_default();
-    let (table, flags) = (groups.table(), groups.flags());
-    scan(format!("select state, replicaCount, place, n, example{flags} from {table}{which}"))
+    let (table, flags) = (groups.table_name(), groups.flag_columns());
+    scan_script(format!("select state, replicaCount, place, n, example{flags} from {table}{which}"))
 }
 
 /// Selects the chunks that may be under-replicated.
@@ -259,7 +264,7 @@ impl ReplicaFilter {
 }
 
 /// The expression for a chunk's replica list where the count alone is inconclusive; empty for all other chunks.
-fn doubtful(short: Option<&ReplicaFilter>) -> &'static str {
+fn ambiguous_replicas_expr(short: Option<&ReplicaFilter>) -> &'static str {
     if short.is_some_and(|short| !short.down.is_empty()) {
         "iif(state != \"COMPLETE\", \"\", replicas)"
     } else {
@@ -269,7 +274,7 @@ fn doubtful(short: Option<&ReplicaFilter>) -> &'static str {
 
 /// Lists chunks that are being recovered.
 pub fn recovering_chunks(limit: usize) -> Script {
-    unsettled(limit, None, "state == \"RECOVERING\"")
+    list_chunks_where(limit, None, "state == \"RECOVERING\"")
 }
 
 /// Lists other chunks that are not complete, or may have too few replicas. Where the factor was lowered once, old
@@ -279,30 +284,34 @@ pub fn incomplete_chunks(limit: usize, short: Option<&ReplicaFilter>) -> Script 
         || "state != \"COMPLETE\"".to_owned(),
         |short| format!("(state != \"COMPLETE\" or {})", short.condition()),
     );
-    unsettled(limit, short, &format!("state != \"RECOVERING\" and {other}"))
+    list_chunks_where(limit, short, &format!("state != \"RECOVERING\" and {other}"))
 }
 
 /// Lists chunks that may be under-replicated.
-pub fn short_chunks(limit: usize, short: &ReplicaFilter) -> Script {
-    unsettled(limit, Some(short), &format!("state != \"RECOVERING\" and {}", short.condition()))
+pub fn under_replicated_chunks(limit: usize, short: &ReplicaFilter) -> Script {
+    list_chunks_where(
+        limit,
+        Some(short),
+        &format!("state != \"RECOVERING\" and {}", short.condition()),
+    )
 }
 
 /// Lists chunks that are neither complete nor being recovered.
 pub fn constructing_chunks(limit: usize) -> Script {
-    unsettled(limit, None, "state != \"RECOVERING\" and state != \"COMPLETE\"")
+    list_chunks_where(limit, None, "state != \"RECOVERING\" and state != \"COMPLETE\"")
 }
 
-fn unsettled(limit: usize, short: Option<&ReplicaFilter>, condition: &str) -> Script {
-    scan(format!(
+fn list_chunks_where(limit: usize, short: Option<&ReplicaFilter>, condition: &str) -> Script {
+    scan_script(format!(
         "select top {limit} string(chunkId) as id, file, state, version, replicaCount, {} as told \
          from grayfin_s where {condition}",
-        doubtful(short)
+        ambiguous_replicas_expr(short)
     ))
 }
 
 /// Counts chunks that may be under-replicated, and those of them that are complete.
-pub fn count_short_chunks(short: &ReplicaFilter) -> Script {
-    scan(format!(
+pub fn count_under_replicated(short: &ReplicaFilter) -> Script {
+    scan_script(format!(
         "select count(*) as chunks, sum(iif(state == \"COMPLETE\", 1, 0)) as complete from grayfin_s \
          where state != \"RECOVERING\" and {}",
         short.condition()
@@ -310,51 +319,51 @@ pub fn count_short_chunks(short: &ReplicaFilter) -> Script {
 }
 
 /// Stores the possibly under-replicated chunks in a session table, sorted by id.
-pub fn sort_short_chunks(short: &ReplicaFilter) -> Script {
-    scan(format!(
+pub fn sort_under_replicated(short: &ReplicaFilter) -> Script {
+    scan_script(format!(
         "grayfin_l = select string(chunkId) as id, file, version, replicaCount, \
          iif(state == \"COMPLETE\", 1, 0) as complete, {} as told \
          from grayfin_s where state != \"RECOVERING\" and {}\n\
          grayfin_l = select * from grayfin_l order by id",
-        doubtful(Some(short)),
+        ambiguous_replicas_expr(Some(short)),
         short.condition()
     ))
 }
 
 /// Counts the rows of the sorted table.
 pub fn count_sorted_chunks() -> Script {
-    scan("exec count(*) from grayfin_l")
+    scan_script("exec count(*) from grayfin_l")
 }
 
 /// Returns one page of the sorted table.
 pub fn sorted_chunks(rows: &std::ops::Range<usize>) -> Script {
-    scan(format!(
+    scan_script(format!(
         "select top {}:{} id, version, replicaCount, complete, told from grayfin_l",
         rows.start, rows.end
     ))
 }
 
 /// Returns the paths of the given chunks of the sorted table.
-pub fn paths_of_chunks(ids: &[String]) -> Script {
-    scan(format!("select id, file from grayfin_l where id in [\"{}\"]", ids.join("\", \"")))
+pub fn chunk_paths(ids: &[String]) -> Script {
+    scan_script(format!("select id, file from grayfin_l where id in [\"{}\"]", ids.join("\", \"")))
 }
 
 /// Counts the chunks that the scan began with.
 pub fn count_scanned_chunks() -> Script {
-    scan("exec count(*) from grayfin_s")
+    scan_script("exec count(*) from grayfin_s")
 }
 
 /// Lists some chunks as the controller wrote them: either those that the scan considers fully current, or the others.
 pub fn sample_chunks(limit: usize, whole: bool) -> Script {
     let whole = u8::from(whole);
-    scan(format!(
+    scan_script(format!(
         "select top {limit} file, state, version, replicaCount, replicas from grayfin_s where whole == {whole}"
     ))
 }
 
 /// Starts the plain scan: stores the chunk table unchanged, and returns its row count.
 pub fn fetch_plain_chunks() -> Script {
-    scan(
+    scan_script(
         "grayfin_p = select chunkId, file, version, state, replicaCount, replicas from getClusterChunksStatus()\n\
          exec count(*) from grayfin_p",
     )
@@ -362,7 +371,7 @@ pub fn fetch_plain_chunks() -> Script {
 
 /// Returns one page of the plain scan's table.
 pub fn plain_chunks(rows: &std::ops::Range<usize>) -> Script {
-    scan(format!(
+    scan_script(format!(
         "select top {}:{} chunkId, file, version, state, replicaCount, replicas from grayfin_p",
         rows.start, rows.end
     ))

@@ -61,7 +61,7 @@ pub enum CallTarget {
 
 impl CallTarget {
     /// Whether a node of this role has the function. The caller must check leadership itself.
-    pub const fn has(self, role: NodeRole) -> bool {
+    pub const fn includes(self, role: NodeRole) -> bool {
         match self {
             Self::Every => true,
             Self::Members => !matches!(role, NodeRole::DdbAgent),
@@ -231,13 +231,13 @@ const fn column(name: &'static str, shape: Shape) -> Column {
 }
 
 /// A column that some versions do not have.
-const fn maybe(name: &'static str, shape: Shape) -> Column {
+const fn optional(name: &'static str, shape: Shape) -> Column {
     Column { name, shape, may_miss: true }
 }
 
 impl Shape {
     /// Whether values of this type are compatible with the shape. Empty columns may have any type.
-    fn fits(self, found: &Elements) -> bool {
+    fn accepts(self, found: &Elements) -> bool {
         if found.count == 0 {
             return true;
         }
@@ -297,15 +297,15 @@ impl fmt::Display for ReturnShape {
 impl ReturnShape {
     /// Validates a value against this return type. The error names what is missing.
     pub fn check(&self, value: &Value) -> Result<(), String> {
-        self.check_form(&ResponseSchema::of(value))
+        self.check_schema(&ResponseSchema::from_value(value))
     }
 
     /// Validates a value's schema alone.
-    pub fn check_form(&self, form: &ResponseSchema) -> Result<(), String> {
+    pub fn check_schema(&self, form: &ResponseSchema) -> Result<(), String> {
         match self {
             Self::Nothing => Ok(()),
             Self::One(shape) => {
-                let fits = matches!(form, ResponseSchema::Scalar(found) if shape.fits(found));
+                let fits = matches!(form, ResponseSchema::Scalar(found) if shape.accepts(found));
                 let missing = || Err(format!("no {shape:?}").to_lowercase());
                 if fits || form.is_null() { Ok(()) } else { missing() }
             }
@@ -317,7 +317,7 @@ impl ReturnShape {
                     | ResponseSchema::Dictionary(_)
                     | ResponseSchema::Table(_) => None,
                 };
-                let fits = found.is_some_and(|found| Shape::Text.fits(found));
+                let fits = found.is_some_and(|found| Shape::Text.accepts(found));
                 if fits { Ok(()) } else { Err("no texts".to_owned()) }
             }
             Self::Dates => {
@@ -373,7 +373,7 @@ fn check_table(found: &[SchemaField], columns: &[Column]) -> Result<(), String> 
         match ResponseSchema::find(found, column.name) {
             None if column.may_miss => {}
             None => return Err(format!("no column `{}`", column.name)),
-            Some(ResponseSchema::Vector(values)) if column.shape.fits(values) => {}
+            Some(ResponseSchema::Vector(values)) if column.shape.accepts(values) => {}
             Some(ResponseSchema::Vector(values)) => {
                 let (name, kind, shape) = (column.name, values.kind, column.shape);
                 return Err(format!("a column `{name}` of {kind:?} instead of {shape:?}"));
@@ -423,40 +423,40 @@ pub struct SchemaField {
 }
 
 impl Elements {
-    fn of(vector: &Vector) -> Self {
+    fn from_vector(vector: &Vector) -> Self {
         Self { kind: vector.kind, count: vector.len(), null: false }
     }
 }
 
 impl ResponseSchema {
-    pub fn of(value: &Value) -> Self {
+    pub fn from_value(value: &Value) -> Self {
         match value {
             Value::Nothing => Self::Nothing,
             Value::Scalar(vector) => {
-                Self::Scalar(Elements { null: value.is_null(), ..Elements::of(vector) })
+                Self::Scalar(Elements { null: value.is_null(), ..Elements::from_vector(vector) })
             }
-            Value::Vector(vector) => Self::Vector(Elements::of(vector)),
+            Value::Vector(vector) => Self::Vector(Elements::from_vector(vector)),
             Value::Matrix => Self::Matrix,
             Value::Dictionary(dictionary) => {
                 let entry = |at| SchemaField {
-                    column: dictionary.keys.word(at).unwrap_or_default().into_owned(),
-                    holds: Self::of_element(&dictionary.values, at),
+                    column: dictionary.keys.text_at(at).unwrap_or_default().into_owned(),
+                    holds: Self::from_element(&dictionary.values, at),
                 };
                 Self::Dictionary((0..dictionary.keys.len()).map(entry).collect())
             }
             Value::Table(table) => {
                 let column = |(name, vector): &(String, Vector)| SchemaField {
                     column: name.clone(),
-                    holds: Self::Vector(Elements::of(vector)),
+                    holds: Self::Vector(Elements::from_vector(vector)),
                 };
                 Self::Table(table.columns.iter().map(column).collect())
             }
         }
     }
 
-    fn of_element(values: &Vector, at: usize) -> Self {
+    fn from_element(values: &Vector, at: usize) -> Self {
         let plain = || Self::Scalar(Elements { kind: values.kind, count: 1, null: false });
-        values.value(at).map_or_else(plain, Self::of)
+        values.value(at).map_or_else(plain, Self::from_value)
     }
 
     /// Whether the response is absent or a null scalar.
@@ -515,7 +515,7 @@ pub struct PartialApplication {
     calls: Vec<&'static str>,
 }
 
-fn names(function: &'static Function, more: &[&'static Function]) -> Vec<&'static str> {
+fn function_names(function: &'static Function, more: &[&'static Function]) -> Vec<&'static str> {
     std::iter::once(&function).chain(more).map(|function| function.name).collect()
 }
 
@@ -526,7 +526,7 @@ impl Script {
         more: &[&'static Function],
         source: impl Into<String>,
     ) -> Self {
-        let calls = names(function, more);
+        let calls = function_names(function, more);
         Self { source: source.into(), calls, account: function.account }
     }
 
@@ -543,7 +543,7 @@ impl Script {
 impl PartialApplication {
     /// Private: only the catalogue constructs partial applications.
     fn new(function: &'static Function, more: &[&'static Function], text: String) -> Self {
-        Self { function, text, calls: names(function, more) }
+        Self { function, text, calls: function_names(function, more) }
     }
 
     /// The text that is sent in place of the function's name.

@@ -5,16 +5,16 @@ use super::{Masks, NameKind};
 fn masks() -> Masks {
     let version = "1.30.21.4".parse().unwrap();
     let mut masks = Masks::new([&version].into_iter());
-    masks.name(NameKind::Node, "data-7");
-    masks.name(NameKind::Host, "db1.example");
-    masks.name(NameKind::Name, "8");
+    masks.register(NameKind::Node, "data-7");
+    masks.register(NameKind::Host, "db1.example");
+    masks.register(NameKind::Name, "8");
     masks
 }
 
 #[test]
 fn names_and_addresses_go_and_what_was_wrong_stays() {
     let mut masks = masks();
-    let mut shown = |text: &str| masks.text(text, true);
+    let mut shown = |text: &str| masks.redact_text(text, true);
     assert_eq!(
         shown("`db1.example:8902` did not answer `getRecentJobs` within 2.0 s"),
         "`HOST-1:8902` did not answer `getRecentJobs` within 2.0 s"
@@ -34,6 +34,6 @@ fn names_and_addresses_go_and_what_was_wrong_stays() {
 #[test]
 fn new_columns_stay_readable() {
     let mut masks = masks();
-    assert_eq!(masks.text("brandNewColumn", false), "brandNewColumn");
-    assert_eq!(masks.text("data-7.brandNewColumn", false), "NODE-1.brandNewColumn");
+    assert_eq!(masks.redact_text("brandNewColumn", false), "brandNewColumn");
+    assert_eq!(masks.redact_text("data-7.brandNewColumn", false), "NODE-1.brandNewColumn");
 }

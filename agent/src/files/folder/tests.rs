@@ -26,7 +26,7 @@ fn links_of_ours_are_followed_and_paths_end_where_they_do_for_everybody() {
     symlink("loop", root.join("loop")).unwrap();
     for path in ["real/deep", "near/deep", "near/far", "near/./far/../deep"] {
         let path = root.join(path);
-        for folder in [open(&path), name_by_name(&path, OpenPurpose::Change)] {
+        for folder in [open(&path), resolve_path(&path, OpenPurpose::Change)] {
             let folder = folder.unwrap();
             let found = rustix::fs::statat(folder, "file", AtFlags::SYMLINK_NOFOLLOW);
             assert_eq!(found.unwrap().st_size, 4, "{}", path.display());
@@ -155,7 +155,7 @@ fn parents_come_first_links_are_not_followed_and_skipped_trees_are_left_out() {
     fs::write(dir.path().join("b/c/x"), b"1").unwrap();
     symlink("/", dir.path().join("a/root")).unwrap();
     let all = walk(dir.path(), &|p| p == Path::new("left")).unwrap();
-    let names: Vec<_> = all.iter().map(WalkEntry::encoded).collect();
+    let names: Vec<_> = all.iter().map(WalkEntry::encoded_path).collect();
     let mut sorted = names.clone();
     sorted.sort();
     assert_eq!(sorted, ["", "a", "a/root", "b", "b/c", "b/c/x"]);
@@ -172,20 +172,20 @@ fn an_entry_cannot_leave_its_root() {
         kind: FileKind::Folder,
         attributes: Attributes::default(),
     };
-    assert!(entry("a/b").relative().is_some());
+    assert!(entry("a/b").relative_path().is_some());
     for bad in ["../a", "/etc/x", "a/../../b", "%00"] {
-        assert!(entry(bad).relative().is_none(), "{bad}");
+        assert!(entry(bad).relative_path().is_none(), "{bad}");
     }
 }
 
 #[test]
 fn a_backup_goes_on_where_its_volume_does_not_know_the_owner() {
     for refused in [Errno::PERM, Errno::INVAL] {
-        assert_eq!(is_given(OwnerPolicy::WhereAllowed, Err(refused)), Ok(false));
-        assert_eq!(is_given(OwnerPolicy::Exact, Err(refused)), Err(refused));
+        assert_eq!(check_chown(OwnerPolicy::WhereAllowed, Err(refused)), Ok(false));
+        assert_eq!(check_chown(OwnerPolicy::Exact, Err(refused)), Err(refused));
     }
-    assert_eq!(is_given(OwnerPolicy::WhereAllowed, Err(Errno::IO)), Err(Errno::IO));
-    assert_eq!(is_given(OwnerPolicy::Exact, Ok(())), Ok(true));
+    assert_eq!(check_chown(OwnerPolicy::WhereAllowed, Err(Errno::IO)), Err(Errno::IO));
+    assert_eq!(check_chown(OwnerPolicy::Exact, Ok(())), Ok(true));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_file_that_stays_ours_runs_nobody_with_our_rights() {
             sets.effective.remove(CapabilitySet::CHOWN);
             rustix::thread::set_capabilities(None, sets).unwrap();
             let file = File::open(&path).unwrap();
-            theirs.apply_to(file.as_fd(), OwnerPolicy::WhereAllowed).unwrap();
+            theirs.apply_to_fd(file.as_fd(), OwnerPolicy::WhereAllowed).unwrap();
         });
         as_others.join().unwrap();
     });

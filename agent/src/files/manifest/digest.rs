@@ -69,46 +69,46 @@ pub fn hash_file(
     path: &Path,
     control: &IoControl,
 ) -> Result<(String, u64), Error> {
-    let file = disk.open_read(path).map_err(Error::at("open", path))?;
-    hash_open(disk, (&file, path), &mut vec![0; BLOCK], control)
+    let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
+    sha256_open_file(disk, (&file, path), &mut vec![0; BLOCK], control)
 }
 
 /// Hashes a regular file with BLAKE3, without following a link at its name. Returns digest and length.
-pub fn quick_hash_file(
+pub fn blake3_file(
     disk: &dyn Disk,
     path: &Path,
     control: &IoControl,
 ) -> Result<(String, u64), Error> {
-    let file = disk.open_read(path).map_err(Error::at("open", path))?;
-    quick_open(disk, (&file, path), &mut vec![0; BLOCK], control)
+    let file = disk.open_read(path).map_err(Error::with_context("open", path))?;
+    blake3_open_file(disk, (&file, path), &mut vec![0; BLOCK], control)
 }
 
 /// Returns the SHA-256 and length of an open file.
-pub(super) fn hash_open(
+pub(super) fn sha256_open_file(
     disk: &dyn Disk,
     file: (&File, &Path),
     buffer: &mut [u8],
     control: &IoControl,
 ) -> Result<(String, u64), Error> {
     let mut hasher = Hasher::default();
-    let length = read_open(disk, file, buffer, control, &mut |bytes| hasher.update(bytes))?;
+    let length = read_blocks(disk, file, buffer, control, &mut |bytes| hasher.update(bytes))?;
     Ok((hasher.finish(), length))
 }
 
 /// Returns the BLAKE3 and length of an open file.
-pub(crate) fn quick_open(
+pub(crate) fn blake3_open_file(
     disk: &dyn Disk,
     file: (&File, &Path),
     buffer: &mut [u8],
     control: &IoControl,
 ) -> Result<(String, u64), Error> {
     let mut quick = Blake3Hasher::default();
-    let length = read_open(disk, file, buffer, control, &mut |bytes| quick.update(bytes))?;
+    let length = read_blocks(disk, file, buffer, control, &mut |bytes| quick.update(bytes))?;
     Ok((quick.finish(), length))
 }
 
 /// Reads an open file to its end; returns its length.
-fn read_open(
+fn read_blocks(
     disk: &dyn Disk,
     (file, path): (&File, &Path),
     buffer: &mut [u8],
@@ -117,8 +117,8 @@ fn read_open(
 ) -> Result<u64, Error> {
     let mut length = 0_u64;
     loop {
-        control.check()?;
-        let count = disk.read(file, path, buffer).map_err(Error::at("read", path))?;
+        control.check_cancelled()?;
+        let count = disk.read(file, path, buffer).map_err(Error::with_context("read", path))?;
         let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
         take(bytes);
         length += bytes.len() as u64;

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{DiskSpace, volume_root};
-use crate::threads::blocks;
+use super::{DiskSpace, nearest_existing_dir};
+use crate::threads::assert_can_block;
 use parking_lot::{Condvar, Mutex};
 
 /// Runs `work` on its own thread. Returns `None` on timeout, and abandons the thread.
@@ -15,7 +15,7 @@ pub(super) fn with_timeout<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    blocks();
+    assert_can_block();
     let (done, result) = mpsc::channel();
     std::thread::Builder::new().spawn(move || drop(done.send(work()))).ok()?;
     result.recv_timeout(limit).ok()
@@ -45,7 +45,7 @@ impl HangGuard {
         limit: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        blocks();
+        assert_can_block();
         let (since, ended) = &*self.0;
         let mut since = since.lock();
         while let Some(begun) = *since {
@@ -66,5 +66,5 @@ impl HangGuard {
 /// Whether the volume of a path responds in time, even with an error.
 pub fn is_responsive(path: &Path, limit: Duration) -> bool {
     let path = path.to_owned();
-    with_timeout(limit, move || drop(DiskSpace::of(&volume_root(&path)))).is_some()
+    with_timeout(limit, move || drop(DiskSpace::for_path(&nearest_existing_dir(&path)))).is_some()
 }

@@ -1,7 +1,7 @@
 //! DolphinDB's configuration files as people write and copy them.
 
 use super::*;
-use crate::host::config_files::testing::{NODES, written};
+use crate::host::config_files::testing::{NODES, write_config_dir};
 
 #[test]
 fn bad_lines_are_problems_that_name_file_and_line() {
@@ -17,10 +17,10 @@ fn bad_lines_are_problems_that_name_file_and_line() {
         ("controller.cfg", "", "controller.cfg"),
         ("agent.cfg", "localSite=\"h:1:a\"\n", "agent.cfg:1"),
     ] {
-        let (_dir, places) = written(&[(name, text)]);
+        let (_dir, places) = write_config_dir(&[(name, text)]);
         let problems = DdbConfig::load(&places).problems;
         assert_eq!(problems.len(), 1, "{text}");
-        let problem = problems[0].problem();
+        let problem = problems[0].to_problem();
         assert_eq!(problem.code, Code::ConfigUnreadable);
         assert!(problem.subject.ends_with(place), "{problems:?}");
     }
@@ -35,7 +35,7 @@ fn a_bad_line_leaves_open_only_what_it_could_have_said() {
         ("cluster.cfg", "what is this\n".to_owned(), false),
         ("cluster.nodes", format!("{NODES}what is this\n"), true),
     ] {
-        let (_dir, places) = written(&[(name, &text)]);
+        let (_dir, places) = write_config_dir(&[(name, &text)]);
         let configured = DdbConfig::load(&places);
         assert_eq!(configured.problems.len(), 1, "{text}");
         assert_eq!(configured.unclear.is_some(), unclear, "{text}");
@@ -45,24 +45,24 @@ fn a_bad_line_leaves_open_only_what_it_could_have_said() {
 #[test]
 fn own_nodes_are_those_with_the_address_of_this_hosts_controller_or_agent() {
     let agent = "mode=agent\nsites=db1:8921:a1:agent,10.0.0.1:8920:c1:controller,10.0.0.2:8920:c2:controller:voter\n";
-    let (_dir, places) = written(&[("cluster.nodes", NODES), ("agent.cfg", agent)]);
+    let (_dir, places) = write_config_dir(&[("cluster.nodes", NODES), ("agent.cfg", agent)]);
     let configured = DdbConfig::load(&places);
     assert!(configured.problems.is_empty(), "{:?}", configured.problems);
     assert_eq!(configured.known_controllers.len(), 2);
     let Observed::Known(Some(nodes)) = &configured.nodes else { panic!() };
     let own: Vec<NodeSpec> =
-        nodes.nodes.iter().filter(|s| configured.is_own(&nodes.nodes, s)).cloned().collect();
+        nodes.nodes.iter().filter(|s| configured.is_local(&nodes.nodes, s)).cloned().collect();
     // `agent.cfg` says `db1`; the alias says which address the cluster uses.
     let aliases: Vec<&str> = own.iter().map(|spec| spec.alias.as_str()).collect();
     assert_eq!(aliases, ["c1", "a1", "n1"]);
-    assert_eq!(shared_host(&own), None);
-    let problem = shared_host(&nodes.nodes).unwrap();
+    assert_eq!(shared_host_problem(&own), None);
+    let problem = shared_host_problem(&nodes.nodes).unwrap();
     assert_eq!((problem.code, problem.subject.as_str()), (Code::SharedHost, "`c1`, `c2`"));
 }
 
 #[test]
 fn missing_files_are_no_problem_but_known_to_be_missing() {
-    let (_dir, places) = written(&[]);
+    let (_dir, places) = write_config_dir(&[]);
     let configured = DdbConfig::load(&places);
     assert_eq!(configured.nodes, Observed::Known(None));
     assert!(configured.problems.is_empty() && configured.controller.is_none());
@@ -87,7 +87,7 @@ fn nodes_are_read_and_their_digest_ignores_order_blanks_and_comments() {
 #[test]
 fn a_line_that_is_not_understood_leaves_the_others_and_no_digest() {
     let text = DecodedText { text: format!("{NODES}-- old machines --\n"), guessed: false };
-    let (read, bad) = ConfiguredNodes::read("cluster.nodes", &text);
+    let (read, bad) = ConfiguredNodes::parse_lenient("cluster.nodes", &text);
     assert_eq!((read.nodes.len(), bad.len(), bad[0].line), (5, 1, Some(8)));
     assert!(read.digest.why_unknown().unwrap().contains("cluster.nodes"), "{read:?}");
 }
@@ -109,7 +109,7 @@ fn load(own: &[(&str, &str)]) -> (DdbConfig, Vec<String>) {
             (*name, own.iter().find(|(own, _)| own == name).map_or(*text, |(_, text)| *text))
         })
         .collect();
-    let (_dir, places) = written(&files);
+    let (_dir, places) = write_config_dir(&files);
     let configured = DdbConfig::load(&places);
     assert!(configured.problems.is_empty(), "{:?}", configured.problems);
     let names = configured
@@ -142,7 +142,7 @@ fn a_host_with_a_controller_alone_has_no_agent() {
     assert_eq!(unused, ["agent.cfg"]);
     assert!(configured.ddb_agent.is_none() && configured.known_controllers.is_empty());
     let Observed::Known(Some(nodes)) = &configured.nodes else { panic!() };
-    assert!(!nodes.nodes.iter().any(|spec| configured.is_own(&nodes.nodes, spec)));
+    assert!(!nodes.nodes.iter().any(|spec| configured.is_local(&nodes.nodes, spec)));
 }
 
 #[test]
@@ -186,31 +186,33 @@ fn a_comment_is_told_from_a_value_that_looks_like_one() {
         ),
         ("", ""),
     ] {
-        assert_eq!(without_comment(line), rest, "{line}");
+        assert_eq!(strip_comment(line), rest, "{line}");
     }
 }
 
 #[test]
 fn a_long_line_is_quoted_in_part() {
-    assert_eq!(quoted("控制"), "`控制`");
-    assert!(!quoted("s3SecretAccessKey abc").contains("abc"));
-    assert_eq!(quoted(&"控".repeat(100)), format!("`{}…`", "控".repeat(80)));
+    assert_eq!(quote_unless_secret("控制"), "`控制`");
+    assert!(!quote_unless_secret("s3SecretAccessKey abc").contains("abc"));
+    assert_eq!(quote_unless_secret(&"控".repeat(100)), format!("`{}…`", "控".repeat(80)));
 }
 
 #[test]
 fn keys_keep_their_order_and_their_fronts() {
     let text = "volumes=/plain/<ALIAS>\n%43.volumes=/pattern/<ALIAS>\nworkerNum=4\nworkerNum=8\n";
     let cfg = Properties::parse("cluster.cfg", text).unwrap();
-    assert_eq!(cfg.line("workerNum"), Some((4, "8")));
-    assert_eq!(cfg.all("volumes").count(), 2);
+    assert_eq!(cfg.get_with_line("workerNum"), Some((4, "8")));
+    assert_eq!(cfg.get_all("volumes").count(), 2);
     assert_eq!(cfg.pairs()[1].0, "%43.volumes");
 }
 
 #[test]
 fn a_bad_line_is_named_and_the_others_count() {
     let text = "mode=controller\nwhat is this\ndfsReplicationFactor=3 // copies\n";
-    let (cfg, bad) =
-        Properties::read("controller.cfg", &DecodedText { text: text.to_owned(), guessed: false });
+    let (cfg, bad) = Properties::parse_lenient(
+        "controller.cfg",
+        &DecodedText { text: text.to_owned(), guessed: false },
+    );
     assert_eq!(cfg.get("dfsReplicationFactor"), Some("3"));
     let told: Vec<String> = bad.iter().map(ToString::to_string).collect();
     assert_eq!(told, ["`controller.cfg` line 2: `what is this` is not `key=value`"]);
@@ -223,7 +225,7 @@ fn a_value_whose_letters_are_guessed_is_not_used() {
     let text = grayfin_proto::documents::decode(
         b"# \xbf\xd8\xd6\xc6\ndfsMetaDir=/\xbf\xd8\xd6\xc6\nworkerNum=4\n",
     );
-    let (cfg, bad) = Properties::read("controller.cfg", &text);
+    let (cfg, bad) = Properties::parse_lenient("controller.cfg", &text);
     assert_eq!(cfg.pairs(), [("workerNum".to_owned(), "4".to_owned())]);
     assert_eq!((bad.len(), bad[0].line), (1, Some(2)));
     assert!(bad[0].why.contains("save the file as UTF-8"), "{}", bad[0].why);
@@ -243,7 +245,7 @@ fn wildcards_match_as_documented() {
         ("%%", "", true),
         ("?", "", false),
     ] {
-        assert_eq!(matches(pattern, text), fits, "{pattern} {text}");
+        assert_eq!(matches_wildcard(pattern, text), fits, "{pattern} {text}");
     }
 }
 
@@ -259,7 +261,7 @@ fn the_most_exact_line_wins_and_the_macro_is_replaced() {
         ("redoLogDir", "/r2"),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let of = |alias| effective(&lines, alias);
+    let of = |alias| effective_settings(&lines, alias);
     assert_eq!(of("node43")["volumes"], "/w/node43");
     assert_eq!(of("data1")["volumes"], "/a/data1,/b/data1");
     assert_eq!(of("node43")["chunkMetaDir"], "/m");
@@ -290,12 +292,12 @@ fn own(
     let agent = format!("mode=agent\nlocalSite={}\n", site(agent, 8901, "a"));
     let files =
         [("cluster.nodes", TWO_HOSTS), ("controller.cfg", &*controller), ("agent.cfg", &*agent)];
-    let (_dir, places) = written(&files);
+    let (_dir, places) = write_config_dir(&files);
     let mut configured = DdbConfig::load(&places);
     let seen = seen.iter().map(|role| (*role, None)).collect();
-    configured.believe(&places, &seen, is_here);
-    let all = configured.named();
-    let own: Vec<&NodeSpec> = all.iter().filter(|it| configured.is_own(&all, it)).collect();
+    configured.reconcile_with_processes(&places, &seen, is_here);
+    let all = configured.all_nodes();
+    let own: Vec<&NodeSpec> = all.iter().filter(|it| configured.is_local(&all, it)).collect();
     let name = configured.copied.map(|it| {
         assert_eq!(it.address, OLD);
         it.file.file_name().unwrap().to_string_lossy().into_owned()
@@ -337,19 +339,19 @@ fn what_may_be_this_hosts_is_still_claimed() {
 #[test]
 fn a_process_that_was_given_another_site_than_its_file_is_believed() {
     let agent = "mode=agent\nlocalSite=10.0.0.1:8901:a1\n";
-    let (_dir, places) = written(&[("cluster.nodes", TWO_HOSTS), ("agent.cfg", agent)]);
+    let (_dir, places) = write_config_dir(&[("cluster.nodes", TWO_HOSTS), ("agent.cfg", agent)]);
     let mut configured = DdbConfig::load(&places);
     let site = NodeAddress::parse("10.0.0.4:8901:a4").unwrap();
     let seen = [(NodeRole::DdbAgent, Some(site))].into();
-    configured.believe(&places, &seen, &known);
-    let all = configured.named();
+    configured.reconcile_with_processes(&places, &seen, &known);
+    let all = configured.all_nodes();
     let n1 = all.iter().find(|node| node.alias.as_str() == "n1").unwrap();
-    assert!(!configured.is_own(&all, n1) && configured.copied.is_none());
+    assert!(!configured.is_local(&all, n1) && configured.copied.is_none());
 }
 
 #[test]
 fn an_address_of_this_machine_can_be_bound_and_no_other() {
-    assert_eq!(is_here("127.0.0.1"), Some(true));
+    assert_eq!(is_local_address("127.0.0.1"), Some(true));
     // For documentation: no machine has it. Some machines may bind every address.
-    assert_ne!(is_here("192.0.2.1"), None);
+    assert_ne!(is_local_address("192.0.2.1"), None);
 }

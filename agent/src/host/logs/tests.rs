@@ -19,7 +19,7 @@ const LINES: &str = "2026-12-01 08:00:00.000001 <ERROR> :an old one\n\
 #[test]
 fn the_last_error_counts_and_none_from_before_the_start() {
     let (_dir, path) = log(LINES);
-    let at = |line: &str| time_ms(line);
+    let at = |line: &str| parse_timestamp_ms(line);
     let found = last_error(&path, at("2026-12-20 08:00:00")).unwrap();
     assert!(found.line.ends_with("<ERROR> :The license has expired."), "{found}");
     assert!(found.to_string().contains("controller.log` says: "), "{found}");
@@ -63,7 +63,7 @@ fn nothing_secret_is_quoted() {
         ("password expired, password=abc", "password expired, password (the rest is hidden)"),
         ("Failed to bind the socket on port 8920", "Failed to bind the socket on port 8920"),
     ] {
-        assert_eq!(masked(line), shown);
+        assert_eq!(redact_secrets(line), shown);
     }
 }
 
@@ -107,10 +107,10 @@ fn a_startup_script_runs_until_the_log_says_that_it_is_over() {
     ] {
         text.push_str(&format!("{line}\n"));
         std::fs::write(&log, &text).unwrap();
-        assert_eq!(runs_script(&log, None).unwrap(), runs, "{line}");
+        assert_eq!(is_running_script(&log, None).unwrap(), runs, "{line}");
     }
-    let end = LogPosition::of(&log).unwrap();
-    assert!(!runs_script(&log, end).unwrap(), "that was its last life");
+    let end = LogPosition::end_of(&log).unwrap();
+    assert!(!is_running_script(&log, end).unwrap(), "that was its last life");
 }
 
 struct Log {
@@ -138,7 +138,7 @@ impl Log {
 
     fn look_at(&self, now_ms: i64, pid: u32, started_ms: i64) -> Observed<bool> {
         let alias = NodeAlias::new("c1").unwrap();
-        self.markers.look_at(now_ms, &alias, &process(pid), started_ms, &self.path)
+        self.markers.scan_at(now_ms, &alias, &process(pid), started_ms, &self.path)
     }
 
     fn rename(&self, name: &str) {
@@ -271,26 +271,26 @@ fn a_marker_that_was_found_stays_found_for_its_process() {
 fn a_marker_after_a_position_is_found() {
     let log = Log::new();
     log.add(&format!("{NEW}\n"));
-    let before = LogPosition::of(&log.path).unwrap();
-    assert!(!marker_since(&log.path, before).unwrap());
+    let before = LogPosition::end_of(&log.path).unwrap();
+    assert!(!has_marker_since(&log.path, before).unwrap());
     log.add("something\n");
-    assert!(!marker_since(&log.path, before).unwrap());
+    assert!(!has_marker_since(&log.path, before).unwrap());
     log.add(NEW);
-    assert!(marker_since(&log.path, before).unwrap());
-    assert!(marker_since(&log.path, None).unwrap());
-    assert!(!marker_since(Path::new("/nowhere/x.log"), None).unwrap());
+    assert!(has_marker_since(&log.path, before).unwrap());
+    assert!(has_marker_since(&log.path, None).unwrap());
+    assert!(!has_marker_since(Path::new("/nowhere/x.log"), None).unwrap());
 }
 
 #[test]
 fn a_process_has_only_the_files_open_that_it_has_not_closed() {
     let dir = tempfile::tempdir().unwrap();
     let (log, own) = (dir.path().join("controller.log"), std::process::id());
-    assert!(!has_open(own, &log), "it is not there");
+    assert!(!has_file_open(own, &log), "it is not there");
     let open = File::create(&log).unwrap();
-    assert!(has_open(own, &log));
+    assert!(has_file_open(own, &log));
     drop(open);
-    assert!(!has_open(own, &log));
-    assert!(has_open(u32::MAX, &log), "nobody knows");
+    assert!(!has_file_open(own, &log));
+    assert!(has_file_open(u32::MAX, &log), "nobody knows");
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn times_of_old_and_new_servers_are_read() {
         ("2023-13-02 21:14:07 x", None),
         ("", None),
     ] {
-        assert_eq!(time_ms(line), time, "{line}");
+        assert_eq!(parse_timestamp_ms(line), time, "{line}");
     }
 }
 
@@ -323,6 +323,6 @@ fn a_zone_is_told_from_a_log_that_is_only_old() {
         (100 * HOUR + 60_000, 92 * HOUR, 0),
         (100 * HOUR, 50 * HOUR, 0),
     ] {
-        assert_eq!(behind_ms(written, last), behind, "{written} {last}");
+        assert_eq!(zone_offset_ms(written, last), behind, "{written} {last}");
     }
 }

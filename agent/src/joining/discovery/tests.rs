@@ -125,8 +125,8 @@ fn an_installation_is_known_by_its_processes_files_and_units() {
     // No script and no unit starts its agent: somebody typed this.
     let typed = [&*executable.display().to_string(), "-mode", "agent"].map(str::to_owned);
     assert_eq!((&found.start_controller, &found.start_ddb_agent), (&None, &Some(typed.to_vec())));
-    assert_eq!(found.others().into_iter().collect::<Vec<_>>(), ["10.0.0.2"]);
-    assert_eq!(found.controllers().into_iter().collect::<Vec<_>>(), ["10.0.0.1:8900:ctl1"]);
+    assert_eq!(found.peer_addresses().into_iter().collect::<Vec<_>>(), ["10.0.0.2"]);
+    assert_eq!(found.controller_sites().into_iter().collect::<Vec<_>>(), ["10.0.0.1:8900:ctl1"]);
 }
 
 /// An upgrade stops and masks a node's unit.

@@ -11,7 +11,7 @@ use grayfin_types::{
 
 use super::*;
 use crate::{
-    files::temporary_name,
+    files::temp_path,
     ledger::{
         checkpoint::{Checkpoint, REPORTS_KEPT},
         log::COMPACT_AFTER,
@@ -20,8 +20,8 @@ use crate::{
 };
 
 fn plan() -> Plan {
-    let hosts = ["host43", "host44", "host45"].map(|host| HostPlan::bare(host.parse().unwrap()));
-    Plan::bare("trade".parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts.to_vec())
+    let hosts = ["host43", "host44", "host45"].map(|host| HostPlan::minimal(host.parse().unwrap()));
+    Plan::minimal("trade".parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts.to_vec())
 }
 
 fn authority() -> Authority {
@@ -30,7 +30,7 @@ fn authority() -> Authority {
 
 fn order(ledger: &Ledger, token: Token, task: Task) {
     let cluster = plan().cluster;
-    let number = ledger.state(|state| state.last_order(&cluster).next());
+    let number = ledger.state(|state| state.last_order_number(&cluster).next());
     let rollout = "r1".parse().unwrap();
     let order = Box::new(Order { authority: authority(), cluster, number, token, rollout, task });
     let (answer, boot_id) = (OrderResponse::accept(None), "b".to_owned());
@@ -75,7 +75,7 @@ fn fill(ledger: &Ledger) {
 }
 
 fn compact(ledger: &Ledger) -> Result<(), Error> {
-    ledger.writer().compact(ledger.host())
+    ledger.lock_writer().compact(ledger.host())
 }
 
 /// All that others can learn from a ledger: its state, every running hash, and its newest reports.
@@ -97,9 +97,9 @@ fn a_thousand_turns_leave_only_their_running_hashes() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
     (0..10).for_each(|_| take_turn(&ledger, &plan()).unwrap());
-    let (ten, early) = (used(&file.bytes()) as u64, ledger.mark(None));
+    let (ten, early) = (used(&file.durable_bytes()) as u64, ledger.mark(None));
     (10..1000).for_each(|_| take_turn(&ledger, &plan()).unwrap());
-    let thousand = used(&file.bytes()) as u64;
+    let thousand = used(&file.durable_bytes()) as u64;
     // A hash takes 22 letters; a report less than 400.
     let bound = COMPACT_AFTER + 22 * ledger.position() + 400 * REPORTS_KEPT as u64;
     assert!(thousand < bound && bound < 100 * ten / 3, "{ten} {thousand} {bound}");
@@ -131,7 +131,7 @@ fn nothing_is_forgotten_in_any_sequence_of_entries_compactions_and_power_losses(
             let before = known(&ledger);
             let is_cut_short = roll(2) == 0;
             if is_cut_short {
-                file.fail_sync();
+                file.fail_next_sync();
             }
             assert_eq!(compact(&ledger).is_err(), is_cut_short);
             if is_cut_short {
@@ -160,17 +160,17 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
     let (path, host) = (folder.path().join(FILE), "host43".parse().unwrap());
     let open = || {
         let ledger = Ledger::open(folder.path(), &host).unwrap();
-        ledger.marked([folder.path().to_owned()], Generation(1))
+        ledger.with_high_water_marks([folder.path().to_owned()], Generation(1))
     };
     let token = back_up(&open(), "d1");
     let ledger = open();
     assert!(compact(&ledger).is_err(), "a lock is open");
-    assert_eq!(peek(folder.path()).unwrap().open_lock(), Some(token));
+    assert_eq!(peek(folder.path()).unwrap().open_token(), Some(token));
     readmit(&ledger, Some(token));
     fill(&ledger);
     let older = fs::read(&path).unwrap();
     // A crash has left more than the new file takes.
-    fs::write(temporary_name(&path), vec![1; 1 << 20]).unwrap();
+    fs::write(temp_path(&path), vec![1; 1 << 20]).unwrap();
     for _ in 0..2 {
         ledger.reserve(LOCK_ROOM).unwrap();
         compact(&ledger).unwrap();
@@ -178,10 +178,13 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
         assert!((bytes.len() - used(&bytes)) as u64 >= LOCK_ROOM);
         take_turn(&ledger, &plan()).unwrap();
     }
-    assert!(!temporary_name(&path).exists());
-    assert!(has_taken(folder.path(), "d1").unwrap() && !has_taken(folder.path(), "d2").unwrap());
+    assert!(!temp_path(&path).exists());
+    assert!(
+        has_taken_backup(folder.path(), "d1").unwrap()
+            && !has_taken_backup(folder.path(), "d2").unwrap()
+    );
     assert_eq!(peek(folder.path()).unwrap(), ledger.state(State::clone));
-    assert_eq!((known(&open()), open().lost()), (known(&ledger), None));
+    assert_eq!((known(&open()), open().stale_reason()), (known(&ledger), None));
 
     // An older copy is still told, also when it was compacted itself and has grown beyond the mark.
     let newest = ledger.mark(None);
@@ -191,22 +194,22 @@ fn a_real_file_keeps_its_backups_its_marks_and_its_room() {
     readmit(&old, None);
     (0..3).for_each(|_| take_turn(&old, &plan()).unwrap());
     assert!(old.position() > newest.position && old.mark(Some(newest.position)) != newest);
-    assert!(open().lost().is_some());
+    assert!(open().stale_reason().is_some());
 }
 
 #[test]
 fn a_disk_without_room_for_a_second_file_refuses_no_entry() {
     let file = LossyFile::default();
     let ledger = open(&file).unwrap();
-    file.set_room(Some(6 << 20));
+    file.set_capacity(Some(6 << 20));
     let grow = || (0..200).for_each(|_| take_turn(&ledger, &plan()).unwrap());
     grow();
-    let long = used(&file.bytes());
+    let long = used(&file.durable_bytes());
     assert!(long as u64 > COMPACT_AFTER, "{long}");
     assert_eq!(known(&open(&file).unwrap()), known(&ledger));
-    file.set_room(None);
+    file.set_capacity(None);
     grow();
-    assert!(used(&file.bytes()) < long, "it is tried again");
+    assert!(used(&file.durable_bytes()) < long, "it is tried again");
 }
 
 #[test]
@@ -215,14 +218,14 @@ fn a_damaged_checkpoint_is_never_taken_for_an_incomplete_entry() {
     let ledger = open(&file).unwrap();
     fill(&ledger);
     compact(&ledger).unwrap();
-    let mut good = file.bytes();
+    let mut good = file.durable_bytes();
     good.truncate(used(&good));
     for at in (16..good.len()).step_by(97) {
         let (mut flipped, mut holed) = (good.clone(), good.clone());
         flipped[at] ^= 4;
         holed[at..].fill(0);
         for bytes in [flipped, holed, good[..at].to_vec()] {
-            let error = open(&LossyFile::of(bytes)).unwrap_err();
+            let error = open(&LossyFile::from_bytes(bytes)).unwrap_err();
             assert!(matches!(error, Error::Damaged { .. }), "{at}: {error}");
         }
     }
@@ -231,8 +234,10 @@ fn a_damaged_checkpoint_is_never_taken_for_an_incomplete_entry() {
 #[test]
 fn a_ledger_of_an_earlier_build_is_compacted_whole() {
     let bytes = include_bytes!("../../../../integration-tests/fuzzing/corpus/ledger/good");
-    let file = LossyFile::of(bytes.to_vec());
-    let open = || Ledger::open_on(Box::new(file.clone()), Path::new("l"), &"db1".parse().unwrap());
+    let file = LossyFile::from_bytes(bytes.to_vec());
+    let open = || {
+        Ledger::open_with_storage(Box::new(file.clone()), Path::new("l"), &"db1".parse().unwrap())
+    };
     let ledger = open().unwrap();
     let before = known(&ledger);
     assert!(before.0.position > 1);

@@ -26,10 +26,10 @@ use uuid::Uuid;
 
 use crate::{
     ddb::catalogue::{self, ReplicaFilter},
-    files::{Disk, Hasher, RealDisk, create_dirs_durably, rename_durably, temporary_name},
+    files::{Disk, Hasher, RealDisk, create_dirs_durably, rename_durably, temp_path},
     probe::{
-        chunks::{Replicas, ScanSession, count, number, table, text},
-        off_thread,
+        chunks::{Replicas, ScanSession, as_count, as_table, int_cell, text_cell},
+        run_blocking,
     },
 };
 
@@ -87,25 +87,25 @@ pub(super) async fn compare(
     folder: &Path,
     found: &mut UnderReplicatedChunks,
 ) -> Result<BaselineComparison, String> {
-    let path = existing_path(folder, wanted)?;
-    session.ask(catalogue::sort_short_chunks(short)).await?;
-    let all = count(&session.ask(catalogue::count_sorted_chunks()).await?);
+    let path = checked_path(folder, wanted)?;
+    session.query(catalogue::sort_under_replicated(short)).await?;
+    let all = as_count(&session.query(catalogue::count_sorted_chunks()).await?);
     let (send, receive) = mpsc::channel(1);
     let (list, factor) = (wanted.clone(), short.factor);
-    let work = tokio::spawn(off_thread(move || run(&path, &list, factor, receive)));
+    let work = tokio::spawn(run_blocking(move || compare_or_create(&path, &list, factor, receive)));
     (found.chunks, found.complete) = (0, 0);
     for from in (0..all).step_by(PAGE) {
-        let answer = session.ask(catalogue::sorted_chunks(&(from..from + PAGE))).await?;
-        let rows = table(&answer)?;
+        let answer = session.query(catalogue::sorted_chunks(&(from..from + PAGE))).await?;
+        let rows = as_table(&answer)?;
         let mut entries = Vec::with_capacity(rows.rows);
         for at in 0..rows.rows {
-            let has = replicas.of(rows, at)?;
+            let has = replicas.count_at(rows, at)?;
             if has >= short.factor {
                 continue;
             }
-            entries.push(BaselineEntry::new(&text(rows, "id", at)?, has)?);
+            entries.push(BaselineEntry::new(&text_cell(rows, "id", at)?, has)?);
             found.chunks = found.chunks.saturating_add(1);
-            found.complete = found.complete.saturating_add(number(rows, "complete", at)?);
+            found.complete = found.complete.saturating_add(int_cell(rows, "complete", at)?);
         }
         if send.send(BaselinePage::Entries(entries)).await.is_err() {
             break;
@@ -114,7 +114,7 @@ pub(super) async fn compare(
     // If the worker has exited early, its result has the reason.
     send.send(BaselinePage::End).await.ok();
     let outcome = work.await.map_err(|error| error.to_string())??;
-    let examples = named(session, &outcome.examples).await?;
+    let examples = fetch_paths(session, &outcome.examples).await?;
     let rollout = wanted.rollout.clone();
     Ok(BaselineComparison { rollout, list: outcome.list, fewer: outcome.fewer, examples })
 }
@@ -127,14 +127,14 @@ pub(super) async fn compare_entries(
     wanted: &BaselineRequest,
     folder: &Path,
 ) -> Result<BaselineComparison, String> {
-    let (path, list) = (existing_path(folder, wanted)?, wanted.clone());
-    let outcome = off_thread(move || {
+    let (path, list) = (checked_path(folder, wanted)?, wanted.clone());
+    let outcome = run_blocking(move || {
         entries.sort_unstable_by_key(|entry| entry.id);
         let (send, receive) = mpsc::channel(2);
         for part in [BaselinePage::Entries(entries), BaselinePage::End] {
-            send.try_send(part).map_err(|_| broken_off())?;
+            send.try_send(part).map_err(|_| aborted_message())?;
         }
-        run(&path, &list, factor, receive)
+        compare_or_create(&path, &list, factor, receive)
     });
     let BaselineResult { list, fewer, examples } = outcome.await?;
     let examples = with_paths(&examples, paths);
@@ -142,15 +142,15 @@ pub(super) async fn compare_entries(
 }
 
 /// Returns the baseline's path. Fails if the request names a digest and the file is missing.
-fn existing_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, String> {
-    let path = path(folder, &wanted.rollout);
+fn checked_path(folder: &Path, wanted: &BaselineRequest) -> Result<PathBuf, String> {
+    let path = baseline_path(folder, &wanted.rollout);
     if wanted.digest.is_some() && !path.is_file() {
         return Err("this host agent has lost its list of them".to_owned());
     }
     Ok(path)
 }
 
-async fn named(
+async fn fetch_paths(
     session: &mut ScanSession<'_>,
     fewer: &[DegradedChunk],
 ) -> Result<Vec<UnderReplicatedChunk>, String> {
@@ -159,11 +159,11 @@ async fn named(
     }
     let id = |fewer: &DegradedChunk| Uuid::from_u128(fewer.id).to_string();
     let ids: Vec<String> = fewer.iter().map(id).collect();
-    let answer = session.ask(catalogue::paths_of_chunks(&ids)).await?;
-    let rows = table(&answer)?;
+    let answer = session.query(catalogue::chunk_paths(&ids)).await?;
+    let rows = as_table(&answer)?;
     let mut paths = Vec::new();
     for at in 0..rows.rows {
-        paths.push((text(rows, "id", at)?, text(rows, "file", at)?));
+        paths.push((text_cell(rows, "id", at)?, text_cell(rows, "file", at)?));
     }
     Ok(with_paths(fewer, &paths))
 }
@@ -179,26 +179,26 @@ fn with_paths(fewer: &[DegradedChunk], paths: &[(String, String)]) -> Vec<UnderR
     fewer.iter().map(one).collect()
 }
 
-fn path(folder: &Path, rollout: &RolloutId) -> PathBuf {
+fn baseline_path(folder: &Path, rollout: &RolloutId) -> PathBuf {
     folder.join(format!("{rollout}.chunks"))
 }
 
 /// The first line of a baseline file: names its format and its rollout.
-fn head(rollout: &RolloutId) -> String {
+fn header_line(rollout: &RolloutId) -> String {
     format!("grayfin: chunks with too few replicas before rollout {rollout}, form 1\n")
 }
 
 /// Compares the incoming pages with the baseline, or creates it from them. Blocks.
-fn run(
+fn compare_or_create(
     path: &Path,
     wanted: &BaselineRequest,
     factor: u32,
     parts: mpsc::Receiver<BaselinePage>,
 ) -> Result<BaselineResult, String> {
     if !path.exists() {
-        return make(path, &wanted.rollout, parts);
+        return create_baseline(path, &wanted.rollout, parts);
     }
-    let outcome = beside(path, &wanted.rollout, factor, parts);
+    let outcome = merge_compare(path, &wanted.rollout, factor, parts);
     let is_it = |list: &BaselineRef| wanted.digest.as_ref().is_none_or(|it| *it == list.digest);
     match outcome {
         Ok(outcome) if is_it(&outcome.list) => Ok(outcome),
@@ -214,19 +214,19 @@ fn run(
     }
 }
 
-fn broken_off() -> String {
+fn aborted_message() -> String {
     "the scan was broken off".to_owned()
 }
 
 /// Receives the next page and checks its sort order; `None` at the end.
-fn next(
+fn recv_page(
     parts: &mut mpsc::Receiver<BaselinePage>,
     last: &mut Option<u128>,
 ) -> Result<Option<Vec<BaselineEntry>>, String> {
     let entries = match parts.blocking_recv() {
         Some(BaselinePage::Entries(entries)) => entries,
         Some(BaselinePage::End) => return Ok(None),
-        None => return Err(broken_off()),
+        None => return Err(aborted_message()),
     };
     for entry in &entries {
         if *last >= Some(entry.id) {
@@ -237,18 +237,18 @@ fn next(
     Ok(Some(entries))
 }
 
-fn make(
+fn create_baseline(
     path: &Path,
     rollout: &RolloutId,
     mut parts: mpsc::Receiver<BaselinePage>,
 ) -> Result<BaselineResult, String> {
     let folder = path.parent().unwrap_or(path);
     create_dirs_durably(&RealDisk, folder, 0o700).map_err(|error| error_chain(&error))?;
-    let fresh = temporary_name(path);
+    let fresh = temp_path(path);
     // An interrupted attempt may have left it behind.
     drop(fs::remove_file(&fresh));
     let failed = |error: io::Error| format!("write `{}`: {error}", fresh.display());
-    let written = write(&fresh, rollout, &mut parts, &failed);
+    let written = write_entries(&fresh, rollout, &mut parts, &failed);
     let list = match written {
         Ok(list) => list,
         Err(why) => {
@@ -266,7 +266,7 @@ fn make(
     Ok(BaselineResult { list, fewer: 0, examples: Vec::new() })
 }
 
-fn write(
+fn write_entries(
     fresh: &Path,
     rollout: &RolloutId,
     parts: &mut mpsc::Receiver<BaselinePage>,
@@ -279,8 +279,8 @@ fn write(
         hash.update(bytes);
         file.write_all(bytes).map_err(failed)
     };
-    put(head(rollout).as_bytes())?;
-    while let Some(entries) = next(parts, &mut last)? {
+    put(header_line(rollout).as_bytes())?;
+    while let Some(entries) = recv_page(parts, &mut last)? {
         for entry in entries {
             put(&entry.id.to_be_bytes())?;
             put(&[entry.replicas])?;
@@ -320,7 +320,7 @@ impl BaselineReader {
         let file = BufReader::new(file);
         let (path, hash) = (path.to_owned(), Hasher::default());
         let mut reader = Self { path, file, hash, next: None, chunks: 0 };
-        let expected = head(rollout);
+        let expected = header_line(rollout);
         let mut head = vec![0; expected.len()];
         if reader.fill(&mut head)? != head.len() || head != expected.as_bytes() {
             return Err(BaselineError::Damaged);
@@ -365,7 +365,7 @@ impl BaselineReader {
 
 /// Merge-joins the baseline with the incoming pages. A chunk in the baseline needs as many replicas as it had; any
 /// other needs the replication factor. A chunk that is not in the pages has enough, or is gone.
-fn beside(
+fn merge_compare(
     path: &Path,
     rollout: &RolloutId,
     factor: u32,
@@ -373,7 +373,7 @@ fn beside(
 ) -> Result<BaselineResult, BaselineError> {
     let mut before = BaselineReader::open(path, rollout)?;
     let (mut last, mut fewer, mut examples) = (None, 0_u64, Vec::new());
-    while let Some(entries) = next(&mut parts, &mut last)? {
+    while let Some(entries) = recv_page(&mut parts, &mut last)? {
         for now in entries {
             while before.next.is_some_and(|entry| entry.id < now.id) {
                 before.advance()?;
@@ -417,7 +417,7 @@ mod tests {
         send.try_send(BaselinePage::End).ok().unwrap();
         let rollout = RolloutId::new(rollout).unwrap();
         let wanted = BaselineRequest { rollout, digest: digest.map(str::to_owned) };
-        run(path, &wanted, 3, receive)
+        compare_or_create(path, &wanted, 3, receive)
     }
 
     const BEFORE: [(u128, u8); 5] = [(1, 1), (5, 2), (7, 1), (9, 2), (u128::MAX, 0)];
@@ -469,7 +469,7 @@ mod tests {
         drop(send);
         let rollout = RolloutId::new("r1").unwrap();
         let wanted = BaselineRequest { rollout, digest: None };
-        assert_eq!(run(&path, &wanted, 2, receive), Err(broken_off()));
+        assert_eq!(compare_or_create(&path, &wanted, 2, receive), Err(aborted_message()));
         let why = with(&path, "r1", None, &[(2, 1), (1, 1)]).unwrap_err();
         assert!(why.contains("did not sort"), "{why}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

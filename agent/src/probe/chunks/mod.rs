@@ -77,7 +77,7 @@ struct LastScan {
 
 impl LastScan {
     /// The last result with its age as of now.
-    fn answer(&self) -> Observed<ChunkFacts> {
+    fn aged_facts(&self) -> Observed<ChunkFacts> {
         match (&self.facts, self.ended) {
             (Some(Ok(facts)), Some(ended)) => {
                 let age_ms = millis(ended.elapsed());
@@ -111,19 +111,19 @@ pub(super) struct ScanInput {
 }
 
 impl Scanner {
-    fn last_scan(&self) -> MutexGuard<'_, LastScan> {
+    fn lock_last(&self) -> MutexGuard<'_, LastScan> {
         self.last.lock()
     }
 
     /// Returns the last scan with its age, without a new one.
-    pub(super) fn last(&self) -> Observed<ChunkFacts> {
-        self.last_scan().answer()
+    pub(super) fn cached_facts(&self) -> Observed<ChunkFacts> {
+        self.lock_last().aged_facts()
     }
 
     /// Acquires the permit for a scan; `None` if one is running or the cooldown is not over.
-    pub(crate) fn begin(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn try_begin(&self) -> Option<OwnedSemaphorePermit> {
         let permit = Arc::clone(&self.turn).try_acquire_owned().ok()?;
-        let last = self.last_scan();
+        let last = self.lock_last();
         let rest = last.took.saturating_mul(RATION).min(REST_MAX);
         let early = last.ended.is_some_and(|ended| ended.elapsed() < rest);
         (!early).then_some(permit)
@@ -136,12 +136,12 @@ impl Scanner {
         let facts = match &wanted.spare {
             Some(why) => Err(why.clone()),
             None => {
-                let before = last(self.last_scan().facts.as_ref());
+                let before = previous_unsettled(self.lock_last().facts.as_ref());
                 scan(pool, wanted, &Bounds::default(), &before).await
             }
         };
         {
-            let mut last = self.last_scan();
+            let mut last = self.lock_last();
             last.took = began.elapsed();
             last.ended = Some(Instant::now());
             let scan_ms = millis(last.took);
@@ -162,18 +162,18 @@ impl Scanner {
     }
 }
 
-fn table(value: &Value) -> Result<&Table, String> {
+fn as_table(value: &Value) -> Result<&Table, String> {
     value.table().ok_or_else(|| "the chunk scan answered no table".to_owned())
 }
 
-fn number<T: TryFrom<i64>>(table: &Table, column: &str, at: usize) -> Result<T, String> {
+fn int_cell<T: TryFrom<i64>>(table: &Table, column: &str, at: usize) -> Result<T, String> {
     let value = table.column(column).and_then(|column| column.integer(at));
     let value = value.and_then(|number| T::try_from(number).ok());
     value.ok_or_else(|| format!("row {at} of the chunk scan has no good `{column}`"))
 }
 
-fn text(table: &Table, column: &str, at: usize) -> Result<String, String> {
-    let value = table.column(column).and_then(|column| column.word(at));
+fn text_cell(table: &Table, column: &str, at: usize) -> Result<String, String> {
+    let value = table.column(column).and_then(|column| column.text_at(at));
     value
         .map(Cow::into_owned)
         .ok_or_else(|| format!("row {at} of the chunk scan has no `{column}`"))
@@ -195,7 +195,7 @@ impl<'a> Placements<'a> {
 
     /// Resolves the node alias in a replica's text. Some versions prefix a volume number (`P1-node1`), which may also
     /// be part of an alias: the cluster's node list decides.
-    fn alias(&self, text: &str) -> Result<NodeAlias, String> {
+    fn resolve_alias(&self, text: &str) -> Result<NodeAlias, String> {
         let known = |name: &str| self.nodes.iter().find(|node| node.alias.as_str() == name);
         let bare = || {
             let (front, rest) = text.split_once('-')?;
@@ -230,23 +230,24 @@ impl<'a> Placements<'a> {
     fn add_groups(&mut self, table: &Table, told_apart: usize) -> Result<(), String> {
         for at in 0..table.rows {
             let (mut on, mut off) = (Vec::new(), Vec::new());
-            let place = text(table, "place", at)?;
+            let place = text_cell(table, "place", at)?;
             for (replica, alias) in place.split(',').filter(|alias| !alias.is_empty()).enumerate() {
                 let is_current = told_apart == 0
                     || replica < told_apart
-                        && number::<i64>(table, &format!("c{}", replica + 1), at)? == 1;
+                        && int_cell::<i64>(table, &format!("c{}", replica + 1), at)? == 1;
                 let list = if is_current { &mut on } else { &mut off };
-                list.push(self.alias(alias)?);
+                list.push(self.resolve_alias(alias)?);
             }
-            let (state, replicas) = (text(table, "state", at)?, number(table, "replicaCount", at)?);
-            let (chunks, example) = (number(table, "n", at)?, text(table, "example", at)?);
+            let (state, replicas) =
+                (text_cell(table, "state", at)?, int_cell(table, "replicaCount", at)?);
+            let (chunks, example) = (int_cell(table, "n", at)?, text_cell(table, "example", at)?);
             self.add(on, off, state, replicas, chunks, example);
         }
         Ok(())
     }
 
     /// Parses a chunk's replicas into the nodes with a current one, and the others.
-    fn replicas(
+    fn parse_replicas(
         &self,
         replicas: &str,
         version: i64,
@@ -254,7 +255,7 @@ impl<'a> Placements<'a> {
         let (mut on, mut off) = (Vec::new(), Vec::new());
         for replica in replicas.split(',').map(str::trim).filter(|r| !r.is_empty()) {
             let mut fields = replica.split(':');
-            let alias = self.alias(fields.next().unwrap_or_default())?;
+            let alias = self.resolve_alias(fields.next().unwrap_or_default())?;
             let same = fields.next().and_then(|text| text.parse().ok()) == Some(version);
             let sound = matches!(fields.next(), Some("0" | "false"));
             if same && sound { on.push(alias) } else { off.push(alias) }
@@ -265,10 +266,11 @@ impl<'a> Placements<'a> {
     /// Adds chunks one by one.
     fn add_rows(&mut self, table: &Table) -> Result<(), String> {
         for at in 0..table.rows {
-            let replicas = text(table, "replicas", at)?;
-            let (on, off) = self.replicas(&replicas, number(table, "version", at)?)?;
-            let (state, count) = (text(table, "state", at)?, number(table, "replicaCount", at)?);
-            self.add(on, off, state, count, 1, text(table, "file", at)?);
+            let replicas = text_cell(table, "replicas", at)?;
+            let (on, off) = self.parse_replicas(&replicas, int_cell(table, "version", at)?)?;
+            let (state, count) =
+                (text_cell(table, "state", at)?, int_cell(table, "replicaCount", at)?);
+            self.add(on, off, state, count, 1, text_cell(table, "file", at)?);
         }
         Ok(())
     }
@@ -321,21 +323,21 @@ struct ScanSession<'a> {
 
 impl<'a> ScanSession<'a> {
     async fn open(pool: &'a Pool, wanted: &ScanInput) -> Result<Self, String> {
-        let mut call = CallOptions::plain(wanted.deadline);
+        let mut call = CallOptions::normal(wanted.deadline);
         call.limits.reply_bytes = REPLY_BYTES;
         let opened = pool.open(&wanted.leader, Account::Probe, wanted.deadline).await;
         Ok(Self { lease: opened.map_err(|error| error.describe())?, call, is_hopeless: false })
     }
 
-    async fn ask(&mut self, script: Script) -> Result<Value, String> {
-        let answer = self.lease.script(&script, &self.call).await;
-        answer.map_err(|error| self.failed(&error))
+    async fn query(&mut self, script: Script) -> Result<Value, String> {
+        let answer = self.lease.run_script(&script, &self.call).await;
+        answer.map_err(|error| self.record_failure(&error))
     }
 
-    fn failed(&mut self, error: &Error) -> String {
+    fn record_failure(&mut self, error: &Error) -> String {
         let lacks_memory =
             error.server_text().is_some_and(|it| it.to_lowercase().contains("memory"));
-        self.is_hopeless |= !error.is_unreadable() || error.is_missing_right() || lacks_memory;
+        self.is_hopeless |= !error.is_unreadable() || error.is_permission_denied() || lacks_memory;
         format!("the chunk scan failed: {}", error_chain(error))
     }
 }
@@ -374,43 +376,46 @@ async fn fast_scan(
     bounds: &Bounds,
     before: &[UnsettledChunk],
 ) -> Result<ChunkFacts, String> {
-    session.ask(catalogue::fetch_chunks(!wanted.nodes.iter().any(has_volume))).await?;
-    let sample = session.ask(catalogue::sample_replicas()).await?;
+    session.query(catalogue::fetch_chunks(!wanted.nodes.iter().any(has_volume_prefix))).await?;
+    let sample = session.query(catalogue::sample_replicas()).await?;
     let sample = sample.vector().and_then(|v| v.str(0)).unwrap_or_default().to_owned();
-    session.ask(catalogue::split_replicas(&sample)).await?;
-    session.ask(catalogue::group_whole_chunks()).await?;
+    session.query(catalogue::split_replicas(&sample)).await?;
+    session.query(catalogue::group_current_chunks()).await?;
 
     let mut found = Placements::new(&wanted.nodes);
     let mut groups = vec![ChunkGroups::Whole];
-    if count(&session.ask(catalogue::count_uneven_chunks()).await?) <= bounds.uneven {
-        found.add_rows(table(&session.ask(catalogue::uneven_chunks(bounds.uneven)).await?)?)?;
+    if as_count(&session.query(catalogue::count_uneven_chunks()).await?) <= bounds.uneven {
+        found
+            .add_rows(as_table(&session.query(catalogue::uneven_chunks(bounds.uneven)).await?)?)?;
     } else {
-        let replicas = replicas(&session.ask(catalogue::widest_uneven_chunk()).await?);
-        session.ask(catalogue::group_uneven_chunks(replicas, &sample)).await?;
+        let replicas =
+            replicas_from_commas(&session.query(catalogue::widest_uneven_chunk()).await?);
+        session.query(catalogue::group_uneven_chunks(replicas, &sample)).await?;
         groups.push(ChunkGroups::Uneven { replicas });
     }
     let mut places = 0_usize;
     for groups in &groups {
-        places =
-            places.saturating_add(count(&session.ask(catalogue::count_groups(*groups)).await?));
+        places = places
+            .saturating_add(as_count(&session.query(catalogue::count_groups(*groups)).await?));
     }
     let mut others = None;
     let mut listed = Some(None);
     if places > bounds.places {
         let mut measured = SpreadGroups::default();
         for groups in &groups {
-            let replicas = replicas(&session.ask(catalogue::widest_group(*groups)).await?);
-            session.ask(catalogue::measure_groups(*groups, replicas, &wanted.up)).await?;
-            measured.add(table(&session.ask(catalogue::count_measured(*groups)).await?)?)?;
+            let replicas =
+                replicas_from_commas(&session.query(catalogue::widest_group(*groups)).await?);
+            session.query(catalogue::measure_groups(*groups, replicas, &wanted.up)).await?;
+            measured.add(as_table(&session.query(catalogue::count_measured(*groups)).await?)?)?;
         }
-        let widest = measured.widest(bounds.places);
+        let widest = measured.max_listed_width(bounds.places);
         listed = widest.map(Some);
-        others = measured.beyond(widest, &wanted.up);
+        others = measured.into_unlisted(widest, &wanted.up);
     }
     if let Some(addresses) = listed {
         for groups in groups {
-            let rows = session.ask(catalogue::list_groups(groups, addresses)).await?;
-            found.add_groups(table(&rows)?, groups.told_apart())?;
+            let rows = session.query(catalogue::list_groups(groups, addresses)).await?;
+            found.add_groups(as_table(&rows)?, groups.flag_count())?;
         }
     }
 
@@ -419,7 +424,7 @@ async fn fast_scan(
     let total = spread.fold(found.total, u64::saturating_add);
     check_sample(session, &found, others.as_ref(), total, wanted).await?;
 
-    let loose = ends(session, &found, wanted, bounds.unsettled, before).await?;
+    let loose = fetch_details(session, &found, wanted, bounds.unsettled, before).await?;
     Ok(ChunkFacts {
         total,
         placements: found.finish(),
@@ -441,17 +446,18 @@ async fn check_sample(
 ) -> Result<(), String> {
     let mut sample = Placements::new(&wanted.nodes);
     for whole in [true, false] {
-        sample.add_rows(table(&session.ask(catalogue::sample_chunks(SAMPLE, whole)).await?)?)?;
+        sample
+            .add_rows(as_table(&session.query(catalogue::sample_chunks(SAMPLE, whole)).await?)?)?;
     }
     let is_counted = |(key, (chunks, _)): (&PlacementKey, &(u64, String))| {
         let (current, _, state, _) = key;
-        let width = plain::width(current, &wanted.up);
+        let width = plain::live_width(current, &wanted.up);
         let is_like = |it: &&Spread| it.state == *state && (it.addresses, it.replicas) == width;
         let unlisted = others.and_then(|others| others.groups.iter().find(is_like));
         let listed = found.groups.get(key).map_or(0, |(count, _)| *count);
         listed.saturating_add(unlisted.map_or(0, |it| it.chunks)) >= *chunks
     };
-    let scanned = count(&session.ask(catalogue::count_scanned_chunks()).await?);
+    let scanned = as_count(&session.query(catalogue::count_scanned_chunks()).await?);
     if scanned as u64 == total && sample.groups.iter().all(is_counted) {
         return Ok(());
     }
@@ -460,7 +466,7 @@ async fn check_sample(
 
 /// Whether an alias contains what looks like a volume prefix. If so, no such prefix is stripped from the replicas'
 /// aliases.
-fn has_volume(node: &NodeSpec) -> bool {
+fn has_volume_prefix(node: &NodeSpec) -> bool {
     let mut parts = node.alias.as_str().split('P').skip(1);
     parts.any(|part| {
         let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -468,13 +474,13 @@ fn has_volume(node: &NodeSpec) -> bool {
     })
 }
 
-fn count(value: &Value) -> usize {
+fn as_count(value: &Value) -> usize {
     value.integer().and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
 }
 
 /// Converts the number of commas in a replica list to a replica count.
-fn replicas(commas: &Value) -> usize {
-    count(commas).saturating_add(1).min(REPLICAS_MAX)
+fn replicas_from_commas(commas: &Value) -> usize {
+    as_count(commas).saturating_add(1).min(REPLICAS_MAX)
 }
 
 /// Chunk groups by state, address count and replica count; each with its placements, its chunks, and an example path.
@@ -485,13 +491,13 @@ impl SpreadGroups {
     fn add(&mut self, table: &Table) -> Result<(), String> {
         for at in 0..table.rows {
             let key = (
-                text(table, "state", at)?,
-                number(table, "addresses", at)?,
-                number(table, "live", at)?,
+                text_cell(table, "state", at)?,
+                int_cell(table, "addresses", at)?,
+                int_cell(table, "live", at)?,
             );
             let (places, chunks): (usize, u64) =
-                (number(table, "places", at)?, number(table, "chunks", at)?);
-            self.add_group(key, places, chunks, text(table, "example", at)?);
+                (int_cell(table, "places", at)?, int_cell(table, "chunks", at)?);
+            self.add_group(key, places, chunks, text_cell(table, "example", at)?);
         }
         Ok(())
     }
@@ -503,7 +509,7 @@ impl SpreadGroups {
     }
 
     /// Returns the largest address count up to which all placements can be listed.
-    fn widest(&self, places_max: usize) -> Option<u32> {
+    fn max_listed_width(&self, places_max: usize) -> Option<u32> {
         let mut by_width: BTreeMap<u32, usize> = BTreeMap::new();
         for ((_, addresses, _), (places, ..)) in &self.0 {
             let sum = by_width.entry(*addresses).or_default();
@@ -518,7 +524,11 @@ impl SpreadGroups {
     }
 
     /// Returns the groups that span more addresses than `widest`.
-    fn beyond(self, widest: Option<u32>, up: &[(NodeAlias, String)]) -> Option<UnlistedChunks> {
+    fn into_unlisted(
+        self,
+        widest: Option<u32>,
+        up: &[(NodeAlias, String)],
+    ) -> Option<UnlistedChunks> {
         let left = self.0.into_iter().filter(|((_, addresses, _), _)| Some(*addresses) > widest);
         let spread = |((state, addresses, replicas), (_, chunks, example))| Spread {
             state,
@@ -550,25 +560,25 @@ struct Replicas<'a> {
 
 impl Replicas<'_> {
     /// Returns a chunk's replica count. Where the controller's number is not enough, the row lists the replicas.
-    fn of(&self, rows: &Table, at: usize) -> Result<u32, String> {
-        let (counted, told) = (number(rows, "replicaCount", at)?, text(rows, "told", at)?);
+    fn count_at(&self, rows: &Table, at: usize) -> Result<u32, String> {
+        let (counted, told) = (int_cell(rows, "replicaCount", at)?, text_cell(rows, "told", at)?);
         if told.is_empty() {
             return Ok(counted);
         }
-        let (current, _) = self.places.replicas(&told, number(rows, "version", at)?)?;
+        let (current, _) = self.places.parse_replicas(&told, int_cell(rows, "version", at)?)?;
         let live = current.iter().filter(|node| self.up.contains(node)).count();
         Ok(u32::try_from(live).map_or(counted, |live| live.min(counted)))
     }
 
-    fn rows(&self, value: &Value) -> Result<Vec<UnsettledChunk>, String> {
-        let rows = table(value)?;
+    fn parse_unsettled(&self, value: &Value) -> Result<Vec<UnsettledChunk>, String> {
+        let rows = as_table(value)?;
         let row = |at| {
             Ok(UnsettledChunk {
-                id: text(rows, "id", at)?,
-                path: text(rows, "file", at)?,
-                state: text(rows, "state", at)?,
-                version: number(rows, "version", at)?,
-                replica_count: self.of(rows, at)?,
+                id: text_cell(rows, "id", at)?,
+                path: text_cell(rows, "file", at)?,
+                state: text_cell(rows, "state", at)?,
+                version: int_cell(rows, "version", at)?,
+                replica_count: self.count_at(rows, at)?,
             })
         };
         (0..rows.rows).map(row).collect()
@@ -576,7 +586,7 @@ impl Replicas<'_> {
 }
 
 /// Fetches the unsettled and under-replicated chunks, at most `max` of each kind. `before` is the last scan's list.
-async fn ends(
+async fn fetch_details(
     session: &mut ScanSession<'_>,
     places: &Placements<'_>,
     wanted: &ScanInput,
@@ -584,31 +594,32 @@ async fn ends(
     before: &[UnsettledChunk],
 ) -> Result<ChunkDetails, String> {
     let replicas = Replicas { places, up: wanted.up.iter().map(|(node, _)| node).collect() };
-    let short = wanted.factor.map(|factor| ReplicaFilter { factor, down: down(wanted) });
+    let short = wanted.factor.map(|factor| ReplicaFilter { factor, down: down_data_nodes(wanted) });
     let limit = max.saturating_add(1);
     // Recovering chunks must not be truncated in favor of others.
-    let mut unsettled = replicas.rows(&session.ask(catalogue::recovering_chunks(limit)).await?)?;
+    let mut unsettled =
+        replicas.parse_unsettled(&session.query(catalogue::recovering_chunks(limit)).await?)?;
     let mut truncated = unsettled.len() > max;
     unsettled.truncate(max);
-    let answer = session.ask(catalogue::incomplete_chunks(limit, short.as_ref())).await?;
-    let mut others = replicas.rows(&answer)?;
+    let answer = session.query(catalogue::incomplete_chunks(limit, short.as_ref())).await?;
+    let mut others = replicas.parse_unsettled(&answer)?;
     let mut all_short = true;
     if others.len() > max {
         truncated = true;
         others = match &short {
-            Some(short) => {
-                replicas.rows(&session.ask(catalogue::short_chunks(limit, short)).await?)?
-            }
+            Some(short) => replicas.parse_unsettled(
+                &session.query(catalogue::under_replicated_chunks(limit, short)).await?,
+            )?,
             None => Vec::new(),
         };
         all_short = others.len() <= max;
         others.truncate(max);
         let most = limit.saturating_mul(LOOKED_THROUGH);
-        let answer = session.ask(catalogue::constructing_chunks(most)).await?;
+        let answer = session.query(catalogue::constructing_chunks(most)).await?;
         let known: BTreeSet<&str> = others.iter().map(|chunk| chunk.id.as_str()).collect();
-        let mut constructing = replicas.rows(&answer)?;
+        let mut constructing = replicas.parse_unsettled(&answer)?;
         constructing.retain(|chunk| !known.contains(chunk.id.as_str()));
-        others.extend(longest(before, constructing, max));
+        others.extend(longest_unchanged(before, constructing, max));
     }
     let lacks = |chunk: &UnsettledChunk| {
         short.as_ref().is_some_and(|short| chunk.replica_count < short.factor)
@@ -632,10 +643,10 @@ async fn ends(
                 Err(why) => Observed::Unknown(why),
             });
         } else if !all_short {
-            let answer = session.ask(catalogue::count_short_chunks(short)).await?;
-            let counted = table(&answer)?;
-            found.chunks = number(counted, "chunks", 0)?;
-            found.complete = number(counted, "complete", 0)?;
+            let answer = session.query(catalogue::count_under_replicated(short)).await?;
+            let counted = as_table(&answer)?;
+            found.chunks = int_cell(counted, "chunks", 0)?;
+            found.complete = int_cell(counted, "complete", 0)?;
         }
         told = Some(found);
     }
@@ -643,7 +654,7 @@ async fn ends(
     Ok(ChunkDetails { unsettled, truncated, short: told })
 }
 
-fn down(wanted: &ScanInput) -> Vec<NodeAlias> {
+fn down_data_nodes(wanted: &ScanInput) -> Vec<NodeAlias> {
     let up = |alias: &NodeAlias| wanted.up.iter().any(|(node, _)| node == alias);
     let data = wanted.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
     data.map(|node| &node.alias).filter(|alias| !up(alias)).cloned().collect()
@@ -651,7 +662,7 @@ fn down(wanted: &ScanInput) -> Vec<NodeAlias> {
 
 /// Selects the chunks under construction to list if there are too many. Those listed before and unchanged since come
 /// first, so a stuck chunk stays listed while others rotate out.
-fn longest(
+fn longest_unchanged(
     before: &[UnsettledChunk],
     mut now: Vec<UnsettledChunk>,
     max: usize,
@@ -664,7 +675,7 @@ fn longest(
 }
 
 /// Returns the unsettled chunks of the last scan, if its list was truncated.
-fn last(facts: Option<&Result<ChunkFacts, String>>) -> Vec<UnsettledChunk> {
+fn previous_unsettled(facts: Option<&Result<ChunkFacts, String>>) -> Vec<UnsettledChunk> {
     let facts = facts.and_then(|facts| facts.as_ref().ok()).filter(|facts| facts.truncated);
     facts.map(|facts| facts.unsettled.clone()).unwrap_or_default()
 }

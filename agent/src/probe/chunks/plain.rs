@@ -17,11 +17,11 @@ use crate::{
     },
     probe::{
         chunks::{
-            Bounds, LOOKED_THROUGH, Placements, ScanInput, ScanSession, SpreadGroups,
+            Bounds, LOOKED_THROUGH, Placements, ScanInput, ScanSession, SpreadGroups, as_table,
             baseline::{self, BaselineEntry},
-            longest, number, table, text,
+            int_cell, longest_unchanged, text_cell,
         },
-        fact,
+        to_observed,
     },
 };
 
@@ -40,17 +40,19 @@ pub(super) async fn scan(
             return Err(reason);
         }
         tally = Tally::new(wanted, bounds);
-        let answer = session.lease.function(&GET_CLUSTER_CHUNKS_STATUS, &[], &session.call).await;
-        tally.add(table(&answer.map_err(|error| session.failed(&error))?)?)?;
+        let answer =
+            session.lease.call_function(&GET_CLUSTER_CHUNKS_STATUS, &[], &session.call).await;
+        tally.add(as_table(&answer.map_err(|error| session.record_failure(&error))?)?)?;
     }
     Ok(tally.finish(before).await)
 }
 
 async fn add_pages(session: &mut ScanSession<'_>, tally: &mut Tally<'_>) -> Result<(), String> {
-    let rows = session.ask(catalogue::fetch_plain_chunks()).await?.integer();
+    let rows = session.query(catalogue::fetch_plain_chunks()).await?.integer();
     let rows = rows.and_then(|rows| usize::try_from(rows).ok());
     for from in (0..rows.unwrap_or(0)).step_by(PAGE) {
-        tally.add(table(&session.ask(catalogue::plain_chunks(&(from..from + PAGE))).await?)?)?;
+        tally
+            .add(as_table(&session.query(catalogue::plain_chunks(&(from..from + PAGE))).await?)?)?;
     }
     if rows.map(|rows| rows as u64) == Some(tally.places.total) {
         return Ok(());
@@ -59,7 +61,7 @@ async fn add_pages(session: &mut ScanSession<'_>, tally: &mut Tally<'_>) -> Resu
 }
 
 /// Returns the number of distinct addresses, and of nodes, that are up among `nodes`.
-pub(super) fn width(nodes: &[NodeAlias], up: &[(NodeAlias, String)]) -> (u32, u32) {
+pub(super) fn live_width(nodes: &[NodeAlias], up: &[(NodeAlias, String)]) -> (u32, u32) {
     let address = |node: &NodeAlias| up.iter().find(|(it, _)| it == node).map(|(_, at)| at);
     let live: Vec<&String> = nodes.iter().filter_map(address).collect();
     let addresses: BTreeSet<&&String> = live.iter().collect();
@@ -105,25 +107,26 @@ impl<'a> Tally<'a> {
 
     fn add(&mut self, rows: &Table) -> Result<(), String> {
         for at in 0..rows.rows {
-            let (state, path) = (text(rows, "state", at)?, text(rows, "file", at)?);
+            let (state, path) = (text_cell(rows, "state", at)?, text_cell(rows, "file", at)?);
             let (version, counted) =
-                (number(rows, "version", at)?, number(rows, "replicaCount", at)?);
-            let (current, stale) = self.places.replicas(&text(rows, "replicas", at)?, version)?;
+                (int_cell(rows, "version", at)?, int_cell(rows, "replicaCount", at)?);
+            let (current, stale) =
+                self.places.parse_replicas(&text_cell(rows, "replicas", at)?, version)?;
             let live = current.iter().filter(|node| self.up.contains(node)).count();
             // While a chunk is written its replicas differ, so only the controller's number counts then.
             let replica_count = match state.as_str() {
                 "COMPLETE" => u32::try_from(live).map_or(counted, |live| live.min(counted)),
                 _ => counted,
             };
-            let (id, example) = (text(rows, "chunkId", at)?, path.clone());
+            let (id, example) = (text_cell(rows, "chunkId", at)?, path.clone());
             self.places.add(current, stale, state.clone(), counted, 1, example);
-            self.note(UnsettledChunk { id, path, state, version, replica_count });
+            self.record_chunk(UnsettledChunk { id, path, state, version, replica_count });
         }
         Ok(())
     }
 
     /// Records a chunk unless it is settled. Each list holds one more than is reported, to detect truncation.
-    fn note(&mut self, chunk: UnsettledChunk) {
+    fn record_chunk(&mut self, chunk: UnsettledChunk) {
         let (limit, is_complete) =
             (self.bounds.unsettled.saturating_add(1), chunk.state == "COMPLETE");
         let (list, limit) = if chunk.state == "RECOVERING" {
@@ -154,7 +157,7 @@ impl<'a> Tally<'a> {
         if let (Some(list), Some(factor)) = (&wanted.list, wanted.factor) {
             let paths = self.lacking.iter().map(|chunk| (chunk.id.clone(), chunk.path.clone()));
             let paths: Vec<(String, String)> = paths.collect();
-            self.short.list = Some(fact(match self.entries {
+            self.short.list = Some(to_observed(match self.entries {
                 Ok(all) => {
                     baseline::compare_entries(all, &paths, factor, list, &wanted.lists).await
                 }
@@ -164,19 +167,19 @@ impl<'a> Tally<'a> {
         let lists = [&self.recovering, &self.lacking, &self.constructing];
         let truncated = lists.iter().any(|list| list.len() > max);
         let first = |list: Vec<UnsettledChunk>| list.into_iter().take(max);
-        let constructing = longest(before, self.constructing, max);
+        let constructing = longest_unchanged(before, self.constructing, max);
         let unsettled = first(self.recovering).chain(first(self.lacking)).chain(constructing);
 
         let mut others = None;
         if self.places.groups.len() > self.bounds.places {
             let mut measured = SpreadGroups::default();
             for (key, (chunks, example)) in &self.places.groups {
-                let (addresses, live) = width(&key.0, &wanted.up);
+                let (addresses, live) = live_width(&key.0, &wanted.up);
                 measured.add_group((key.2.clone(), addresses, live), 1, *chunks, example.clone());
             }
-            let widest = measured.widest(self.bounds.places);
-            self.places.groups.retain(|key, _| Some(width(&key.0, &wanted.up).0) <= widest);
-            others = measured.beyond(widest, &wanted.up);
+            let widest = measured.max_listed_width(self.bounds.places);
+            self.places.groups.retain(|key, _| Some(live_width(&key.0, &wanted.up).0) <= widest);
+            others = measured.into_unlisted(widest, &wanted.up);
         }
         ChunkFacts {
             total: self.places.total,

@@ -15,7 +15,7 @@ use crate::{
 
 fn nodes(aliases: &[&str]) -> Vec<NodeSpec> {
     let spec = |alias: &&str| {
-        NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(NodeRole::DataNode)
+        NodeAddress::parse(&format!("h:1:{alias}")).unwrap().to_spec(NodeRole::DataNode)
     };
     aliases.iter().map(spec).collect()
 }
@@ -79,7 +79,7 @@ fn a_strange_row_is_an_error_and_not_left_out() {
     let mut lacking = rows(&[("COMPLETE", 3, "node1:3:0")]);
     lacking.columns.remove(2);
     assert!(Placements::new(&nodes).add_rows(&lacking).is_err());
-    assert!(table(&Value::Nothing).is_err());
+    assert!(as_table(&Value::Nothing).is_err());
 }
 
 /// A small generator: the same seed gives the same run.
@@ -219,7 +219,7 @@ async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str
         let form = [Form::Old, Form::WithVolume, Form::New, Form::NewWithWords][dice.roll(4)];
         let uneven = [0, 5, 60][dice.roll(3)];
         let chunks = random_chunks(&mut dice, uneven);
-        leader.answer("getClusterChunksStatus", chunk_table(form, &chunks));
+        leader.set_reply("getClusterChunksStatus", chunk_table(form, &chunks));
         let down = (dice.roll(3) == 0).then(|| node(dice.roll(HOSTS), 0));
         let is_up = |alias: &str| Some(alias) != down.as_deref();
         let place = |alias: &&str| {
@@ -242,10 +242,10 @@ async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str
         let what = format!("seed {seed} {form:?} {bounds:?} {facts:?}");
 
         assert_eq!(facts.total, u64::try_from(chunks.len()).unwrap(), "{what}");
-        assert_eq!(facts.placed(), facts.total, "{what}");
+        assert_eq!(facts.placed_count(), facts.total, "{what}");
         let alive = |alias: &NodeAlias| is_up(alias.as_str());
-        let losses = facts.without(alive, &hosts);
-        let least = facts.least_kept(alive, &hosts);
+        let losses = facts.replica_losses(alive, &hosts);
+        let least = facts.min_surviving_replicas(alive, &hosts);
         for ((own, loss), least) in hosts.iter().zip(losses).zip(least) {
             let elsewhere =
                 |alias: &str| is_up(alias) && !own.iter().any(|it| it.as_str() == alias);
@@ -264,7 +264,7 @@ async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str
             }
         }
         let short = chunks.iter().filter(|c| c.state == "COMPLETE" && kept(c, is_up) < 2).count();
-        let found = facts.short_of(2, alive).unwrap().0;
+        let found = facts.count_under_replicated(2, alive).unwrap().0;
         assert_eq!(found, u64::try_from(short).unwrap(), "{what}");
         let told = facts.short.as_ref().unwrap();
         assert_eq!(told.complete, found, "{what}");
@@ -273,5 +273,5 @@ async fn judge_random_tables(regex_loop: RegexLoop, refused: Option<&'static str
         assert!(leader.unmodelled.lock().unwrap().is_empty(), "{:?}", leader.unmodelled);
     }
     assert!(complete > 50 && spread > 50, "{complete} {spread}");
-    leader.count("getClusterChunksStatus")
+    leader.call_count("getClusterChunksStatus")
 }

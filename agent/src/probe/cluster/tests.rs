@@ -10,7 +10,7 @@ use crate::{
     ddb::{Data, DataType},
     host::config_files::NodeAddress,
     probe::{
-        calendar::near,
+        calendar::nearby_days,
         fake::{FakeBehaviour, PASSWORD},
         tests::Cluster,
     },
@@ -19,15 +19,15 @@ use crate::{
 #[test]
 fn a_leader_that_is_short_of_memory_is_spared() {
     let row = |used, max| PerfRow {
-        spec: NodeAddress::parse("h:1:a").unwrap().spec(NodeRole::Controller),
+        spec: NodeAddress::parse("h:1:a").unwrap().to_spec(NodeRole::Controller),
         up: true,
         memory_used: Some(used),
         memory_max: Some(max),
         zone: String::new(),
     };
-    assert!(short_of_memory(&row(81.0, 100.0)).unwrap().contains("`setMaxMemSize`"));
-    assert!(short_of_memory(&row(79.0, 100.0)).is_none());
-    assert!(short_of_memory(&row(79.0, 0.0)).is_none());
+    assert!(memory_pressure(&row(81.0, 100.0)).unwrap().contains("`setMaxMemSize`"));
+    assert!(memory_pressure(&row(79.0, 100.0)).is_none());
+    assert!(memory_pressure(&row(79.0, 0.0)).is_none());
 }
 
 fn table(state: Vector) -> Table {
@@ -47,45 +47,47 @@ fn the_state_is_read_as_number_and_as_yes_or_no() {
     let yes = Vector { kind: DataType::Bool, data: Data::Whole(vec![1, i64::MIN]) };
     for state in [Vector::int(vec![1, 0]), yes] {
         let table = table(state);
-        let rows: Vec<PerfRow> = (0..2).map(|at| perf_row(&table, at, &[]).unwrap()).collect();
+        let rows: Vec<PerfRow> =
+            (0..2).map(|at| parse_perf_row(&table, at, &[]).unwrap()).collect();
         assert_eq!(rows[0].spec.role, NodeRole::Controller);
         assert_eq!((rows[0].up, rows[1].up), (true, false));
         assert_eq!((rows[0].memory_used, rows[0].memory_max), (Some(500.0), None));
     }
     let mut odd = table(Vector::int(vec![1, 1]));
     odd.columns[2].1 = Vector::int(vec![9, 0]);
-    assert!(perf_row(&odd, 0, &[]).unwrap_err().contains("`mode`"));
+    assert!(parse_perf_row(&odd, 0, &[]).unwrap_err().contains("`mode`"));
 }
 
 #[test]
 fn raft_groups_are_read_once_each() {
     let text = "streamingRaftGroups=2:n1:n2:n3,3:n2:n3:n4\nn1.streamingRaftGroups=2:n1:n2:n3\n\
             MVCCTableRaftGroups=5:n1:n2:n3\n";
-    let groups = raft_groups(&Properties::parse("c", text).unwrap()).unwrap();
+    let groups = parse_raft_groups(&Properties::parse("c", text).unwrap()).unwrap();
     let shown: Vec<String> =
         groups.iter().map(|g| format!("{} {} {}", g.kind, g.id, g.members.len())).collect();
     assert_eq!(shown, ["streaming 2 3", "streaming 3 3", "mvcc 5 3"]);
     let bad = Properties::parse("c", "streamingRaftGroups=2\n").unwrap();
-    assert!(raft_groups(&bad).unwrap_err().contains("names no member"));
+    assert!(parse_raft_groups(&bad).unwrap_err().contains("names no member"));
 }
 
 #[test]
 fn a_line_that_is_no_setting_hides_no_raft_group() {
     let groups = "streamingRaftGroups=2:n1:n2:n3\n";
-    let cfg = understood(format!("==== old disks ====\n{groups}maxMemSize 8")).unwrap();
-    assert_eq!(raft_groups(&cfg).unwrap().len(), 1);
-    let why = understood(format!("{groups}mvccTableRaftGroups 5:n1:n2:n3")).unwrap_err();
+    let cfg = parse_cluster_cfg(format!("==== old disks ====\n{groups}maxMemSize 8")).unwrap();
+    assert_eq!(parse_raft_groups(&cfg).unwrap().len(), 1);
+    let why = parse_cluster_cfg(format!("{groups}mvccTableRaftGroups 5:n1:n2:n3")).unwrap_err();
     assert!(why.contains("line 2"), "{why}");
 }
 
 fn controller(alias: &str) -> NodeSpec {
-    NodeAddress::parse(&format!("h:1:{alias}")).unwrap().spec(NodeRole::Controller)
+    NodeAddress::parse(&format!("h:1:{alias}")).unwrap().to_spec(NodeRole::Controller)
 }
 
 #[test]
 fn a_listed_node_that_the_leader_does_not_know_is_not_up() {
-    let data =
-        |alias: &str| NodeAddress::parse(&format!("h:2:{alias}")).unwrap().spec(NodeRole::DataNode);
+    let data = |alias: &str| {
+        NodeAddress::parse(&format!("h:2:{alias}")).unwrap().to_spec(NodeRole::DataNode)
+    };
     let row = |spec: NodeSpec, up| PerfRow {
         spec,
         up,
@@ -94,11 +96,11 @@ fn a_listed_node_that_the_leader_does_not_know_is_not_up() {
         zone: String::new(),
     };
     let mut from = FromLeader::unknown("x");
-    assert!(merged(&from).known().is_none());
+    assert!(merge_node_lists(&from).known().is_none());
     from.nodes = Observed::Known(vec![row(controller("a"), true), row(data("n1"), true)]);
-    assert_eq!(merged(&from).known().unwrap().len(), 2);
+    assert_eq!(merge_node_lists(&from).known().unwrap().len(), 2);
     from.listed = Observed::Known(vec![controller("a"), controller("b"), data("n2")]);
-    let nodes = merged(&from);
+    let nodes = merge_node_lists(&from);
     let shown: Vec<(&str, Option<bool>)> =
         nodes.known().unwrap().iter().map(|(s, up)| (s.alias.as_str(), *up)).collect();
     let expected = [("a", Some(true)), ("b", None), ("n2", Some(false)), ("n1", Some(true))];
@@ -129,7 +131,7 @@ fn days_are_taken_from_the_last_december_to_the_end_of_the_next_year() {
     // 2025-11-28, 2025-12-01, 2026-12-31, 2027-12-31, 2028-01-03, and what is no day.
     let days = vec![20_420, 20_423, 20_818, 21_183, 21_186, i32::MIN, i32::MAX];
     let days = Vector { kind: DataType::Date, ..Vector::int(days) };
-    let near: Vec<String> = near(&days, date(2026, 1, 1)).into_iter().collect();
+    let near: Vec<String> = nearby_days(&days, date(2026, 1, 1)).into_iter().collect();
     assert_eq!(near, ["2025-12-01", "2026-12-31", "2027-12-31"]);
 }
 
@@ -139,7 +141,7 @@ async fn a_data_node_tells_the_calendar_and_nothing_that_it_refuses_is_a_problem
     let today = jiff::Zoned::now().date();
     let since_1970 = i64::from((today - date(1970, 1, 1)).get_days());
     let act = |act: FakeBehaviour| {
-        cluster.data.iter().for_each(|node| node.act("getMarketCalendar", act.clone()));
+        cluster.data.iter().for_each(|node| node.set_behaviour("getMarketCalendar", act.clone()));
     };
     let days = Answers::integers(Type::Date, [Some(since_1970)]);
     act(FakeBehaviour::Value(Answer::from(days)));

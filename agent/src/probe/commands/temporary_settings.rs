@@ -23,9 +23,9 @@ use crate::{
 
 impl Prober {
     /// Probes this host's controller. `None` on a host without one; an error if that is unknown.
-    pub async fn own_controller(&self) -> Result<Option<LocalController>, String> {
+    pub async fn probe_local_controller(&self) -> Result<Option<LocalController>, String> {
         self.0.pool.credentials().refresh();
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         let own = self.topology(&local).await.own;
         if own.is_empty() {
             return Err("which nodes are this host's is unknown".to_owned());
@@ -60,21 +60,21 @@ impl Prober {
     /// An abandoned call may still be queued in a stalled controller, and cannot be cancelled. So it carries its own
     /// start deadline, by the controller's clock: half of the time in which it must finish. When this returns, the call
     /// can no longer take effect.
-    pub async fn change_controller(
+    pub async fn apply_temporary_setting(
         &self,
         effect: TemporarySetting,
         undo: bool,
     ) -> Result<Applied, String> {
-        let local = self.0.local().await;
+        let local = self.0.probe_local().await;
         let own = self.topology(&local).await.own;
         let spec = own.into_iter().find(|spec| spec.role == NodeRole::Controller);
         let spec = spec.ok_or_else(|| "this host has no DolphinDB controller".to_owned())?;
-        let (command, arguments) = call(effect, undo);
-        let Err(error) = self.call_in_time(&spec, command, &arguments).await else {
+        let (command, arguments) = setting_call(effect, undo);
+        let Err(error) = self.call_with_deadline(&spec, command, &arguments).await else {
             return Ok(Applied::Done);
         };
         let why = format!("`{command}` on `{}`: {}", spec.alias, error.describe());
-        let Some(error) = error.call() else { return Err(why) };
+        let Some(error) = error.call_error() else { return Err(why) };
         if error.tag() == Some(RedirectTag::NotLeader) {
             return Ok(Applied::OnlyAsLeader(why));
         }
@@ -90,7 +90,7 @@ impl Prober {
         }
         if effect == TemporarySetting::SuspendedRecovery
             && !undo
-            && !self.never_copies_chunks().await
+            && !self.is_recovery_disabled().await
         {
             return Err(format!(
                 "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then start again with `--recovery allow`"
@@ -100,7 +100,7 @@ impl Prober {
     }
 
     /// Sends a call with a start deadline, and waits until it has finished or can no longer start.
-    async fn call_in_time(
+    async fn call_with_deadline(
         &self,
         spec: &NodeSpec,
         command: &'static Function,
@@ -108,14 +108,14 @@ impl Prober {
     ) -> Result<(), QueryError> {
         let (pool, lives) = (&self.0.pool, self.0.options.effect);
         let mut lease = pool.open(spec, Account::Operate, self.0.options.probe).await?;
-        let latest = catalogue::latest(command, lives / 2);
-        lease.script(&latest, &CallOptions::plain(self.0.options.probe)).await?;
+        let latest = catalogue::set_call_deadline(command, lives / 2);
+        lease.run_script(&latest, &CallOptions::normal(self.0.options.probe)).await?;
         let ended = Instant::now() + lives;
         let script = match mutant_active("calls-expire") {
-            false => catalogue::in_time(command, arguments),
-            true => catalogue::whenever(command, arguments),
+            false => catalogue::call_before_deadline(command, arguments),
+            true => catalogue::call_without_deadline(command, arguments),
         };
-        let answer = lease.script(&script, &CallOptions::plain(lives)).await;
+        let answer = lease.run_script(&script, &CallOptions::normal(lives)).await;
         if answer.as_ref().is_err_and(|error| !error.is_server()) {
             tokio::time::sleep_until(ended).await;
         }
@@ -123,7 +123,7 @@ impl Prober {
     }
 }
 
-pub(super) fn call(effect: TemporarySetting, undo: bool) -> (&'static Function, String) {
+pub(super) fn setting_call(effect: TemporarySetting, undo: bool) -> (&'static Function, String) {
     match (effect, undo) {
         (TemporarySetting::SuspendedRecovery, false) => (&SUSPEND_RECOVERY, String::new()),
         (TemporarySetting::SuspendedRecovery, true) => (&RESUME_RECOVERY, String::new()),

@@ -35,9 +35,9 @@ async fn followers_that_take_no_login_are_asked_as_a_guest() {
 #[tokio::test]
 async fn the_leader_is_found_without_get_active_master() {
     let cluster = Cluster::start(PASSWORD).await;
-    let leader = async || cluster.prober.leader().await.map(|spec| spec.alias.to_string());
+    let leader = async || cluster.prober.find_leader().await.map(|spec| spec.alias.to_string());
     for fake in &cluster.controllers {
-        fake.answer("getActiveMaster", Value::string("10.0.0.2:8900:c2"));
+        fake.set_reply("getActiveMaster", Value::string("10.0.0.2:8900:c2"));
     }
     assert_eq!(leader().await.as_deref(), Ok("c2"));
 
@@ -45,19 +45,19 @@ async fn the_leader_is_found_without_get_active_master() {
     let leads = ("isLeader".to_owned(), Vector::bools([false, true, false, false, false]));
     let perf = Value::table(perf.into_columns().into_iter().chain([leads])).unwrap();
     for fake in &cluster.controllers {
-        fake.act("getActiveMaster", missing("getActiveMaster"));
-        fake.answer("getClusterPerf", perf.clone());
+        fake.set_behaviour("getActiveMaster", missing("getActiveMaster"));
+        fake.set_reply("getClusterPerf", perf.clone());
     }
     // Each says that it is initialised, and these versions must not all be asked for their table.
     assert!(leader().await.is_err());
-    assert_eq!(cluster.controllers[0].count("getClusterPerf"), 0);
+    assert_eq!(cluster.controllers[0].call_count("getClusterPerf"), 0);
     let redirect = FakeBehaviour::Error("<NotLeader>10.0.0.2:8900:c2".to_owned());
-    cluster.controllers[0].act("isControllerInitialized", redirect);
+    cluster.controllers[0].set_behaviour("isControllerInitialized", redirect);
     assert_eq!(leader().await.as_deref(), Ok("c2"));
 
     for fake in &cluster.controllers {
-        fake.answer("version", Value::string("3.00.5 2026.02.11 LINUX x86_64"));
-        fake.answer("isControllerInitialized", odd());
+        fake.set_reply("version", Value::string("3.00.5 2026.02.11 LINUX x86_64"));
+        fake.set_reply("isControllerInitialized", odd());
     }
     assert_eq!(leader().await.as_deref(), Ok("c2"));
 }
@@ -72,11 +72,11 @@ async fn odd_rows_of_the_leaders_table_hide_no_node() {
         _ => (name, column),
     };
     let columns = perf.pick(&[0, 1, 2, 3, 4, 4]).into_columns().into_iter().map(replaced);
-    cluster.leader().answer("getClusterPerf", Value::table(columns).unwrap());
+    cluster.leader().set_reply("getClusterPerf", Value::table(columns).unwrap());
     all_answer(&cluster).await;
 
     // Without a table each node's own answer counts.
-    cluster.leader().answer("getClusterPerf", odd());
+    cluster.leader().set_reply("getClusterPerf", odd());
     all_answer(&cluster).await;
     cluster.data[0].set_down(true);
     let facts = cluster.prober.cluster_facts(false, None).await;
@@ -86,11 +86,11 @@ async fn odd_rows_of_the_leaders_table_hide_no_node() {
 #[tokio::test]
 async fn raft_groups_are_told_by_their_members_if_the_leader_does_not() {
     let cluster = Cluster::start(PASSWORD).await;
-    cluster.leader().act("loadClusterNodesConfigs", missing("loadClusterNodesConfigs"));
-    cluster.data[0].answer("getConfig", Value::string("3:n1:n2"));
+    cluster.leader().set_behaviour("loadClusterNodesConfigs", missing("loadClusterNodesConfigs"));
+    cluster.data[0].set_reply("getConfig", Value::string("3:n1:n2"));
     let facts = cluster.prober.guard_facts().await;
     assert!(facts.raft_groups.why_unknown().unwrap().contains("`n2`"), "it may be in another one");
-    cluster.data[1].answer("getConfig", Value::null());
+    cluster.data[1].set_reply("getConfig", Value::null());
     let facts = cluster.prober.guard_facts().await;
     let groups = known(&facts.raft_groups);
     assert!(groups.len() == 2 && groups.iter().all(|it| it.id == "3"), "{groups:?}");
@@ -100,7 +100,7 @@ async fn raft_groups_are_told_by_their_members_if_the_leader_does_not() {
 #[tokio::test]
 async fn an_election_tick_that_is_no_number_is_the_default() {
     let cluster = Cluster::start(PASSWORD).await;
-    cluster.leader().answer("getConfig", Value::string("auto"));
+    cluster.leader().set_reply("getConfig", Value::string("auto"));
     assert_eq!(all_answer(&cluster).await.election_tick, Observed::Known(800));
 }
 
@@ -120,12 +120,15 @@ async fn the_version_is_found_among_other_words() {
         (Value::string("DolphinDB (built 2026.10.10) v3.0.7.1, Linux ABI"), "3.00.7.1_ABI"),
         (Value::dictionary([("server", Value::string("3.00.7"))]), "3.00.7"),
     ] {
-        node.answer("version", answer);
-        assert_eq!(known(&cluster.prober.ask(&node.spec).await.version).to_string(), version);
+        node.set_reply("version", answer);
+        assert_eq!(
+            known(&cluster.prober.probe_node(&node.spec).await.version).to_string(),
+            version
+        );
     }
     for text in ["winter release", "API 1.30.22, server 3.00.7", "2026.10.10"] {
-        node.answer("version", Value::string(text));
-        let answer = cluster.prober.ask(&node.spec).await;
+        node.set_reply("version", Value::string(text));
+        let answer = cluster.prober.probe_node(&node.spec).await;
         assert_eq!(answer.version, Observed::Unknown(format!("`version()` answered `{text}`")));
         // It keeps its replicas all the same.
         all_answer(&cluster).await;
@@ -136,22 +139,22 @@ async fn the_version_is_found_among_other_words() {
 async fn readiness_has_fallbacks_but_a_no_stays_a_no() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
-    let ready = async || cluster.prober.ask(&node.spec).await.ready;
-    node.answer("isDataNodeInitialized", odd());
+    let ready = async || cluster.prober.probe_node(&node.spec).await.ready;
+    node.set_reply("isDataNodeInitialized", odd());
     assert_eq!(ready().await, Observed::Known(true));
-    node.answer("isNodeInitialized", Value::bool(false));
+    node.set_reply("isNodeInitialized", Value::bool(false));
     assert_eq!(ready().await, Observed::Known(false));
-    node.answer("isNodeInitialized", odd());
+    node.set_reply("isNodeInitialized", odd());
     let raw = "`isDataNodeInitialized()` answered `verdict=[fine]`";
     assert_eq!(ready().await, Observed::Unknown(raw.to_owned()));
-    cluster.controllers[0].answer("isNodeInitialized", Value::bool(false));
+    cluster.controllers[0].set_reply("isNodeInitialized", Value::bool(false));
     // The leader counts both as alive.
     all_answer(&cluster).await;
 
     let process = crate::process::identify(std::process::id()).unwrap();
     for has_marker in [false, true] {
-        let mut answer = cluster.prober.ask(&node.spec).await;
-        cluster.prober.0.complete(&mut answer, process.as_ref(), || has_marker);
+        let mut answer = cluster.prober.probe_node(&node.spec).await;
+        cluster.prober.0.fill_gaps(&mut answer, process.as_ref(), || has_marker);
         assert_eq!(answer.ready.known(), has_marker.then_some(&true));
     }
 }
@@ -160,7 +163,7 @@ async fn readiness_has_fallbacks_but_a_no_stays_a_no() {
 async fn a_second_order_to_start_names_the_nodes_in_the_other_form() {
     let cluster = Cluster::start(PASSWORD).await;
     let (leader, node) = (cluster.leader(), &cluster.data[0].spec);
-    leader.answer("startDataNode", Value::Nothing);
+    leader.set_reply("startDataNode", Value::Nothing);
     for name in [node.alias.to_string(), format!("{}:{}", node.address, node.port)] {
         cluster.prober.start_data_nodes(std::slice::from_ref(&node.alias)).await.unwrap();
         assert_eq!(
@@ -188,11 +191,11 @@ async fn what_orca_restores_is_not_lost_but_a_subscription_of_group_zero_is() {
         let engines = Value::table([("name", Vector::strings(names.to_vec()))]);
         Value::dictionary([("TimeSeriesEngine", engines.unwrap())])
     };
-    node.answer("getStreamingStat", stat(&["n/t/own", "n/t/orca"]));
-    node.answer("getStreamEngineStat", engines(&["bars", "graph"]));
+    node.set_reply("getStreamingStat", stat(&["n/t/own", "n/t/orca"]));
+    node.set_reply("getStreamEngineStat", engines(&["bars", "graph"]));
     assert_eq!(held_names(&cluster).await.unwrap(), ["bars", "graph", "n/t/orca", "n/t/own"]);
-    node.answer("filterStreamingStat", stat(&["n/t/own"]));
-    node.answer("filterEngineStat", engines(&["bars"]));
+    node.set_reply("filterStreamingStat", stat(&["n/t/own"]));
+    node.set_reply("filterEngineStat", engines(&["bars"]));
     assert_eq!(held_names(&cluster).await.unwrap(), ["bars", "n/t/own"]);
 }
 
@@ -201,19 +204,19 @@ async fn the_memory_list_has_fallbacks_and_else_quotes_the_answer() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     empty(node);
-    node.answer("getStreamTables", odd());
-    node.act("getStreamingStat", FakeBehaviour::Error("No stream service.".to_owned()));
-    node.answer("getConfig", Value::null());
+    node.set_reply("getStreamTables", odd());
+    node.set_behaviour("getStreamingStat", FakeBehaviour::Error("No stream service.".to_owned()));
+    node.set_reply("getConfig", Value::null());
     *node.refused_word.lock().unwrap() = Some("isNull");
     let ends = Vector::integers(Type::Timestamp, [Some(5), None]);
     let jobs = Value::table([("jobId", Vector::strings(["done", "runs"])), ("endTime", ends)]);
-    node.answer("getRecentJobs", jobs.unwrap());
+    node.set_reply("getRecentJobs", jobs.unwrap());
     assert_eq!(held_names(&cluster).await.unwrap(), ["runs"]);
 
-    node.answer("getConfig", Value::string("8"));
+    node.set_reply("getConfig", Value::string("8"));
     let why = held_names(&cluster).await.unwrap_err();
     assert!(why.contains("`getStreamingStat()`") && why.contains("No stream service."), "{why}");
-    node.answer("objs", Value::table([("blob", Vector::strings(["x".repeat(9_000)]))]).unwrap());
+    node.set_reply("objs", Value::table([("blob", Vector::strings(["x".repeat(9_000)]))]).unwrap());
     let why = held_names(&cluster).await.unwrap_err();
     assert!(why.contains("`objs(true)` answered `blob=[xxx") && why.len() < 600, "{why}");
 }

@@ -9,11 +9,11 @@ fn has(node: &FakeNode, number: i64) {
     let yes = || Vector::bools([true]);
     let names = Vector::strings(["orders"]);
     let tables = Value::table([("name", names), ("persisted", yes()), ("loaded", yes())]);
-    node.answer("getStreamTables", tables.unwrap());
-    node.answer("objByName", Value::string("orders"));
+    node.set_reply("getStreamTables", tables.unwrap());
+    node.set_reply("objByName", Value::string("orders"));
     let meta = [("raftGroup", Value::int(2)), ("lastLogSeqNum", Value::long(number))];
-    node.answer("getPersistenceMeta", Value::dictionary(meta));
-    node.answer("getStreamingLeader", Value::string("n1"));
+    node.set_reply("getPersistenceMeta", Value::dictionary(meta));
+    node.set_reply("getStreamingLeader", Value::string("n1"));
 }
 
 async fn seen(cluster: &Cluster) -> GroupProgress {
@@ -53,7 +53,7 @@ async fn a_member_has_to_reach_what_the_leader_had_when_it_was_asked() {
     // What only the last leader had may never come.
     has(member, 15);
     for node in [leader, member] {
-        node.answer("getStreamingLeader", Value::string("n2"));
+        node.set_reply("getStreamingLeader", Value::string("n2"));
     }
     assert_eq!(seen(&cluster).await.behind, Observed::Known(vec![]));
 }
@@ -65,25 +65,25 @@ async fn a_group_without_a_leader_and_one_that_tells_nothing_are_told_apart() {
     has(leader, 10);
     has(member, 10);
     let none = "The leader has not been elected. Try again later. RefId: S03020";
-    member.act("getStreamingLeader", FakeBehaviour::Error(none.to_owned()));
+    member.set_behaviour("getStreamingLeader", FakeBehaviour::Error(none.to_owned()));
     assert_eq!(seen(&cluster).await.apart, std::slice::from_ref(&member.spec.alias));
-    leader.act("getStreamingLeader", FakeBehaviour::Error(none.to_owned()));
+    leader.set_behaviour("getStreamingLeader", FakeBehaviour::Error(none.to_owned()));
     assert_eq!(seen(&cluster).await.leader, Observed::Known(None));
 
     // An account without the right will never be told: that is no fault of the cluster.
     let refused = FakeBehaviour::Error("No permission to call getStreamingLeader".to_owned());
     for node in [leader, member] {
-        node.act("getStreamingLeader", refused.clone());
+        node.set_behaviour("getStreamingLeader", refused.clone());
     }
     let group = seen(&cluster).await;
     assert!(group.leader.why_unknown().unwrap().contains("No permission"), "{group:?}");
     assert!(group.behind.known().is_none() && group.apart.is_empty(), "{group:?}");
 
     let config = ["mvccTableRaftGroups=5:n1:n2"];
-    cluster.leader().answer("loadClusterNodesConfigs", Vector::strings(config).into());
+    cluster.leader().set_reply("loadClusterNodesConfigs", Vector::strings(config).into());
     let prober = prober(cluster.dir.path(), PASSWORD);
     for node in [leader, member] {
-        node.answer("getHaMvccLeader", Value::string("n1"));
+        node.set_reply("getHaMvccLeader", Value::string("n1"));
     }
     let facts = prober.cluster_facts(false, None).await;
     let group = &facts.group_progress.unwrap()[0];

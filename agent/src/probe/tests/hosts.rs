@@ -118,9 +118,9 @@ async fn a_file_that_init_names_is_told_and_counts_as_a_startup_script() {
         let (spec, home) = (cluster.data[0].spec.clone(), server.join("clusterDemo/data/n1"));
         let source = NodeSource { spec, home, config };
         let nodes = [NodeSettings { source, running: true }];
-        let told = init_script::hidden(installation, &nodes);
+        let told = init_script::shadowing_scripts(installation, &nodes);
         let startup = Startup::read(installation, &nodes);
-        let provides = ["zip", "mysql"].map(|it| startup.provides("plugin", it));
+        let provides = ["zip", "mysql"].map(|it| startup.recreates("plugin", it));
         (told.into_iter().map(|it| it.detail).collect::<String>(), provides)
     };
     // An upgrade replaces that one.
@@ -140,7 +140,7 @@ async fn a_relative_startup_script_is_the_first_one_found() {
     let settings = [NodeSettings { source, running: true }];
     let provides = |name: &str| {
         let startup = Startup::read(cluster.prober.installation(), &settings);
-        startup.provides("shared_table", name)
+        startup.recreates("shared_table", name)
     };
     fs::write(server.join("boot.dos"), "share(t, `beside)\n").unwrap();
     assert!(provides("beside"), "the executable's folder is searched too");

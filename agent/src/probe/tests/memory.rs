@@ -8,7 +8,7 @@ fn texts(texts: &[&str]) -> Vector {
 
 /// A node that holds nothing.
 pub(crate) fn empty(node: &FakeNode) {
-    node.answer(
+    node.set_reply(
         "objs",
         Value::table([
             ("name", texts(&[])),
@@ -19,14 +19,14 @@ pub(crate) fn empty(node: &FakeNode) {
         ])
         .unwrap(),
     );
-    node.answer("getStreamTables", streams(&[]));
+    node.set_reply("getStreamTables", streams(&[]));
     let workers = Value::table([("topic", texts(&[]))]).unwrap();
-    node.answer("getStreamingStat", Value::dictionary([("subWorkers", workers)]));
-    node.answer("getStreamEngineStat", Value::dictionary::<String>([]));
+    node.set_reply("getStreamingStat", Value::dictionary([("subWorkers", workers)]));
+    node.set_reply("getStreamEngineStat", Value::dictionary::<String>([]));
     let jobs =
         Value::table([("jobId", texts(&[])), ("endTime", Vector::integers(Type::Timestamp, []))]);
-    node.answer("getRecentJobs", jobs.unwrap());
-    node.answer("getScheduledJobs", Value::table([("jobId", texts(&[]))]).unwrap());
+    node.set_reply("getRecentJobs", jobs.unwrap());
+    node.set_reply("getScheduledJobs", Value::table([("jobId", texts(&[]))]).unwrap());
 }
 
 /// Rows of `getStreamTables`: name, persisted, loaded.
@@ -49,11 +49,11 @@ async fn a_persisted_stream_table_that_is_not_loaded_is_not_there() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     empty(node);
-    node.answer("getStreamTables", streams(&[("kept", true, true), ("away", true, false)]));
+    node.set_reply("getStreamTables", streams(&[("kept", true, true), ("away", true, false)]));
     // It does not say whether a Raft group keeps them: then nobody counts on it.
     assert_eq!(seen(&cluster).await.unwrap(), ["stream_table kept false"]);
-    node.answer("objByName", Value::string("kept"));
-    node.answer("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(-1))]));
+    node.set_reply("objByName", Value::string("kept"));
+    node.set_reply("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(-1))]));
     assert_eq!(seen(&cluster).await.unwrap(), ["stream_table kept false"]);
 }
 
@@ -62,15 +62,15 @@ async fn what_dolphindb_keeps_on_disk_is_provided_for() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     empty(node);
-    node.answer("getStreamTables", streams(&[("ha", true, true), ("plain", false, true)]));
-    node.answer("objByName", Value::string("ha"));
-    node.answer("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(2))]));
-    node.answer("getScheduledJobs", Value::table([("jobId", texts(&["nightly"]))]).unwrap());
+    node.set_reply("getStreamTables", streams(&[("ha", true, true), ("plain", false, true)]));
+    node.set_reply("objByName", Value::string("ha"));
+    node.set_reply("getPersistenceMeta", Value::dictionary([("raftGroup", Value::int(2))]));
+    node.set_reply("getScheduledJobs", Value::table([("jobId", texts(&["nightly"]))]).unwrap());
     assert_eq!(
         seen(&cluster).await.unwrap(),
         ["scheduled_job nightly true", "stream_table ha true", "stream_table plain false"]
     );
-    assert_eq!(node.count("getPersistenceMeta"), 1, "only persisted ones are asked for");
+    assert_eq!(node.call_count("getPersistenceMeta"), 1, "only persisted ones are asked for");
 }
 
 #[tokio::test]
@@ -79,9 +79,9 @@ async fn a_node_that_publishes_nothing_says_nothing_about_streaming() {
     let node = &cluster.data[0];
     empty(node);
     let off = "The feature of publish is not enabled. RefId: S00001";
-    node.act("getStreamingStat", FakeBehaviour::Error(off.to_owned()));
+    node.set_behaviour("getStreamingStat", FakeBehaviour::Error(off.to_owned()));
     assert_eq!(seen(&cluster).await.unwrap(), Vec::<String>::new());
-    node.act("getStreamingStat", FakeBehaviour::Error("Out of memory".to_owned()));
+    node.set_behaviour("getStreamingStat", FakeBehaviour::Error("Out of memory".to_owned()));
     assert!(seen(&cluster).await.unwrap_err().contains("`getStreamingStat` on `n1`"));
 }
 
@@ -97,7 +97,7 @@ async fn subscriptions_of_raft_groups_are_taken_over_and_others_are_not() {
         "prod_2/ha/shared/n1",
     ];
     let workers = Value::table([("topic", texts(&topics))]).unwrap();
-    node.answer("getStreamingStat", Value::dictionary([("subWorkers", workers)]));
+    node.set_reply("getStreamingStat", Value::dictionary([("subWorkers", workers)]));
     assert_eq!(
         seen(&cluster).await.unwrap(),
         ["subscription 10.0.0.1:8902:n1/trades/plain false", "subscription prod_2/ha/plain false"]
@@ -109,31 +109,34 @@ async fn one_engine_that_refuses_does_not_keep_the_others_from_flushing() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
     let needs = "Please set OLAPCacheEngineSize and dataSync=1 first.";
-    node.act("flushOLAPCache", FakeBehaviour::Error(needs.to_owned()));
-    node.answer("flushTSDBCache", Value::Nothing);
+    node.set_behaviour("flushOLAPCache", FakeBehaviour::Error(needs.to_owned()));
+    node.set_reply("flushTSDBCache", Value::Nothing);
     let refused = cluster.prober.flush_caches(&node.spec).await.unwrap();
     assert!(refused.len() == 1 && refused[0].contains("dataSync"), "{refused:?}");
-    assert_eq!((node.count("flushTSDBCache"), node.count("flushPKEYCache")), (1, 0));
-    node.answer("version", Value::string("3.00.2.4 2025.01.21 LINUX x86_64"));
-    node.answer("flushPKEYCache", Value::Nothing);
+    assert_eq!((node.call_count("flushTSDBCache"), node.call_count("flushPKEYCache")), (1, 0));
+    node.set_reply("version", Value::string("3.00.2.4 2025.01.21 LINUX x86_64"));
+    node.set_reply("flushPKEYCache", Value::Nothing);
     cluster.prober.flush_caches(&node.spec).await.unwrap();
-    assert_eq!((node.count("flushTSDBCache"), node.count("flushPKEYCache")), (2, 1));
-    assert_eq!(node.count("flushComputeNodeMemCache"), 0, "it is no compute node");
+    assert_eq!((node.call_count("flushTSDBCache"), node.call_count("flushPKEYCache")), (2, 1));
+    assert_eq!(node.call_count("flushComputeNodeMemCache"), 0, "it is no compute node");
 }
 
 #[tokio::test]
 async fn logs_of_mvcc_groups_are_written_out_where_there_are_some() {
     let cluster = Cluster::start(PASSWORD).await;
     let node = &cluster.data[0];
-    node.answer("getHaMvccRaftGroups", Value::table([("id", Vector::ints([5, 7]))]).unwrap());
-    node.answer("checkpointHaMvcc", Value::Nothing);
+    node.set_reply("getHaMvccRaftGroups", Value::table([("id", Vector::ints([5, 7]))]).unwrap());
+    node.set_reply("checkpointHaMvcc", Value::Nothing);
     cluster.prober.flush_caches(&node.spec).await.unwrap();
-    assert_eq!(node.count("checkpointHaMvcc"), 0, "2.00.8 has no such groups");
-    node.answer("version", Value::string("3.00.5 2026.02.11 LINUX x86_64"));
+    assert_eq!(node.call_count("checkpointHaMvcc"), 0, "2.00.8 has no such groups");
+    node.set_reply("version", Value::string("3.00.5 2026.02.11 LINUX x86_64"));
     cluster.prober.flush_caches(&node.spec).await.unwrap();
-    assert_eq!(node.count("checkpointHaMvcc"), 2);
+    assert_eq!(node.call_count("checkpointHaMvcc"), 2);
     // One that cannot be written out is told, and keeps nothing else from it.
-    node.act("checkpointHaMvcc", FakeBehaviour::Error("this member does not lead".to_owned()));
+    node.set_behaviour(
+        "checkpointHaMvcc",
+        FakeBehaviour::Error("this member does not lead".to_owned()),
+    );
     assert_eq!(cluster.prober.flush_caches(&node.spec).await.unwrap().len(), 2);
 }
 
@@ -143,7 +146,7 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
     let (own, publisher) = (&cluster.data[0], &cluster.data[1]);
     empty(own);
     let off = "The feature of publish is not enabled. RefId: S00001";
-    own.act("getStreamingStat", FakeBehaviour::Error(off.to_owned()));
+    own.set_behaviour("getStreamingStat", FakeBehaviour::Error(off.to_owned()));
     let subscriber = format!("{}:{}", own.spec.address, own.spec.port);
     let tables = Value::table([
         ("tableName", texts(&["trades"])),
@@ -152,24 +155,25 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
     ]);
     let workers = Value::table([("topic", texts(&[]))]).unwrap();
     let both = [("subWorkers", workers), ("pubTables", tables.unwrap())];
-    publisher.answer("getStreamingStat", Value::dictionary(both));
+    publisher.set_reply("getStreamingStat", Value::dictionary(both));
     let prober = &cluster.prober;
-    let (local, startup) = (prober.0.local().await, prober.startup().await);
+    let (local, startup) = (prober.0.probe_local().await, prober.read_startup_scripts().await);
     let topology = prober.topology(&local).await;
     let running =
         [(own.spec.clone(), crate::process::identify(std::process::id()).unwrap().unwrap())];
     let look = async |full| {
         let call = CallOptions::urgent(Duration::from_secs(5));
-        let held = crate::probe::memory::objects(prober.pool(), &own.spec, &call, &|_, _| false);
+        let held =
+            crate::probe::memory::list_objects(prober.pool(), &own.spec, &call, &|_, _| false);
         let held = vec![held.await.unwrap()];
-        let found = prober.with_subscriptions(&topology, held, &running, &startup, full).await?;
+        let found = prober.merge_subscriptions(&topology, held, &running, &startup, full).await?;
         Ok::<_, String>(found.iter().map(MemoryObject::loss_name).collect::<Vec<_>>())
     };
     let site = format!("{}:{}:n2", publisher.spec.address, publisher.spec.port);
     let expected = Ok(vec![format!("n1/subscription/{site}/trades/agg")]);
     assert_eq!(look(true).await, expected);
     // What a publisher does not tell is unknown. Between full looks nobody asks it.
-    publisher.act("getStreamingStat", FakeBehaviour::Error("Out of memory".to_owned()));
+    publisher.set_behaviour("getStreamingStat", FakeBehaviour::Error("Out of memory".to_owned()));
     assert_eq!(look(false).await, expected);
     assert!(look(true).await.unwrap_err().contains("on `n2`"));
 }

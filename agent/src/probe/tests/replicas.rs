@@ -8,7 +8,7 @@ async fn with_zones_the_factor_is_the_sum_of_theirs() {
     let is_data = |spec: &NodeSpec| spec.role == NodeRole::DataNode;
     let zone =
         |spec: &NodeSpec| if is_data(spec) { format!("z-{}", spec.alias) } else { String::new() };
-    cluster.leader().answer("getClusterPerf", cluster.perf(zone));
+    cluster.leader().set_reply("getClusterPerf", cluster.perf(zone));
     let facts = cluster.prober.cluster_facts(false, None).await;
     let why = facts.replication_factor.why_unknown().unwrap();
     assert!(why.contains("`z-n1.dfsReplicationFactor` is not set"), "{why}");
@@ -24,7 +24,7 @@ async fn with_zones_the_factor_is_the_sum_of_theirs() {
         facts.zones.iter().map(|z| (z.name.as_str(), z.replicas, z.data_nodes.len())).collect();
     assert_eq!(zones, [("z-n1", 2, 1), ("z-n2", 1, 1)]);
 
-    cluster.leader().answer("getConfig", Value::string("2"));
+    cluster.leader().set_reply("getConfig", Value::string("2"));
     let facts = cluster.prober.cluster_facts(false, None).await;
     assert_eq!(facts.replication_factor, Observed::Known(4));
 }
@@ -38,7 +38,7 @@ async fn more_replicas_than_the_factor_are_settled_and_fewer_are_not() {
         ("COMPLETE", 1, "n1:1:0,n2:1:0", 2),
         ("COMPLETE", 1, "n1:1:0", 1),
     ];
-    cluster.leader().answer("getClusterChunksStatus", chunks(&rows));
+    cluster.leader().set_reply("getClusterChunksStatus", chunks(&rows));
     let facts = cluster.prober.cluster_facts(true, None).await;
     let unsettled: Vec<&str> =
         known(&facts.chunks).unsettled.iter().map(|chunk| chunk.path.as_str()).collect();

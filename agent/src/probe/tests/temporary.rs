@@ -7,19 +7,25 @@ async fn only_the_controller_of_this_host_is_told() {
     // A call without an answer is waited for until it must have ended.
     let cluster = Cluster::within(PASSWORD, Duration::from_secs(1)).await;
     for fake in &cluster.controllers {
-        fake.answer("suspendRecovery", Value::Nothing);
-        fake.answer("resumeRecovery", Value::Nothing);
+        fake.set_reply("suspendRecovery", Value::Nothing);
+        fake.set_reply("resumeRecovery", Value::Nothing);
     }
     for undo in [false, true] {
-        cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, undo).await.unwrap();
+        cluster
+            .prober
+            .apply_temporary_setting(TemporarySetting::SuspendedRecovery, undo)
+            .await
+            .unwrap();
     }
-    let told = |fake: &Arc<FakeNode>| (fake.count("suspendRecovery"), fake.count("resumeRecovery"));
+    let told = |fake: &Arc<FakeNode>| {
+        (fake.call_count("suspendRecovery"), fake.call_count("resumeRecovery"))
+    };
     let told: Vec<_> = cluster.controllers.iter().map(told).collect();
     assert_eq!(told, [(1, 1), (0, 0), (0, 0)]);
-    cluster.controllers[0].act("resumeRecovery", FakeBehaviour::Break);
+    cluster.controllers[0].set_behaviour("resumeRecovery", FakeBehaviour::Break);
     let why = cluster
         .prober
-        .change_controller(TemporarySetting::SuspendedRecovery, true)
+        .apply_temporary_setting(TemporarySetting::SuspendedRecovery, true)
         .await
         .unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
@@ -28,10 +34,10 @@ async fn only_the_controller_of_this_host_is_told() {
 #[tokio::test]
 async fn a_controller_without_a_process_has_no_settings() {
     let cluster = Cluster::start(PASSWORD).await;
-    let own = cluster.prober.own_controller().await.unwrap().unwrap();
+    let own = cluster.prober.probe_local_controller().await.unwrap().unwrap();
     assert_eq!((own.alias.as_str(), own.process), ("c1", None));
     fs::remove_dir_all(cluster.dir.path().join("server/clusterDemo/config")).unwrap();
-    let why = cluster.prober.own_controller().await.unwrap_err();
+    let why = cluster.prober.probe_local_controller().await.unwrap_err();
     assert!(why.contains("unknown"), "{why}");
 }
 
@@ -39,9 +45,9 @@ async fn a_controller_without_a_process_has_no_settings() {
 async fn what_a_controller_has_not_answered_it_does_not_do_later() {
     let cluster = Cluster::within(PASSWORD, Duration::from_secs(1)).await;
     let stuck = &cluster.controllers[0];
-    stuck.answer("suspendRecovery", Value::Nothing);
+    stuck.set_reply("suspendRecovery", Value::Nothing);
     stuck.stuck.send_replace(Some("suspendRecovery"));
-    let change = cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, false);
+    let change = cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false);
     let why = change.await.unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
     // It goes on where it stood, and has the call yet: recovery may have been resumed meanwhile.
@@ -50,7 +56,7 @@ async fn what_a_controller_has_not_answered_it_does_not_do_later() {
     stuck.stuck.send_replace(None);
     let ended = scripts.wait_for(|ended| *ended > before);
     drop(tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap().unwrap());
-    assert_eq!(stuck.count("suspendRecovery"), 0, "it was carried out late");
+    assert_eq!(stuck.call_count("suspendRecovery"), 0, "it was carried out late");
 }
 
 #[tokio::test]
@@ -62,19 +68,20 @@ async fn what_a_controller_does_not_know_cannot_be_set_and_need_not_be_restored(
         "Syntax Error: [line #1] unexpected throw",
     ] {
         cluster.controllers[0]
-            .act("setDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
-        let applied = cluster.prober.change_controller(effect, false).await;
+            .set_behaviour("setDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
+        let applied = cluster.prober.apply_temporary_setting(effect, false).await;
         assert!(matches!(applied, Ok(Applied::Unsupported(_))), "{applied:?}");
-        assert_eq!(cluster.prober.change_controller(effect, true).await, Ok(Applied::Done));
+        assert_eq!(cluster.prober.apply_temporary_setting(effect, true).await, Ok(Applied::Done));
     }
 }
 
 #[tokio::test]
 async fn recovery_need_not_be_suspended_where_no_chunk_is_ever_copied() {
     let cluster = Cluster::start(PASSWORD).await;
-    let suspend = || cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, false);
+    let suspend =
+        || cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false);
     assert!(matches!(suspend().await, Ok(Applied::Unsupported(_))));
-    cluster.leader().answer("getConfig", Value::string("60000"));
+    cluster.leader().set_reply("getConfig", Value::string("60000"));
     assert!(suspend().await.unwrap_err().contains("`--recovery allow`"));
 }
 
@@ -83,6 +90,6 @@ async fn a_follower_that_takes_no_login_gets_its_settings_as_the_leader() {
     let cluster = Cluster::start(PASSWORD).await;
     *cluster.controllers[0].login_error.lock().unwrap() = Some("<NotLeader>h:1:c2".to_owned());
     let applied =
-        cluster.prober.change_controller(TemporarySetting::SuspendedRecovery, false).await;
+        cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
     assert!(matches!(applied, Ok(Applied::OnlyAsLeader(_))), "{applied:?}");
 }

@@ -13,7 +13,7 @@ impl Cluster {
             .controllers
             .iter()
             .chain(&cluster.data)
-            .for_each(|it| it.answer_as(client, is_admin));
+            .for_each(|it| it.set_identity(client, is_admin));
         let engine = |at: usize| if at == databases - 1 { "TSDB" } else { "OLAP" }.to_owned();
         let all = (0..databases).map(|at| (format!("dfs://db{at:04}"), engine(at)));
         cluster.data[0].store.engines.lock().unwrap().extend(all);
@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     fn asked(&self, name: &str) -> usize {
-        self.data.iter().map(|node| node.count(name)).sum()
+        self.data.iter().map(|node| node.call_count(name)).sum()
     }
 }
 
@@ -51,7 +51,7 @@ async fn thousands_of_databases_are_asked_for_their_engine_once() {
     assert_eq!((names(&uses.features), uses.stand_in), (vec!["streams-ha".to_owned()], false));
     assert_eq!(cluster.asked("schema"), 1500);
     assert_eq!(cluster.uses().await, Observed::Known(uses));
-    assert!(cluster.prober.engines_now().await.known().is_some());
+    assert!(cluster.prober.current_engines().await.known().is_some());
     let calls = ["schema", "getClusterDFSDatabases"].map(|name| cluster.asked(name));
     assert_eq!(calls, [1500, 2], "only the list is asked for again");
 }
@@ -59,7 +59,7 @@ async fn thousands_of_databases_are_asked_for_their_engine_once() {
 #[tokio::test]
 async fn who_may_see_little_does_not_know_what_is_used() {
     let cluster = Cluster::with(2, "A site", false).await;
-    let why = cluster.prober.engines_now().await;
+    let why = cluster.prober.current_engines().await;
     let why = why.why_unknown().unwrap();
     assert!(why.contains("`operate` (user `operate`) is no administrator"), "{why}");
     assert_eq!(cluster.uses().await.why_unknown(), Some(why));
@@ -69,7 +69,7 @@ async fn who_may_see_little_does_not_know_what_is_used() {
 async fn a_stand_in_and_streams_are_recognised() {
     let cluster = Cluster::with(1, STAND_IN, true).await;
     let tables = Value::table([("name", Vector::strings(["ticks"]))]).unwrap();
-    cluster.data[1].answer("getStreamTables", tables);
+    cluster.data[1].set_reply("getStreamTables", tables);
     let uses = cluster.known_uses().await;
     assert!(uses.stand_in && uses.features.contains("streams"), "{uses:?}");
 }

@@ -30,33 +30,33 @@ struct Segment {
 }
 
 /// Reads the path of an executable's dynamic loader; `None` if it needs none.
-pub(crate) fn loader_of(file: &mut (impl Read + Seek)) -> Option<String> {
-    let segments = segments(file)?;
+pub(crate) fn read_interpreter(file: &mut (impl Read + Seek)) -> Option<String> {
+    let segments = read_segments(file)?;
     let path = segments.iter().find(|segment| segment.kind == INTERPRETER)?;
-    let path = read(file, path.offset, path.length)?;
+    let path = read_range(file, path.offset, path.length)?;
     let path = path.split(|byte| *byte == 0).next().unwrap_or_default();
     String::from_utf8(path.to_vec()).ok()
 }
 
 /// Reads the dynamic string table, of NUL-terminated names. It includes the needed libraries and their symbol versions.
-pub(crate) fn names_of(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
-    let segments = segments(file)?;
+pub(crate) fn read_dynstr(file: &mut (impl Read + Seek)) -> Option<Vec<u8>> {
+    let segments = read_segments(file)?;
     let dynamic = segments.iter().find(|segment| segment.kind == DYNAMIC)?;
-    let dynamic = read(file, dynamic.offset, dynamic.length)?;
+    let dynamic = read_range(file, dynamic.offset, dynamic.length)?;
     let value = |wanted: u64| {
         let mut entries = dynamic.chunks_exact(16);
-        entries.find(|entry| number(entry, 0) == Some(wanted)).and_then(|entry| number(entry, 8))
+        entries.find(|entry| u64_at(entry, 0) == Some(wanted)).and_then(|entry| u64_at(entry, 8))
     };
     let (address, length) = (value(NAMES)?, value(NAMES_LENGTH)?);
     let place = segments.iter().filter(|segment| segment.kind == LOADED).find_map(|segment| {
         let inside = address.checked_sub(segment.address).filter(|at| *at < segment.length)?;
         segment.offset.checked_add(inside)
     });
-    read(file, place?, length)
+    read_range(file, place?, length)
 }
 
 /// Finds the newest glibc version in a dynamic string table: 28 for 2.28.
-pub(crate) fn c_library_in(names: &[u8]) -> Option<u32> {
+pub(crate) fn required_glibc_minor(names: &[u8]) -> Option<u32> {
     let versions = names.split(|byte| *byte == 0).filter_map(|name| name.strip_prefix(C_LIBRARY));
     versions.filter_map(leading_number).max()
 }
@@ -67,34 +67,34 @@ pub(crate) fn leading_number(text: &[u8]) -> Option<u32> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-fn segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
-    let head = read(file, 0, 64)?;
+fn read_segments(file: &mut (impl Read + Seek)) -> Option<Vec<Segment>> {
+    let head = read_range(file, 0, 64)?;
     if head.get(..6)? != b"\x7fELF\x02\x01" {
         return None;
     }
     let short = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    let (table, size, count) = (number(&head, 32)?, u64::from(short(54)?), u64::from(short(56)?));
+    let (table, size, count) = (u64_at(&head, 32)?, u64::from(short(54)?), u64::from(short(56)?));
     let mut all = Vec::new();
     for index in 0..count {
-        let entry = read(file, table.checked_add(index * size)?, 56)?;
+        let entry = read_range(file, table.checked_add(index * size)?, 56)?;
         all.push(Segment {
             kind: u32::from_le_bytes(entry.get(..4)?.try_into().ok()?),
-            offset: number(&entry, 8)?,
-            address: number(&entry, 16)?,
-            length: number(&entry, 32)?,
+            offset: u64_at(&entry, 8)?,
+            address: u64_at(&entry, 16)?,
+            length: u64_at(&entry, 32)?,
         });
     }
     Some(all)
 }
 
 /// Reads a byte range of a file; `None` if it is not all there.
-fn read(file: &mut (impl Read + Seek), from: u64, length: u64) -> Option<Vec<u8>> {
+fn read_range(file: &mut (impl Read + Seek), from: u64, length: u64) -> Option<Vec<u8>> {
     file.seek(SeekFrom::Start(from)).ok()?;
     let mut bytes = Vec::new();
     file.take(length.min(READ_MAX)).read_to_end(&mut bytes).ok()?;
     (bytes.len() as u64 == length).then_some(bytes)
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<u64> {
+fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
 }

@@ -26,17 +26,19 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    pub(crate) fn named(name: &str) -> Result<Self, Error> {
+    pub(crate) fn from_name(name: &str) -> Result<Self, Error> {
         let asked = name.to_owned();
-        let found = local(|it| it.name == name).or_else(|| remote(move || User::from_name(&asked)));
+        let found = find_local(|it| it.name == name)
+            .or_else(|| find_remote(move || User::from_name(&asked)));
         found.ok_or_else(|| {
             let why = "neither /etc/passwd nor `getent passwd` has it";
-            Error::at("find the account", name)(io::Error::new(io::ErrorKind::NotFound, why))
+            Error::io("find the account", name)(io::Error::new(io::ErrorKind::NotFound, why))
         })
     }
 
-    pub(crate) fn of(uid: u32) -> Option<Self> {
-        local(|it| it.uid == uid).or_else(|| remote(move || User::from_uid(Uid::from_raw(uid))))
+    pub(crate) fn from_uid(uid: u32) -> Option<Self> {
+        find_local(|it| it.uid == uid)
+            .or_else(|| find_remote(move || User::from_uid(Uid::from_raw(uid))))
     }
 
     /// Returns its supplementary groups. Without them a node could lose access to its files, so unknown groups are an
@@ -44,15 +46,15 @@ impl Account {
     /// account still gets those in `/etc/group`, because its nodes may be down.
     pub(crate) fn groups(&self) -> Result<Vec<u32>, Error> {
         let (name, gid) = (CString::new(self.name.as_str()), Gid::from_raw(self.gid));
-        let told = name.ok().and_then(|name| in_time(move || getgrouplist(&name, gid)));
+        let told = name.ok().and_then(|name| lookup_with_timeout(move || getgrouplist(&name, gid)));
         let told = told.map(|all| all.into_iter().map(Gid::as_raw).collect::<Vec<u32>>());
         if self.is_remote {
             return told.ok_or_else(|| {
                 let why = io::Error::other("the directory does not tell them");
-                Error::at("find the groups of", &self.name)(why)
+                Error::io("find the groups of", &self.name)(why)
             });
         }
-        let mut groups = groups_in(Path::new(GROUPS), &self.name)?;
+        let mut groups = read_groups(Path::new(GROUPS), &self.name)?;
         if told.is_none() {
             tracing::warn!(account = %self.name, "no answer whether a directory adds groups to it");
         }
@@ -60,7 +62,7 @@ impl Account {
         Ok(groups)
     }
 
-    fn read(line: &str) -> Option<Self> {
+    fn parse(line: &str) -> Option<Self> {
         let fields: Vec<&str> = line.split(':').collect();
         let [name, _, uid, gid, _, home, shell] = fields.as_slice() else { return None };
         Some(Self {
@@ -75,8 +77,8 @@ impl Account {
 }
 
 /// The groups that a group file lists an account in.
-pub(super) fn groups_in(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
-    let text = fs::read_to_string(file).map_err(Error::at("read", file))?;
+pub(super) fn read_groups(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
+    let text = fs::read_to_string(file).map_err(Error::io("read", file))?;
     let groups = text.lines().filter_map(|line| {
         let mut fields = line.split(':').skip(2);
         let group = fields.next()?.parse().ok()?;
@@ -85,15 +87,15 @@ pub(super) fn groups_in(file: &Path, name: &str) -> Result<Vec<u32>, Error> {
     Ok(groups.collect())
 }
 
-pub(super) fn local(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
+pub(super) fn find_local(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
     let text = fs::read_to_string(ACCOUNTS).unwrap_or_default();
-    text.lines().filter_map(Account::read).find(|it| is_wanted(it))
+    text.lines().filter_map(Account::parse).find(|it| is_wanted(it))
 }
 
-pub(super) fn remote(
+pub(super) fn find_remote(
     find: impl FnOnce() -> nix::Result<Option<User>> + Send + 'static,
 ) -> Option<Account> {
-    let user = in_time(find)??;
+    let user = lookup_with_timeout(find)??;
     Some(Account {
         name: user.name,
         uid: user.uid.as_raw(),
@@ -106,7 +108,9 @@ pub(super) fn remote(
 
 /// Runs a directory service lookup; `None` if it fails or times out. No process is spawned for this: it would have the
 /// account's name among its arguments, and stop scripts kill whatever has `dolphindb` there.
-fn in_time<T: Send + 'static>(ask: impl FnOnce() -> nix::Result<T> + Send + 'static) -> Option<T> {
+fn lookup_with_timeout<T: Send + 'static>(
+    ask: impl FnOnce() -> nix::Result<T> + Send + 'static,
+) -> Option<T> {
     let (tell, told) = mpsc::sync_channel(1);
     thread::spawn(move || tell.send(ask()));
     told.recv_timeout(ANSWER_MAX).ok()?.ok()

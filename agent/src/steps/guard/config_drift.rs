@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    checks::start_command::{file_of, read_settings, shown},
-    files::{RealDisk, read_own, write_durably},
+    checks::start_command::{config_file, format_keys, read_settings},
+    files::{RealDisk, read_owned_file, write_durably},
     step_context::{Context, Poller, StepError},
     steps::{HostSteps, file_error},
 };
@@ -37,7 +37,7 @@ struct ConfigSnapshot {
 
 /// Snapshots the current settings, once per rollout: when it is prepared.
 pub async fn snapshot_settings(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    if ctx.blocking(|ctx| Ok(remembered(ctx))).await?.is_some() {
+    if ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?.is_some() {
         return Ok(());
     }
     if ctx.token() != Token(0) {
@@ -68,13 +68,13 @@ async fn wait_for_settings(host: &HostSteps, ctx: &Context) -> Result<SettingDig
 
 /// Fails if a setting has changed since the snapshot, and names it; or if the snapshot is lost.
 pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let before = ctx.blocking(|ctx| Ok(remembered(ctx))).await?;
+    let before = ctx.run_blocking(|ctx| Ok(load_snapshot(ctx))).await?;
     let now = wait_for_settings(host, ctx).await?;
     let rollout = ctx.input().rollout.clone();
     let before =
         before.unwrap_or(ConfigSnapshot { rollout, settings: SettingDigests::new(), told: None });
     let is_lost = !before.settings.contains_key(LIVE);
-    let changed = changes(&before.settings, &now);
+    let changed = describe_changes(&before.settings, &now);
     // A retry continues under the same lock, or under a newer one.
     let is_later = |token: Token| token < ctx.token() || ctx.is_ordered();
     let was_told = |(token, told): &&(Token, SettingDigests)| is_later(*token) && *told == now;
@@ -93,7 +93,7 @@ pub(super) async fn ensure_no_drift(host: &HostSteps, ctx: &Context) -> Result<(
         let text = format!(
             "whether settings were changed since the rollout was prepared is unknown: `{}` does not have them. See \
                  that none was saved that only the new version knows, then retry",
-            place(ctx).display()
+            snapshot_path(ctx).display()
         );
         return Err(StepError::new(Code::FactUnknown, text));
     }
@@ -113,23 +113,23 @@ async fn read_digests(
     let mut all = SettingDigests::new();
     for node in host.local_nodes(ctx, |_| true).await? {
         let Some(process) = &node.process else { continue };
-        let file = file_of(ctx.installation(), node.spec.role, process.pid);
+        let file = config_file(ctx.installation(), node.spec.role, process.pid);
         if let Some((file, pairs)) =
             file.and_then(|file| Some((file.clone(), read_settings(&file)?)))
         {
-            all.insert(format!("`{}`", file.display()), digests(&pairs));
+            all.insert(format!("`{}`", file.display()), digest_values(&pairs));
         }
     }
     let live = ctx.with_deadline(host.nodes(ctx).live_settings(ctx)).await?;
-    let unknown = live.map(|live| all.insert(LIVE.to_owned(), digests(&live.pairs))).err();
+    let unknown = live.map(|live| all.insert(LIVE.to_owned(), digest_values(&live.pairs))).err();
     Ok((all, unknown))
 }
 
 async fn save_snapshot(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepError> {
-    ctx.blocking(move |ctx| {
+    ctx.run_blocking(move |ctx| {
         let bytes = serde_json::to_vec(&what).expect("plain data types always serialise");
         // Written once for a rollout, by whichever step comes first: no part of what a step has to repeat.
-        write_durably(&RealDisk, &place(ctx), &bytes, 0o600)
+        write_durably(&RealDisk, &snapshot_path(ctx), &bytes, 0o600)
             .map_err(|e| file_error(ctx, Code::FactUnknown, &e))
     })
     .await
@@ -138,28 +138,28 @@ async fn save_snapshot(ctx: &Context, what: ConfigSnapshot) -> Result<(), StepEr
 /// The size limit of a snapshot: digests of some ten thousand settings.
 const REMEMBERED_MAX: u64 = 4 << 20;
 
-fn place(ctx: &Context) -> PathBuf {
+fn snapshot_path(ctx: &Context) -> PathBuf {
     ctx.input().state_dir.join(format!("settings-{}.json", ctx.installation().cluster))
 }
 
 /// The snapshot of this rollout, if there is one.
-fn remembered(ctx: &Context) -> Option<ConfigSnapshot> {
-    let bytes = read_own(&place(ctx), REMEMBERED_MAX).ok()??;
+fn load_snapshot(ctx: &Context) -> Option<ConfigSnapshot> {
+    let bytes = read_owned_file(&snapshot_path(ctx), REMEMBERED_MAX).ok()??;
     let found: ConfigSnapshot = serde_json::from_slice(&bytes).ok()?;
     (found.rollout == ctx.input().rollout).then_some(found)
 }
 
-pub(super) fn digests(pairs: &[(String, String)]) -> BTreeMap<String, String> {
+pub(super) fn digest_values(pairs: &[(String, String)]) -> BTreeMap<String, String> {
     let digest = |value: &str| data_encoding::HEXLOWER.encode(&Sha256::digest(value.trim()));
     pairs.iter().map(|(key, value)| (key.clone(), digest(value))).collect()
 }
 
 /// Names what differs, file by file. A file that is missing on either side is skipped.
-pub(super) fn changes(before: &SettingDigests, now: &SettingDigests) -> Vec<String> {
+pub(super) fn describe_changes(before: &SettingDigests, now: &SettingDigests) -> Vec<String> {
     let in_file = |(file, old): (&String, &BTreeMap<String, String>)| {
         let new = now.get(file)?;
         let differ = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
-        Some(format!("{} in {file}", shown(differ.map(String::as_str))?))
+        Some(format!("{} in {file}", format_keys(differ.map(String::as_str))?))
     };
     before.iter().filter_map(in_file).collect()
 }

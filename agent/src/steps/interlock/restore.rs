@@ -14,7 +14,7 @@ use crate::{
     backup::{Backup, BackupStore, Error, RestorePreconditions, RestoredCopy},
     config::Installation,
     files::{Disk, IoControl},
-    process::installation::{InstallationProcess, members},
+    process::installation::{InstallationProcess, server_processes},
     step_context::StepError,
     steps::fail_point,
 };
@@ -48,14 +48,14 @@ pub fn restore_in_place(
             "the host agent works on this host: wait until its sequence has ended",
         ));
     }
-    let lock = Interlock::of(how.installation);
-    let before = lock.interrupted()?;
+    let lock = Interlock::for_installation(how.installation);
+    let before = lock.interrupted_restore()?;
     let store = BackupStore { disk: how.disk, folder: &how.installation.backup_dir };
-    let running = how.running()?;
+    let running = how.running_processes()?;
     let allowed = RestorePreconditions { lock: how.lock, running: &running };
-    let all = allowed.token(name).and_then(|_| {
+    let all = allowed.check(name).and_then(|_| {
         let backup = (how.open)(&store, name)?;
-        store.restore_beside(&backup, parts, allowed, how.control)
+        store.stage_restore(&backup, parts, allowed, how.control)
     });
     let all = all.map_err(|e| failed(&e))?;
     let note = Restore {
@@ -71,29 +71,29 @@ pub fn restore_in_place(
         return lock.ensure_no_partial_restore().map(|()| Vec::new());
     }
     fail_point("restore.beside");
-    how.swap(&store, &lock, &note, &all)?;
+    how.swap_in(&store, &lock, &note, &all)?;
     Ok(all.into_iter().map(|one| one.path).collect())
 }
 
 impl std::fmt::Debug for RestoreContext<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Restoring").field("lock", &self.lock).finish_non_exhaustive()
+        f.debug_struct("RestoreContext").field("lock", &self.lock).finish_non_exhaustive()
     }
 }
 
 impl RestoreContext<'_> {
-    fn swap(
+    fn swap_in(
         &self,
         store: &BackupStore<'_>,
         lock: &Interlock,
         note: &Restore,
         all: &[RestoredCopy],
     ) -> Result<(), StepError> {
-        let again = lock.interrupted()?.is_some();
+        let again = lock.interrupted_restore()?.is_some();
         lock.begin_restore(self.disk, note)?;
         fail_point("restore.locked");
         // A process that started before the interlock is seen now; none can start after it.
-        let running = self.running()?;
+        let running = self.running_processes()?;
         if !running.is_empty() {
             if !again {
                 lock.end_restore(self.disk, note)?;
@@ -102,13 +102,13 @@ impl RestoreContext<'_> {
             let text = format!("{} run by now: end them", running.join(", "));
             return Err(StepError::new(Code::ProcessAppeared, text));
         }
-        store.swap(all).map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))?;
+        store.swap_in(all).map_err(|e| StepError::new(Code::RestoreUnfinished, error_chain(&e)))?;
         fail_point("restore.swapped");
         lock.end_restore(self.disk, note)
     }
 
-    fn running(&self) -> Result<Vec<String>, StepError> {
-        let found = members(&self.installation.server_dir, &self.installation.executable);
+    fn running_processes(&self) -> Result<Vec<String>, StepError> {
+        let found = server_processes(&self.installation.server_dir, &self.installation.executable);
         let found = found.map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
         Ok(found.iter().map(InstallationProcess::describe).collect())
     }

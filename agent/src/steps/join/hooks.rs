@@ -10,12 +10,12 @@ use std::time::Duration;
 use grayfin_types::{
     Code,
     step::Step,
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    checks::cannot_run,
+    checks::why_not_runnable,
     process::launch::Program,
     step_context::{Context, Key, StepError, StepSummary, process_error},
     steps::{
@@ -39,7 +39,7 @@ struct HookRecord {
 
 /// Tells whether nothing of `before_stop` is left to do.
 pub(in crate::steps) fn is_out_of_service(ctx: &Context) -> Result<bool, StepError> {
-    let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, &HOOK)?;
+    let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
     let hooks = &ctx.installation().hooks;
     let none = hooks.before_stop.is_empty() && hooks.after_join.is_empty();
     Ok(none || ran.last().is_some_and(|ran| ran.ended))
@@ -61,9 +61,9 @@ pub(in crate::steps) async fn take_out_of_service(
             hook_program(ctx, name, command, "")?;
         }
     }
-    ctx.journal(&HOOK, &HookRecord { ended: false })?;
+    ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     let said = run_hook(host, ctx, "before_stop", &hooks.before_stop, "").await?;
-    ctx.journal(&HOOK, &HookRecord { ended: true })?;
+    ctx.append_journal(&HOOK, &HookRecord { ended: true })?;
     Ok(said)
 }
 
@@ -73,17 +73,17 @@ pub(super) async fn put_into_service(host: &HostSteps, ctx: &Context) -> Result<
 }
 
 /// Puts the host back into service after an undo, if it was taken out, or was about to be.
-pub(in crate::steps) async fn back_into_service(
+pub(in crate::steps) async fn return_to_service(
     host: &HostSteps,
     ctx: &Context,
     seen: StepSummary,
 ) -> Result<StepSummary, StepError> {
-    let ran: Vec<HookRecord> = ctx.journalled(Step::Quiesce, &HOOK)?;
+    let ran: Vec<HookRecord> = ctx.read_journal(Step::Quiesce, &HOOK)?;
     let Some(last) = ran.last() else { return Ok(seen) };
     let after_join = &ctx.installation().hooks.after_join;
     if last.ended && !after_join.is_empty() {
         // The hook may fail, or the host agent may crash. A retry then takes the host out of service again.
-        ctx.journal(&HOOK, &HookRecord { ended: false })?;
+        ctx.append_journal(&HOOK, &HookRecord { ended: false })?;
     }
     let said = run_hook(host, ctx, "after_join", after_join, "undone").await?;
     Ok(if said.is_empty() { seen } else { format!("{}; {said}", seen.0).into() })
@@ -109,7 +109,7 @@ async fn run_hook(
         let error = process_error(&e, &format!("run the hook `{name}`"));
         StepError { code: Code::HookFailed, ..error }
     })?;
-    let took = duration(millis(ctx.now().duration_since(began)));
+    let took = format_duration(millis(ctx.now().duration_since(began)));
     let said = ended.output_tail();
     if !ended.succeeded() {
         let text = format!(
@@ -129,15 +129,15 @@ fn hook_program(
     outcome: &str,
 ) -> Result<Program, StepError> {
     let installation = ctx.installation();
-    if let Some(why) = cannot_run(command, &installation.work_dir, &installation.path) {
+    if let Some(why) = why_not_runnable(command, &installation.work_dir, &installation.path) {
         return Err(StepError::new(Code::HookFailed, format!("the hook `{name}` {why}")));
     }
     let owner = script_account(ctx, command)?;
     Ok(site_program(installation, owner, command, &installation.work_dir)
-        .with("GRAYFIN_HOOK", name)
-        .with("GRAYFIN_HOST", ctx.input().host.as_str())
-        .with("GRAYFIN_CLUSTER", installation.cluster.as_str())
-        .with("GRAYFIN_ROLLOUT", ctx.input().rollout.as_str())
-        .with("GRAYFIN_TARGET", &ctx.plan().target.to_string())
-        .with("GRAYFIN_OUTCOME", outcome))
+        .with_env("GRAYFIN_HOOK", name)
+        .with_env("GRAYFIN_HOST", ctx.input().host.as_str())
+        .with_env("GRAYFIN_CLUSTER", installation.cluster.as_str())
+        .with_env("GRAYFIN_ROLLOUT", ctx.input().rollout.as_str())
+        .with_env("GRAYFIN_TARGET", &ctx.plan().target.to_string())
+        .with_env("GRAYFIN_OUTCOME", outcome))
 }

@@ -13,22 +13,22 @@ use grayfin_types::{
     host_sequence::node_state,
     ids::NodeRole,
     reason::Observed,
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 use procfs_core::net::TcpNetEntry;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    host::ports::{sockets_of, tcp_sockets},
+    host::ports::{socket_inodes, tcp_sockets},
     probe::node_control::NodeSelfReport,
     process::{self, LaunchSpec, ProcessSession, installation::describe},
     step_context::{Context, StepError},
     steps::{
         HostSteps,
         start::{
-            StartProgress, has_failed, last_command, local_node, log_excerpt, pending_start,
-            process_of, start_has_failed, start_one,
+            StartProgress, find_node_process, has_failed, has_start_failed, last_command,
+            launch_node, local_node, log_excerpt, pending_start,
         },
     },
 };
@@ -72,20 +72,20 @@ impl RetrySchedule {
 
     /// The minimum time for which retries continue. It is longer while the port is in use, since a later attempt may
     /// succeed, and during an undo: what blocks the old version may be transient, and an undo is not repeated.
-    pub(super) fn left(&self, ctx: &Context, taken: bool) -> Duration {
-        let all = if taken || ctx.undoes() { self.limit } else { self.limit / 4 };
+    pub(super) fn remaining(&self, ctx: &Context, taken: bool) -> Duration {
+        let all = if taken || ctx.is_undo() { self.limit } else { self.limit / 4 };
         all.saturating_sub(ctx.now().duration_since(self.begun)).min(ctx.remaining())
     }
 
     /// Each delay is longer than the one before.
-    pub(crate) fn next(&mut self) -> Duration {
+    pub(crate) fn next_delay(&mut self) -> Duration {
         self.backoff.advance(self.limit / 20)
     }
 }
 
 /// Starts one node and waits until it responds. If it dies, retries for at least `start_attempts` attempts and a
 /// quarter of the start timeout. Never starts it again while the previous command, or a child of it, is alive.
-pub(super) async fn start_until_it_answers(
+pub(super) async fn start_with_retries(
     host: &HostSteps,
     ctx: &Context,
     how: &LaunchSpec,
@@ -100,14 +100,14 @@ pub(super) async fn start_until_it_answers(
         // Checked before the process: a command that has just exited has spawned it by then.
         let goes_on = pending_start(ctx, how, command.as_ref()).await?;
         let mut refused = None;
-        if process_of(host, ctx, &how.spec).await?.is_none() && goes_on.is_none() {
+        if find_node_process(host, ctx, &how.spec).await?.is_none() && goes_on.is_none() {
             if attempt == 1 {
                 ctx.report_node(alias, node_state::STARTING);
             }
-            match start_one(host, ctx, how).await {
+            match launch_node(host, ctx, how).await {
                 Ok(begun) => command = begun,
                 Err(error) => {
-                    ctx.check()?;
+                    ctx.check_cancelled()?;
                     refused = Some(error.message);
                 }
             }
@@ -116,7 +116,7 @@ pub(super) async fn start_until_it_answers(
             Some(why) => why,
             None => {
                 let limit = limit.min(ctx.remaining());
-                match wait_for_answer(host, ctx, how, command.as_ref(), marks, limit).await? {
+                match wait_until_responsive(host, ctx, how, command.as_ref(), marks, limit).await? {
                     WaitOutcome::Answers => {
                         ctx.report_node(alias, node_state::STARTED);
                         return Ok(());
@@ -128,28 +128,28 @@ pub(super) async fn start_until_it_answers(
                         let said = log_excerpt(host, ctx, &how.spec).await;
                         let text = format!(
                             "`{alias}` is not there after {}, the limit `start_timeout_ms`: {why}{said}",
-                            duration(millis(limit))
+                            format_duration(millis(limit))
                         );
                         return Err(StepError::new(Code::StartFailed, text));
                     }
                 }
             }
         };
-        let taken = who_has(ctx, &how.spec).await?;
-        let left = pace.left(ctx, taken.is_some());
+        let taken = find_port_owner(ctx, &how.spec).await?;
+        let left = pace.remaining(ctx, taken.is_some());
         let why = taken.iter().fold(why, |why, whose| format!("{why}; {whose}"));
         if left.is_zero() && attempt >= attempts {
             let text = format!("`{alias}` did not start in {attempt} attempts; the last: {why}");
             return Err(StepError::new(Code::StartFailed, text));
         }
         ctx.report_start_failure(alias, &why, left);
-        pause_for(ctx, how, pace.next(), taken.is_some()).await?;
+        wait_before_retry(ctx, how, pace.next_delay(), taken.is_some()).await?;
         attempt = attempt.saturating_add(1);
     }
 }
 
 /// Waits before the next attempt. Returns early if the port becomes free.
-async fn pause_for(
+async fn wait_before_retry(
     ctx: &Context,
     how: &LaunchSpec,
     pause: Duration,
@@ -159,14 +159,14 @@ async fn pause_for(
     while ctx.now() < until {
         let left = until.duration_since(ctx.now());
         ctx.with_deadline(tokio::time::sleep(left.min(PORT_PAUSE))).await?;
-        if taken && who_has(ctx, &how.spec).await?.is_none() {
+        if taken && find_port_owner(ctx, &how.spec).await?.is_none() {
             break;
         }
     }
     Ok(())
 }
 
-async fn wait_for_answer(
+async fn wait_until_responsive(
     host: &HostSteps,
     ctx: &Context,
     how: &LaunchSpec,
@@ -189,7 +189,7 @@ async fn wait_for_answer(
         match (&node.process, &seen) {
             (Some(now), _) => {
                 seen = Some(now.clone());
-                let look = ctx.with_deadline(host.nodes(ctx).look(ctx, &node, marks)).await?;
+                let look = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, marks)).await?;
                 // Step `join` evaluates the responses, and waits for data nodes.
                 let is_up = how.spec.role != NodeRole::Controller || has_started(&look);
                 match &look.version {
@@ -209,7 +209,7 @@ async fn wait_for_answer(
                     (went_on, told) = (ctx.now(), false);
                     why = format!("it has no process yet: {what}");
                 }
-                None if start_has_failed(ctx, how).await? => {
+                None if has_start_failed(ctx, how).await? => {
                     return Ok(WaitOutcome::Died(
                         "its start command ended with an error".to_owned(),
                     ));
@@ -235,7 +235,7 @@ async fn wait_for_answer(
                 WaitOutcome::Died("no process of it appeared".to_owned())
             });
         }
-        still.tell(ctx, [(&node, why.as_str())]);
+        still.report_if_due(ctx, [(&node, why.as_str())]);
         poller.pause(ctx).await?;
     }
 }
@@ -247,23 +247,28 @@ async fn wait_for_answer(
 
 /// Describes the process that holds a node's port; `None` if it is free. A closed connection has no owner and does not
 /// block the port.
-pub(super) async fn who_has(ctx: &Context, spec: &NodeSpec) -> Result<Option<String>, StepError> {
+pub(super) async fn find_port_owner(
+    ctx: &Context,
+    spec: &NodeSpec,
+) -> Result<Option<String>, StepError> {
     let spec = spec.clone();
-    let has = ctx.blocking(move |_| Ok(sockets_on(&spec).map(|all| named(spec.port, &all))));
+    let has = ctx.run_blocking(move |_| {
+        Ok(conflicting_sockets(&spec).map(|all| describe_port_owner(spec.port, &all)))
+    });
     has.await
 }
 
 /// The inodes of the sockets that block a node's port; `None` if there are none.
-fn sockets_on(spec: &NodeSpec) -> Option<Vec<u64>> {
+fn conflicting_sockets(spec: &NodeSpec) -> Option<Vec<u64>> {
     let mut all = Vec::new();
     for table in ["/proc/self/net/tcp", "/proc/self/net/tcp6"] {
         let Ok(file) = File::open(table) else { continue };
-        all.extend(tcp_sockets(BufReader::new(file)).filter_map(|it| socket_on(&it, spec)));
+        all.extend(tcp_sockets(BufReader::new(file)).filter_map(|it| conflicting_inode(&it, spec)));
     }
     (!all.is_empty()).then_some(all)
 }
 
-fn socket_on(socket: &TcpNetEntry, spec: &NodeSpec) -> Option<u64> {
+fn conflicting_inode(socket: &TcpNetEntry, spec: &NodeSpec) -> Option<u64> {
     if socket.local_address.port() != spec.port {
         return None;
     }
@@ -273,10 +278,10 @@ fn socket_on(socket: &TcpNetEntry, spec: &NodeSpec) -> Option<u64> {
     (inode != 0 && (address.is_unspecified() || !own)).then_some(inode)
 }
 
-fn named(port: u16, sockets: &[u64]) -> String {
+fn describe_port_owner(port: u16, sockets: &[u64]) -> String {
     let mut pids = process::pids().unwrap_or_default().into_iter();
     let has_one = |pid: &u32| {
-        sockets_of(*pid).is_some_and(|own| own.iter().any(|inode| sockets.contains(inode)))
+        socket_inodes(*pid).is_some_and(|own| own.iter().any(|inode| sockets.contains(inode)))
     };
     match pids.find(has_one).map(describe) {
         Some(whose) => format!("its port {port} is taken by {whose}: end it, or wait"),
@@ -297,18 +302,28 @@ mod tests {
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
         let spec = |address: &str, port: u16| {
             let site = NodeAddress::parse(&format!("{address}:{port}:n1")).unwrap();
-            site.spec(NodeRole::DataNode)
+            site.to_spec(NodeRole::DataNode)
         };
         for port in [server.local_addr().unwrap().port(), client.local_addr().unwrap().port()] {
             for address in ["127.0.0.1", "db1"] {
-                let found = sockets_on(&spec(address, port)).map(|all| named(port, &all)).unwrap();
+                let found = conflicting_sockets(&spec(address, port))
+                    .map(|all| describe_port_owner(port, &all))
+                    .unwrap();
                 let own = format!("taken by process {} (", std::process::id());
                 assert!(found.contains(&own), "{found}");
             }
-            assert_eq!(sockets_on(&spec("127.0.0.9", port)), None, "another address of the host");
+            assert_eq!(
+                conflicting_sockets(&spec("127.0.0.9", port)),
+                None,
+                "another address of the host"
+            );
         }
         let port = client.local_addr().unwrap().port();
         drop((client, server));
-        assert_eq!(sockets_on(&spec("127.0.0.1", port)), None, "what is left of a connection");
+        assert_eq!(
+            conflicting_sockets(&spec("127.0.0.1", port)),
+            None,
+            "what is left of a connection"
+        );
     }
 }

@@ -12,7 +12,7 @@ use grayfin_types::{
     ids::NodeRole,
     reason::Observed,
     rule::check_rule,
-    text::{duration, millis},
+    text::{format_duration, millis},
 };
 use serde_json::Value;
 use tokio::{
@@ -21,7 +21,7 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use self::attempts::{RetrySchedule, who_has};
+use self::attempts::{RetrySchedule, find_port_owner};
 use crate::{
     config::Installation,
     files::{self, PathExt, display_path},
@@ -38,26 +38,25 @@ use crate::{
     steps::{
         HostStep, HostSteps, Precheck,
         backup::{engage_interlock, open_manifest},
-        fail_point, installation_processes,
+        fail_point, format_aliases, installation_interlock, installation_processes,
+        installation_systemctl,
         interlock::InterlockState,
-        interlock_of, names,
+        is_worker_role,
         node_identity::{records_start_intent, wait_for_volumes},
         quiesce::{launch_specs, unmask_units},
-        start::attempts::start_until_it_answers,
-        stop::put_executable_back,
-        systemctl_of,
+        start::attempts::start_with_retries,
+        stop::release_executable,
         systemd::move_into_scopes,
         upgrade::compare_with_backup,
-        works_on_data,
     },
-    threads::may_block_in,
+    threads::allow_blocking,
 };
 
 /// Whether a node that reports version `answered` may be running `wanted`. Some servers do not report their build
 /// variant.
-pub(super) fn may_be(answered: &DdbVersion, wanted: &DdbVersion) -> bool {
-    answered.same_numbers(wanted)
-        && (answered.variant().is_empty() || answered.same_variant(wanted))
+pub(super) fn is_version_match(answered: &DdbVersion, wanted: &DdbVersion) -> bool {
+    answered.has_same_numbers(wanted)
+        && (answered.variant().is_empty() || answered.has_same_variant(wanted))
 }
 
 /// The file that stores a node's environment.
@@ -94,19 +93,19 @@ impl HostStep for StartStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let here = host.local_nodes(ctx, |_| true).await?;
         let all_run = here.iter().all(|node| runs_installed_executable(ctx, node));
-        if all_run && interlock_of(ctx).state() == InterlockState::Off {
+        if all_run && installation_interlock(ctx).state() == InterlockState::Off {
             return Ok(Precheck::AlreadyDone);
         }
         Ok(Precheck::Ready)
     }
 
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        if let Some(before) = gave_up(ctx) {
+        if let Some(before) = recorded_start_failure(ctx) {
             return Err(before);
         }
         let done = start_all(host, ctx).await;
         if let Err(error) = &done {
-            note_given_up(ctx, error);
+            record_start_failure(ctx, error);
             // The nodes that did start may run for days, until somebody has repaired the others.
             move_into_scopes(host, ctx).await;
         }
@@ -118,8 +117,8 @@ impl HostStep for StartStep {
         let down: Vec<&LocalNode> =
             here.iter().filter(|node| !runs_installed_executable(ctx, node)).collect();
         if !down.is_empty() {
-            let names = names(down.iter().map(|node| &node.spec.alias));
-            let open = display_path(&interlock_of(ctx).open);
+            let names = format_aliases(down.iter().map(|node| &node.spec.alias));
+            let open = display_path(&installation_interlock(ctx).open);
             let mut text = format!("did not start from {open}: {names}");
             for node in down {
                 if let Some(process) = &node.process {
@@ -144,13 +143,13 @@ impl HostStep for StartStep {
         }
         ensure_no_data_node_ran(host, ctx).await?;
         let this = host.clone();
-        ctx.blocking(move |ctx| {
+        ctx.run_blocking(move |ctx| {
             let proven =
                 engage_interlock(&this, ctx).and_then(|()| ensure_metadata_unchanged(&this, ctx));
             let Err(mut error) = proven else {
                 return Ok("the executable is held, and the metadata equal the backup".into());
             };
-            let lock = interlock_of(ctx);
+            let lock = installation_interlock(ctx);
             if lock.state() == InterlockState::On
                 && let Err(stays) = lock.turn_off(&*this.disk)
             {
@@ -164,22 +163,22 @@ impl HostStep for StartStep {
 
 async fn start_all(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     mark_logs(host, ctx).await?;
-    put_executable_back(host, ctx).await?;
+    release_executable(host, ctx).await?;
 
-    ctx.blocking(ensure_executable).await?;
+    ctx.run_blocking(ensure_executable).await?;
     fail_point("step.start.unlocked");
     unmask_units(ctx).await?;
     start_controlling_nodes(host, ctx).await?;
     fail_point("step.start.controlling_up");
-    start_working_nodes(host, ctx).await?;
+    start_worker_nodes(host, ctx).await?;
     fail_point("step.start.working_up");
     Ok("every node of this host was started".into())
 }
 
 /// Without the executable bit nodes would fail to start silently, because the start scripts run them in the background.
 fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
-    let path = interlock_of(ctx).open;
-    let mode = path.look_behind().map_or(0, |found| found.mode());
+    let path = installation_interlock(ctx).open;
+    let mode = path.stat().map_or(0, |found| found.mode());
     if mode & 0o111 != 0 {
         return Ok(());
     }
@@ -189,8 +188,8 @@ fn ensure_executable(ctx: &Context) -> Result<(), StepError> {
 
 /// Whether a node runs the currently installed executable.
 pub(super) fn runs_installed_executable(ctx: &Context, node: &LocalNode) -> bool {
-    let open = interlock_of(ctx).open;
-    let real = open.real().unwrap_or(open);
+    let open = installation_interlock(ctx).open;
+    let real = open.realpath().unwrap_or(open);
     node.process.as_ref().is_some_and(|process| {
         !process.executable_deleted && std::path::Path::new(&process.executable) == real
     })
@@ -206,11 +205,11 @@ pub(super) async fn start_controlling_nodes(
     let marks = log_marks(ctx)?;
     let wave = |role| how.iter().filter(move |one| one.spec.role == role);
     for one in wave(NodeRole::Controller) {
-        start_until_it_answers(host, ctx, one, &marks).await?;
+        start_with_retries(host, ctx, one, &marks).await?;
     }
     let agents = async {
         for one in wave(NodeRole::DdbAgent) {
-            start_until_it_answers(host, ctx, one, &marks).await?;
+            start_with_retries(host, ctx, one, &marks).await?;
         }
         Ok(())
     };
@@ -244,17 +243,17 @@ async fn reapply_settings(ctx: &Context, alias: &NodeAlias) -> Result<(), StepEr
 
 /// Starts a controller or DolphinDB agent as it ran before: through its unit, or with the configured command as the
 /// owner, with its previous environment, limits, umask and cgroup. Returns the command's process session.
-async fn start_one(
+async fn launch_node(
     host: &HostSteps,
     ctx: &Context,
     how: &LaunchSpec,
 ) -> Result<Option<ProcessSession>, StepError> {
     let alias = &how.spec.alias;
-    interlock_of(ctx).ensure_no_partial_restore()?;
+    installation_interlock(ctx).ensure_no_partial_restore()?;
     let failed = |e: crate::process::Error| process_error(&e, &format!("start `{alias}`"));
     if !how.unit.is_empty() {
-        note_start(ctx, alias, None);
-        let started = ctx.with_deadline(systemctl_of(ctx).start(&how.unit)).await?;
+        record_start(ctx, alias, None);
+        let started = ctx.with_deadline(installation_systemctl(ctx).start(&how.unit)).await?;
         let Err(error) = started else { return Ok(None) };
         if matches!(error, crate::process::Error::Timeout { .. }) {
             // Systemd continues the start: some start commands only return when the node is ready, minutes later.
@@ -269,27 +268,27 @@ async fn start_one(
     }
     let installation = ctx.installation();
     let command = start_command(installation, how.spec.role);
-    let environment = environment_of(ctx, how);
+    let environment = load_environment(ctx, how);
     let program = how.program(command, &installation.work_dir, environment, &installation.path);
-    let _changing = ctx.change(&installation.work_dir)?;
+    let _changing = ctx.begin_change(&installation.work_dir)?;
     let started = ctx.with_deadline(run_command(host, ctx, alias, &program)).await?;
     started.map(Some).map_err(failed)
 }
 
 /// Starts data and compute nodes: through their unit if they have one, else through the leader, retrying until they
 /// appear.
-pub(super) async fn start_working_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+pub(super) async fn start_worker_nodes(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     record_start_intent(ctx).await?;
     let how = launch_specs(ctx)?;
-    let working = how.iter().filter(|one| works_on_data(one.spec.role));
+    let working = how.iter().filter(|one| is_worker_role(one.spec.role));
     let (by_unit, by_leader): (Vec<&LaunchSpec>, Vec<&LaunchSpec>) =
         working.partition(|one| !one.unit.is_empty());
     // Concurrently: each may load for minutes.
     let mut starting = JoinSet::new();
     for one in by_unit {
         let (this, ctx, one, marks) = (host.clone(), ctx.clone(), one.clone(), log_marks(ctx)?);
-        let start = async move { start_until_it_answers(&this, &ctx, &one, &marks).await };
-        starting.spawn(may_block_in(start.in_current_span()));
+        let start = async move { start_with_retries(&this, &ctx, &one, &marks).await };
+        starting.spawn(allow_blocking(start.in_current_span()));
     }
     let specs: Vec<NodeSpec> = by_leader.iter().map(|one| one.spec.clone()).collect();
     start_through_leader(host, ctx, &specs).await?;
@@ -317,11 +316,11 @@ async fn start_through_leader(
         let (mut missing, mut up) = (Vec::new(), Vec::new());
         for spec in specs {
             let node = local_node(host, ctx, spec).await?;
-            if alive(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
+            if live_process(&node)?.is_none() { &mut missing } else { &mut up }.push(node);
         }
         if missing.is_empty() {
             let since = *up_since.get_or_insert_with(|| ctx.now());
-            if all_answer(host, ctx, &up).await? || since.elapsed() >= SETTLED {
+            if are_all_responsive(host, ctx, &up).await? || since.elapsed() >= SETTLED {
                 specs.iter().for_each(|spec| ctx.report_node(&spec.alias, node_state::STARTED));
                 return Ok(());
             }
@@ -333,10 +332,10 @@ async fn start_through_leader(
         let gone = due && asked_at.is_some() && missing.iter().all(|node| has_failed(ctx, node));
         if gone || ctx.now() >= deadline {
             let (said, has_port) = describe_missing(host, ctx, &missing).await?;
-            let left = pace.left(ctx, has_port);
-            let in_vain = ctx.first_start() && taken >= attempts && left.is_zero();
+            let left = pace.remaining(ctx, has_port);
+            let in_vain = ctx.has_first_start() && taken >= attempts && left.is_zero();
             if in_vain || ctx.now() >= deadline {
-                let names = names(missing.iter().map(|node| &node.spec.alias));
+                let names = format_aliases(missing.iter().map(|node| &node.spec.alias));
                 let text =
                     format!("{names} did not start through the leading controller{why}{said}");
                 return Err(StepError::new(Code::StartFailed, text));
@@ -344,18 +343,18 @@ async fn start_through_leader(
             for node in &missing {
                 ctx.report_start_failure(&node.spec.alias, said.trim_start_matches("; "), left);
             }
-            apart = pace.next().max(ASK_AGAIN);
+            apart = pace.next_delay().max(ASK_AGAIN);
         }
         if due {
             if asked_at.is_none() {
                 for node in &missing {
-                    note_start(ctx, &node.spec.alias, None);
+                    record_start(ctx, &node.spec.alias, None);
                     ctx.report_node(&node.spec.alias, node_state::STARTING);
                 }
             }
             let wanted: Vec<NodeSpec> = missing.iter().map(|node| node.spec.clone()).collect();
             (why, again, after_line) =
-                match ctx.with_deadline(host.nodes(ctx).ask_start(ctx, &wanted)).await? {
+                match ctx.with_deadline(host.nodes(ctx).request_start(ctx, &wanted)).await? {
                     StartRequestOutcome::Taken => {
                         taken += 1;
                         ("; it took the order".to_owned(), apart, apart)
@@ -373,21 +372,21 @@ async fn start_through_leader(
             asked_at = Some(ctx.now());
             poller.reset();
         }
-        still.tell(ctx, missing.iter().map(|node| (node, "it has no process yet")));
+        still.report_if_due(ctx, missing.iter().map(|node| (node, "it has no process yet")));
         if poller.pause(ctx).await? {
             again = after_line;
         }
     }
 }
 
-async fn all_answer(
+async fn are_all_responsive(
     host: &HostSteps,
     ctx: &Context,
     nodes: &[LocalNode],
 ) -> Result<bool, StepError> {
     let marks = log_marks(ctx)?;
     for node in nodes {
-        let look = ctx.with_deadline(host.nodes(ctx).look(ctx, node, &marks)).await?;
+        let look = ctx.with_deadline(host.nodes(ctx).probe_node(ctx, node, &marks)).await?;
         if !look.answered {
             return Ok(false);
         }
@@ -404,7 +403,7 @@ async fn describe_missing(
     let (mut said, mut has_port) = (String::new(), false);
     for node in missing {
         said.push_str(&log_excerpt(host, ctx, &node.spec).await);
-        if let Some(whose) = who_has(ctx, &node.spec).await? {
+        if let Some(whose) = find_port_owner(ctx, &node.spec).await? {
             said.push_str(&format!("; {whose}"));
             has_port = true;
         }
@@ -428,12 +427,12 @@ async fn local_node(
         })
 }
 
-async fn process_of(
+async fn find_node_process(
     host: &HostSteps,
     ctx: &Context,
     spec: &NodeSpec,
 ) -> Result<Option<ProcessIdentity>, StepError> {
-    alive(&local_node(host, ctx, spec).await?)
+    live_process(&local_node(host, ctx, spec).await?)
 }
 
 async fn mark_logs(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
@@ -465,16 +464,21 @@ pub(super) async fn wait_for_old_version(
     loop {
         let mut waiting = Vec::new();
         let here = host.local_nodes(ctx, |_| true).await?;
-        if here.iter().any(|node| node.process.is_none() && works_on_data(node.spec.role)) {
+        if here.iter().any(|node| node.process.is_none() && is_worker_role(node.spec.role)) {
             // A node may still have been shutting down when it was counted as up.
-            start_working_nodes(host, ctx).await?;
+            start_worker_nodes(host, ctx).await?;
         }
         for node in here {
-            let look = ctx.with_deadline(host.nodes(ctx).look(ctx, &node, &Value::Null)).await?;
+            let look =
+                ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &Value::Null)).await?;
             let alias = &node.spec.alias;
             match (&look.version, &look.ready) {
                 (Observed::Known(version), _)
-                    if ctx.host_plan().from.as_ref().is_some_and(|from| !may_be(version, from)) =>
+                    if ctx
+                        .host_plan()
+                        .from
+                        .as_ref()
+                        .is_some_and(|from| !is_version_match(version, from)) =>
                 {
                     let text = format!("`{alias}` answers with {version} after the undo");
                     return Err(StepError::new(Code::UndoFailed, text));
@@ -491,8 +495,8 @@ pub(super) async fn wait_for_old_version(
         if waiting.is_empty() {
             return Ok("every node of this host answers with its old version".into());
         }
-        still.tell(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
-        if ctx.check().is_err() {
+        still.report_if_due(ctx, waiting.iter().map(|(node, why)| (node, why.as_str())));
+        if ctx.check_cancelled().is_err() {
             let text = format!("not up again: {}", describe_waiting(host, ctx, &waiting).await);
             return Err(StepError::new(Code::UndoFailed, text));
         }
@@ -515,7 +519,7 @@ pub(super) fn start_command(installation: &Installation, role: NodeRole) -> &[St
 }
 
 /// The node's process, if it is still alive.
-fn alive(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
+fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
     let Some(identity) = &node.process else { return Ok(None) };
     let alive = is_alive(identity).map_err(|e| process_error(&e, "look at a process"))?;
     Ok(alive.then(|| identity.clone()))
@@ -529,34 +533,34 @@ const COMMAND_LINES: usize = 3;
 
 /// Records when a node was last started under this lock, and by which command, if the host agent ran one. Not in the
 /// ledger: a full disk must not keep a node down, and no command survives a power loss.
-fn note_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
+fn start_record_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
     ctx.work_dir().join(format!("start-{alias}.json"))
 }
 
-fn note_start(ctx: &Context, alias: &NodeAlias, command: Option<&ProcessSession>) {
+fn record_start(ctx: &Context, alias: &NodeAlias, command: Option<&ProcessSession>) {
     let bytes = serde_json::to_vec(&command).unwrap_or_default();
-    if let Err(error) = std::fs::write(note_file(ctx, alias), bytes) {
+    if let Err(error) = std::fs::write(start_record_file(ctx, alias), bytes) {
         tracing::warn!(%alias, %error, "a later life of this host agent will not know of this start");
     }
 }
 
 /// The command that last started a node under this lock, even if the host agent has restarted since.
 fn last_command(ctx: &Context, alias: &NodeAlias) -> Option<ProcessSession> {
-    let bytes = std::fs::read(note_file(ctx, alias)).ok()?;
+    let bytes = std::fs::read(start_record_file(ctx, alias)).ok()?;
     serde_json::from_slice(&bytes).ok()?
 }
 
 /// The file that records that starting was abandoned.
-fn given_up_file(ctx: &Context) -> PathBuf {
+fn start_failure_file(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("start-given-up.json")
 }
 
 /// Records that the nodes used up their start timeout, and why they did not start.
-fn note_given_up(ctx: &Context, error: &StepError) {
+fn record_start_failure(ctx: &Context, error: &StepError) {
     let timed_out = matches!(error.code, Code::StartFailed | Code::StepTimeout);
-    if ctx.first_start() && timed_out {
+    if ctx.has_first_start() && timed_out {
         let bytes = serde_json::to_vec(&(error.code, &error.message)).unwrap_or_default();
-        if let Err(error) = std::fs::write(given_up_file(ctx), bytes) {
+        if let Err(error) = std::fs::write(start_failure_file(ctx), bytes) {
             tracing::warn!(%error, "the nodes are tried again for as long");
         }
     }
@@ -564,8 +568,8 @@ fn note_given_up(ctx: &Context, error: &StepError) {
 
 /// Returns why starting was abandoned, until an operator orders a retry. The step is repeated immediately, which helps
 /// if a node died later; here it would only add delay.
-fn gave_up(ctx: &Context) -> Option<StepError> {
-    let file = given_up_file(ctx);
+fn recorded_start_failure(ctx: &Context) -> Option<StepError> {
+    let file = start_failure_file(ctx);
     if ctx.is_ordered() {
         drop(std::fs::remove_file(file));
         return None;
@@ -577,7 +581,7 @@ fn gave_up(ctx: &Context) -> Option<StepError> {
 
 /// Loads the environment variables that a node ran with; empty if it did not run. The node starts even if they cannot
 /// be read.
-fn environment_of(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
+fn load_environment(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
     if how.identity.is_none() {
         return Vec::new();
     }
@@ -591,21 +595,20 @@ fn environment_of(ctx: &Context, how: &LaunchSpec) -> Vec<(String, String)> {
 
 /// Whether a node without a process has logged an error since it was started, which means that it ran and exited.
 fn has_failed(ctx: &Context, node: &LocalNode) -> bool {
-    let started = logs::written_ms(&note_file(ctx, &node.spec.alias));
+    let started = logs::mtime_ms(&start_record_file(ctx, &node.spec.alias));
     let log = node.log.as_ref();
     started.zip(log).is_some_and(|(started, log)| {
         // If the clock was set back since, an error from the node's previous run may look new.
-        logs::written_ms(log).is_some_and(|at| at >= started)
-            && logs::has_failed_since(log, started)
+        logs::mtime_ms(log).is_some_and(|at| at >= started) && logs::has_failed_since(log, started)
     })
 }
 
 /// Adds a hint that the host also waits for nodes that an operator accepted as down. Accepting them lets the upgrade
 /// begin, but not finish.
-pub(super) fn with_accepted(ctx: &Context, mut error: StepError) -> StepError {
+pub(super) fn add_accepted_down_hint(ctx: &Context, mut error: StepError) -> StepError {
     let accepted = ctx.plan().down.as_deref().unwrap_or_default();
     let nodes = ctx.host_plan().nodes.iter().map(|node| &node.alias);
-    let own = names(nodes.filter(|alias| accepted.contains(alias)));
+    let own = format_aliases(nodes.filter(|alias| accepted.contains(alias)));
     if !own.is_empty() && matches!(error.code, Code::StartFailed | Code::JoinFailed) {
         error.message.push_str(&format!(
             "; this host is finished only when all its nodes run, also those that were accepted as down ({own}): \
@@ -623,8 +626,8 @@ async fn run_command(
     program: &Program,
 ) -> Result<ProcessSession, crate::process::Error> {
     let ready = host.launcher.prepare()?;
-    let family = ready.family()?;
-    note_start(ctx, alias, Some(&family));
+    let family = ready.session()?;
+    record_start(ctx, alias, Some(&family));
     ready.start(program, &output_file(ctx, alias)).await?;
     Ok(family)
 }
@@ -637,23 +640,23 @@ async fn pending_start(
 ) -> Result<Option<String>, StepError> {
     if !how.unit.is_empty() {
         // Starting a unit is idempotent, so an unknown state is harmless here.
-        let state = ctx.with_deadline(systemctl_of(ctx).show(&how.unit)).await?;
+        let state = ctx.with_deadline(installation_systemctl(ctx).show(&how.unit)).await?;
         let goes_on = state.is_ok_and(|state| state.active == "activating");
         return Ok(goes_on.then(|| format!("`{}` is activating", how.unit)));
     }
     let Some(command) = command else { return Ok(None) };
     let nodes: Vec<u32> = installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
-    let living = command.living(&nodes);
+    let living = command.find_live_process(&nodes);
     let living = living.map_err(|e| process_error(&e, "look at a start command"))?;
     Ok(living.map(|pid| format!("its start command goes on, {}", installation::describe(pid))))
 }
 
 /// Whether a start that is no longer pending ended with an error.
-async fn start_has_failed(ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
+async fn has_start_failed(ctx: &Context, how: &LaunchSpec) -> Result<bool, StepError> {
     if how.unit.is_empty() {
         return Ok(exited_with_error(&output_file(ctx, &how.spec.alias)));
     }
-    let state = ctx.with_deadline(systemctl_of(ctx).show(&how.unit)).await?;
+    let state = ctx.with_deadline(installation_systemctl(ctx).show(&how.unit)).await?;
     Ok(state.is_ok_and(|state| state.active == "failed"))
 }
 
@@ -665,16 +668,17 @@ fn output_file(ctx: &Context, alias: &NodeAlias) -> PathBuf {
 /// started here, or else the output of its start command. Empty if there is neither.
 pub(super) async fn log_excerpt(host: &HostSteps, ctx: &Context, spec: &NodeSpec) -> String {
     let alias = &spec.alias;
-    let started = logs::written_ms(&note_file(ctx, alias));
-    let here = host.nodes(ctx).here(ctx).await.unwrap_or_default();
+    let started = logs::mtime_ms(&start_record_file(ctx, alias));
+    let here = host.nodes(ctx).local_nodes(ctx).await.unwrap_or_default();
     let log = here.into_iter().find(|node| node.spec.alias == *alias).and_then(|it| it.log);
     let error = log.and_then(|log| logs::last_error(&log, started));
-    if let Some(said) = error.or_else(|| output_of_script(ctx, spec, started?)) {
+    if let Some(said) = error.or_else(|| last_nohup_line(ctx, spec, started?)) {
         return format!("; {said}");
     }
     let text = std::fs::read(output_file(ctx, alias)).unwrap_or_default();
     let text = files::decode_lines(&text);
-    let mut last: Vec<String> = text.lines().rev().take(COMMAND_LINES).map(logs::masked).collect();
+    let mut last: Vec<String> =
+        text.lines().rev().take(COMMAND_LINES).map(logs::redact_secrets).collect();
     last.reverse();
     if last.is_empty() {
         return String::new();
@@ -697,14 +701,14 @@ pub(super) async fn describe_waiting(
 }
 
 /// The vendor's start scripts redirect what a node prints before it has a log to a file next to them.
-fn output_of_script(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
+fn last_nohup_line(ctx: &Context, spec: &NodeSpec, started_ms: i64) -> Option<LogLine> {
     let name = match spec.role {
         NodeRole::Controller => "controller.nohup",
         NodeRole::DdbAgent => "agent.nohup",
         NodeRole::DataNode | NodeRole::ComputeNode => return None,
     };
     let file = ctx.installation().work_dir.join(name);
-    let is_new = logs::written_ms(&file).is_some_and(|at| at >= started_ms);
+    let is_new = logs::mtime_ms(&file).is_some_and(|at| at >= started_ms);
     is_new.then(|| logs::last_line(&file, None)).flatten()
 }
 
@@ -723,7 +727,7 @@ impl StartProgress {
     }
 
     /// If a report is due, reports for each node what is missing and the last line of its log.
-    pub(super) fn tell<'a>(
+    pub(super) fn report_if_due<'a>(
         &mut self,
         ctx: &Context,
         nodes: impl IntoIterator<Item = (&'a LocalNode, &'a str)>,
@@ -732,11 +736,11 @@ impl StartProgress {
             return;
         }
         self.last = ctx.now();
-        let passed = duration(millis(ctx.now().duration_since(self.begun)));
-        let limit = duration(millis(self.limit));
+        let passed = format_duration(millis(ctx.now().duration_since(self.begun)));
+        let limit = format_duration(millis(self.limit));
         for (node, missing) in nodes {
             let alias = &node.spec.alias;
-            let started = logs::written_ms(&note_file(ctx, alias));
+            let started = logs::mtime_ms(&start_record_file(ctx, alias));
             let line = node.log.as_ref().and_then(|log| logs::last_line(log, started));
             let line = line.map(|said| format!("; {said}")).unwrap_or_default();
             ctx.report_node(
@@ -759,25 +763,25 @@ const START_INTENT: Key<bool> = Key::new("told-to-start");
 
 /// Durably records that data and compute nodes may start on the new version from here on.
 async fn record_start_intent(ctx: &Context) -> Result<(), StepError> {
-    if !ctx.first_start() || ctx.captured(&START_INTENT)?.is_some() {
+    if !ctx.has_first_start() || ctx.captured(&START_INTENT)?.is_some() {
         return Ok(());
     }
-    ctx.blocking(|ctx| ctx.capture(&START_INTENT, &true)).await.map(drop)
+    ctx.run_blocking(|ctx| ctx.capture(&START_INTENT, &true)).await.map(drop)
 }
 
 /// Something else may have started a data node: one of the site's units, or a colleague.
 async fn ensure_no_data_node_ran(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let marks = log_marks(ctx)?;
     let mut wrote = Vec::new();
-    for node in host.local_nodes(ctx, works_on_data).await? {
-        if ctx.with_deadline(host.nodes(ctx).has_written(&node, &marks)).await? {
+    for node in host.local_nodes(ctx, is_worker_role).await? {
+        if ctx.with_deadline(host.nodes(ctx).has_log_grown(&node, &marks)).await? {
             wrote.push(node.spec.alias);
         }
     }
     if wrote.is_empty() {
         return Ok(());
     }
-    let text = format!("{} wrote to the log: somebody has started it", names(&wrote));
+    let text = format!("{} wrote to the log: somebody has started it", format_aliases(&wrote));
     Err(StepError::new(Code::UndoImpossible, text))
 }
 
@@ -807,13 +811,13 @@ mod tests {
         host::config_files::NodeAddress,
         process::Owner,
         step_context::{Canceller, StepInput},
-        testing::{FakeEnvironment, installation, work},
+        testing::{FakeEnvironment, installation, step_input},
     };
 
     #[tokio::test]
     async fn a_node_that_has_written_nothing_since_has_not_come_and_gone() {
         let dir = tempfile::tempdir().unwrap();
-        let work = StepInput { work_dir: dir.path().to_path_buf(), ..work() };
+        let work = StepInput { work_dir: dir.path().to_path_buf(), ..step_input() };
         let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
         let log = dir.path().join("node43.log");
         // As one that is hours ahead.
@@ -829,7 +833,7 @@ mod tests {
             compute_group: String::new(),
         };
         let node = LocalNode { spec, process: None, log: Some(log.clone()) };
-        note_start(&ctx, &node.spec.alias, None);
+        record_start(&ctx, &node.spec.alias, None);
         assert!(!has_failed(&ctx, &node), "it may still wait for its DolphinDB agent");
         fs::write(&log, words).unwrap();
         assert!(has_failed(&ctx, &node));
@@ -847,34 +851,37 @@ mod tests {
         let mut installation = installation(dir.path());
         installation.units.systemctl = dir.path().join("systemctl").display().to_string();
         let work_dir = dir.path().to_path_buf();
-        let work = StepInput { work_dir, installation: Arc::new(installation), ..work() };
+        let work = StepInput { work_dir, installation: Arc::new(installation), ..step_input() };
         let ctx = Arc::new(FakeEnvironment::default()).context(work, Step::Start);
         let ctx =
             ctx.for_step(Step::Start, false, Duration::from_secs(1_000), Canceller::default());
-        let spec = NodeAddress::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:1:ctl43").unwrap().to_spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
         let unit = "ddbcontroller.service".to_owned();
-        let how = LaunchSpec { unit, ..LaunchSpec::assumed(&spec, owner, "boot") };
+        let how = LaunchSpec { unit, ..LaunchSpec::for_stopped_node(&spec, owner, "boot") };
         let steps = HostSteps::new(BTreeMap::new());
-        assert_eq!(start_one(&steps, &ctx, &how).await, Ok(None));
+        assert_eq!(launch_node(&steps, &ctx, &how).await, Ok(None));
     }
 
     #[tokio::test]
     async fn a_node_that_starts_without_the_variables_that_it_had_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        let work = StepInput { work_dir: dir.path().to_path_buf(), ..work() };
+        let work = StepInput { work_dir: dir.path().to_path_buf(), ..step_input() };
         let double = Arc::new(FakeEnvironment::default());
         let ctx = double.context(work, Step::Start);
-        let spec = NodeAddress::parse("h:1:ctl43").unwrap().spec(NodeRole::Controller);
+        let spec = NodeAddress::parse("h:1:ctl43").unwrap().to_spec(NodeRole::Controller);
         let owner = Owner { uid: 0, gid: 0, groups: Vec::new() };
-        let down = LaunchSpec::assumed(&spec, owner, "boot");
-        assert_eq!((environment_of(&ctx, &down), double.passing()), (Vec::new(), Vec::new()));
+        let down = LaunchSpec::for_stopped_node(&spec, owner, "boot");
+        assert_eq!(
+            (load_environment(&ctx, &down), double.transient_reports()),
+            (Vec::new(), Vec::new())
+        );
         let identity = crate::process::identify(std::process::id()).unwrap();
         let runs = LaunchSpec { identity, ..down };
-        assert!(environment_of(&ctx, &runs).is_empty());
-        assert_eq!(double.passing().len(), 1, "the file is gone");
+        assert!(load_environment(&ctx, &runs).is_empty());
+        assert_eq!(double.transient_reports().len(), 1, "the file is gone");
         fs::write(environment_file(&ctx, &spec.alias), r#"[["TZ","UTC"]]"#).unwrap();
-        assert_eq!(environment_of(&ctx, &runs), [("TZ".to_owned(), "UTC".to_owned())]);
-        assert_eq!(double.passing().len(), 1);
+        assert_eq!(load_environment(&ctx, &runs), [("TZ".to_owned(), "UTC".to_owned())]);
+        assert_eq!(double.transient_reports().len(), 1);
     }
 }

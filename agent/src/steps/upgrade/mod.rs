@@ -16,30 +16,35 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::plan::Hashed;
 use self::{
-    operations::{Operation, OperationError, UpgradePaths, all_done, apply, placed, take_back},
+    operations::{
+        Operation, OperationError, UpgradePaths, apply, is_fully_applied, placed_files, roll_back,
+    },
     plan::{DiffInput, Notes, Obstacle},
 };
 use crate::{
     backup::Backup,
     files::{
         CompareOptions, ManifestError, PathExt, TreeEntry, create_dir_durably, display_path,
-        encode_path, read_manifest, remove_tree, temporary_name, volumes::mounts_below,
-        workers_while_down, write_manifest,
+        downtime_workers, encode_path, read_manifest, remove_tree, temp_path,
+        volumes::nested_mounts, write_manifest,
     },
     host::state_folders::BackupSource,
-    packages::{self, Error, StagedPackage, own_folder},
+    packages::{self, Error, StagedPackage, adjacent_dir},
     process::installation::InstallationProcess,
     step_context::{Context, Key, StepError, StepSummary},
     steps::{
         HostStep, HostSteps, Precheck,
         backup::{back_up_again, changed_metadata, open_manifest},
-        backup_error, control, ensure_nothing_runs, fail_point, file_error, installation_processes,
+        backup_error, cancellable_control, ensure_nothing_runs, fail_point, file_error,
+        installation_interlock, installation_processes,
         interlock::InterlockState,
-        interlock_of, package_error,
+        package_error,
         stage::unpack_again,
         stage_dir,
-        stop::wait_for_software,
-        upgrade::script::{check_script, run_script, script_began, sync_software, undo_script},
+        stop::wait_for_server_volume,
+        upgrade::script::{
+            has_script_started, is_script_done, run_script, sync_software, undo_script,
+        },
     },
 };
 
@@ -60,18 +65,18 @@ pub(super) struct UpgradeStep;
 
 impl HostStep for UpgradeStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
-        wait_for_software(ctx).await?;
+        wait_for_server_volume(ctx).await?;
         let this = host.clone();
-        ctx.blocking(move |ctx| {
+        ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
             // The package is unpacked again in `execute`.
-            if ctx.backup_may_be_old() && this.staged(ctx)?.is_none() {
+            if ctx.is_backup_suspect() && this.open_staged(ctx)?.is_none() {
                 return Ok(Precheck::Ready);
             }
             let staged = staged_for_upgrade(&this, ctx)?;
             let is_done = match ctx.mode() {
-                UpgradeMode::Native => check_native(&this, ctx, &staged)?,
-                UpgradeMode::Script => check_script(&this, ctx, &staged)?,
+                UpgradeMode::Native => is_native_done(&this, ctx, &staged)?,
+                UpgradeMode::Script => is_script_done(&this, ctx, &staged)?,
             };
             let is_done = is_done && changed_metadata(&this, ctx)?.is_empty();
             Ok(if is_done { Precheck::AlreadyDone } else { Precheck::Ready })
@@ -82,9 +87,9 @@ impl HostStep for UpgradeStep {
     async fn execute(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         ensure_nothing_runs(ctx)?;
         let backed_up = back_up_again(host, ctx).await?;
-        if !is_locked(host, ctx)? {
-            if interlock_of(ctx).state() == InterlockState::Both {
-                return Err(interlock_of(ctx).both());
+        if !is_interlocked(host, ctx)? {
+            if installation_interlock(ctx).state() == InterlockState::Both {
+                return Err(installation_interlock(ctx).duplicate_executable_error());
             }
             let text = "the interlock is not on: the backup has to be taken again";
             return Err(StepError::new(Code::UpgradeFailed, text));
@@ -93,7 +98,7 @@ impl HostStep for UpgradeStep {
         let done = match ctx.mode() {
             UpgradeMode::Native => {
                 let this = host.clone();
-                ctx.blocking(move |ctx| {
+                ctx.run_blocking(move |ctx| {
                     let staged = staged_for_upgrade(&this, ctx)?;
                     run_native(&this, ctx, &staged)
                 })
@@ -106,7 +111,7 @@ impl HostStep for UpgradeStep {
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
         let this = host.clone();
-        ctx.blocking(move |ctx| {
+        ctx.run_blocking(move |ctx| {
             ensure_nothing_runs(ctx)?;
             let staged = staged_for_upgrade(&this, ctx)?;
             let kept = match ctx.mode() {
@@ -119,7 +124,7 @@ impl HostStep for UpgradeStep {
             match check_installed(&this, ctx, &staged, &kept)? {
                 Installed::Whole(seen) => Ok(seen.into()),
                 Installed::Wrong(why) => {
-                    let text = format!("{why}{}", script::last_words(ctx));
+                    let text = format!("{why}{}", script::output_excerpt(ctx));
                     Err(StepError::new(Code::UpgradeFailed, text))
                 }
             }
@@ -128,19 +133,19 @@ impl HostStep for UpgradeStep {
     }
 
     async fn undo(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        wait_for_software(ctx).await?;
+        wait_for_server_volume(ctx).await?;
         ensure_staged_for_undo(host, ctx).await?;
         let this = host.clone();
-        ctx.blocking(move |ctx| {
-            if old_version_runs(&this, ctx)? {
-                drop_empty_old_tree(&this, ctx)?;
+        ctx.run_blocking(move |ctx| {
+            if is_old_version_running(&this, ctx)? {
+                remove_empty_old_tree(&this, ctx)?;
                 return Ok("the old version runs again, and equals the backup".into());
             }
             ensure_nothing_runs(ctx)?;
             let done = match ctx.mode() {
                 UpgradeMode::Native => {
                     let count = undo_native(&this, ctx)?;
-                    drop_empty_old_tree(&this, ctx)?;
+                    remove_empty_old_tree(&this, ctx)?;
                     format!("{count} operations taken back")
                 }
                 UpgradeMode::Script => undo_script(&this, ctx)?,
@@ -154,13 +159,13 @@ impl HostStep for UpgradeStep {
 
 /// Whether the old software cannot be started: the executable is held, or it is in neither place because a replacement
 /// was interrupted between moving the old one out and the new one in.
-fn is_locked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    Ok(match interlock_of(ctx).state() {
+fn is_interlocked(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    Ok(match installation_interlock(ctx).state() {
         InterlockState::On => true,
         InterlockState::Neither if ctx.mode() == UpgradeMode::Native => has_operations(host, ctx)?,
         // The executable that is not held was copied by an interrupted script.
         InterlockState::Neither | InterlockState::Both if ctx.mode() == UpgradeMode::Script => {
-            script_began(ctx)?
+            has_script_started(ctx)?
         }
         InterlockState::Off | InterlockState::Neither | InterlockState::Both => false,
     })
@@ -174,7 +179,7 @@ fn staged_for_upgrade(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, 
 }
 
 fn require_staged(host: &HostSteps, ctx: &Context) -> Result<StagedPackage, StepError> {
-    host.staged(ctx)?.ok_or_else(|| {
+    host.open_staged(ctx)?.ok_or_else(|| {
         let place = stage_dir(ctx);
         let text = format!("the unpacked package {} is not there any more", display_path(&place));
         StepError::new(Code::PackageMissing, text)
@@ -189,9 +194,9 @@ fn check_installed(
     kept: &[String],
 ) -> Result<Installed, StepError> {
     let installation = ctx.installation();
-    let lock = interlock_of(ctx);
+    let lock = installation_interlock(ctx);
     let executable = if lock.state() == InterlockState::On { lock.held } else { lock.open };
-    let expected = plan::expected(&staged.entries, &installation.executable, kept);
+    let expected = plan::expected_entries(&staged.entries, &installation.executable, kept);
     let (mut binary, mut others) = (Vec::new(), Vec::new());
     for (path, entry) in expected {
         if path.as_os_str() == installation.executable.as_str() {
@@ -200,17 +205,17 @@ fn check_installed(
             others.push(TreeEntry { path: encode_path(&path), ..entry });
         }
     }
-    let control = control(ctx);
+    let control = cancellable_control(ctx);
     let comparison = CompareOptions {
-        workers: workers_while_down(),
-        ..staged.comparison(&*host.disk, &control)
+        workers: downtime_workers(),
+        ..staged.compare_options(&*host.disk, &control)
     };
     let failed = |e| file_error(ctx, Code::UpgradeFailed, &e);
     let compared = comparison.run(&installation.server_dir, &others).map_err(failed)?;
     let one = comparison.run(&executable, &binary).map_err(failed)?;
     let mut wrong: Vec<String> =
         compared.differences.iter().chain(&one.differences).map(ToString::to_string).collect();
-    let mode = executable.look_behind().map_or(0, |m| m.mode());
+    let mode = executable.stat().map_or(0, |m| m.mode());
     if mode & 0o100 == 0 {
         wrong.push(format!("{} is not executable", display_path(&executable)));
     }
@@ -226,15 +231,15 @@ fn check_installed(
 
 /// Whether somebody has started the old version, with all of its software in place. That it runs proves more than its
 /// metadata could, which it has changed since; the undo of `quiesce` then queries every node.
-fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    let (running, lock) = (installation_processes(ctx)?, interlock_of(ctx));
+fn is_old_version_running(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
+    let (running, lock) = (installation_processes(ctx)?, installation_interlock(ctx));
     if running.is_empty() || lock.state() != InterlockState::Off {
         return Ok(false);
     }
-    if has_operations(host, ctx)? || old_tree_holds_files(ctx)? {
+    if has_operations(host, ctx)? || has_retired_files(ctx)? {
         return Ok(false);
     }
-    let open = lock.open.real().unwrap_or(lock.open);
+    let open = lock.open.realpath().unwrap_or(lock.open);
     let is_old = |it: &InstallationProcess| {
         !it.identity.executable_deleted && Path::new(&it.identity.executable) == open
     };
@@ -247,7 +252,7 @@ fn old_version_runs(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> 
 
 /// Adds recovery advice if somebody has put the executable back, and so may have run the old version.
 fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
-    if interlock_of(ctx).state() == InterlockState::Off {
+    if installation_interlock(ctx).state() == InterlockState::Off {
         error.message.push_str(
                 ". Its executable is in its place again: if the old version has run since, start every node of \
                  this host with it, then retry. If one cannot start any more, end all of them and retry: then the \
@@ -264,7 +269,7 @@ fn verify_rollback(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
         return Err(StepError::new(Code::UndoFailed, text));
     };
     // The site's own script, which Grayfin ran, may have changed the old version's configuration.
-    let by_script = script_began(ctx)?;
+    let by_script = has_script_started(ctx)?;
     let wanted = |part: &BackupSource| is_replaced(part) || (by_script && part.id == "config");
     compare_with_backup(host, ctx, &backup, &wanted, Code::UndoFailed)?;
     if mutant_active("metadata-unchanged") {
@@ -281,14 +286,14 @@ pub(super) fn compare_with_backup(
     wanted: &dyn Fn(&BackupSource) -> bool,
     code: Code,
 ) -> Result<(), StepError> {
-    let lock = interlock_of(ctx);
+    let lock = installation_interlock(ctx);
     let moved = if lock.state() == InterlockState::On {
         vec![("executable".to_owned(), lock.held)]
     } else {
         Vec::new()
     };
     let differences = backup
-        .compare_sources(&*host.disk, &control(ctx), wanted, &moved)
+        .compare_sources(&*host.disk, &cancellable_control(ctx), wanted, &moved)
         .map_err(|e| backup_error(ctx, &e))?;
     let Some(first) = differences.first() else { return Ok(()) };
     let text = format!(
@@ -308,15 +313,15 @@ fn is_replaced(part: &BackupSource) -> bool {
 /// Ensures that the package is staged when an operator retries. If it is not intact, the files installed from it are
 /// rolled back, and it is unpacked again.
 async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    if !ctx.backup_may_be_old() {
+    if !ctx.is_backup_suspect() {
         return Ok(());
     }
     let this = host.clone();
-    let whole = ctx.blocking(move |ctx| {
+    let whole = ctx.run_blocking(move |ctx| {
         let whole = is_stage_intact(&this, ctx)?;
         if !whole && ctx.mode() == UpgradeMode::Native {
             undo_native(&this, ctx)?;
-            drop_empty_old_tree(&this, ctx)?;
+            remove_empty_old_tree(&this, ctx)?;
         }
         Ok(whole)
     });
@@ -327,9 +332,9 @@ async fn ensure_staged_for_retry(host: &HostSteps, ctx: &Context) -> Result<(), 
 /// unpacked again.
 async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let this = host.clone();
-    let is_missing = ctx.blocking(move |ctx| {
-        let is_needed = ctx.mode() == UpgradeMode::Script && script_began(ctx)?;
-        Ok(is_needed && installation_processes(ctx)?.is_empty() && this.staged(ctx)?.is_none())
+    let is_missing = ctx.run_blocking(move |ctx| {
+        let is_needed = ctx.mode() == UpgradeMode::Script && has_script_started(ctx)?;
+        Ok(is_needed && installation_processes(ctx)?.is_empty() && this.open_staged(ctx)?.is_none())
     });
     if is_missing.await? { unpack_again(host, ctx).await } else { Ok(()) }
 }
@@ -337,19 +342,19 @@ async fn ensure_staged_for_undo(host: &HostSteps, ctx: &Context) -> Result<(), S
 /// Whether all files of the package that are not installed yet are still staged and unmodified. In script mode the zip
 /// must exist too.
 fn is_stage_intact(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
-    let Some(mut staged) = host.staged(ctx)? else { return Ok(false) };
+    let Some(mut staged) = host.open_staged(ctx)? else { return Ok(false) };
     match ctx.mode() {
         UpgradeMode::Native => {
             let placed = installed_files(host, ctx)?;
             staged.entries.retain(|entry| !placed.contains(&entry.path));
         }
         UpgradeMode::Script => {
-            if !ctx.installation().package_dir.join(&ctx.plan().package.file).is_plain_file() {
+            if !ctx.installation().package_dir.join(&ctx.plan().package.file).is_regular_file() {
                 return Ok(false);
             }
         }
     }
-    match StagedPackage::verify(&staged, &*host.disk, &control(ctx)) {
+    match StagedPackage::verify(&staged, &*host.disk, &cancellable_control(ctx)) {
         Ok(_) => Ok(true),
         Err(Error::Invalid(_)) => Ok(false),
         Err(error) => Err(package_error(ctx, &error)),
@@ -394,25 +399,27 @@ pub(super) fn dry_run_native(
     staged: &StagedPackage,
 ) -> Result<String, StepError> {
     // Each attempt rehashes all files, whatever went wrong in the previous one.
-    host.hashed.forget();
+    host.hashed.clear();
     let change = plan_operations(host, ctx, staged)?;
-    Ok(format!("{} operations; {}", change.operations.len(), change.notes.text()))
+    Ok(format!("{} operations; {}", change.operations.len(), change.notes.summary()))
 }
 
 /// Whether the software is already replaced.
-fn check_native(
+fn is_native_done(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
 ) -> Result<bool, StepError> {
     let Some(list) = load_operations(host, ctx)? else { return Ok(false) };
     let ground = upgrade_paths(ctx);
-    if !all_done(&ground, &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))? {
+    if !is_fully_applied(&ground, &list.operations)
+        .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?
+    {
         return Ok(false);
     }
     // Only the fsyncs are left to do.
     apply(&*host.disk, &ground, &list.operations, &mut |_| true)
-        .map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))?;
+        .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
     let installed = check_installed(host, ctx, staged, &list.notes.kept)?;
     Ok(matches!(installed, Installed::Whole(_)))
 }
@@ -432,11 +439,11 @@ fn run_native(
     let total = list.operations.len() as u64;
     apply(disk, &ground, &list.operations, &mut |number| {
         fail_point("step.upgrade.operation");
-        ctx.progress(number as u64, total, "files");
-        ctx.check().is_ok()
+        ctx.report_progress(number as u64, total, "files");
+        ctx.check_cancelled().is_ok()
     })
-    .map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))?;
-    Ok(format!("{total} operations done; {}", list.notes.text()).into())
+    .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
+    Ok(format!("{total} operations done; {}", list.notes.summary()).into())
 }
 
 fn native_notes(host: &HostSteps, ctx: &Context) -> Result<Notes, StepError> {
@@ -451,25 +458,26 @@ fn has_operations(host: &HostSteps, ctx: &Context) -> Result<bool, StepError> {
 /// The files of the staged package that are already installed.
 fn installed_files(host: &HostSteps, ctx: &Context) -> Result<BTreeSet<String>, StepError> {
     let Some(list) = load_operations(host, ctx)? else { return Ok(BTreeSet::new()) };
-    placed(&upgrade_paths(ctx), &list.operations).map_err(|e| stuck(ctx, &e, Code::UpgradeFailed))
+    placed_files(&upgrade_paths(ctx), &list.operations)
+        .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))
 }
 
 fn undo_native(host: &HostSteps, ctx: &Context) -> Result<usize, StepError> {
     let Some(list) = load_operations(host, ctx)? else { return Ok(0) };
     let ground = upgrade_paths(ctx);
-    take_back(&*host.disk, &ground, &list.operations)
-        .map_err(|e| stuck(ctx, &e, Code::UndoFailed))?;
+    roll_back(&*host.disk, &ground, &list.operations)
+        .map_err(|e| operation_error(ctx, &e, Code::UndoFailed))?;
     fail_point("step.upgrade.taken_back");
     Ok(list.operations.len())
 }
 
 /// Removes the old tree if the operation list is the only file left in it.
-fn drop_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
+fn remove_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let old = old_tree(ctx);
-    if !old.is_folder() {
+    if !old.is_directory() {
         return Ok(());
     }
-    if old_tree_holds_files(ctx)? {
+    if has_retired_files(ctx)? {
         let text = format!("{} still holds files of the old software", display_path(&old));
         return Err(StepError::new(Code::UndoFailed, text));
     }
@@ -477,22 +485,22 @@ fn drop_empty_old_tree(host: &HostSteps, ctx: &Context) -> Result<(), StepError>
 }
 
 /// Whether the old tree contains any file other than the operation list.
-fn old_tree_holds_files(ctx: &Context) -> Result<bool, StepError> {
+fn has_retired_files(ctx: &Context) -> Result<bool, StepError> {
     let old = old_tree(ctx);
-    if !old.is_folder() {
+    if !old.is_directory() {
         return Ok(false);
     }
     let found = crate::files::walk(&old, &|_| false);
     let found = found.map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
     // The list may be complete, or a temporary file left by a crash while it was written.
     let list = old.join(OPERATIONS);
-    let is_list = |path: &Path| path == list || path == temporary_name(&list);
+    let is_list = |path: &Path| path == list || path == temp_path(&list);
     Ok(found.iter().any(|f| !f.metadata.is_dir() && !is_list(&old.join(&f.relative))))
 }
 
 pub(super) fn old_tree(ctx: &Context) -> PathBuf {
     let token = ctx.token().to_string();
-    own_folder(&ctx.installation().server_dir, OLD_PREFIX, &token)
+    adjacent_dir(&ctx.installation().server_dir, OLD_PREFIX, &token)
 }
 
 fn upgrade_paths(ctx: &Context) -> UpgradePaths {
@@ -502,18 +510,18 @@ fn upgrade_paths(ctx: &Context) -> UpgradePaths {
         stage: stage_dir(ctx),
         old: old_tree(ctx),
         executable: installation.executable.clone(),
-        held: interlock_of(ctx).held,
+        held: installation_interlock(ctx).held,
     }
 }
 
 /// Reads the list recorded in the ledger; `None` if there is none yet, or none any more.
 fn load_operations(host: &HostSteps, ctx: &Context) -> Result<Option<OperationList>, StepError> {
-    let lines: Vec<OperationsRecord> = ctx.journalled(Step::Upgrade, &JOURNAL)?;
+    let lines: Vec<OperationsRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
     let Some(line) = lines.last().filter(|it| !it.digest.is_empty()) else { return Ok(None) };
     let path = old_tree(ctx).join(OPERATIONS);
     // Rolled back and removed, by an undo that failed later on, or by a host agent that exited before recording it. The
     // comparison with the backup, or with the package, confirms this.
-    if !path.is_there() && !old_tree_holds_files(ctx)? {
+    if !path.entry_exists() && !has_retired_files(ctx)? {
         return Ok(None);
     }
     let bad = |why: String| {
@@ -541,12 +549,12 @@ fn record_operations(
 ) -> Result<OperationList, StepError> {
     let disk = &*host.disk;
     let failed = |e: &crate::files::Error| file_error(ctx, Code::UpgradeFailed, e);
-    if !ctx.journalled(Step::Upgrade, &JOURNAL)?.is_empty() {
+    if !ctx.read_journal(Step::Upgrade, &JOURNAL)?.is_empty() {
         // An earlier list was rolled back. Revoke its record, or a crash before the next one would leave a list that
         // does not match the ledger.
-        ctx.journal(&JOURNAL, &OperationsRecord::default())?;
+        ctx.append_journal(&JOURNAL, &OperationsRecord::default())?;
     }
-    drop_empty_old_tree(host, ctx)?;
+    remove_empty_old_tree(host, ctx)?;
     let change = plan_operations(host, ctx, staged)?;
     let old = old_tree(ctx);
     create_dir_durably(disk, &old, 0o755).map_err(|e| failed(&e))?;
@@ -558,7 +566,7 @@ fn record_operations(
     let digest = write_manifest(disk, &old.join(OPERATIONS), &header, &change.operations)
         .map_err(|e| failed(&e))?;
     let count = change.operations.len();
-    ctx.journal(&JOURNAL, &OperationsRecord { digest, count })?;
+    ctx.append_journal(&JOURNAL, &OperationsRecord { digest, count })?;
     Ok(OperationList { notes: change.notes, operations: change.operations })
 }
 
@@ -569,12 +577,12 @@ fn plan_operations(
 ) -> Result<plan::UpgradeDiff, StepError> {
     let installation = ctx.installation();
     let ground = upgrade_paths(ctx);
-    let lock = interlock_of(ctx);
+    let lock = installation_interlock(ctx);
     let executable = if lock.state() == InterlockState::On { &lock.held } else { &lock.open };
-    let old_names = old_names(host, ctx)?;
+    let old_names = old_package_names(host, ctx)?;
     let comparing = DiffInput {
         disk: &*host.disk,
-        control: &control(ctx),
+        control: &cancellable_control(ctx),
         hashed: &host.hashed,
         ground: &ground,
         executable,
@@ -582,16 +590,19 @@ fn plan_operations(
         quick: &staged.quick,
         old_names: old_names.as_ref(),
         work_dir: &installation.work_dir,
-        mounts: &mounts_below(&installation.server_dir),
+        mounts: &nested_mounts(&installation.server_dir),
     };
-    comparing.change().map_err(|e| match &e {
+    comparing.diff().map_err(|e| match &e {
         Obstacle::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
         Obstacle::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
     })
 }
 
 /// The file names in the package of the installed version, if it is in the package directory.
-fn old_names(host: &HostSteps, ctx: &Context) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
+fn old_package_names(
+    host: &HostSteps,
+    ctx: &Context,
+) -> Result<Option<BTreeSet<PathBuf>>, StepError> {
     let Some(from) = &ctx.host_plan().from else { return Ok(None) };
     let Ok(file) = packages::find(&ctx.installation().package_dir, from) else {
         return Ok(None);
@@ -604,11 +615,11 @@ fn old_names(host: &HostSteps, ctx: &Context) -> Result<Option<BTreeSet<PathBuf>
     }
 }
 
-fn stuck(ctx: &Context, error: &OperationError, code: Code) -> StepError {
+fn operation_error(ctx: &Context, error: &OperationError, code: Code) -> StepError {
     match error {
         OperationError::Files(e) => file_error(ctx, code, e),
         OperationError::Stopped => ctx
-            .check()
+            .check_cancelled()
             .err()
             .unwrap_or_else(|| StepError::new(Code::Internal, "stopped though nobody asked")),
         OperationError::Conflict(_) | OperationError::BadPath(_) => {

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{
     Attributes, Disk, Error as FilesError, NewEntry, OwnerPolicy, PathExt, decode_path,
-    encode_path, in_parallel,
+    encode_path, parallel_for_each,
 };
 
 /// How many directories are fsynced concurrently.
@@ -72,14 +72,14 @@ struct DirtyFolders {
 }
 
 impl DirtyFolders {
-    fn moved(&mut self, from: &Path, to: &Path) {
+    fn record_move(&mut self, from: &Path, to: &Path) {
         self.into.extend(to.parent().map(Path::to_path_buf));
         self.from.extend(from.parent().map(Path::to_path_buf));
     }
 
     /// The fsync order: destinations before sources, or a power loss in between could leave a file in neither. An
     /// installation's directory is both: old files left it for the old tree, and new ones came from the package.
-    fn in_order(&self) -> [Vec<&PathBuf>; 3] {
+    fn sync_order(&self) -> [Vec<&PathBuf>; 3] {
         [
             self.into.difference(&self.from).collect(),
             self.into.intersection(&self.from).collect(),
@@ -105,11 +105,11 @@ pub(super) enum OperationError {
 
 impl UpgradePaths {
     /// The current location of a file of the installation.
-    pub(super) fn in_place(&self, path: &Path) -> PathBuf {
+    pub(super) fn current_path(&self, path: &Path) -> PathBuf {
         if path == Path::new(&self.executable) { self.held.clone() } else { self.server.join(path) }
     }
 
-    fn parse(text: &str) -> Result<PathBuf, OperationError> {
+    fn parse_relative(text: &str) -> Result<PathBuf, OperationError> {
         let bad = || OperationError::BadPath(text.to_owned());
         let path = decode_path(text).ok_or_else(bad)?;
         let plain = path.components().all(|c| matches!(c, std::path::Component::Normal(_)));
@@ -131,18 +131,18 @@ pub(super) fn apply(
         let wave = operations.iter().filter(|o| matches!(o, Operation::Place { .. }) == placing);
         for operation in wave {
             if !each(number) {
-                sync(disk, &touched)?;
+                sync_dirs(disk, &touched)?;
                 return Err(OperationError::Stopped);
             }
             number += 1;
-            do_one(disk, ground, operation, &mut touched)?;
+            apply_one(disk, ground, operation, &mut touched)?;
         }
-        sync(disk, &touched)?;
+        sync_dirs(disk, &touched)?;
     }
     Ok(())
 }
 
-fn do_one(
+fn apply_one(
     disk: &dyn Disk,
     ground: &UpgradePaths,
     operation: &Operation,
@@ -150,58 +150,63 @@ fn do_one(
 ) -> Result<(), OperationError> {
     match operation {
         Operation::MakeFolder { path, attributes } => {
-            let path = ground.server.join(UpgradePaths::parse(path)?);
-            if !path.is_folder() {
+            let path = ground.server.join(UpgradePaths::parse_relative(path)?);
+            if !path.is_directory() {
                 // Created together with its attributes: a rerun after a crash only checks that it exists.
-                disk.make(NewEntry::Folder, &path, attributes, OwnerPolicy::WhereAllowed)
-                    .map_err(at("create", &path))?;
+                disk.create_with_attributes(
+                    NewEntry::Folder,
+                    &path,
+                    attributes,
+                    OwnerPolicy::WhereAllowed,
+                )
+                .map_err(io_context("create", &path))?;
             }
             touched.into.extend(path.parent().map(Path::to_path_buf));
             Ok(())
         }
         Operation::Retire { path } => {
-            let path = UpgradePaths::parse(path)?;
-            let (here, there) = (ground.in_place(&path), ground.old.join(&path));
+            let path = UpgradePaths::parse_relative(path)?;
+            let (here, there) = (ground.current_path(&path), ground.old.join(&path));
             match (exists(&here)?, exists(&there)?) {
                 (_, true) => {
-                    make_folders(disk, &ground.old, &there, touched)?;
-                    touched.moved(&here, &there);
+                    create_parent_dirs(disk, &ground.old, &there, touched)?;
+                    touched.record_move(&here, &there);
                     Ok(())
                 }
                 (true, false) => {
-                    make_folders(disk, &ground.old, &there, touched)?;
+                    create_parent_dirs(disk, &ground.old, &there, touched)?;
                     move_file(disk, &here, &there, touched)
                 }
-                (false, false) => Err(gone(&here)),
+                (false, false) => Err(missing_file_error(&here)),
             }
         }
         Operation::Place { path, from, attributes } => {
-            let here = ground.stage.join(UpgradePaths::parse(from)?);
-            let there = ground.in_place(&UpgradePaths::parse(path)?);
+            let here = ground.stage.join(UpgradePaths::parse_relative(from)?);
+            let there = ground.current_path(&UpgradePaths::parse_relative(path)?);
             match (exists(&here)?, exists(&there)?) {
                 (false, true) => {
-                    touched.moved(&here, &there);
+                    touched.record_move(&here, &there);
                     Ok(())
                 }
                 (true, false) => {
                     disk.set_attributes(&here, attributes, OwnerPolicy::WhereAllowed)
-                        .map_err(at("set owner and mode of", &here))?;
+                        .map_err(io_context("set owner and mode of", &here))?;
                     move_file(disk, &here, &there, touched)
                 }
-                (true, true) => Err(in_the_way(&there)),
-                (false, false) => Err(gone(&here)),
+                (true, true) => Err(occupied_path_error(&there)),
+                (false, false) => Err(missing_file_error(&here)),
             }
         }
     }
 }
 
 /// Undoes the operations in reverse order, skipping those that never happened. Everything is durable after `Ok`.
-pub(super) fn take_back(
+pub(super) fn roll_back(
     disk: &dyn Disk,
     ground: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<(), OperationError> {
-    let never_placed = still_old(ground, operations)?;
+    let never_placed = unretired_paths(ground, operations)?;
     for placing in [true, false] {
         let mut touched = DirtyFolders::default();
         for operation in operations.iter().rev() {
@@ -213,21 +218,21 @@ pub(super) fn take_back(
                 undo_one(disk, ground, operation, &mut touched)?;
             }
         }
-        sync(disk, &touched)?;
+        sync_dirs(disk, &touched)?;
     }
     Ok(())
 }
 
 /// The paths at which the old file still is, or is again. Without the staged package, which somebody may have removed,
 /// nothing else distinguishes it from the new one.
-fn still_old<'a>(
+fn unretired_paths<'a>(
     ground: &UpgradePaths,
     operations: &'a [Operation],
 ) -> Result<BTreeSet<&'a str>, OperationError> {
     let mut found = BTreeSet::new();
     for operation in operations {
         if let Operation::Retire { path } = operation
-            && !exists(&ground.old.join(UpgradePaths::parse(path)?))?
+            && !exists(&ground.old.join(UpgradePaths::parse_relative(path)?))?
         {
             found.insert(path.as_str());
         }
@@ -243,57 +248,57 @@ fn undo_one(
 ) -> Result<(), OperationError> {
     match operation {
         Operation::Place { path, from, .. } => {
-            let there = ground.stage.join(UpgradePaths::parse(from)?);
-            let here = ground.in_place(&UpgradePaths::parse(path)?);
+            let there = ground.stage.join(UpgradePaths::parse_relative(from)?);
+            let here = ground.current_path(&UpgradePaths::parse_relative(path)?);
             match (exists(&here)?, exists(&there)?) {
                 (_, true) | (false, false) => {
-                    touched.moved(&here, &there);
+                    touched.record_move(&here, &there);
                     Ok(())
                 }
                 (true, false) => {
                     if !there.parent().is_some_and(Path::is_dir) {
-                        if !ground.stage.is_folder() {
+                        if !ground.stage.is_directory() {
                             let root = &ground.stage;
-                            disk.create_dir(root, 0o755).map_err(at("create", root))?;
+                            disk.create_dir(root, 0o755).map_err(io_context("create", root))?;
                         }
-                        make_folders(disk, &ground.stage, &there, touched)?;
+                        create_parent_dirs(disk, &ground.stage, &there, touched)?;
                     }
                     move_file(disk, &here, &there, touched)
                 }
             }
         }
         Operation::Retire { path } => {
-            let path = UpgradePaths::parse(path)?;
-            let (there, here) = (ground.in_place(&path), ground.old.join(&path));
+            let path = UpgradePaths::parse_relative(path)?;
+            let (there, here) = (ground.current_path(&path), ground.old.join(&path));
             match (exists(&here)?, exists(&there)?) {
                 (false, true) => {
-                    touched.moved(&here, &there);
+                    touched.record_move(&here, &there);
                     Ok(())
                 }
                 (true, false) => move_file(disk, &here, &there, touched),
-                (true, true) => Err(in_the_way(&there)),
-                (false, false) => Err(gone(&here)),
+                (true, true) => Err(occupied_path_error(&there)),
+                (false, false) => Err(missing_file_error(&here)),
             }
         }
         Operation::MakeFolder { path, .. } => {
-            let path = ground.server.join(UpgradePaths::parse(path)?);
+            let path = ground.server.join(UpgradePaths::parse_relative(path)?);
             touched.into.extend(path.parent().map(Path::to_path_buf));
             match disk.remove_dir(&path) {
                 Ok(()) => Ok(()),
                 // The directory is not empty, or was never created.
                 Err(e) if is_harmless(&e) => Ok(()),
-                Err(e) => Err(at("remove the folder", &path)(e).into()),
+                Err(e) => Err(io_context("remove the folder", &path)(e).into()),
             }
         }
     }
 }
 
 /// The files of the staged package that are in place, by their names in the package.
-pub(super) fn placed(
+pub(super) fn placed_files(
     ground: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<BTreeSet<String>, OperationError> {
-    let (mut placed, never_placed) = (BTreeSet::new(), still_old(ground, operations)?);
+    let (mut placed, never_placed) = (BTreeSet::new(), unretired_paths(ground, operations)?);
     for operation in operations {
         if let Operation::Place { path, from, .. } = operation
             && !never_placed.contains(path.as_str())
@@ -306,20 +311,22 @@ pub(super) fn placed(
 }
 
 fn is_placed(ground: &UpgradePaths, path: &str, from: &str) -> Result<bool, OperationError> {
-    Ok(!exists(&ground.stage.join(UpgradePaths::parse(from)?))?
-        && exists(&ground.in_place(&UpgradePaths::parse(path)?))?)
+    Ok(!exists(&ground.stage.join(UpgradePaths::parse_relative(from)?))?
+        && exists(&ground.current_path(&UpgradePaths::parse_relative(path)?))?)
 }
 
-pub(super) fn all_done(
+pub(super) fn is_fully_applied(
     ground: &UpgradePaths,
     operations: &[Operation],
 ) -> Result<bool, OperationError> {
     for operation in operations {
         let done = match operation {
             Operation::MakeFolder { path, .. } => {
-                ground.server.join(UpgradePaths::parse(path)?).is_folder()
+                ground.server.join(UpgradePaths::parse_relative(path)?).is_directory()
             }
-            Operation::Retire { path } => exists(&ground.old.join(UpgradePaths::parse(path)?))?,
+            Operation::Retire { path } => {
+                exists(&ground.old.join(UpgradePaths::parse_relative(path)?))?
+            }
             Operation::Place { path, from, .. } => is_placed(ground, path, from)?,
         };
         if !done {
@@ -329,7 +336,7 @@ pub(super) fn all_done(
     Ok(true)
 }
 
-pub(super) fn retire(path: &Path) -> Operation {
+pub(super) fn retire_operation(path: &Path) -> Operation {
     Operation::Retire { path: encode_path(path) }
 }
 
@@ -339,13 +346,13 @@ fn move_file(
     to: &Path,
     touched: &mut DirtyFolders,
 ) -> Result<(), OperationError> {
-    disk.rename(from, to).map_err(at("move", from))?;
-    touched.moved(from, to);
+    disk.rename(from, to).map_err(io_context("move", from))?;
+    touched.record_move(from, to);
     Ok(())
 }
 
 /// Creates the missing ancestors of `path` below `root`. Existing ones are marked dirty too.
-fn make_folders(
+fn create_parent_dirs(
     disk: &dyn Disk,
     root: &Path,
     path: &Path,
@@ -355,8 +362,8 @@ fn make_folders(
         path.ancestors().skip(1).take_while(|folder| *folder != root).collect();
     folders.reverse();
     for folder in folders {
-        if !folder.is_folder() {
-            disk.create_dir(folder, 0o755).map_err(at("create", folder))?;
+        if !folder.is_directory() {
+            disk.create_dir(folder, 0o755).map_err(io_context("create", folder))?;
         }
         touched.into.extend(folder.parent().map(Path::to_path_buf));
     }
@@ -364,24 +371,24 @@ fn make_folders(
 }
 
 /// Fsyncs the directories, several at a time, so that the file system's journal commits them together.
-fn sync(disk: &dyn Disk, touched: &DirtyFolders) -> Result<(), OperationError> {
-    for folders in touched.in_order() {
+fn sync_dirs(disk: &dyn Disk, touched: &DirtyFolders) -> Result<(), OperationError> {
+    for folders in touched.sync_order() {
         let folders: Vec<&PathBuf> =
-            folders.into_iter().filter(|folder| folder.is_folder()).collect();
-        in_parallel(&folders, SYNCED_AT_ONCE, |_, folder| {
-            disk.sync_dir(folder).map_err(at("make durable", folder))
+            folders.into_iter().filter(|folder| folder.is_directory()).collect();
+        parallel_for_each(&folders, SYNCED_AT_ONCE, |_, folder| {
+            disk.sync_dir(folder).map_err(io_context("make durable", folder))
         })?;
     }
     Ok(())
 }
 
 fn exists(path: &Path) -> Result<bool, OperationError> {
-    match path.look() {
+    match path.lstat() {
         Ok(_) => Ok(true),
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             Ok(false)
         }
-        Err(e) => Err(at("look at", path)(e).into()),
+        Err(e) => Err(io_context("look at", path)(e).into()),
     }
 }
 
@@ -389,15 +396,15 @@ fn is_harmless(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty)
 }
 
-fn at(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesError {
-    FilesError::at(action, path)
+fn io_context(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesError {
+    FilesError::with_context(action, path)
 }
 
-fn gone(path: &Path) -> OperationError {
+fn missing_file_error(path: &Path) -> OperationError {
     OperationError::Conflict(format!("`{}` is not where it was", path.display()))
 }
 
-fn in_the_way(path: &Path) -> OperationError {
+fn occupied_path_error(path: &Path) -> OperationError {
     OperationError::Conflict(format!(
         "there is something at `{}` where nothing should be",
         path.display()
@@ -411,9 +418,9 @@ mod tests {
     #[test]
     fn the_folder_that_old_files_left_is_durable_only_after_the_one_that_has_them() {
         let mut touched = DirtyFolders::default();
-        touched.moved(Path::new("server/web/page"), Path::new("old/web/page"));
-        touched.moved(Path::new("stage/web/page"), Path::new("server/web/page"));
-        let order = touched.in_order().map(|folders| {
+        touched.record_move(Path::new("server/web/page"), Path::new("old/web/page"));
+        touched.record_move(Path::new("stage/web/page"), Path::new("server/web/page"));
+        let order = touched.sync_order().map(|folders| {
             folders.into_iter().map(|folder| folder.display().to_string()).collect::<Vec<_>>()
         });
         assert_eq!(order, [["old/web"], ["server/web"], ["stage/web"]]);

@@ -7,18 +7,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use grayfin_proto::packages::stays_inside;
+use grayfin_proto::packages::is_contained_link;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{
         Attributes, Blake3BySha256, Disk, Error as FilesError, FileKind, FileStamp, IoControl,
-        PathExt, TreeEntry, encode_path, hash_file, quick_hash_file,
+        PathExt, TreeEntry, blake3_file, encode_path, hash_file,
     },
     packages::{BINARY, TOP},
     process::installation::OWN_PREFIX,
-    steps::upgrade::operations::{Operation, UpgradePaths, retire},
+    steps::upgrade::operations::{Operation, UpgradePaths, retire_operation},
 };
 
 /// Package contents that an upgrade never touches: the site's configuration, licence and work directory.
@@ -56,7 +56,7 @@ pub(super) struct Notes {
 
 impl Notes {
     /// A human-readable line.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let mut text = format!("{} files unchanged", self.unchanged);
         for (what, list) in [
             ("kept because a link or mount is in their place", &self.kept),
@@ -99,11 +99,11 @@ pub(super) enum Obstacle {
 pub(in crate::steps) struct Hashed(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
 
 impl Hashed {
-    pub(in crate::steps) fn forget(&self) {
-        self.all().clear();
+    pub(in crate::steps) fn clear(&self) {
+        self.lock().clear();
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (FileStamp, String)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (FileStamp, String)>> {
         self.0.lock()
     }
 }
@@ -131,15 +131,15 @@ pub(super) struct DiffInput<'a> {
 
 impl DiffInput<'_> {
     /// Computes the operation list. Changes nothing.
-    pub(super) fn change(&self) -> Result<UpgradeDiff, Obstacle> {
+    pub(super) fn diff(&self) -> Result<UpgradeDiff, Obstacle> {
         let mut change = UpgradeDiff::default();
         change.notes.old_known = self.old_names.is_some();
         let mut new_names = BTreeSet::new();
         for entry in self.entries {
             let Some(path) = self.installed_path(entry) else { continue };
-            match self.obstacle(&path, entry)? {
+            match self.find_obstacle(&path, entry)? {
                 None => {}
-                Some(_) if is_sites_own(&path) => {
+                Some(_) if is_site_owned(&path) => {
                     if entry.kind != FileKind::Folder {
                         change.notes.kept.push(encode_path(&path));
                     }
@@ -150,16 +150,16 @@ impl DiffInput<'_> {
                     return Err(Obstacle::InTheWay { path: encode_path(&path), what });
                 }
             }
-            self.entry(&path, entry, &mut change)?;
+            self.plan_entry(&path, entry, &mut change)?;
             new_names.insert(path);
         }
-        self.leftovers(&new_names, &mut change)?;
+        self.plan_leftovers(&new_names, &mut change)?;
         Ok(change)
     }
 
     /// Where a package entry is installed; `None` if an upgrade never touches it.
     fn installed_path(&self, entry: &TreeEntry) -> Option<PathBuf> {
-        let relative = entry.relative()?;
+        let relative = entry.relative_path()?;
         let path = relative.strip_prefix(TOP).ok()?;
         if path.as_os_str().is_empty() || NEVER.iter().any(|never| path.starts_with(never)) {
             return None;
@@ -170,13 +170,13 @@ impl DiffInput<'_> {
         Some(path.to_path_buf())
     }
 
-    fn entry(
+    fn plan_entry(
         &self,
         path: &Path,
         entry: &TreeEntry,
         change: &mut UpgradeDiff,
     ) -> Result<(), Obstacle> {
-        let here = self.now(path);
+        let here = self.current_path(path);
         let there = metadata_if_exists(&here)?;
         match &entry.kind {
             FileKind::Folder => {
@@ -189,16 +189,17 @@ impl DiffInput<'_> {
             FileKind::File { size, sha256 } => {
                 let mut attributes = entry.attributes.clone();
                 if let Some(metadata) = &there {
-                    let same = metadata.len() == *size && self.has(&here, metadata, sha256)?;
+                    let same =
+                        metadata.len() == *size && self.has_digest(&here, metadata, sha256)?;
                     let runs = *path != *self.ground.executable || metadata.mode() & 0o111 != 0;
                     if same && runs {
                         change.notes.unchanged += 1;
                         return Ok(());
                     }
                     let old = Attributes::read(&here, metadata)
-                        .map_err(FilesError::at("read the attributes of", &here))?;
+                        .map_err(FilesError::with_context("read the attributes of", &here))?;
                     attributes = Attributes { mtime_ns: attributes.mtime_ns, ..old };
-                    change.operations.push(retire(path));
+                    change.operations.push(retire_operation(path));
                 }
                 if *path == *self.ground.executable {
                     attributes.mode |= 0o111 & (attributes.mode >> 2 | 0o100);
@@ -210,11 +211,11 @@ impl DiffInput<'_> {
                 });
             }
             FileKind::Link { target } => {
-                if here.points_to().is_ok_and(|found| encode_path(&found) == *target) {
+                if here.link_target().is_ok_and(|found| encode_path(&found) == *target) {
                     change.notes.unchanged += 1;
                     return Ok(());
                 }
-                change.operations.extend(there.map(|_| retire(path)));
+                change.operations.extend(there.map(|_| retire_operation(path)));
                 change.operations.push(Operation::Place {
                     path: encode_path(path),
                     from: entry.path.clone(),
@@ -228,23 +229,32 @@ impl DiffInput<'_> {
     }
 
     /// Whether the file's content has this SHA-256.
-    fn has(&self, file: &Path, metadata: &Metadata, sha256: &String) -> Result<bool, FilesError> {
+    fn has_digest(
+        &self,
+        file: &Path,
+        metadata: &Metadata,
+        sha256: &String,
+    ) -> Result<bool, FilesError> {
         let quick = self.quick.get(sha256);
         let expected = quick.unwrap_or(sha256);
-        let stamp = FileStamp::of(metadata);
-        if let Some((_, known)) = self.hashed.all().get(file).filter(|(then, _)| *then == stamp) {
+        let stamp = FileStamp::from_metadata(metadata);
+        if let Some((_, known)) = self.hashed.lock().get(file).filter(|(then, _)| *then == stamp) {
             return Ok(known == expected);
         }
-        let hash = if quick.is_some() { quick_hash_file } else { hash_file };
+        let hash = if quick.is_some() { blake3_file } else { hash_file };
         let (digest, _) = hash(self.disk, file, self.control)?;
         let is_same = digest == *expected;
-        self.hashed.all().insert(file.to_owned(), (stamp, digest));
+        self.hashed.lock().insert(file.to_owned(), (stamp, digest));
         Ok(is_same)
     }
 
     /// Handles files that are not in the new package: those of the old one are retired, others are only listed. A
     /// directory that neither package has is listed as one entry: a site may store data there, in millions of files.
-    fn leftovers(&self, new: &BTreeSet<PathBuf>, change: &mut UpgradeDiff) -> Result<(), Obstacle> {
+    fn plan_leftovers(
+        &self,
+        new: &BTreeSet<PathBuf>,
+        change: &mut UpgradeDiff,
+    ) -> Result<(), Obstacle> {
         let work = self.work_dir.strip_prefix(&self.ground.server).ok();
         let names = new.iter().chain(self.old_names.into_iter().flatten());
         let known: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
@@ -256,18 +266,21 @@ impl DiffInput<'_> {
                 || path.parent().is_some_and(|folder| !known.contains(folder))
         };
         // It may be a link to another disk.
-        let server =
-            self.ground.server.real().map_err(FilesError::at("look at", &self.ground.server))?;
+        let server = self
+            .ground
+            .server
+            .realpath()
+            .map_err(FilesError::with_context("look at", &self.ground.server))?;
         for found in crate::files::walk(&server, &skip)? {
             let path = found.relative;
             let is_own_folder = found.metadata.is_dir() && !known.contains(&*path);
             if !(found.metadata.is_file() || is_own_folder) || new.contains(&path) {
                 continue;
             }
-            let stays = is_sites_own(&path) || self.crossing(&path)?.is_some();
+            let stays = is_site_owned(&path) || self.ancestor_obstacle(&path)?.is_some();
             if !stays && self.old_names.is_some_and(|old| old.contains(&path)) {
                 change.notes.retired.push(encode_path(&path));
-                change.operations.push(retire(&path));
+                change.operations.push(retire_operation(&path));
             } else {
                 change.notes.unknown.push(encode_path(&path));
             }
@@ -276,17 +289,24 @@ impl DiffInput<'_> {
     }
 
     /// What prevents installing an entry at `path`, if anything.
-    fn obstacle(&self, path: &Path, entry: &TreeEntry) -> Result<Option<&'static str>, Obstacle> {
-        if let Some(what) = self.crossing(path)? {
+    fn find_obstacle(
+        &self,
+        path: &Path,
+        entry: &TreeEntry,
+    ) -> Result<Option<&'static str>, Obstacle> {
+        if let Some(what) = self.ancestor_obstacle(path)? {
             return Ok(Some(what));
         }
-        let Some(metadata) = metadata_if_exists(&self.now(path))? else { return Ok(None) };
+        let Some(metadata) = metadata_if_exists(&self.current_path(path))? else { return Ok(None) };
         let is_dir = metadata.is_dir();
         let wants_dir = entry.kind == FileKind::Folder;
         // A link that points inside the installation is assumed to come from an earlier package; any other belongs to
         // the site.
         let is_vendors_link = matches!(entry.kind, FileKind::Link { .. })
-            && self.now(path).points_to().is_ok_and(|target| stays_inside(path, &target));
+            && self
+                .current_path(path)
+                .link_target()
+                .is_ok_and(|target| is_contained_link(path, &target));
         Ok(match () {
             () if is_vendors_link => None,
             () if metadata.file_type().is_symlink() => Some("a link"),
@@ -299,7 +319,7 @@ impl DiffInput<'_> {
     }
 
     /// Finds a link, file or mount among the ancestors of `path`.
-    fn crossing(&self, path: &Path) -> Result<Option<&'static str>, Obstacle> {
+    fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, Obstacle> {
         for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
             let Some(metadata) = metadata_if_exists(&self.ground.server.join(above))? else {
                 continue;
@@ -324,13 +344,13 @@ impl DiffInput<'_> {
         let server = self
             .ground
             .server
-            .look_behind()
-            .map_err(FilesError::at("look at", &self.ground.server))?;
+            .stat()
+            .map_err(FilesError::with_context("look at", &self.ground.server))?;
         Ok(metadata.dev() != server.dev())
     }
 
     /// The current location of a file of the installation.
-    fn now(&self, path: &Path) -> PathBuf {
+    fn current_path(&self, path: &Path) -> PathBuf {
         if *path == *self.ground.executable {
             self.executable.to_path_buf()
         } else {
@@ -339,12 +359,12 @@ impl DiffInput<'_> {
     }
 }
 
-fn is_sites_own(path: &Path) -> bool {
+fn is_site_owned(path: &Path) -> bool {
     SITES_OWN.iter().any(|own| path.starts_with(own))
 }
 
 fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
-    match path.look() {
+    match path.lstat() {
         Ok(metadata) => Ok(Some(metadata)),
         Err(e)
             if matches!(
@@ -354,13 +374,13 @@ fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
         {
             Ok(None)
         }
-        Err(e) => Err(FilesError::at("look at", path)(e)),
+        Err(e) => Err(FilesError::with_context("look at", path)(e)),
     }
 }
 
 /// The package's files and links as they should be installed, for comparison by hash: the path relative to the
 /// installation, and the entry.
-pub(super) fn expected(
+pub(super) fn expected_entries(
     entries: &[TreeEntry],
     executable: &str,
     kept: &[String],
@@ -369,7 +389,7 @@ pub(super) fn expected(
         .iter()
         .filter(|entry| matches!(entry.kind, FileKind::File { .. } | FileKind::Link { .. }))
         .filter_map(|entry| {
-            let relative = entry.relative()?;
+            let relative = entry.relative_path()?;
             let path = relative.strip_prefix(TOP).ok()?.to_path_buf();
             let never = NEVER.iter().any(|never| path.starts_with(never));
             if never || kept.contains(&encode_path(&path)) {

@@ -21,8 +21,8 @@ use crate::{
     backup::Backup,
     files::{
         Attributes, CompareOptions, Copier, Error as FilesError, FileKind, NewEntry, OwnerPolicy,
-        PathExt, RealDisk, TreeEntry, below, create_dir_durably, decode_path, display_path,
-        encode_path, make_names_durable, modified_ns, read_own, remove_tree, rename_durably,
+        PathExt, RealDisk, TreeEntry, create_dir_durably, decode_path, display_path, encode_path,
+        join_relative, mtime_nanos, read_owned_file, remove_tree, rename_durably, sync_paths,
         sync_rename, write_durably,
     },
     packages::{self, BINARY, StagedPackage},
@@ -32,11 +32,10 @@ use crate::{
         HostSteps,
         account::{script_account, site_program},
         backup::{open_backup, open_manifest},
-        control, ensure_nothing_runs, fail_point, file_error,
+        cancellable_control, ensure_nothing_runs, fail_point, file_error, installation_interlock,
         interlock::{Interlock, InterlockState},
-        interlock_of,
         upgrade::{
-            Installed, check_installed, drop_empty_old_tree, old_tree, plan::expected,
+            Installed, check_installed, old_tree, plan::expected_entries, remove_empty_old_tree,
             require_staged, staged_for_upgrade,
         },
     },
@@ -82,27 +81,27 @@ pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepErro
             display_path(&installation.server_dir)
         ));
     }
-    if !installation.upgrade_script.is_plain_file() {
+    if !installation.upgrade_script.is_regular_file() {
         return refused(format!("{} is not there", display_path(&installation.upgrade_script)));
     }
     Ok("the site's script will replace the software".to_owned())
 }
 
 /// Whether the script has already replaced the software.
-pub(super) fn check_script(
+pub(super) fn is_script_done(
     host: &HostSteps,
     ctx: &Context,
     staged: &StagedPackage,
 ) -> Result<bool, StepError> {
     dry_run_script(ctx)?;
-    Ok(script_began(ctx)?
-        && interlock_of(ctx).state() == InterlockState::On
+    Ok(has_script_started(ctx)?
+        && installation_interlock(ctx).state() == InterlockState::On
         && matches!(check_installed(host, ctx, staged, &[])?, Installed::Whole(_)))
 }
 
 pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
     let this = host.clone();
-    let program = ctx.blocking(move |ctx| prepare_script(&this, ctx)).await?;
+    let program = ctx.run_blocking(move |ctx| prepare_script(&this, ctx)).await?;
     let answers = format!("y\n2\n{}\n", ctx.plan().target);
     // The policy's timeout applies to the script alone; the step's is longer, for the work around it.
     let own = Duration::from_millis(ctx.plan().policy.upgrade_timeout_ms);
@@ -113,15 +112,15 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
     let outcome = outcome.map_err(|e| script_error(&e))?;
     fail_point("step.upgrade.script_ran");
     ensure_nothing_runs(ctx)?;
-    let said = tail(&outcome.output);
+    let said = output_tail(&outcome.output);
     if !outcome.succeeded() {
         let text = format!("the upgrade script ended with {}: {said}", outcome.status);
         return Err(StepError::new(Code::ScriptFailed, text));
     }
     let this = host.clone();
-    ctx.blocking(move |ctx| {
+    ctx.run_blocking(move |ctx| {
         // Best effort: only used for the error message of `verify`.
-        drop(write_durably(&RealDisk, &said_file(ctx), said.as_bytes(), 0o600));
+        drop(write_durably(&RealDisk, &script_log_file(ctx), said.as_bytes(), 0o600));
         restore_package(&this, ctx).map_err(|e| file_error(ctx, Code::UpgradeFailed, &e))?;
         adopt_executable(&this, ctx, &said)
     })
@@ -130,8 +129,8 @@ pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSu
 }
 
 /// Whether the script may have been run in this sequence.
-pub(super) fn script_began(ctx: &Context) -> Result<bool, StepError> {
-    Ok(!ctx.journalled(Step::Upgrade, &JOURNAL)?.is_empty())
+pub(super) fn has_script_started(ctx: &Context) -> Result<bool, StepError> {
+    Ok(!ctx.read_journal(Step::Upgrade, &JOURNAL)?.is_empty())
 }
 
 /// Removes the leftovers of an earlier run and puts a copy of the package next to the script.
@@ -151,46 +150,50 @@ fn prepare_script(host: &HostSteps, ctx: &Context) -> Result<Program, StepError>
         .map_err(|e| StepError::new(e.code(), error_chain(&e)))?;
     let target = folder.join(&ctx.plan().package.file);
     let mut source = package.path.clone();
-    let there = target.is_there();
-    if !script_began(ctx)? {
-        ctx.journal(&JOURNAL, &ScriptRecord { package_was_there: there })?;
+    let there = target.entry_exists();
+    if !has_script_started(ctx)? {
+        ctx.append_journal(&JOURNAL, &ScriptRecord { package_was_there: there })?;
     }
     if there && is_same_file(&package.path, &target) {
         // Some sites store their packages next to the script, which deletes the package that it unpacks.
-        source = kept_package(ctx);
+        source = saved_package_path(ctx);
         rename_durably(disk, &target, &source).map_err(failed)?;
     } else if there {
         // A directory of that name is not ours to remove.
-        disk.remove_file(&target).map_err(FilesError::at("remove", &target)).map_err(failed)?;
+        disk.remove_file(&target)
+            .map_err(FilesError::with_context("remove", &target))
+            .map_err(failed)?;
     }
     let attributes =
         Attributes { mode: 0o644, uid: owner.uid, gid: owner.gid, ..Attributes::default() };
-    give_package(host, ctx, &source, &target, &attributes)?;
+    write_script_package(host, ctx, &source, &target, &attributes)?;
     let script = installation.upgrade_script.file_name().unwrap_or_default();
     let words = ["bash".to_owned(), script.to_string_lossy().into_owned()];
-    let program = site_program(installation, owner, &words, &folder).with("LC_ALL", "C");
+    let program = site_program(installation, owner, &words, &folder).with_env("LC_ALL", "C");
     Ok(Program { umask: Some(0o022), ..program })
 }
 
 /// Writes the zip that the script unpacks. It is a plain copy where possible, since a site's script may compare its
 /// checksum. Otherwise it is repacked: the script knows only the vendor's layout, and installs everything in it.
-fn give_package(
+fn write_script_package(
     host: &HostSteps,
     ctx: &Context,
     source: &Path,
     target: &Path,
     attributes: &Attributes,
 ) -> Result<(), StepError> {
-    let (disk, control) = (&*host.disk, control(ctx));
+    let (disk, control) = (&*host.disk, cancellable_control(ctx));
     let failed = |e: FilesError| file_error(ctx, Code::UpgradeFailed, &e);
     let mut staged = require_staged(host, ctx)?;
     let skipped = staged.skip_outdated_plugins(&ctx.installation().server_dir);
     // A package that can no longer be opened is copied, so that the checksum reports what is wrong.
-    if !skipped.is_empty() || packages::is_plain(disk, source).is_ok_and(|is_plain| !is_plain) {
+    if !skipped.is_empty()
+        || packages::has_vendor_layout(disk, source).is_ok_and(|is_plain| !is_plain)
+    {
         return staged.repack(disk, &control, target, attributes).map_err(failed);
     }
     let digest =
-        Copier::new(disk, &control).copy_one(source, target, attributes).map_err(failed)?;
+        Copier::new(disk, &control).copy_file(source, target, attributes).map_err(failed)?;
     if !digest.eq_ignore_ascii_case(&ctx.plan().package.sha256) {
         let text = format!("{} is not the plan's package any more", display_path(source));
         return Err(StepError::new(Code::PackageDiffers, text));
@@ -201,7 +204,7 @@ fn give_package(
 /// The script has put the new executable in the old one's place. Moves the new one into the interlock, and the old one
 /// into the old tree.
 fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), StepError> {
-    let lock = interlock_of(ctx);
+    let lock = installation_interlock(ctx);
     if lock.state() != InterlockState::Both {
         let text = format!(
             "the upgrade script ended, but there is no new {}; it said: {said}",
@@ -217,16 +220,16 @@ fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), S
 /// interlock.
 fn swap_executables(host: &HostSteps, lock: &Interlock, kept: &Path) -> Result<(), FilesError> {
     let disk = &*host.disk;
-    let look = |path: &Path| path.look().map_err(FilesError::at("look at", path));
+    let look = |path: &Path| path.lstat().map_err(FilesError::with_context("look at", path));
     let attributes = Attributes::read(&lock.held, &look(&lock.held)?)
-        .map_err(FilesError::at("read the attributes of", &lock.held))?;
-    let incoming = incoming(lock);
+        .map_err(FilesError::with_context("read the attributes of", &lock.held))?;
+    let incoming = incoming_path(lock);
     rename_durably(disk, &lock.open, &incoming)?;
     // `cp` gives a new file the zip's mode, which has no executable bit.
-    let mtime_ns = modified_ns(&look(&incoming)?);
+    let mtime_ns = mtime_nanos(&look(&incoming)?);
     let attributes = Attributes { mode: attributes.mode | 0o111, mtime_ns, ..attributes };
     disk.set_attributes(&incoming, &attributes, OwnerPolicy::WhereAllowed)
-        .map_err(FilesError::at("set owner and mode of", &incoming))?;
+        .map_err(FilesError::with_context("set owner and mode of", &incoming))?;
     create_dir_durably(disk, kept, 0o755)?;
     rename_durably(disk, &lock.held, &kept.join(BINARY))?;
     rename_durably(disk, &incoming, &lock.held)
@@ -240,14 +243,14 @@ pub(super) fn sync_software(
     code: Code,
 ) -> Result<(), StepError> {
     let mut names: BTreeSet<PathBuf> =
-        expected(&staged.entries, BINARY, &[]).into_iter().map(|(path, _)| path).collect();
+        expected_entries(&staged.entries, BINARY, &[]).into_iter().map(|(path, _)| path).collect();
     if let Some(backup) = open_manifest(host, ctx)? {
-        let old = software(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
-        names.extend(old.filter_map(|entry| entry.relative()));
+        let old = software_entries(&backup).filter(|e| matches!(e.kind, FileKind::File { .. }));
+        names.extend(old.filter_map(|entry| entry.relative_path()));
     }
     let server = &ctx.installation().server_dir;
     let mut all: Vec<PathBuf> = names.iter().map(|name| server.join(name)).collect();
-    all.extend([interlock_of(ctx).held, old_tree(ctx).join(BINARY)]);
+    all.extend([installation_interlock(ctx).held, old_tree(ctx).join(BINARY)]);
     let mut folders: BTreeSet<PathBuf> =
         all.iter().flat_map(|path| path.ancestors().skip(1)).map(Path::to_path_buf).collect();
     // The copy of the package was removed from here.
@@ -257,14 +260,14 @@ pub(super) fn sync_software(
     let ours = |folder: &Path| {
         folder.starts_with(server) || *folder == old || Some(folder) == old.parent()
     };
-    folders.retain(|folder| folder.is_folder() && ours(folder));
-    all.retain(|path| path.look().is_ok_and(|found| found.is_file()));
-    make_names_durable(&*host.disk, &all, &folders).map_err(|e| file_error(ctx, code, &e))
+    folders.retain(|folder| folder.is_directory() && ours(folder));
+    all.retain(|path| path.lstat().is_ok_and(|found| found.is_file()));
+    sync_paths(&*host.disk, &all, &folders).map_err(|e| file_error(ctx, code, &e))
 }
 
 /// Restores the software from the backup.
 pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, StepError> {
-    let begun: Vec<ScriptRecord> = ctx.journalled(Step::Upgrade, &JOURNAL)?;
+    let begun: Vec<ScriptRecord> = ctx.read_journal(Step::Upgrade, &JOURNAL)?;
     let Some(begun) = begun.first() else {
         return Ok("the script was never run".to_owned());
     };
@@ -286,32 +289,32 @@ pub(super) fn undo_script(host: &HostSteps, ctx: &Context) -> Result<String, Ste
         Ok((restored, removed))
     };
     let (restored, removed) = put_back().map_err(|e| file_error(ctx, Code::UndoFailed, &e))?;
-    drop_empty_old_tree(host, ctx)?;
+    remove_empty_old_tree(host, ctx)?;
     sync_software(host, ctx, &staged, Code::UndoFailed)?;
     Ok(format!("{restored} files restored from the backup, {removed} removed"))
 }
 
 /// Where the original package is stored while the script has a copy in its place.
-fn kept_package(ctx: &Context) -> PathBuf {
+fn saved_package_path(ctx: &Context) -> PathBuf {
     script_dir(ctx).join(format!(".grayfin-kept-{}", ctx.plan().package.file))
 }
 
 /// Moves the original package back, whatever became of the copy.
 fn restore_package(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
-    let (kept, place) = (kept_package(ctx), script_dir(ctx).join(&ctx.plan().package.file));
-    if kept.look().is_err() {
+    let (kept, place) = (saved_package_path(ctx), script_dir(ctx).join(&ctx.plan().package.file));
+    if kept.lstat().is_err() {
         return Ok(());
     }
-    host.disk.rename_over(&kept, &place).map_err(FilesError::at("put back", &place))?;
+    host.disk.rename_over(&kept, &place).map_err(FilesError::with_context("put back", &place))?;
     sync_rename(&*host.disk, &kept, &place)
 }
 
 /// Moves the old executable back into the interlock, whatever became of the new one.
 fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError> {
     let disk = &*host.disk;
-    let lock = interlock_of(ctx);
+    let lock = installation_interlock(ctx);
     let kept = old_tree(ctx).join(BINARY);
-    let is_kept = kept.is_there();
+    let is_kept = kept.entry_exists();
     if is_kept || lock.state() == InterlockState::Both {
         remove_tree(disk, &lock.open)?;
     }
@@ -319,30 +322,30 @@ fn restore_executable(host: &HostSteps, ctx: &Context) -> Result<(), FilesError>
         remove_tree(disk, &lock.held)?;
         rename_durably(disk, &kept, &lock.held)?;
     }
-    remove_tree(disk, &incoming(&lock))
+    remove_tree(disk, &incoming_path(&lock))
 }
 
 /// Restores every software file that differs from the backup.
 fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<usize, FilesError> {
-    let control = control(ctx);
+    let control = cancellable_control(ctx);
     let copier = Copier { owners: OwnerPolicy::Exact, ..Copier::new(&*host.disk, &control) };
     let mut restored = 0;
-    for (number, copied) in backup.present().filter(|(_, p)| p.part.id == "software") {
+    for (number, copied) in backup.present_parts().filter(|(_, p)| p.part.id == "software") {
         let root = copied.part.path();
-        let from = backup.copy_of(copied);
+        let from = backup.copy_path(copied);
         let entries = backup.entries(number);
         let compared = CompareOptions::new(&*host.disk, &control).run(&root, &entries)?;
         let wrong: BTreeSet<PathBuf> = compared.differences.into_iter().map(|d| d.path).collect();
         let mut made: Vec<PathBuf> = Vec::new();
         for entry in &entries {
-            let Some(relative) = entry.relative() else { continue };
+            let Some(relative) = entry.relative_path() else { continue };
             let target = root.join(&relative);
             // If a link had replaced a directory, the comparison followed the link.
             let is_gone = made.iter().any(|folder| target.starts_with(folder));
             if relative.as_os_str().is_empty() || !is_gone && !wrong.contains(&target) {
                 continue;
             }
-            let is_folder = target.look().is_ok_and(|found| found.is_dir());
+            let is_folder = target.lstat().is_ok_and(|found| found.is_dir());
             if entry.kind == FileKind::Folder && !is_folder {
                 made.push(target.clone());
             }
@@ -350,9 +353,9 @@ fn restore_software(host: &HostSteps, ctx: &Context, backup: &Backup) -> Result<
             restored += 1;
         }
         for entry in entries.iter().rev().filter(|e| e.kind == FileKind::Folder) {
-            let Some(relative) = entry.relative() else { continue };
-            let path = below(&root, &relative);
-            host.disk.sync_dir(&path).map_err(FilesError::at("make durable", &path))?;
+            let Some(relative) = entry.relative_path() else { continue };
+            let path = join_relative(&root, &relative);
+            host.disk.sync_dir(&path).map_err(FilesError::with_context("make durable", &path))?;
         }
     }
     Ok(restored)
@@ -365,11 +368,11 @@ fn restore_entry(
     target: &Path,
     entry: &TreeEntry,
 ) -> Result<(), FilesError> {
-    let at = FilesError::at;
+    let at = FilesError::with_context;
     match &entry.kind {
         FileKind::Folder => {
             // A link must not stand in for a directory, whatever it points to.
-            if target.look().is_ok_and(|found| found.is_dir()) {
+            if target.lstat().is_ok_and(|found| found.is_dir()) {
                 return host
                     .disk
                     .set_attributes(target, &entry.attributes, OwnerPolicy::Exact)
@@ -377,21 +380,31 @@ fn restore_entry(
             }
             remove_tree(&*host.disk, target)?;
             host.disk
-                .make(NewEntry::Folder, target, &entry.attributes, OwnerPolicy::Exact)
+                .create_with_attributes(
+                    NewEntry::Folder,
+                    target,
+                    &entry.attributes,
+                    OwnerPolicy::Exact,
+                )
                 .map_err(at("create", target))
         }
         FileKind::File { .. } => {
             let name = target.file_name().unwrap_or_default().to_string_lossy();
             let fresh = target.with_file_name(format!(".grayfin-restore-{name}"));
             remove_tree(&*host.disk, &fresh)?;
-            copier.copy_one(from, &fresh, &entry.attributes)?;
+            copier.copy_file(from, &fresh, &entry.attributes)?;
             host.disk.rename_over(&fresh, target).map_err(at("put back", target))
         }
         FileKind::Link { target: points_to } => {
             remove_tree(&*host.disk, target)?;
             let points_to = decode_path(points_to).unwrap_or_default();
             host.disk
-                .make(NewEntry::Link(&points_to), target, &entry.attributes, OwnerPolicy::Exact)
+                .create_with_attributes(
+                    NewEntry::Link(&points_to),
+                    target,
+                    &entry.attributes,
+                    OwnerPolicy::Exact,
+                )
                 .map_err(at("put back the link", target))
         }
         FileKind::Special => Ok(()),
@@ -405,26 +418,25 @@ fn remove_new_files(
     backup: &Backup,
     staged: &StagedPackage,
 ) -> Result<usize, FilesError> {
-    let old: BTreeSet<String> = software(backup).map(|entry| entry.path).collect();
+    let old: BTreeSet<String> = software_entries(backup).map(|entry| entry.path).collect();
     let server = &ctx.installation().server_dir;
     let mut removed = 0;
     let mut folders = BTreeSet::new();
-    for (path, _) in expected(&staged.entries, BINARY, &[]) {
+    for (path, _) in expected_entries(&staged.entries, BINARY, &[]) {
         let here = server.join(&path);
         let is_new = !old.contains(&encode_path(&path)) && path != Path::new(BINARY);
         if is_new
-            && here.look().is_ok_and(|found| found.is_file() || found.file_type().is_symlink())
+            && here.lstat().is_ok_and(|found| found.is_file() || found.file_type().is_symlink())
         {
-            host.disk.remove_file(&here).map_err(FilesError::at("remove", &here))?;
+            host.disk.remove_file(&here).map_err(FilesError::with_context("remove", &here))?;
             removed += 1;
         }
         folders.extend(path.ancestors().skip(1).map(Path::to_path_buf));
     }
     let folder_entries = staged.entries.iter().filter(|e| e.kind == FileKind::Folder);
-    folders.extend(
-        folder_entries
-            .filter_map(|e| e.relative()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)),
-    );
+    folders.extend(folder_entries.filter_map(|e| {
+        e.relative_path()?.strip_prefix(packages::TOP).ok().map(Path::to_path_buf)
+    }));
     for folder in folders.iter().rev().filter(|f| !f.as_os_str().is_empty()) {
         let work = folder.starts_with("clusterDemo");
         if !work && !old.contains(&encode_path(folder)) {
@@ -448,18 +460,18 @@ fn script_unpack_dir(ctx: &Context) -> PathBuf {
 /// Whether two paths name the same inode. If `other` is a symlink to the file, they do not.
 fn is_same_file(file: &Path, other: &Path) -> bool {
     let of = |found: Metadata| (found.dev(), found.ino());
-    let (file, other) = (file.look_behind().map(of), other.look().map(of));
+    let (file, other) = (file.stat().map(of), other.lstat().map(of));
     matches!((file, other), (Ok(file), Ok(other)) if file == other)
 }
 
 /// The temporary path of the new executable while it moves into the interlock.
-fn incoming(lock: &Interlock) -> PathBuf {
+fn incoming_path(lock: &Interlock) -> PathBuf {
     lock.held.with_file_name(format!("{BINARY}.new"))
 }
 
 /// The entries of a backup's software part.
-fn software(backup: &Backup) -> impl Iterator<Item = TreeEntry> {
-    let parts = backup.present().filter(|(_, copied)| copied.part.id == "software");
+fn software_entries(backup: &Backup) -> impl Iterator<Item = TreeEntry> {
+    let parts = backup.present_parts().filter(|(_, copied)| copied.part.id == "software");
     parts.flat_map(|(number, _)| backup.entries(number))
 }
 
@@ -476,19 +488,19 @@ fn script_error(error: &ProcessError) -> StepError {
     failed
 }
 
-fn said_file(ctx: &Context) -> PathBuf {
+fn script_log_file(ctx: &Context) -> PathBuf {
     ctx.work_dir().join("upgrade-script.log")
 }
 
 /// The script's last output under this lock, as a message suffix. Empty if there is none.
-pub(super) fn last_words(ctx: &Context) -> String {
-    let said = read_own(&said_file(ctx), SAID_BYTES_MAX).ok().flatten();
+pub(super) fn output_excerpt(ctx: &Context) -> String {
+    let said = read_owned_file(&script_log_file(ctx), SAID_BYTES_MAX).ok().flatten();
     let said = said.map(|said| String::from_utf8_lossy(&said).into_owned());
     said.map(|said| format!("; the upgrade script said: {said}")).unwrap_or_default()
 }
 
 /// The end of the script's output, on one line.
-fn tail(said: &str) -> String {
+fn output_tail(said: &str) -> String {
     let count = said.chars().count();
     let text: String = said.chars().skip(count.saturating_sub(SAID_MAX)).collect();
     if text.is_empty() { "it said nothing".to_owned() } else { text.replace('\n', " | ") }

@@ -14,8 +14,11 @@ use crate::{
     files::{IoControl, RealDisk, walk},
     packages::{StagedPackage, UnpackOptions},
     steps::upgrade::{
-        operations::{Operation, OperationError, UpgradePaths, all_done, apply, retire, take_back},
-        plan::{DiffInput, Hashed, Obstacle, UpgradeDiff, expected},
+        operations::{
+            Operation, OperationError, UpgradePaths, apply, is_fully_applied, retire_operation,
+            roll_back,
+        },
+        plan::{DiffInput, Hashed, Obstacle, UpgradeDiff, expected_entries},
     },
     testing::{BESIDE_SERVER, Fault, FaultyDisk},
 };
@@ -104,7 +107,7 @@ impl Scene {
         let how = UnpackOptions { disk: &disk, control: &control, owner };
         let version = "2.00.8.12".parse().unwrap();
         let stage = dir.path().join("stage");
-        let staged = StagedPackage::make(&how, &package, "ab", &version, &stage).unwrap();
+        let staged = StagedPackage::create(&how, &package, "ab", &version, &stage).unwrap();
         Self { dir, staged, hashed: Hashed::default() }
     }
 
@@ -145,7 +148,7 @@ impl Scene {
             work_dir: &self.path("server/clusterDemo"),
             mounts,
         }
-        .change()
+        .diff()
     }
 
     fn change(&self) -> UpgradeDiff {
@@ -213,22 +216,22 @@ fn exactly_the_software_is_replaced() {
     assert_eq!(change.notes.retired, ["libOld.so"]);
     assert_eq!(change.notes.unknown, ["libSite.so", "plugins/own"]);
     assert!(change.notes.kept.is_empty());
-    assert!(change.notes.text().contains("libOld.so"), "{}", change.notes.text());
+    assert!(change.notes.summary().contains("libOld.so"), "{}", change.notes.summary());
     let disk = scene.faulty(Fault::None);
-    assert!(!all_done(&scene.ground(), &change.operations).unwrap());
+    assert!(!is_fully_applied(&scene.ground(), &change.operations).unwrap());
     scene.run(&disk, &change.operations).unwrap();
     scene.assert_new("after all operations");
-    assert!(all_done(&scene.ground(), &change.operations).unwrap());
+    assert!(is_fully_applied(&scene.ground(), &change.operations).unwrap());
     let mode = |path: &str| fs::metadata(scene.path(path)).unwrap().mode() & 0o7777;
     assert_eq!(mode("server/.grayfin-held/node"), 0o750, "as the one before");
     assert_eq!(mode("server/libDolphinDB.so"), 0o755, "as the one before");
     assert_eq!(mode("server/libNew.so"), 0o644, "as in the package");
     // Once more: nothing is left to do.
-    let before = disk.changes();
+    let before = disk.change_count();
     scene.run(&disk, &change.operations).unwrap();
-    assert_eq!(disk.changes(), before);
-    for (path, entry) in expected(&scene.staged.entries, "node", &[]) {
-        let path = scene.ground().in_place(&path);
+    assert_eq!(disk.change_count(), before);
+    for (path, entry) in expected_entries(&scene.staged.entries, "node", &[]) {
+        let path = scene.ground().current_path(&path);
         assert!(path.is_file(), "{} of {}", path.display(), entry.path);
     }
 }
@@ -290,7 +293,7 @@ fn links_of_the_package_are_installed_and_taken_back_across_a_crash() {
     let targets = || names.map(|name| fs::read_link(scene.path(name)).ok());
     let before = (targets(), scene.snapshot("server"));
     let change = scene.change();
-    assert!(!change.operations.contains(&retire(Path::new("same.so"))));
+    assert!(!change.operations.contains(&retire_operation(Path::new("same.so"))));
     for at in 0.. {
         let disk = scene.faulty(Fault::Crash(at));
         let is_done = scene.run(&disk, &change.operations).is_ok();
@@ -298,7 +301,7 @@ fn links_of_the_package_are_installed_and_taken_back_across_a_crash() {
         disk.lose_power().unwrap();
         scene.run(&disk, &change.operations).unwrap();
         assert_eq!(targets(), names.map(|_| Some("libNew.so".into())), "crash at {at}");
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
         assert_eq!((targets(), scene.snapshot("server")), before, "crash at {at}");
         if is_done {
             break;
@@ -325,8 +328,8 @@ fn a_crash_with_power_loss_at_any_operation_is_completed_or_taken_back() {
     let (server, stage) = (scene.snapshot("server"), scene.snapshot("stage"));
     let counting = scene.faulty(Fault::None);
     scene.run(&counting, &change.operations).unwrap();
-    let count = counting.operations();
-    take_back(&counting, &scene.ground(), &change.operations).unwrap();
+    let count = counting.operation_count();
+    roll_back(&counting, &scene.ground(), &change.operations).unwrap();
     assert_eq!(scene.snapshot("server"), server);
     assert!(count > 40, "{count}");
     for at in 0..count {
@@ -340,7 +343,7 @@ fn a_crash_with_power_loss_at_any_operation_is_completed_or_taken_back() {
         disk.lose_power().unwrap();
         scene.run(&disk, &change.operations).unwrap();
         scene.assert_new(&what);
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
         assert_eq!(scene.snapshot("server"), server, "{what}");
         // The same crash, and back.
         fs::remove_dir_all(scene.path("old")).unwrap();
@@ -348,7 +351,7 @@ fn a_crash_with_power_loss_at_any_operation_is_completed_or_taken_back() {
         let disk = scene.faulty(Fault::Crash(at));
         assert!(scene.run(&disk, &change.operations).is_err(), "{what}");
         disk.lose_power().unwrap();
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
         assert_eq!(scene.snapshot("server"), server, "{what}, back");
         let names =
             |s: &Snapshot| s.iter().map(|(p, (_, b))| (p.clone(), b.clone())).collect::<Vec<_>>();
@@ -363,18 +366,18 @@ fn taking_back_survives_a_crash_at_any_operation_too() {
     let server = scene.snapshot("server");
     let counting = scene.faulty(Fault::None);
     scene.run(&counting, &change.operations).unwrap();
-    let before = counting.operations();
-    take_back(&counting, &scene.ground(), &change.operations).unwrap();
-    let count = counting.operations() - before;
+    let before = counting.operation_count();
+    roll_back(&counting, &scene.ground(), &change.operations).unwrap();
+    let count = counting.operation_count() - before;
     for at in 0..count {
         scene.run(&scene.faulty(Fault::None), &change.operations).unwrap();
         let disk = scene.faulty(Fault::Crash(at));
-        assert!(take_back(&disk, &scene.ground(), &change.operations).is_err());
+        assert!(roll_back(&disk, &scene.ground(), &change.operations).is_err());
         disk.lose_power().unwrap();
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
         assert_eq!(scene.snapshot("server"), server, "crash at {at}");
         // And once more: nothing is left to take back.
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
         assert_eq!(scene.snapshot("server"), server);
     }
 }
@@ -386,7 +389,7 @@ fn the_old_software_comes_back_without_the_package_whatever_was_interrupted() {
     let counting = scene.faulty(Fault::None);
     scene.run(&counting, &scene.change().operations).unwrap();
     let removed = ["stage", "stage/server/web"].into_iter().cycle();
-    for (at, removed) in (0..counting.operations()).zip(removed) {
+    for (at, removed) in (0..counting.operation_count()).zip(removed) {
         let scene = Scene::new();
         let operations = scene.change().operations;
         let server = scene.snapshot("server");
@@ -395,9 +398,9 @@ fn the_old_software_comes_back_without_the_package_whatever_was_interrupted() {
         disk.lose_power().unwrap();
         fs::remove_dir_all(scene.path(removed)).unwrap();
         let disk = scene.faulty(Fault::Crash(at / 2));
-        drop(take_back(&disk, &scene.ground(), &operations));
+        drop(roll_back(&disk, &scene.ground(), &operations));
         disk.lose_power().unwrap();
-        take_back(&disk, &scene.ground(), &operations).unwrap();
+        roll_back(&disk, &scene.ground(), &operations).unwrap();
         assert_eq!(scene.snapshot("server"), server, "crash at {at}, without `{removed}`");
     }
 }
@@ -410,12 +413,12 @@ fn a_list_cut_anywhere_is_completed_and_taken_back() {
     let disk = scene.faulty(Fault::None);
     for cut in 0..=change.operations.len() {
         scene.run(&disk, &change.operations[..cut]).unwrap();
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
         assert_eq!(scene.snapshot("server"), server, "cut at {cut}");
         scene.run(&disk, &change.operations[..cut]).unwrap();
         scene.run(&disk, &change.operations).unwrap();
         scene.assert_new(&format!("cut at {cut}"));
-        take_back(&disk, &scene.ground(), &change.operations).unwrap();
+        roll_back(&disk, &scene.ground(), &change.operations).unwrap();
     }
 }
 
@@ -431,11 +434,11 @@ fn somebody_elses_changes_are_never_overwritten() {
     fs::write(scene.path("server/libDolphinDB.so"), "somebody's").unwrap();
     let error = scene.run(&disk, &change.operations).unwrap_err();
     assert!(matches!(error, OperationError::Conflict(_)), "{error}");
-    let error = take_back(&disk, &scene.ground(), &change.operations).unwrap_err();
+    let error = roll_back(&disk, &scene.ground(), &change.operations).unwrap_err();
     assert!(matches!(error, OperationError::Conflict(_)), "{error}");
     assert_eq!(scene.read("server/libDolphinDB.so"), "somebody's");
     fs::remove_file(scene.path("server/libDolphinDB.so")).unwrap();
-    take_back(&disk, &scene.ground(), &change.operations).unwrap();
+    roll_back(&disk, &scene.ground(), &change.operations).unwrap();
     // A file that vanished is said, not passed over.
     fs::remove_file(scene.path("server/libOld.so")).unwrap();
     assert!(scene.run(&disk, &change.operations).is_err());
@@ -451,8 +454,9 @@ fn a_file_that_was_replaced_since_the_trial_is_read_again() {
     assert_eq!(scene.change(), trial);
     fs::write(scene.path("other"), "SAME").unwrap();
     fs::rename(scene.path("other"), scene.path("server/libSame.so")).unwrap();
-    let replaces =
-        |change: &UpgradeDiff| change.operations.contains(&retire(Path::new("libSame.so")));
+    let replaces = |change: &UpgradeDiff| {
+        change.operations.contains(&retire_operation(Path::new("libSame.so")))
+    };
     assert!(!replaces(&trial) && replaces(&scene.change()));
 }
 

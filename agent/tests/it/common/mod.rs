@@ -26,7 +26,7 @@ use grayfin_agent::{
     },
     process::{
         self,
-        installation::members,
+        installation::server_processes,
         launch::{Launcher, Program},
     },
     step_context::{Boxed, Context, StepError, StepInput, StepSummary},
@@ -66,7 +66,7 @@ while :; do read -r -t 0.2 -u 3 x; done
 "#;
 
 pub(crate) fn launcher() -> Launcher {
-    Launcher::at(Path::new(env!("CARGO_BIN_EXE_grayfin-agent")))
+    Launcher::from_executable(Path::new(env!("CARGO_BIN_EXE_grayfin-agent")))
 }
 
 /// The steps as one life of the host agent has them.
@@ -293,7 +293,7 @@ impl Host {
             from: Some(OLD.parse().unwrap()),
             nodes: specs(),
             may_kill: self.may_kill.clone(),
-            ..HostPlan::bare("host43".parse().unwrap())
+            ..HostPlan::minimal("host43".parse().unwrap())
         };
         let hosts = vec![host_plan.clone()];
         // Many tests are about files alone.
@@ -310,7 +310,7 @@ impl Host {
             },
             accepted_losses: vec!["node43/stream_table/accepted".into()],
             policy: self.policy.clone(),
-            ..Plan::bare("trade".parse().unwrap(), NEW.parse().unwrap(), hosts)
+            ..Plan::minimal("trade".parse().unwrap(), NEW.parse().unwrap(), hosts)
         };
         let work = StepInput {
             host: "host43".parse().unwrap(),
@@ -348,11 +348,11 @@ impl Host {
     pub(crate) async fn start(&self, script: &str) {
         let mut program =
             Program::new(&["bash".into(), script.into()], &self.installation.work_dir)
-                .with("PATH", "/usr/bin:/bin")
-                .with("SITE", "kept");
+                .with_env("PATH", "/usr/bin:/bin")
+                .with_env("SITE", "kept");
         // Their logs are read by this process's clock.
         if let Ok(zone) = std::env::var("TZ") {
-            program = program.with("TZ", &zone);
+            program = program.with_env("TZ", &zone);
         }
         launcher().start(&program, &self.path("said")).await.unwrap();
     }
@@ -425,7 +425,7 @@ impl Host {
         self.steps = steps.clone().with_disk(disk.clone());
         let done = self.run(step).await;
         self.steps = steps;
-        (done, disk.operations())
+        (done, disk.operation_count())
     }
 
     pub(crate) async fn run_to(&self, last: Step) {
@@ -444,7 +444,7 @@ impl Host {
             .filter(|one| *one <= step)
         {
             self.undo(step).await.unwrap_or_else(|e| panic!("undo {step}: {e}"));
-            self.double.undone(step);
+            self.double.clear_journal(step);
         }
     }
 
@@ -464,7 +464,7 @@ impl Host {
             .filter(|f| f.metadata.is_file())
             .map(|f| {
                 let mode = f.metadata.permissions().mode() & 0o7777;
-                (f.encoded(), (mode, fs::read(root.join(&f.relative)).unwrap()))
+                (f.encoded_path(), (mode, fs::read(root.join(&f.relative)).unwrap()))
             })
             .collect()
     }
@@ -472,9 +472,9 @@ impl Host {
     /// Ends whatever this test has started.
     pub(crate) async fn end_all(&self) {
         let server = &self.installation.server_dir;
-        for member in members(server, &self.installation.executable).unwrap() {
+        for member in server_processes(server, &self.installation.executable).unwrap() {
             process::send_signal(&member.identity, process::StopSignal::Kill).unwrap();
-            process::gone(&member.identity).await.unwrap();
+            process::wait_until_gone(&member.identity).await.unwrap();
         }
     }
 }
@@ -484,7 +484,9 @@ impl Drop for Host {
         let server = &self.installation.server_dir;
         // Where a rule is left out on purpose, the interlock may have moved what runs.
         for folder in [server.clone(), server.join(".grayfin-held")] {
-            for member in members(&folder, &self.installation.executable).unwrap_or_default() {
+            for member in
+                server_processes(&folder, &self.installation.executable).unwrap_or_default()
+            {
                 drop(process::send_signal(&member.identity, process::StopSignal::Kill));
             }
         }
@@ -493,7 +495,7 @@ impl Drop for Host {
 
 /// Nodes that run, by the alias in their arguments.
 fn found(installation: &Installation) -> Vec<(String, ProcessIdentity)> {
-    members(&installation.server_dir, &installation.executable)
+    server_processes(&installation.server_dir, &installation.executable)
         .unwrap_or_default()
         .into_iter()
         .filter_map(|member| {
@@ -573,7 +575,8 @@ impl FakeNodes {
         }
         let executable = format!("./../{}", installation.executable);
         let words = [executable, "run-node.sh".into(), "datanode".into(), "node43".into()];
-        let program = Program::new(&words, &installation.work_dir).with("PATH", "/usr/bin:/bin");
+        let program =
+            Program::new(&words, &installation.work_dir).with_env("PATH", "/usr/bin:/bin");
         let output = installation.work_dir.join("data.nohup");
         launcher().start(&program, &output).await.unwrap();
         // Whoever does not see it soon orders it again.
@@ -583,11 +586,11 @@ impl FakeNodes {
 }
 
 impl NodeControl for FakeNodes {
-    fn inspected(&self, _: &Path, _: &grayfin_types::DdbVersion) -> Option<Inspection> {
+    fn cached_inspection(&self, _: &Path, _: &grayfin_types::DdbVersion) -> Option<Inspection> {
         self.get(|inner| inner.inspected.clone())
     }
 
-    fn here<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>> {
+    fn local_nodes<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<LocalNode>, StepError>> {
         if self.get(|inner| inner.unclear_until).is_some_and(|it| std::time::Instant::now() < it) {
             let error =
                 StepError::new(Code::FactUnknown, "two processes say that they are `ctl43`");
@@ -622,16 +625,19 @@ impl NodeControl for FakeNodes {
         Box::pin(std::future::ready(answer))
     }
 
-    fn chunks_counted<'a>(&'a self, _: &'a Context) -> Boxed<'a, bool> {
+    fn await_chunk_scan<'a>(&'a self, _: &'a Context) -> Boxed<'a, bool> {
         let mut inner = self.inner.lock().unwrap();
         Box::pin(std::future::ready(std::mem::take(&mut inner.counts_chunks)))
     }
 
-    fn obstacles<'a>(&'a self, _: &'a Context) -> Boxed<'a, Vec<Problem>> {
+    fn restart_blockers<'a>(&'a self, _: &'a Context) -> Boxed<'a, Vec<Problem>> {
         Box::pin(std::future::ready(self.get(|inner| inner.obstacles.clone())))
     }
 
-    fn sources<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, Result<Vec<NodeSource>, StepError>> {
+    fn node_sources<'a>(
+        &'a self,
+        ctx: &'a Context,
+    ) -> Boxed<'a, Result<Vec<NodeSource>, StepError>> {
         let data = ctx.installation().work_dir.join("data");
         let own = self.get(|inner| inner.other_home.clone()).unwrap_or_else(|| data.join("node43"));
         let all = specs().into_iter().map(|spec| {
@@ -650,7 +656,7 @@ impl NodeControl for FakeNodes {
         Box::pin(std::future::ready(Ok("caches flushed".into())))
     }
 
-    fn ask_start<'a>(
+    fn request_start<'a>(
         &'a self,
         ctx: &'a Context,
         _: &'a [NodeSpec],
@@ -669,7 +675,10 @@ impl NodeControl for FakeNodes {
         })
     }
 
-    fn memory<'a>(&'a self, _: &'a Context) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
+    fn memory_objects<'a>(
+        &'a self,
+        _: &'a Context,
+    ) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
         let unreadable = self.get(|inner| inner.unreadable == Some(VouchedFact::Memory));
         let loads = unreadable || self.get(|inner| inner.loading > 0 || inner.late > 0);
         self.set(|inner| inner.late = inner.late.saturating_sub(1));
@@ -678,11 +687,11 @@ impl NodeControl for FakeNodes {
         Box::pin(std::future::ready(answer))
     }
 
-    fn restarts_are_off<'a>(&'a self, _: &'a [NodeSpec]) -> Boxed<'a, bool> {
+    fn is_auto_restart_off<'a>(&'a self, _: &'a [NodeSpec]) -> Boxed<'a, bool> {
         Box::pin(std::future::ready(self.get(|inner| inner.restarts_off)))
     }
 
-    fn chunks<'a>(&'a self, _: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>> {
+    fn chunk_counts<'a>(&'a self, _: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>> {
         let all = BTreeMap::from([("node43".parse().unwrap(), self.get(|inner| inner.chunks))]);
         Box::pin(std::future::ready(all))
     }
@@ -701,7 +710,7 @@ impl NodeControl for FakeNodes {
         Box::pin(std::future::ready(Ok(Value::Null)))
     }
 
-    fn look<'a>(
+    fn probe_node<'a>(
         &'a self,
         _: &'a Context,
         node: &'a LocalNode,

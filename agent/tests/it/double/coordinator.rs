@@ -251,7 +251,7 @@ impl Coordinator {
         token: u64,
         document: Option<&T>,
     ) -> u64 {
-        self.order_as_written(kind.into(), token, document.map(documents::wrap))
+        self.order_as_written(kind.into(), token, document.map(documents::to_document))
     }
 
     /// The same with a document, and perhaps a kind, of another build.
@@ -425,7 +425,7 @@ impl Service {
             from_host::Message::LookedAgain(again) => {
                 let facts = newest.get_mut(&again.cluster).unwrap();
                 assert_eq!(facts.look, again.same_as);
-                again.renew(facts);
+                again.apply_to(facts);
                 world.host_facts.push(facts.clone());
                 None
             }
@@ -528,7 +528,7 @@ impl HostAgentLink for Service {
         &self,
         request: Request<Streaming<v1::FromHost>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        grayfin_proto::certificates::of_peer(&request).unwrap();
+        grayfin_proto::certificates::peer_identity(&request).unwrap();
         let mut from = request.into_inner();
         let first = from.message().await?.and_then(|message| message.message);
         let Some(from_host::Message::Hello(hello)) = first else {

@@ -147,8 +147,8 @@ impl Host {
 
     async fn stop(&self, ctx: &Context, going: &[&str], with: &[&str]) -> Result<(), StepError> {
         let nodes: Vec<NodeAlias> = going.iter().map(|node| node.parse().unwrap()).collect();
-        let go = ctx.ask_permit(&nodes).await?;
-        ctx.going_down(go, Vec::new())?;
+        let go = ctx.request_permit(&nodes).await?;
+        ctx.record_going_down(go, Vec::new())?;
         for node in going.iter().chain(with) {
             ctx.report_node(&node.parse().unwrap(), "stopping");
             self.remove(&format!("running.{node}"));
@@ -176,22 +176,25 @@ impl Host {
                 self.object_if(self.any_running(), "upgrade while something runs");
                 self.object_if(self.read("interlock").is_none(), "upgrade without the interlock");
                 self.object_if(self.read("backup").is_none(), "upgrade without a backup");
-                ctx.journal(&grayfin_agent::step_context::Key::new("renamed"), &"everything")?;
+                ctx.append_journal(
+                    &grayfin_agent::step_context::Key::new("renamed"),
+                    &"everything",
+                )?;
                 self.write("installed", NEW);
             }
             Effect::StartsNodes => {
-                self.object_if(!ctx.first_start(), "started without the first-start intent");
+                self.object_if(!ctx.has_first_start(), "started without the first-start intent");
                 self.remove("interlock");
                 self.start(&NODES);
             }
         }
-        ctx.progress(1, 1, "steps");
+        ctx.report_progress(1, 1, "steps");
         Ok(StepSummary(format!("{step} done")))
     }
 
     fn undo_step(&self, step: Step, ctx: &Context) {
         let is_start = step == Step::Start;
-        self.object_if(ctx.first_start() != is_start, "undone after the first start");
+        self.object_if(ctx.has_first_start() != is_start, "undone after the first start");
         match step.effect() {
             Effect::ReplacesSoftware => {
                 self.object_if(self.any_running(), "software restored while something runs");
@@ -257,7 +260,7 @@ impl Executor for Host {
             panic!("because the test wants it");
         }
         // Work on a thread is part of the step.
-        ctx.blocking(|ctx| ctx.check()).await?;
+        ctx.run_blocking(|ctx| ctx.check_cancelled()).await?;
         Ok(seen)
     }
 
@@ -286,7 +289,7 @@ impl Executor for Host {
         Ok(StepSummary(format!("{step} undone")))
     }
 
-    async fn tidy(&self, ctx: &Context) -> Result<(), StepError> {
+    async fn clean_up(&self, ctx: &Context) -> Result<(), StepError> {
         self.note("tidied", "once");
         ctx.with_deadline(std::future::ready(())).await
     }

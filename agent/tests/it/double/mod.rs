@@ -60,11 +60,11 @@ impl Site {
         let dir = tempfile::Builder::new().prefix("grayfin-agent-").tempdir().unwrap();
         let site = Self { dir };
         let ca = site.path().join("pki");
-        certificates::make_ca(&ca).unwrap();
+        certificates::create_ca(&ca).unwrap();
         certificates::issue(&ca, &Identity::Coordinator(1), &ca.join("coordinator")).unwrap();
         let agent = Identity::HostAgent { host: HOST.parse().unwrap(), generation: Generation(1) };
         let terms = certificates::CertParams { identity: &agent, clusters: &[], life };
-        certificates::issue_as(&ca, &terms, &ca.join("agent")).unwrap();
+        certificates::issue_with_params(&ca, &terms, &ca.join("agent")).unwrap();
         std::fs::create_dir_all(site.path().join("server")).unwrap();
         host::Host::make(&site.path().join("world"));
         site
@@ -230,7 +230,7 @@ impl FactSource for Looker {
     }
 
     /// The file `controller` names its process and its restart interval; without one the host has none.
-    async fn controller(&self, _: &ClusterId) -> Result<Option<LocalController>, String> {
+    async fn probe_controller(&self, _: &ClusterId) -> Result<Option<LocalController>, String> {
         let Ok(text) = std::fs::read_to_string(self.world.join("controller")) else {
             return Ok(None);
         };
@@ -242,13 +242,13 @@ impl FactSource for Looker {
         }))
     }
 
-    async fn change_controller(
+    async fn apply_temporary_setting(
         &self,
         _: &ClusterId,
         of: TemporarySetting,
         undo: bool,
     ) -> Result<Applied, String> {
-        let told = if undo { of.undone_by_hand() } else { of.to_string() };
+        let told = if undo { of.undo_script() } else { of.to_string() };
         host::Host::open(&self.world).note("told", &told);
         Ok(Applied::Done)
     }
@@ -334,13 +334,13 @@ pub(crate) fn plan() -> Plan {
     let host = HostPlan {
         from: Some(OLD.parse().unwrap()),
         nodes: nodes.to_vec(),
-        ..HostPlan::bare(HOST.parse().unwrap())
+        ..HostPlan::minimal(HOST.parse().unwrap())
     };
     Plan {
         hash: "h".to_owned(),
         package: Package { file: "p.zip".to_owned(), sha256: "00".to_owned(), bytes: 3 },
         policy: Policy { start_attempts: 1, ..Policy::default() },
-        ..Plan::bare(CLUSTER.parse().unwrap(), NEW.parse().unwrap(), vec![host])
+        ..Plan::minimal(CLUSTER.parse().unwrap(), NEW.parse().unwrap(), vec![host])
     }
 }
 

@@ -64,7 +64,7 @@ pub fn check_invariants(state: &State) -> Vec<Violation> {
 }
 
 /// Checks the transition from a state whose last fencing token was `before`.
-pub fn check_step(before: Token, state: &State) -> Vec<Violation> {
+pub fn check_transition(before: Token, state: &State) -> Vec<Violation> {
     let mut checker = InvariantChecker { found: Vec::new() };
     checker.expect("I3", state.last_token >= before, || {
         format!("the last token went from {before} to {}", state.last_token)
@@ -168,7 +168,7 @@ fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
         checker.expect("I10", busy.insert(&rollout.cluster), || {
             format!("`{}` has two unfinished rollouts", rollout.cluster)
         });
-        let in_turn: Vec<_> = rollout.hosts.iter().filter(|h| h.in_turn()).collect();
+        let in_turn: Vec<_> = rollout.hosts.iter().filter(|h| h.is_current()).collect();
         let fits = match (held, in_turn.as_slice()) {
             (None, []) => true,
             (Some(held), [run]) => held.host == run.host && run.token == Some(held.token),
@@ -182,7 +182,7 @@ fn check_rollouts(state: &State, checker: &mut InvariantChecker) {
         checker.expect("I11", !working || rollout.baseline.is_some(), || {
             format!("rollout `{}` works without a baseline", rollout.id)
         });
-        for run in rollout.hosts.iter().filter(|h| h.disturbed()) {
+        for run in rollout.hosts.iter().filter(|h| h.is_disturbed()) {
             let in_force =
                 held.is_some_and(|held| held.host == run.host && held.stage != LockStage::Asking);
             checker.expect("I12", in_force, || {

@@ -9,15 +9,15 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::{CanaryStatus, HostPhase},
     rule::{check_rule, mutant_active},
-    text::{duration, time},
+    text::{format_duration, format_time_progress},
 };
 
 use crate::{
     decide::{Decision, RolloutDecider, proofs},
     gates::{self, GatePhase},
-    operator_actions::{self, start_agent},
+    operator_actions::{self, start_agent_remedy},
     state::{CanaryPhase, HostRun, LockStage, ReadBackRound, State, commands::Cmd},
-    temporary_settings::open,
+    temporary_settings::outstanding_settings,
     turns,
     view::{Soak, View},
     vouching,
@@ -31,17 +31,17 @@ const CHECK_PATIENCE_MS: u64 = 60_000;
 const CHECK_AGAIN_MS: u64 = 5_000;
 
 impl RolloutDecider<'_> {
-    pub(super) fn follow(&mut self, run: &HostRun) {
+    pub(super) fn follow_host(&mut self, run: &HostRun) {
         let Some(token) = run.token else { return };
         if run.phase() != HostPhase::Granting && self.wait_for_readmission(&run.host) {
             return;
         }
         match run.phase() {
-            HostPhase::Granting => self.granting(&run.host, token),
+            HostPhase::Granting => self.drive_grant(&run.host, token),
             HostPhase::Working { .. } => {
-                self.canary(Some(&run.host));
+                self.run_canary(Some(&run.host));
                 if run.is_lent() {
-                    self.waiting.extend(turns::taken(self.view, self.rollout, self.now_ms));
+                    self.waiting.extend(turns::taken_reasons(self.view, self.rollout, self.now_ms));
                 } else if !self.view.is_connected(&run.host) && self.rollout.plan.turn.is_some() {
                     self.wait_for_agent(&run.host, "the machine may be restarting");
                 } else if run.must_soak() {
@@ -59,7 +59,7 @@ impl RolloutDecider<'_> {
                     };
                     self.wait(Reason::new(code, run.host.to_string(), why, remedy));
                 } else {
-                    self.waiting.extend(vouching::awaited(
+                    self.waiting.extend(vouching::join_blockers(
                         self.state,
                         self.view,
                         self.rollout,
@@ -67,9 +67,9 @@ impl RolloutDecider<'_> {
                     ));
                 }
             }
-            HostPhase::Recovering => self.recovering(run),
+            HostPhase::Recovering => self.drive_recovery(run),
             HostPhase::Closing => {
-                self.canary(Some(&run.host));
+                self.run_canary(Some(&run.host));
                 if !self.view.is_connected(&run.host) {
                     self.wait_for_agent(&run.host, "it has to close its lock");
                 }
@@ -85,33 +85,34 @@ impl RolloutDecider<'_> {
 
     /// A tool has given the host back. No timeout halts this wait, so it is recorded and the site gets a notification.
     fn wait_for_nodes(&mut self, run: &HostRun) {
-        let findings = gates::after(self.state, self.view, self.rollout, &run.host, self.now_ms);
+        let findings =
+            gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
         let against = gates::failures(&findings).into_iter();
         self.waiting.extend(against.filter(|why| why.code == Code::NodeDown));
     }
 
     /// The host is up: waits until the cluster has been healthy for the soak time (S7).
-    fn recovering(&mut self, run: &HostRun) {
-        self.canary(Some(&run.host));
+    fn drive_recovery(&mut self, run: &HostRun) {
+        self.run_canary(Some(&run.host));
         let soak = self.view.soaks.get(&self.rollout.id).filter(|soak| {
             soak.host == run.host && Some(soak.token) == run.token && soak.attempt == run.attempt
         });
         let Some(soak) = soak else {
-            self.wait(soaking(
+            self.wait(soaking_reason(
                 run,
                 "it is up; the next look at the cluster begins the check".to_owned(),
             ));
             return;
         };
-        let Some(soaked_ms) = self.soaked(run, soak) else {
-            self.recovery_limit(run, soak);
+        let Some(soaked_ms) = self.check_soak(run, soak) else {
+            self.enforce_recovery_timeout(run, soak);
             return;
         };
         // Rows that were read back before a bad sample, or under an earlier leader, may have been lost since. They are
         // read again at the end of the final soak.
         let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
         let (token, attempt, restarts) = (soak.token, run.attempt, soak.restarts);
-        if !self.rows_are_there(&format!("{}:{token}:{attempt}:{term}:{restarts}", run.host)) {
+        if !self.verify_canary_rows(&format!("{}:{token}:{attempt}:{term}:{restarts}", run.host)) {
             return;
         }
         self.commands.push(Cmd::Close {
@@ -123,9 +124,10 @@ impl RolloutDecider<'_> {
     }
 
     /// Returns how long the cluster has been healthy, once that is long enough.
-    fn soaked(&mut self, run: &HostRun, soak: &Soak) -> Option<u64> {
+    fn check_soak(&mut self, run: &HostRun, soak: &Soak) -> Option<u64> {
         // Re-evaluated here: the last sample may have gone stale.
-        let findings = gates::after(self.state, self.view, self.rollout, &run.host, self.now_ms);
+        let findings =
+            gates::evaluate_after_host(self.state, self.view, self.rollout, &run.host, self.now_ms);
         let against = gates::failures(&findings);
         if !against.is_empty() {
             self.waiting.extend(against);
@@ -137,18 +139,24 @@ impl RolloutDecider<'_> {
                 Some(soaked_ms)
             }
             Some(soaked_ms) => {
-                self.wait(soaking(run, format!("healthy for {}", time(soaked_ms, needed_ms))));
+                self.wait(soaking_reason(
+                    run,
+                    format!("healthy for {}", format_time_progress(soaked_ms, needed_ms)),
+                ));
                 None
             }
             None => {
-                self.wait(soaking(run, "the next look at the cluster begins the check".to_owned()));
+                self.wait(soaking_reason(
+                    run,
+                    "the next look at the cluster begins the check".to_owned(),
+                ));
                 None
             }
         }
     }
 
     /// A cluster that does not recover in time needs an operator.
-    fn recovery_limit(&mut self, run: &HostRun, soak: &Soak) {
+    fn enforce_recovery_timeout(&mut self, run: &HostRun, soak: &Soak) {
         let limit_ms = self.rollout.plan.policy.recover_timeout_ms;
         let passed_ms = self.now_ms.saturating_sub(soak.began_ms);
         if passed_ms <= limit_ms {
@@ -165,11 +173,11 @@ impl RolloutDecider<'_> {
         }
         let first = self.waiting.first().cloned();
         let why = first.map_or_else(
-            || soaking(run, "the check does not end".to_owned()),
+            || soaking_reason(run, "the check does not end".to_owned()),
             |first| Reason {
                 evidence: format!(
                     "the cluster has not become healthy in {} after {}: {}",
-                    duration(limit_ms),
+                    format_duration(limit_ms),
                     run.host,
                     first.evidence
                 ),
@@ -185,7 +193,7 @@ impl RolloutDecider<'_> {
     }
 
     /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all were found.
-    fn rows_are_there(&mut self, purpose: &str) -> bool {
+    fn verify_canary_rows(&mut self, purpose: &str) -> bool {
         let canary = &self.rollout.canary;
         if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
             return true;
@@ -202,22 +210,24 @@ impl RolloutDecider<'_> {
                     .state
                     .hosts
                     .get(host)
-                    .is_some_and(|e| e.pending(&self.rollout.cluster, *number).is_none())
+                    .is_some_and(|e| e.pending_order(&self.rollout.cluster, *number).is_none())
         });
         if canary.purpose != purpose || overdue {
             let purpose = purpose.to_owned();
             self.commands.push(Cmd::CanaryCheck { rollout, purpose });
             return false;
         }
-        if !canary.checked() {
+        if !canary.is_round_answered() {
             let awaited = canary
                 .wrote
                 .iter()
                 .filter(|h| canary.checks.get(*h).is_none_or(|c| c.result.is_none()));
             let reasons: Vec<Reason> = awaited
-                .map(|host| match canary.checks.get(host).and_then(ReadBackRound::left_open) {
-                    Some(before) => unread_rows(host, before),
-                    None => self.awaited_rows(host),
+                .map(|host| {
+                    match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
+                        Some(before) => unread_rows_reason(host, before),
+                        None => self.awaited_rows_reason(host),
+                    }
                 })
                 .collect();
             self.waiting.extend(reasons);
@@ -227,7 +237,9 @@ impl RolloutDecider<'_> {
         if check_rule("no-row-lost", total.lost == 0) {
             let answers = canary.checks.iter();
             let reasons: Vec<Reason> = answers
-                .filter_map(|(host, check)| Some(unread_rows(host, check.left_open()?)))
+                .filter_map(|(host, check)| {
+                    Some(unread_rows_reason(host, check.incomplete_result()?))
+                })
                 .collect();
             let all_there = reasons.is_empty();
             self.waiting.extend(reasons);
@@ -250,21 +262,23 @@ impl RolloutDecider<'_> {
     }
 
     /// The reason for waiting on a host's read-back, with its remedy. No other host can read those rows back.
-    fn awaited_rows(&self, host: &HostId) -> Reason {
+    fn awaited_rows_reason(&self, host: &HostId) -> Reason {
         let why = |evidence: &str, remedy: String| {
             let evidence = format!("the canary's rows that it wrote {evidence}");
             Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
         };
         let cluster = &self.rollout.cluster;
-        match operator_actions::why_read_only(self.state, cluster, host, false) {
+        match operator_actions::read_only_reason(self.state, cluster, host, false) {
             Some(stale) => why(&format!("wait: {}", stale.evidence), stale.remedy),
             None if self.view.is_connected(host) => {
                 let remedy = "it ends by itself, as long as the host agent is connected";
                 why("are read back now", remedy.to_owned())
             }
             None => {
-                let (start, dead) =
-                    (start_agent(host), operator_actions::declare_dead(self.state, host));
+                let (start, dead) = (
+                    start_agent_remedy(host),
+                    operator_actions::declare_dead_command(self.state, host),
+                );
                 let remedy =
                     format!("{start}; only if the host is switched off for good: `{dead}`");
                 why("wait: its host agent is not connected", remedy)
@@ -273,31 +287,37 @@ impl RolloutDecider<'_> {
     }
 
     /// Brings the held host up, stops the canary, and ends the rollout.
-    pub(super) fn aborting(&mut self, in_turn: Option<&HostRun>) {
+    pub(super) fn drive_abort(&mut self, in_turn: Option<&HostRun>) {
         if let Some(run) = in_turn {
-            self.canary_rate(false);
-            if self.stage() == Some(LockStage::Asking)
+            self.set_canary_rate(false);
+            if self.lock_stage() == Some(LockStage::Asking)
                 && let Some(token) = run.token
             {
                 let rollout = self.rollout.id.clone();
                 self.commands.push(Cmd::AbandonToken { rollout, token });
             } else if run.is_lent() || run.must_soak() {
-                self.follow(run);
+                self.follow_host(run);
             } else if !self.wait_for_readmission(&run.host) && !self.view.is_connected(&run.host) {
                 self.wait_for_agent(&run.host, "it has to bring the host up and close its lock");
             }
             return;
         }
         let cluster = &self.rollout.cluster;
-        self.waiting.extend(open(self.state, self.view, cluster, None, self.now_ms));
-        let restored = self.state.asked(cluster).changes.is_empty();
-        if self.canary_ended() && restored {
+        self.waiting.extend(outstanding_settings(
+            self.state,
+            self.view,
+            cluster,
+            None,
+            self.now_ms,
+        ));
+        let restored = self.state.requested_settings(cluster).changes.is_empty();
+        if self.end_canary() && restored {
             self.commands.push(Cmd::FinishAbort { rollout: self.rollout.id.clone() });
         }
     }
 }
 
-fn unread_rows(host: &HostId, answer: &CanaryStatus) -> Reason {
+fn unread_rows_reason(host: &HostId, answer: &CanaryStatus) -> Reason {
     let why = answer.problem.as_deref().unwrap_or("it does not say why");
     Reason::new(
         Code::CanaryDown,
@@ -310,7 +330,7 @@ fn unread_rows(host: &HostId, answer: &CanaryStatus) -> Reason {
     )
 }
 
-fn soaking(run: &HostRun, evidence: String) -> Reason {
+fn soaking_reason(run: &HostRun, evidence: String) -> Reason {
     Reason::new(
         Code::Soaking,
         run.host.to_string(),
@@ -326,22 +346,27 @@ const WAIT_TOLD_AFTER_MS: u64 = 400;
 impl View {
     /// Stores a host agent's facts about its own host; they are dropped unless it is connected. Returns whether its
     /// cluster is being watched.
-    pub fn host_facts(&mut self, state: &State, facts: HostFacts, now_ms: u64) -> bool {
+    pub fn ingest_host_facts(&mut self, state: &State, facts: HostFacts, now_ms: u64) -> bool {
         let cluster = facts.cluster.clone();
-        if !self.keep_host(facts, now_ms) {
+        if !self.store_host_facts(facts, now_ms) {
             return false;
         }
-        self.sample(state, &cluster, now_ms, false);
+        self.sample_soak(state, &cluster, now_ms, false);
         self.is_watched(state, &cluster)
     }
 
     /// Stores an observer's facts about a cluster; they are dropped unless it is the designated observer (S9). Returns
     /// whether they were accepted.
-    pub fn cluster_facts(&mut self, state: &State, facts: ClusterFacts, now_ms: u64) -> bool {
+    pub fn ingest_cluster_facts(
+        &mut self,
+        state: &State,
+        facts: ClusterFacts,
+        now_ms: u64,
+    ) -> bool {
         let cluster = facts.cluster.clone();
-        let newer = self.keep_cluster(state, facts, now_ms);
+        let newer = self.store_cluster_facts(state, facts, now_ms);
         if newer {
-            self.sample(state, &cluster, now_ms, true);
+            self.sample_soak(state, &cluster, now_ms, true);
         }
         newer
     }
@@ -349,8 +374,8 @@ impl View {
     /// Applies the changes caused by time alone. Call it before each [`crate::decide::decide()`].
     pub fn tick(&mut self, state: &State, now_ms: u64) {
         self.advance_clock(state, now_ms);
-        for rollout in state.unfinished() {
-            self.sample(state, &rollout.cluster, now_ms, false);
+        for rollout in state.unfinished_rollouts() {
+            self.sample_soak(state, &rollout.cluster, now_ms, false);
         }
     }
 
@@ -368,10 +393,10 @@ impl View {
     }
 
     /// Evaluates one soak sample. Every probe counts, so that a bad one between two good ones is not missed.
-    fn sample(&mut self, state: &State, cluster: &ClusterId, now_ms: u64, look: bool) {
-        let Some(rollout) = state.active(cluster) else { return };
+    fn sample_soak(&mut self, state: &State, cluster: &ClusterId, now_ms: u64, look: bool) {
+        let Some(rollout) = state.active_rollout(cluster) else { return };
         let waiting =
-            rollout.hosts.iter().find(|h| h.in_turn() && h.phase() == HostPhase::Recovering);
+            rollout.hosts.iter().find(|h| h.is_current() && h.phase() == HostPhase::Recovering);
         let Some((run, token)) = waiting.and_then(|run| Some((run, run.token?))) else {
             self.soaks.remove(&rollout.id);
             return;
@@ -381,8 +406,8 @@ impl View {
         let before = self.soaks.remove(&rollout.id).filter(|soak| {
             soak.host == run.host && soak.token == token && soak.attempt == run.attempt
         });
-        let findings = gates::after(state, self, rollout, &run.host, now_ms);
-        let good = check_rule("soak-begins-again", findings.iter().all(gates::passes));
+        let findings = gates::evaluate_after_host(state, self, rollout, &run.host, now_ms);
+        let good = check_rule("soak-begins-again", findings.iter().all(gates::is_passing));
         let leader = self
             .clusters
             .get(cluster)
@@ -421,20 +446,20 @@ impl View {
 // own host agent.
 
 impl RolloutDecider<'_> {
-    pub(super) fn verifying(&mut self) {
-        if !self.canary_ended() || !self.rows_are_there("end") {
+    pub(super) fn drive_final_check(&mut self) {
+        if !self.end_canary() || !self.verify_canary_rows("end") {
             return;
         }
         let rollout = self.rollout;
         // Hosts that an operator skipped are not on the target, and a host that was declared dead never responds.
-        let mut passed_over = rollout.left_out();
-        passed_over.extend(self.state.gone_from(&rollout.cluster));
+        let mut passed_over = rollout.skipped_hosts();
+        passed_over.extend(self.state.dead_hosts(&rollout.cluster));
         let hosts = rollout.hosts.iter().map(|run| run.host.clone());
         let mut proven: Vec<HostId> = hosts.filter(|host| !passed_over.contains(host)).collect();
-        proven.extend(self.joined_since());
-        let mut input = self.input(GatePhase::End, None);
+        proven.extend(self.newly_joined_hosts());
+        let mut input = self.gate_input(GatePhase::End, None);
         input.hosts = &proven;
-        let against = gates::failures(&gates::ask_all(&input));
+        let against = gates::failures(&gates::evaluate_all(&input));
         let ok = against.is_empty();
         let waited_ms = self
             .view
@@ -449,13 +474,13 @@ impl RolloutDecider<'_> {
             self.waiting.extend(against);
             return;
         }
-        let versions = self.versions();
-        self.commands.extend(proofs::at_the_end(self.state, self.view, rollout));
+        let versions = self.node_versions();
+        self.commands.extend(proofs::final_observation(self.state, self.view, rollout));
         self.commands.push(Cmd::Finish { rollout: rollout.id.clone(), versions, ok });
     }
 
     /// Lists the hosts that have joined the cluster since the rollout was planned, and that have nodes of it.
-    fn joined_since(&self) -> Vec<HostId> {
+    fn newly_joined_hosts(&self) -> Vec<HostId> {
         let (view, rollout) = (self.view, self.rollout);
         let all = self.state.hosts_of(&rollout.cluster).map(|it| &it.host);
         let has_nodes = |host: &&HostId| {
@@ -466,11 +491,11 @@ impl RolloutDecider<'_> {
     }
 
     /// Lists every node with its role and the version that it reports, or what was observed instead.
-    fn versions(&self) -> Vec<(String, String, String)> {
+    fn node_versions(&self) -> Vec<(String, String, String)> {
         let planned = self.rollout.plan.hosts.iter();
         let mut hosts: Vec<(HostId, Vec<NodeSpec>)> =
             planned.map(|planned| (planned.host.clone(), planned.nodes.clone())).collect();
-        for host in self.joined_since() {
+        for host in self.newly_joined_hosts() {
             let seen = self.view.facts(&host, &self.rollout.cluster);
             let nodes = seen.iter().flat_map(|seen| &seen.value.nodes);
             let nodes = nodes.map(|node| node.spec.clone()).collect();

@@ -47,7 +47,7 @@ use grayfin_types::{
 use crate::{
     gates::{GateInput, GatePhase},
     locks,
-    operator_actions::{self, start_agent},
+    operator_actions::{self, start_agent_remedy},
     state::{
         BrokenLock, Enrolment, HostLock, HostRun, LockStage, OrderEntry, Rollout, StagingProgress,
         State,
@@ -141,7 +141,7 @@ pub struct Decision {
 /// and at least once a second.
 pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     let mut decision = Decision::default();
-    let mut active: Vec<&Rollout> = state.unfinished().collect();
+    let mut active: Vec<&Rollout> = state.unfinished_rollouts().collect();
     active.sort_by_key(|r| (r.started_ms, r.id.clone()));
     for rollout in active {
         let mut work = RolloutDecider {
@@ -157,7 +157,9 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     }
     // A turn whose lock was broken has ended, but its host may still be lent.
     let broken_turns = state.broken.iter().filter_map(|it| state.rollouts.get(&it.rollout));
-    decision.commands.extend(broken_turns.filter_map(|turn| turns::change(view, turn, now_ms)));
+    decision
+        .commands
+        .extend(broken_turns.filter_map(|turn| turns::decide_change(view, turn, now_ms)));
     let may_close = |broken: &&BrokenLock| {
         let stale_ledger = state.hosts.get(&broken.host).is_some_and(|e| e.stale_ledger.is_some());
         broken.settled && view.is_connected(&broken.host) && !stale_ledger
@@ -167,7 +169,7 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> Decision {
     }
     decision.commands.extend(temporary_settings::drive(state, view, now_ms));
     decision.commands.extend(proofs::drive(state, view, now_ms));
-    decision.wanted = wanted_of(state, view);
+    decision.wanted = desired_requests(state, view);
     decision
 }
 
@@ -183,22 +185,22 @@ pub(crate) struct RolloutDecider<'a> {
 
 impl<'a> RolloutDecider<'a> {
     fn drive(&mut self) {
-        if let Some(change) = turns::change(self.view, self.rollout, self.now_ms) {
+        if let Some(change) = turns::decide_change(self.view, self.rollout, self.now_ms) {
             self.commands.push(change);
             return;
         }
-        let in_turn = self.rollout.host_in_turn();
+        let in_turn = self.rollout.current_host();
         match self.rollout.state {
-            RolloutState::Staging => self.staging(),
+            RolloutState::Staging => self.decide_staging(),
             RolloutState::Running => match in_turn {
-                Some(run) => self.follow(run),
-                None => self.next_host(),
+                Some(run) => self.follow_host(run),
+                None => self.advance_to_next_host(),
             },
             RolloutState::Paused => match in_turn {
-                Some(run) => self.follow(run),
-                None if mutant_active("pause-between-hosts") => self.next_host(),
+                Some(run) => self.follow_host(run),
+                None if mutant_active("pause-between-hosts") => self.advance_to_next_host(),
                 None => {
-                    self.canary_waits(None);
+                    self.idle_canary(None);
                     self.wait(Reason::new(
                         Code::WrongState,
                         self.rollout.id.to_string(),
@@ -208,11 +210,11 @@ impl<'a> RolloutDecider<'a> {
                 }
             },
             RolloutState::Halted => {
-                self.canary_rate(true);
+                self.set_canary_rate(true);
                 self.waiting.clone_from(&self.rollout.waiting);
             }
-            RolloutState::Aborting => self.aborting(in_turn),
-            RolloutState::Verifying => self.verifying(),
+            RolloutState::Aborting => self.drive_abort(in_turn),
+            RolloutState::Verifying => self.drive_final_check(),
             RolloutState::Succeeded
             | RolloutState::Incomplete
             | RolloutState::Aborted
@@ -224,9 +226,9 @@ impl<'a> RolloutDecider<'a> {
     fn finish(mut self, decision: &mut Decision) {
         self.waiting.truncate(REASONS_MAX);
         let moves_on = !self.commands.is_empty();
-        self.record_passing();
+        self.record_transient();
         // A rollout that advances emits its own events; wait reasons are recorded only when it stalls.
-        if !moves_on && !same(&self.waiting, &self.rollout.waiting) {
+        if !moves_on && !are_same_reasons(&self.waiting, &self.rollout.waiting) {
             self.commands.push(Cmd::Waiting {
                 rollout: self.rollout.id.clone(),
                 reasons: self.waiting.clone(),
@@ -239,9 +241,9 @@ impl<'a> RolloutDecider<'a> {
     }
 
     /// Proposes, at a limited rate, to record transient observations: the leader, progress, the canary.
-    fn record_passing(&mut self) {
+    fn record_transient(&mut self) {
         let id = &self.rollout.id;
-        if let Ok(leader) = self.input(GatePhase::Grant, None).leader()
+        if let Ok(leader) = self.gate_input(GatePhase::Grant, None).leader()
             && self.rollout.leader.as_ref() != Some(leader)
         {
             self.commands.push(Cmd::LeaderSeen { rollout: id.clone(), leader: leader.clone() });
@@ -252,7 +254,7 @@ impl<'a> RolloutDecider<'a> {
             let known = self.state.hosts.get(&run.host);
             let heard = known.is_some_and(|known| known.stale_ledger.is_none());
             let here = report.cluster.as_ref().is_none_or(|of| of == &self.rollout.cluster);
-            let ours = run.token == Some(report.token) && run.in_turn()
+            let ours = run.token == Some(report.token) && run.is_current()
                 || report.token == Token(0) && here && run.staging == StagingProgress::Ordered;
             if heard && ours && report.at_ms >= run.progress_ms.saturating_add(PROGRESS_RECORD_MS) {
                 self.commands.push(Cmd::Reported { report: report.clone() });
@@ -274,7 +276,7 @@ impl<'a> RolloutDecider<'a> {
             // Older than the report that the writer sent when it was stopped.
             return None;
         }
-        let rows = rate(self.rollout).saturating_mul(CANARY_RECORD_SECS);
+        let rows = canary_rows_per_second(self.rollout).saturating_mul(CANARY_RECORD_SECS);
         let worth = before.is_none_or(|before| {
             before.state != live.status.state
                 || before.problem != live.status.problem
@@ -290,8 +292,8 @@ impl<'a> RolloutDecider<'a> {
         })
     }
 
-    pub(crate) fn input(&self, moment: GatePhase, host: Option<&'a HostId>) -> GateInput<'a> {
-        GateInput::of_rollout(self.state, self.view, self.rollout, moment, host, self.now_ms)
+    pub(crate) fn gate_input(&self, moment: GatePhase, host: Option<&'a HostId>) -> GateInput<'a> {
+        GateInput::for_rollout(self.state, self.view, self.rollout, moment, host, self.now_ms)
     }
 
     pub(crate) fn wait(&mut self, why: Reason) {
@@ -299,9 +301,10 @@ impl<'a> RolloutDecider<'a> {
     }
 
     pub(crate) fn wait_for_agent(&mut self, host: &HostId, what: &str) {
-        let mut remedy = format!("{}; the rollout goes on by itself then", start_agent(host));
+        let mut remedy =
+            format!("{}; the rollout goes on by itself then", start_agent_remedy(host));
         // No other host agent can finish a locked host's sequence.
-        if let Some(lock) = self.state.in_force(host) {
+        if let Some(lock) = self.state.lock_in_force(host) {
             let breaks = operator_actions::break_command(self.state, lock);
             remedy.push_str(&format!(". Only if the machine never comes back: `{breaks}`"));
         }
@@ -313,7 +316,7 @@ impl<'a> RolloutDecider<'a> {
     /// false if it may work.
     fn wait_for_readmission(&mut self, host: &HostId) -> bool {
         let read_only =
-            operator_actions::why_read_only(self.state, &self.rollout.cluster, host, true);
+            operator_actions::read_only_reason(self.state, &self.rollout.cluster, host, true);
         let Some(why) = read_only.filter(|_| !mutant_active("old-ledger-decides-nothing")) else {
             return false;
         };
@@ -322,7 +325,7 @@ impl<'a> RolloutDecider<'a> {
     }
 
     /// Waits for an operator if the host is declared dead, since it will not return. Returns false otherwise.
-    pub(crate) fn wait_to_leave_out(&mut self, host: &HostId) -> bool {
+    pub(crate) fn wait_if_dead(&mut self, host: &HostId) -> bool {
         let known = self.state.hosts.get(host);
         let Some(gone) = known.and_then(|known| known.gone.as_ref()) else { return false };
         self.wait(Reason::new(
@@ -338,30 +341,30 @@ impl<'a> RolloutDecider<'a> {
     }
 
     /// The stage of this rollout's lock, if it has one.
-    fn stage(&self) -> Option<LockStage> {
+    fn lock_stage(&self) -> Option<LockStage> {
         self.state.lock_of(&self.rollout.id).map(|held| held.stage)
     }
 }
 
 /// Whether two lists of reasons are equivalent. Evidence, with its growing numbers, is ignored.
-pub(crate) fn same(a: &[Reason], b: &[Reason]) -> bool {
-    kinds(a) == kinds(b)
+pub(crate) fn are_same_reasons(a: &[Reason], b: &[Reason]) -> bool {
+    reason_keys(a) == reason_keys(b)
 }
 
 /// The codes and subjects of the reasons, without what changes between probes. Dozens of chunks come and go while a
 /// host catches up, so they are named only once, with the first such reason.
-fn kinds(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonKey<'_>>)> {
+fn reason_keys(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonKey<'_>>)> {
     reasons
         .iter()
         .map(|r| {
             let chunks = matches!(r.code, Code::ChunksRecovering | Code::ReplicasMissing);
-            (r.code, (!chunks).then(|| r.about()))
+            (r.code, (!chunks).then(|| r.subject_key()))
         })
         .collect()
 }
 
 /// 0 when the canary is off.
-fn rate(rollout: &Rollout) -> u64 {
+fn canary_rows_per_second(rollout: &Rollout) -> u64 {
     use grayfin_types::plan::CanarySpec;
     match rollout.plan.canary {
         CanarySpec::Off => 0,
@@ -374,31 +377,31 @@ fn rate(rollout: &Rollout) -> u64 {
 /// Whether every host agent that a lock concerns has sent its hello to this leader. Each hello lists the hosts for
 /// which it has promised fencing tokens. Only with all of them is it known that no host that is asked to promise was
 /// held while these coordinators, or its ledger, were restored (S8). All must promise in any case.
-fn all_have_spoken(state: &State, view: &View, held: &HostLock) -> bool {
-    let required = locks::required(state, &held.host, &held.covers);
+fn are_all_connected(state: &State, view: &View, held: &HostLock) -> bool {
+    let required = locks::required_promises(state, &held.host, &held.covers);
     required.iter().all(|(host, _)| view.is_connected(host)) && view.is_connected(&held.host)
 }
 
 /// Whether a host agent is connected, and neither read-only nor declared dead.
-fn may_be_told(view: &View, enrolment: &Enrolment) -> bool {
+fn can_take_orders(view: &View, enrolment: &Enrolment) -> bool {
     let may = enrolment.stale_ledger.is_none() && enrolment.gone.is_none();
     may && view.is_connected(&enrolment.host)
 }
 
-fn wanted_of(state: &State, view: &View) -> DesiredRequests {
+fn desired_requests(state: &State, view: &View) -> DesiredRequests {
     let mut wanted = DesiredRequests::default();
     for held in state.locks.values().filter(|h| h.stage == LockStage::Asking) {
-        if !all_have_spoken(state, view, held) {
+        if !are_all_connected(state, view, held) {
             continue;
         }
-        for (host, cluster) in locks::missing(state, held) {
+        for (host, cluster) in locks::missing_promises(state, held) {
             let (token, held) = (held.token, held.host.clone());
             wanted.promises.push(PendingPromise { host, cluster, token, held });
         }
     }
     for (cluster, temporary) in &state.temporary {
         let asked = &temporary.asked;
-        for enrolment in state.hosts_of(cluster).filter(|it| may_be_told(view, it)) {
+        for enrolment in state.hosts_of(cluster).filter(|it| can_take_orders(view, it)) {
             let facts = view.facts(&enrolment.host, cluster);
             let said = facts.and_then(|facts| facts.value.temporary.as_ref());
             // A host agent that has restored its controller need not learn that all others have, too.
@@ -411,7 +414,7 @@ fn wanted_of(state: &State, view: &View) -> DesiredRequests {
             }
         }
     }
-    for enrolment in state.hosts.with_orders().filter(|it| may_be_told(view, it)) {
+    for enrolment in state.hosts.with_orders().filter(|it| can_take_orders(view, it)) {
         for (cluster, outbox) in &enrolment.outboxes {
             // One at a time: a host agent remembers only its last response, and refuses an order that arrives after a
             // later one.
@@ -422,14 +425,14 @@ fn wanted_of(state: &State, view: &View) -> DesiredRequests {
             }));
         }
     }
-    for cluster in view.watched(state) {
+    for cluster in view.watched_clusters(state) {
         let demand = view.clusters.get(&cluster).and_then(|c| c.demand.as_ref());
-        let active = state.active(&cluster);
+        let active = state.active_rollout(&cluster);
         let observer = view.clusters.get(&cluster).and_then(|c| c.observer.as_ref());
         let package = demand.and_then(|d| d.package.clone());
         // A scan costs memory on the DolphinDB leader controller, so none is requested while nothing depends on it.
         let chunks = demand.is_some_and(|d| d.package.is_some())
-            || active.into_iter().chain(state.turns_beside(&cluster)).any(|r| match r.state {
+            || active.into_iter().chain(state.colocated_turns(&cluster)).any(|r| match r.state {
                 RolloutState::Staging => r.baseline.is_none(),
                 RolloutState::Running | RolloutState::Paused | RolloutState::Verifying => true,
                 RolloutState::Aborting => r.hosts.iter().any(HostRun::must_soak),
@@ -449,7 +452,7 @@ fn wanted_of(state: &State, view: &View) -> DesiredRequests {
                     chunks: whole_cluster && chunks,
                     list: active
                         .filter(|_| whole_cluster)
-                        .and_then(|rollout| view.list_wanted(rollout, &enrolment.host)),
+                        .and_then(|rollout| view.baseline_request(rollout, &enrolment.host)),
                     package: package.clone(),
                 });
             }

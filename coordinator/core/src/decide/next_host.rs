@@ -10,21 +10,21 @@ use crate::{
     decide::{REASONS_MAX, RolloutDecider},
     gates::{self, Gate, GateInput, GatePhase},
     locks,
-    operator_actions::{self, start_agent},
+    operator_actions::{self, start_agent_remedy},
     state::{HostLock, LockStage, Rollout, StagingProgress, State, commands::Cmd},
-    temporary_settings::{skipped, unprotected},
+    temporary_settings::{missing_protection, skipped_settings},
     turns,
-    view::{View, are_too_many, cluster::Topology, short_of_replicas},
+    view::{View, cluster::Topology, exceeds_baseline_max, under_replicated},
     windows::is_postponed,
 };
 
 impl RolloutDecider<'_> {
     /// No host is in turn: verifies those that are done already, then chooses one.
-    pub(super) fn next_host(&mut self) {
-        if self.skip_those_done() {
+    pub(super) fn advance_to_next_host(&mut self) {
+        if self.skip_upgraded_hosts() {
             return;
         }
-        let choice = match next_in_order(self.state, self.view, self.rollout, self.now_ms) {
+        let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) => choice,
             Ok(None) => {
                 self.commands.push(Cmd::Verify { rollout: self.rollout.id.clone() });
@@ -32,7 +32,7 @@ impl RolloutDecider<'_> {
             }
             Err(reasons) => {
                 self.waiting.extend(reasons);
-                self.canary_without_next_host();
+                self.maintain_canary();
                 return;
             }
         };
@@ -40,18 +40,23 @@ impl RolloutDecider<'_> {
             self.take_baseline();
             return;
         }
-        if self.wait_to_leave_out(&choice.host) {
-            self.canary_without_next_host();
+        if self.wait_if_dead(&choice.host) {
+            self.maintain_canary();
             return;
         }
-        let mut findings =
-            gates::before(self.state, self.view, self.rollout, &choice.host, self.now_ms);
+        let mut findings = gates::evaluate_before_host(
+            self.state,
+            self.view,
+            self.rollout,
+            &choice.host,
+            self.now_ms,
+        );
         if is_postponed(&gates::failures(&findings)) {
             // The rollout is postponed, so it does not wait for the canary.
             findings.retain(|finding| finding.gate != Gate::Canary.name());
-            self.canary_waits(Some(&choice.host));
+            self.idle_canary(Some(&choice.host));
         } else {
-            self.canary(Some(&choice.host));
+            self.run_canary(Some(&choice.host));
         }
         if !self.commands.is_empty() {
             return;
@@ -64,17 +69,17 @@ impl RolloutDecider<'_> {
     }
 
     /// Hosts that were on the target when the rollout was planned are verified and skipped.
-    fn skip_those_done(&mut self) -> bool {
+    fn skip_upgraded_hosts(&mut self) -> bool {
         let rollout = self.rollout;
         for run in &rollout.hosts {
-            if run.staging != StagingProgress::NotNeeded || run.ended() {
+            if run.staging != StagingProgress::NotNeeded || run.has_ended() {
                 continue;
             }
-            if self.wait_to_leave_out(&run.host) {
+            if self.wait_if_dead(&run.host) {
                 continue;
             }
-            let input = self.input(GatePhase::After, Some(&run.host));
-            let findings = gates::ask([Gate::Versions], &input);
+            let input = self.gate_input(GatePhase::After, Some(&run.host));
+            let findings = gates::evaluate_gates([Gate::Versions], &input);
             let against = gates::failures(&findings);
             if against.is_empty() {
                 self.commands.push(Cmd::SkipDone {
@@ -91,32 +96,33 @@ impl RolloutDecider<'_> {
 
     /// Taken before anything is written, so that it shows the cluster without Grayfin's influence.
     pub(crate) fn take_baseline(&mut self) {
-        let input = self.input(GatePhase::Grant, None);
-        let against = gates::failures(&gates::ask([Gate::ReplicasWhole], &input));
+        let input = self.gate_input(GatePhase::Grant, None);
+        let against = gates::failures(&gates::evaluate_gates([Gate::ReplicasWhole], &input));
         if !against.is_empty() {
             self.waiting.extend(against);
             return;
         }
-        let factor = input
-            .cluster_facts()
-            .and_then(|facts| input.known(&facts.replication_factor, "dfsReplicationFactor"));
+        let factor = input.cluster_facts().and_then(|facts| {
+            input.require_known(&facts.replication_factor, "dfsReplicationFactor")
+        });
         match (factor, input.chunks()) {
             (Ok(factor), Ok(chunks)) => {
-                let mut short = short_of_replicas(chunks, *factor);
+                let mut short = under_replicated(chunks, *factor);
                 let mut lists = BTreeMap::new();
-                if input.replicas_given_up() {
+                if input.has_accepted_down_replicas() {
                     // Chunks that only lack the replicas of a down host have all of them afterwards.
                     short.clear();
                 } else if !short.is_empty() {
                     // A chunk that is being recovered is not on the list, though it may still lack replicas afterwards.
-                    let unsettled = gates::failures(&gates::ask([Gate::ChunksSettled], &input));
+                    let unsettled =
+                        gates::failures(&gates::evaluate_gates([Gate::ChunksSettled], &input));
                     if !unsettled.is_empty() {
                         self.waiting.extend(unsettled);
                         return;
                     }
-                    if are_too_many(chunks, *factor, input.policy.baseline_max) {
+                    if exceeds_baseline_max(chunks, *factor, input.policy.baseline_max) {
                         short.clear();
-                        match self.view.lists(self.state, self.rollout) {
+                        match self.view.baseline_lists(self.state, self.rollout) {
                             Ok(made) => lists = made,
                             Err(why) => {
                                 self.wait(why);
@@ -134,7 +140,7 @@ impl RolloutDecider<'_> {
     }
 
     /// With a fencing token allocated: waits for promises, runs the checks again, and grants the lock.
-    pub(super) fn granting(&mut self, host: &HostId, token: Token) {
+    pub(super) fn drive_grant(&mut self, host: &HostId, token: Token) {
         let Some(held) = self.state.lock_of(&self.rollout.id) else { return };
         let rollout = self.rollout.id.clone();
         if !check_rule("pause-between-hosts", self.rollout.state == RolloutState::Running) {
@@ -143,13 +149,13 @@ impl RolloutDecider<'_> {
         }
         // A machine may since have come to serve both clusters. Two locks that wait for each other would deadlock, so
         // the later one yields.
-        let earlier = locks::conflict(self.state, &self.rollout.cluster, &held.covers)
+        let earlier = locks::conflicting_lock(self.state, &self.rollout.cluster, &held.covers)
             .filter(|other| other.stage == LockStage::Asking && other.token < token);
         if earlier.is_some() {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
-        let choice = match next_in_order(self.state, self.view, self.rollout, self.now_ms) {
+        let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {
             Ok(Some(choice)) if &choice.host == host => choice,
             // The leader moved onto the host meanwhile, or away from another one.
             Ok(_) => {
@@ -161,35 +167,36 @@ impl RolloutDecider<'_> {
                 return;
             }
         };
-        self.canary(Some(host));
+        self.run_canary(Some(host));
         if !self.commands.is_empty() {
             return;
         }
-        self.missing_promises(held);
-        let findings = gates::before(self.state, self.view, self.rollout, host, self.now_ms);
+        self.wait_for_promises(held);
+        let findings =
+            gates::evaluate_before_host(self.state, self.view, self.rollout, host, self.now_ms);
         let against = gates::failures(&findings);
         // Temporary settings must not stay applied for days.
-        if is_postponed(&against) || self.recovery_is_waited_for(token, &against) {
+        if is_postponed(&against) || self.is_recovery_deadlocked(token, &against) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
         self.waiting.extend(against);
-        let lacking = unprotected(self.state, self.view, self.rollout, token, self.now_ms);
-        if self.waiting.is_empty() && !lacking.is_empty() && self.settings_are_given_up(token) {
+        let lacking = missing_protection(self.state, self.view, self.rollout, token, self.now_ms);
+        if self.waiting.is_empty() && !lacking.is_empty() && self.are_settings_abandoned(token) {
             self.commands.push(Cmd::AbandonToken { rollout, token });
             return;
         }
         self.waiting.extend(lacking);
-        self.waiting.extend(turns::not_renewed(self.view, self.rollout, self.now_ms));
+        self.waiting.extend(turns::unrenewed_reason(self.view, self.rollout, self.now_ms));
         if self.waiting.is_empty() {
             let (host, reason) = (choice.host, choice.reason);
-            let skipped = skipped(self.state, self.view, &self.rollout.cluster);
+            let skipped = skipped_settings(self.state, self.view, &self.rollout.cluster);
             self.commands.push(Cmd::Grant { rollout, host, token, reason, findings, skipped });
         }
     }
 
-    fn missing_promises(&mut self, held: &HostLock) {
-        let mut missing = locks::missing(self.state, held);
+    fn wait_for_promises(&mut self, held: &HostLock) {
+        let mut missing = locks::missing_promises(self.state, held);
         // Disconnected hosts, which need an operator, come first.
         missing.sort_by_key(|(other, _)| self.view.is_connected(other));
         for (other, cluster) in missing.into_iter().take(REASONS_MAX) {
@@ -201,7 +208,7 @@ impl RolloutDecider<'_> {
             let remedy = if refusal.is_none() && self.view.is_connected(&other) {
                 "if that lasts, see whether the disk with its host agent's state answers".to_owned()
             } else {
-                start_agent(&other)
+                start_agent_remedy(&other)
             };
             let (code, evidence) = match refusal {
                 Some((code, why)) => (
@@ -226,7 +233,7 @@ impl RolloutDecider<'_> {
                 evidence,
                 format!(
                     "{remedy}; only if the host is switched off for good: `{}`",
-                    operator_actions::declare_dead(self.state, &other)
+                    operator_actions::declare_dead_command(self.state, &other)
                 ),
             ));
         }
@@ -254,13 +261,14 @@ pub struct HostChoice {
 }
 
 /// Chooses among the remaining hosts; `None` if none remains.
-pub fn next_in_order(
+pub fn choose_next_host(
     state: &State,
     view: &View,
     rollout: &Rollout,
     now_ms: u64,
 ) -> Result<Option<HostChoice>, Vec<Reason>> {
-    let left: Vec<&HostId> = rollout.hosts.iter().filter(|h| !h.ended()).map(|h| &h.host).collect();
+    let left: Vec<&HostId> =
+        rollout.hosts.iter().filter(|h| !h.has_ended()).map(|h| &h.host).collect();
     let Some(first) = left.first() else { return Ok(None) };
     if let Some(turn) = &rollout.plan.turn {
         return Ok(Some(HostChoice {
@@ -268,20 +276,20 @@ pub fn next_in_order(
             reason: format!("for `{}`", turn.tool),
         }));
     }
-    let input = GateInput::of_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
+    let input = GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms);
     let leader = input.leader().map_err(|reason| vec![reason])?;
-    let topology = Topology::read(state, view, &rollout.cluster);
+    let topology = Topology::from_view(state, view, &rollout.cluster);
     let leads = topology.host_of(leader);
-    if let Some(host) = left.iter().find(|host| !input.given_up(host).is_empty()) {
+    if let Some(host) = left.iter().find(|host| !input.accepted_exited_nodes(host).is_empty()) {
         return Ok(Some(HostChoice { host: (*host).clone(), reason: DOWN.to_owned() }));
     }
-    let reason = |host: &HostId| why_in_order(Some(host) == leads, leader, left.len());
+    let reason = |host: &HostId| explain_position(Some(host) == leads, leader, left.len());
     let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);
     Ok(Some(HostChoice { host: (*choice).clone(), reason: reason(choice) }))
 }
 
 /// Explains a host's position in the upgrade order.
-pub fn why_in_order(leads: bool, leader: &NodeAlias, left: usize) -> String {
+pub fn explain_position(leads: bool, leader: &NodeAlias, left: usize) -> String {
     match (leads, left) {
         (true, 1) => format!("last, because it has the leading DolphinDB controller, {leader}"),
         (true, _) => format!("it has the leading DolphinDB controller, {leader}"),

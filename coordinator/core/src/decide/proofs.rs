@@ -29,7 +29,7 @@ const WATCHED_PART_MS: u64 = 10 * 60 * 1_000;
 impl View {
     /// Tracks since when time counts for each trial: since the last increment was recorded and, while its rollout is in
     /// progress, only as long as both versions run.
-    pub(crate) fn note_trials(&mut self, state: &State, now_ms: u64) {
+    pub(crate) fn track_trials(&mut self, state: &State, now_ms: u64) {
         let mut known = BTreeMap::new();
         for (cluster, trial) in state.proofs.trials.iter().filter(|(_, trial)| trial.is_open()) {
             let counts = trial.stage == TrialStage::Watched
@@ -69,8 +69,8 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     let said = trials.filter_map(|(cluster, trial)| {
         let counts = view.trials.get(&trial.rollout)?;
         let fact = match trial.stage {
-            TrialStage::Upgrading => side_by_side(view, cluster, counts, now_ms),
-            TrialStage::Watched => watched(state, view, cluster, trial, counts.at_ms, now_ms),
+            TrialStage::Upgrading => side_by_side_fact(view, cluster, counts, now_ms),
+            TrialStage::Watched => watched_fact(state, view, cluster, trial, counts.at_ms, now_ms),
             TrialStage::Void { .. } => None,
         };
         Some(Cmd::Trial(TrialObservation { rollout: trial.rollout.clone(), fact: fact? }))
@@ -78,7 +78,7 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     said.collect()
 }
 
-fn side_by_side(
+fn side_by_side_fact(
     view: &View,
     cluster: &ClusterId,
     counts: &Timestamped<(u64, u64, bool)>,
@@ -103,7 +103,7 @@ enum WatchedNodes {
     Restarted(String),
 }
 
-fn watched(
+fn watched_fact(
     state: &State,
     view: &View,
     cluster: &ClusterId,
@@ -118,7 +118,8 @@ fn watched(
             return Some(TrialFact::Void { why: format!("{host} left the cluster") });
         }
         let seen = view.facts(host, cluster);
-        match seen.map_or(WatchedNodes::Unseen, |seen| compare(host, before, &seen.value)) {
+        match seen.map_or(WatchedNodes::Unseen, |seen| compare_processes(host, before, &seen.value))
+        {
             WatchedNodes::Same => all_same &= seen.is_some_and(|seen| seen.at_ms > since_ms),
             WatchedNodes::Unseen => all_same = false,
             WatchedNodes::Rebooted(now) => drop(rebooted.insert(host.clone(), now)),
@@ -136,16 +137,16 @@ fn watched(
     (ms >= part_ms).then_some(TrialFact::Watched { ms })
 }
 
-fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> WatchedNodes {
+fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> WatchedNodes {
     if facts.boot_id != before.boot_id {
-        return processes(facts).map_or(WatchedNodes::Unseen, WatchedNodes::Rebooted);
+        return running_processes(facts).map_or(WatchedNodes::Unseen, WatchedNodes::Rebooted);
     }
     let mut same = true;
     for (alias, process) in &before.nodes {
         let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
         let how = match node.map(|node| &node.process) {
             Some(ProcessState::Running(id)) => {
-                let is_same = View::process(&facts.boot_id, id) == *process;
+                let is_same = View::process_key(&facts.boot_id, id) == *process;
                 if check_rule("restart-ends-proof", is_same) {
                     continue;
                 }
@@ -164,10 +165,10 @@ fn compare(host: &HostId, before: &Processes, facts: &HostFacts) -> WatchedNodes
 }
 
 /// Returns the processes of a host's nodes if all run.
-fn processes(facts: &HostFacts) -> Option<Processes> {
+fn running_processes(facts: &HostFacts) -> Option<Processes> {
     let nodes = facts.nodes.iter().map(|node| match &node.process {
         ProcessState::Running(id) => {
-            Some((node.spec.alias.clone(), View::process(&facts.boot_id, id)))
+            Some((node.spec.alias.clone(), View::process_key(&facts.boot_id, id)))
         }
         ProcessState::Absent | ProcessState::Unknown(_) => None,
     });
@@ -176,14 +177,14 @@ fn processes(facts: &HostFacts) -> Option<Processes> {
 }
 
 /// The command that records the processes of a rollout's hosts at its end, if the rollout is an open trial.
-pub(super) fn at_the_end(state: &State, view: &View, rollout: &Rollout) -> Option<Cmd> {
+pub(super) fn final_observation(state: &State, view: &View, rollout: &Rollout) -> Option<Cmd> {
     let trial = state.proofs.trials.get(&rollout.cluster)?;
     if trial.rollout != rollout.id || !trial.is_open() {
         return None;
     }
     let hosts = rollout.hosts.iter().filter_map(|run| {
         let seen = view.facts(&run.host, &rollout.cluster)?;
-        Some((run.host.clone(), processes(&seen.value)?))
+        Some((run.host.clone(), running_processes(&seen.value)?))
     });
     let fact = TrialFact::Run { processes: hosts.collect() };
     Some(Cmd::Trial(TrialObservation { rollout: rollout.id.clone(), fact }))

@@ -10,23 +10,25 @@ use grayfin_types::{
     plan::Policy,
     reason::Reason,
     rule::{check_rule, mutant_active},
-    temporary_settings::{TemporaryFacts, TemporarySetting, add},
+    temporary_settings::{TemporaryFacts, TemporarySetting, merge_changes},
 };
 
 use crate::{
     decide::RolloutDecider,
     state::{HostLock, LockStage, Rollout, State, commands::Cmd},
-    temporary_settings::{copies_elsewhere, fills_others, is_up, needed, open},
+    temporary_settings::{
+        copies_elsewhere, is_up, needed_settings, outstanding_settings, would_fill_others,
+    },
     view::View,
 };
 
 impl RolloutDecider<'_> {
     /// Whether a host waits for chunks to recover while recovery is already suspended for it, because another host was
     /// briefly away since. They never will, unless the fencing token is abandoned.
-    pub(super) fn recovery_is_waited_for(&self, token: Token, against: &[Reason]) -> bool {
-        let asked = self.state.asked(&self.rollout.cluster);
+    pub(super) fn is_recovery_deadlocked(&self, token: Token, against: &[Reason]) -> bool {
+        let asked = self.state.requested_settings(&self.rollout.cluster);
         let suspended =
-            asked.changes.iter().any(|it| it.is_alike(TemporarySetting::SuspendedRecovery));
+            asked.changes.iter().any(|it| it.is_same_setting(TemporarySetting::SuspendedRecovery));
         let recovers = |reason: &Reason| {
             matches!(
                 reason.code,
@@ -39,9 +41,9 @@ impl RolloutDecider<'_> {
     /// Whether a fencing token's settings were abandoned, so that only a new token applies them again. That one is
     /// allocated after an equally long backoff: what blocked this token may block it too, and settings must not stay
     /// applied all the time.
-    pub(super) fn settings_are_given_up(&self, token: Token) -> bool {
-        let pause_ms = longest_ms(&self.rollout.plan.policy).saturating_mul(2);
-        self.state.asked(&self.rollout.cluster).lock != Some(token)
+    pub(super) fn are_settings_abandoned(&self, token: Token) -> bool {
+        let pause_ms = max_downtime_ms(&self.rollout.plan.policy).saturating_mul(2);
+        self.state.requested_settings(&self.rollout.cluster).lock != Some(token)
             && idle_ms(self.view, self.rollout, self.now_ms) >= pause_ms
     }
 }
@@ -54,33 +56,36 @@ pub(super) fn drive(state: &State, view: &View, now_ms: u64) -> Vec<Cmd> {
     });
     let clusters: std::collections::BTreeSet<ClusterId> =
         known.chain(heard.map(|(cluster, _)| cluster.clone())).collect();
-    clusters.into_iter().filter_map(|cluster| next(state, view, cluster, now_ms)).collect()
+    clusters.into_iter().filter_map(|cluster| next_command(state, view, cluster, now_ms)).collect()
 }
 
-fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
-    let asked = state.asked(&cluster);
+fn next_command(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<Cmd> {
+    let asked = state.requested_settings(&cluster);
     let deaf = mutant_active("host-agents-know-settings");
     let trusted = state.hosts_of(&cluster).filter(|host| host.stale_ledger.is_none() && !deaf);
     let facts = trusted.filter_map(|host| view.facts(&host.host, &cluster));
     let said: Vec<&TemporaryFacts> =
         facts.filter_map(|seen| seen.value.temporary.as_ref()).collect();
-    let held = state.locks.get(&cluster).filter(|held| needs(state, view, held, now_ms));
+    let held = state.locks.get(&cluster).filter(|held| needs_settings(state, view, held, now_ms));
     let held = held.map(|held| held.token);
     let mut next = asked.clone();
-    add(&mut next.changes, said.iter().flat_map(|it| it.changed.iter().copied()));
+    merge_changes(&mut next.changes, said.iter().flat_map(|it| it.changed.iter().copied()));
     if asked.lock.is_some() && !mutant_active("settings-restored") {
         next.lock = asked.lock.filter(|token| held == Some(*token));
     } else if next.changes.is_empty() {
         next.lock = held;
     } else if next == asked
-        && check_rule("restored-everywhere", open(state, view, &cluster, None, now_ms).is_empty())
+        && check_rule(
+            "restored-everywhere",
+            outstanding_settings(state, view, &cluster, None, now_ms).is_empty(),
+        )
     {
         next.changes.clear();
     }
     if let Some(rollout) = state.locks.get(&cluster).and_then(|it| state.rollouts.get(&it.rollout))
         && next.lock.is_some()
     {
-        add(&mut next.changes, needed(state, view, rollout));
+        merge_changes(&mut next.changes, needed_settings(state, view, rollout));
         next.lock = next.lock.filter(|_| !next.changes.is_empty());
     }
     // Host agents know of settings that these coordinators never made: the coordinators' state was restored, or copied.
@@ -98,7 +103,7 @@ fn next(state: &State, view: &View, cluster: ClusterId, now_ms: u64) -> Option<C
 /// Whether a lock's host needs the settings: it is down, or about to go down. A host that is up or untouched does not,
 /// even if it failed. Nor does one that has made no progress for so long that its replicas are better copied, if the
 /// other hosts have disk space for them.
-fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
+fn needs_settings(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
     let Some(rollout) = state.rollouts.get(&held.rollout) else { return false };
     let sequence = rollout.host(&held.host).and_then(|run| run.sequence());
     let over = matches!(
@@ -118,12 +123,12 @@ fn needs(state: &State, view: &View, held: &HostLock, now_ms: u64) -> bool {
         LockStage::Held => !over && !runs_again,
         LockStage::Closing => false,
     };
-    let is_recent = idle_ms(view, rollout, now_ms) < longest_ms(&rollout.plan.policy);
-    works && (is_recent || fills_others(state, view, &rollout.cluster, &held.host))
+    let is_recent = idle_ms(view, rollout, now_ms) < max_downtime_ms(&rollout.plan.policy);
+    works && (is_recent || would_fill_others(state, view, &rollout.cluster, &held.host))
 }
 
 /// How long taking a host down and up again may last.
-fn longest_ms(policy: &Policy) -> u64 {
+fn max_downtime_ms(policy: &Policy) -> u64 {
     let steps_ms = [
         policy.stop_timeout_ms,
         policy.backup_timeout_ms,

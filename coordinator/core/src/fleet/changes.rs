@@ -11,13 +11,13 @@ use grayfin_types::{
 
 use crate::{
     apply::Applier,
-    fleet::{self, FailureBlame, speaks, still_wants},
+    fleet::{self, FailureBlame, assign_blame, ensure_can_start},
     gates::software,
-    operator_actions::started_new,
+    operator_actions::may_have_started_new,
     state::{
         AppliedSettings, CAMPAIGNS_KEPT, Campaign, CampaignMember, CampaignStage, FREEZES_MAX,
         HostRun, MarketCalendar, VersionFailure,
-        commands::{Control, ControlAction, Response, wrong},
+        commands::{Control, ControlAction, Response, wrong_state},
         fleet::{
             CampaignAction, CampaignSpec, CheckOutcome, FleetAction, FleetChangeRequest, FleetCmd,
         },
@@ -29,32 +29,32 @@ use crate::{
 const ACTS_KEPT: usize = 400;
 
 impl Applier<'_> {
-    fn fleet_wish(&mut self, wish: &FleetChangeRequest) -> Response {
+    fn apply_fleet_request(&mut self, wish: &FleetChangeRequest) -> Response {
         let (word, done) = match &wish.act {
             FleetAction::Declare { settings } => {
-                ("fleet apply".to_owned(), self.declare(settings, wish))
+                ("fleet apply".to_owned(), self.apply_fleet_config(settings, wish))
             }
             FleetAction::Freeze { from_ms, until_ms, select } => {
                 ("freeze add".to_owned(), self.freeze((*from_ms, *until_ms), select, wish))
             }
             FleetAction::Unfreeze { id } => (format!("freeze end {id}"), self.unfreeze(*id)),
-            FleetAction::Launch(launch) => return self.launch(launch, wish),
+            FleetAction::Launch(launch) => return self.launch_campaign(launch, wish),
             FleetAction::Steer { campaign, steer } => {
-                return self.steer_campaign(campaign.as_ref(), steer, wish);
+                return self.control_campaign(campaign.as_ref(), steer, wish);
             }
         };
         if done == Response::Done {
-            self.record(&word, wish);
+            self.record_action(&word, wish);
             let body = EventBody::Operator { action: word, reason: wish.reason.clone() };
-            self.emit_act_everywhere(&wish.by, &body);
+            self.broadcast_action(&wish.by, &body);
         }
         done
     }
 
     /// Records an operator's action in the active fleet rollout.
-    fn record(&mut self, what: &str, wish: &FleetChangeRequest) {
+    fn record_action(&mut self, what: &str, wish: &FleetChangeRequest) {
         let id = self.state.fleet.active().map(|campaign| campaign.id.clone());
-        let act = self.act(what, wish);
+        let act = self.action_record(what, wish);
         if let Some(campaign) = id.and_then(|id| self.state.fleet.campaigns.get_mut(&id)) {
             campaign.acts.push(act);
             let surplus = campaign.acts.len().saturating_sub(ACTS_KEPT);
@@ -62,7 +62,7 @@ impl Applier<'_> {
         }
     }
 
-    fn act(&self, what: &str, wish: &FleetChangeRequest) -> ActionRecord {
+    fn action_record(&self, what: &str, wish: &FleetChangeRequest) -> ActionRecord {
         ActionRecord {
             at_ms: self.at_ms,
             by: wish.by.clone(),
@@ -72,8 +72,12 @@ impl Applier<'_> {
         }
     }
 
-    fn declare(&mut self, settings: &FleetConfig, wish: &FleetChangeRequest) -> Response {
-        if let Err(wrong) = settings.check() {
+    fn apply_fleet_config(
+        &mut self,
+        settings: &FleetConfig,
+        wish: &FleetChangeRequest,
+    ) -> Response {
+        if let Err(wrong) = settings.validate() {
             return Response::refused(Code::BadRequest, wrong.to_string());
         }
         let (settings, by) = (settings.clone().with_mutual_partners(), wish.by.clone());
@@ -86,7 +90,7 @@ impl Applier<'_> {
     }
 
     /// Stores a market's calendar, or the reason why DolphinDB did not return it; the previous one then stays valid.
-    fn calendar(&mut self, said: &CalendarFacts) -> Response {
+    fn update_calendar(&mut self, said: &CalendarFacts) -> Response {
         let (asked_ms, fleet) = (self.at_ms, &mut self.state.fleet);
         if fleet.market(&said.cluster) != Some(said.market.as_str()) {
             return Response::ignored("the cluster has another calendar by now");
@@ -124,7 +128,7 @@ impl Applier<'_> {
         let (at_ms, fleet) = (self.at_ms, &mut self.state.fleet);
         fleet.freezes.retain(|freeze| at_ms < freeze.until_ms);
         if fleet.freezes.len() >= FREEZES_MAX {
-            return wrong(format!("there are {FREEZES_MAX} freezes already: end some"));
+            return wrong_state(format!("there are {FREEZES_MAX} freezes already: end some"));
         }
         fleet.changes = fleet.changes.saturating_add(1);
         let freeze = Freeze {
@@ -153,10 +157,10 @@ impl Applier<'_> {
         Response::Done
     }
 
-    fn launch(&mut self, launch: &CampaignSpec, wish: &FleetChangeRequest) -> Response {
+    fn launch_campaign(&mut self, launch: &CampaignSpec, wish: &FleetChangeRequest) -> Response {
         let fleet = &self.state.fleet;
         if let Some(active) = fleet.active() {
-            return wrong(format!(
+            return wrong_state(format!(
                 "campaign `{}` to {} has not ended: `grayfin fleet status` shows it, `grayfin fleet stop` ends it",
                 active.id, active.target
             ));
@@ -164,16 +168,16 @@ impl Applier<'_> {
         if fleet.campaigns.contains_key(&launch.campaign) {
             return Response::refused(Code::BadRequest, "there is a campaign with this id");
         }
-        let strategy = match fleet::strategy(fleet.settings(), &launch.strategy) {
+        let strategy = match fleet::find_strategy(fleet.settings(), &launch.strategy) {
             Ok(strategy) => strategy,
             Err(why) => return Response::refused(Code::NoSuchObject, why),
         };
-        let waves = fleet::waves(self.state, &strategy);
+        let waves = fleet::assign_waves(self.state, &strategy);
         if waves.of.is_empty() {
             let why = "no wave selects a cluster that has host agents";
             return Response::refused(Code::NoSuchObject, why);
         }
-        let added = software::of_version(self.state, &launch.target);
+        let added = software::added_packages(self.state, &launch.target);
         let packages = added.map(|(file, added)| (file.clone(), added.sha256.clone())).collect();
         let members =
             waves.of.into_iter().map(|(cluster, wave)| (cluster, CampaignMember::new(wave)));
@@ -194,14 +198,14 @@ impl Applier<'_> {
             against: None,
             approved: std::collections::BTreeSet::new(),
             members: members.collect(),
-            acts: vec![self.act("start", wish)],
+            acts: vec![self.action_record("start", wish)],
         };
         self.state.fleet.campaigns.insert(launch.campaign.clone(), campaign);
-        self.forget_campaigns();
+        self.evict_old_campaigns();
         Response::Done
     }
 
-    fn forget_campaigns(&mut self) {
+    fn evict_old_campaigns(&mut self) {
         let campaigns = &mut self.state.fleet.campaigns;
         let ended = campaigns.values().filter(|campaign| campaign.ended_ms.is_some());
         let mut ended: Vec<(u64, CampaignId)> =
@@ -213,7 +217,7 @@ impl Applier<'_> {
         }
     }
 
-    fn steer_campaign(
+    fn control_campaign(
         &mut self,
         named: Option<&CampaignId>,
         steer: &CampaignAction,
@@ -221,30 +225,30 @@ impl Applier<'_> {
     ) -> Response {
         let active = self.state.fleet.active();
         let Some(id) = active.map(|campaign| campaign.id.clone()) else {
-            return wrong("no campaign is under way".to_owned());
+            return wrong_state("no campaign is under way".to_owned());
         };
         if named.is_some_and(|named| named != &id) {
-            return wrong(format!("the campaign that is under way is `{id}`"));
+            return wrong_state(format!("the campaign that is under way is `{id}`"));
         }
         let done = match steer {
-            CampaignAction::Pause => self.change(&id, |campaign| campaign.paused = true),
+            CampaignAction::Pause => self.update_campaign(&id, |campaign| campaign.paused = true),
             CampaignAction::Resume => self.resume_campaign(&id),
-            CampaignAction::Approve => self.approve(&id),
+            CampaignAction::Approve => self.approve_wave(&id),
             CampaignAction::Skip { cluster } => self.skip_cluster(&id, cluster, wish),
             CampaignAction::Retry { cluster } => self.retry_cluster(&id, cluster, wish),
             CampaignAction::Stop => {
                 // Recorded first: nothing is written to a fleet rollout that has ended.
-                self.record(&steer.describe(), wish);
+                self.record_action(&steer.describe(), wish);
                 return self.stop_campaign(&id, wish);
             }
         };
         if done == Response::Done {
-            self.record(&steer.describe(), wish);
+            self.record_action(&steer.describe(), wish);
         }
         done
     }
 
-    fn change(&mut self, id: &CampaignId, change: impl FnOnce(&mut Campaign)) -> Response {
+    fn update_campaign(&mut self, id: &CampaignId, change: impl FnOnce(&mut Campaign)) -> Response {
         if let Some(campaign) = self.state.fleet.campaigns.get_mut(id) {
             change(campaign);
         }
@@ -254,13 +258,13 @@ impl Applier<'_> {
     fn resume_campaign(&mut self, id: &CampaignId) -> Response {
         let stands = |campaign: &Campaign| campaign.paused || campaign.against.is_some();
         if !self.state.fleet.campaigns.get(id).is_some_and(stands) {
-            return wrong(
+            return wrong_state(
                 "the campaign is not paused, and nothing speaks against the new version; `grayfin fleet status` says what it waits for"
                     .to_owned(),
             );
         }
         let at_ms = self.at_ms;
-        self.change(id, |campaign| {
+        self.update_campaign(id, |campaign| {
             campaign.paused = false;
             campaign.against = None;
             // Any soak restarts from the beginning.
@@ -268,15 +272,15 @@ impl Applier<'_> {
         })
     }
 
-    fn approve(&mut self, id: &CampaignId) -> Response {
-        let wave = self.state.fleet.campaigns.get(id).and_then(Campaign::to_approve);
+    fn approve_wave(&mut self, id: &CampaignId) -> Response {
+        let wave = self.state.fleet.campaigns.get(id).and_then(Campaign::wave_awaiting_approval);
         let Some(wave) = wave else {
-            return wrong(
+            return wrong_state(
                 "no wave waits for an approval now; `grayfin fleet status` shows the waves"
                     .to_owned(),
             );
         };
-        self.change(id, |campaign| {
+        self.update_campaign(id, |campaign| {
             campaign.approved.insert(wave);
         })
     }
@@ -287,18 +291,18 @@ impl Applier<'_> {
         cluster: &ClusterId,
         wish: &FleetChangeRequest,
     ) -> Response {
-        let member = match self.member(id, cluster) {
+        let member = match self.member_mut(id, cluster) {
             Ok(member) => member,
             Err(refused) => return refused,
         };
-        if member.is_under_way() {
+        if member.is_in_progress() {
             let rollout = member.rollout.clone().map(String::from).unwrap_or_default();
-            return wrong(format!(
+            return wrong_state(format!(
                 "`{cluster}` is being upgraded: `grayfin rollout abort {rollout}` first"
             ));
         }
         if member.is_settled() {
-            return wrong(format!("`{cluster}` runs the target, or was left out already"));
+            return wrong_state(format!("`{cluster}` runs the target, or was left out already"));
         }
         member.state = ClusterState::Skipped;
         member.found.blocked = false;
@@ -314,12 +318,12 @@ impl Applier<'_> {
         cluster: &ClusterId,
         wish: &FleetChangeRequest,
     ) -> Response {
-        let member = match self.member(id, cluster) {
+        let member = match self.member_mut(id, cluster) {
             Ok(member) => member,
             Err(refused) => return refused,
         };
         match (member.state, member.rollout.clone()) {
-            (ClusterState::Halted, Some(rollout)) => self.control_for(
+            (ClusterState::Halted, Some(rollout)) => self.control_on_behalf(
                 &rollout,
                 ControlAction::Retry,
                 wish,
@@ -338,11 +342,11 @@ impl Applier<'_> {
                 | ClusterState::Succeeded
                 | ClusterState::Other,
                 _,
-            ) => wrong(format!("nothing failed at `{cluster}`")),
+            ) => wrong_state(format!("nothing failed at `{cluster}`")),
         }
     }
 
-    fn member(
+    fn member_mut(
         &mut self,
         id: &CampaignId,
         cluster: &ClusterId,
@@ -357,24 +361,31 @@ impl Applier<'_> {
     /// Ends a fleet rollout. The rollouts that it has begun are left to operators.
     fn stop_campaign(&mut self, id: &CampaignId, wish: &FleetChangeRequest) -> Response {
         let at_ms = self.at_ms;
-        self.change(id, |campaign| {
+        self.update_campaign(id, |campaign| {
             campaign.stopped = true;
             campaign.ended_ms = Some(at_ms);
             campaign.stage = CampaignStage::Over;
         });
         let campaign = self.state.fleet.campaigns.get(id);
         let under_way = campaign.into_iter().flat_map(|it| it.members.values());
-        let rollouts: Vec<_> =
-            under_way.filter(|it| it.is_under_way()).filter_map(|it| it.rollout.clone()).collect();
+        let rollouts: Vec<_> = under_way
+            .filter(|it| it.is_in_progress())
+            .filter_map(|it| it.rollout.clone())
+            .collect();
         for rollout in rollouts {
             // A rollout that has halted, or is finishing, is unaffected.
-            self.control_for(&rollout, ControlAction::Pause, wish, "its campaign was stopped");
+            self.control_on_behalf(
+                &rollout,
+                ControlAction::Pause,
+                wish,
+                "its campaign was stopped",
+            );
         }
         Response::Done
     }
 
     /// Applies a control action to a rollout in the requester's name.
-    fn control_for(
+    fn control_on_behalf(
         &mut self,
         rollout: &RolloutId,
         action: ControlAction,
@@ -383,7 +394,7 @@ impl Applier<'_> {
     ) -> Response {
         let reason =
             if wish.reason.is_empty() { why.to_owned() } else { format!("{why}: {}", wish.reason) };
-        self.control(&Control {
+        self.apply_control(&Control {
             request_id: String::new(),
             rollout: rollout.clone(),
             action,
@@ -400,32 +411,42 @@ const AGAIN_MS: u64 = 60_000;
 const BLOCKED_AGAIN_MS: u64 = 300_000;
 
 impl Applier<'_> {
-    pub(crate) fn fleet(&mut self, cmd: &FleetCmd) -> Response {
+    pub(crate) fn apply_fleet_cmd(&mut self, cmd: &FleetCmd) -> Response {
         match cmd {
             FleetCmd::Wish(wish) => {
-                self.idempotent(&wish.request_id, |applier| applier.fleet_wish(wish))
+                self.run_idempotent(&wish.request_id, |applier| applier.apply_fleet_request(wish))
             }
             FleetCmd::Checked { campaign, cluster, found } => {
-                self.checked(campaign, cluster, found)
+                self.record_check(campaign, cluster, found)
             }
-            FleetCmd::Begin { campaign, start, hosts_ms } => self.begin(campaign, start, hosts_ms),
+            FleetCmd::Begin { campaign, start, hosts_ms } => {
+                self.begin_cluster(campaign, start, hosts_ms)
+            }
             FleetCmd::Against { campaign, cluster, reason } => {
-                let Some(campaign) = self.under_way(campaign) else { return gone() };
-                speak_against(campaign, cluster, reason);
+                let Some(campaign) = self.active_campaign_mut(campaign) else {
+                    return no_such_campaign();
+                };
+                record_version_failure(campaign, cluster, reason);
                 Response::Done
             }
-            FleetCmd::Advance { campaign, from, to } => self.advance(campaign, *from, *to),
-            FleetCmd::Calendar(said) => self.calendar(said),
+            FleetCmd::Advance { campaign, from, to } => self.advance_campaign(campaign, *from, *to),
+            FleetCmd::Calendar(said) => self.update_calendar(said),
         }
     }
 
-    fn under_way(&mut self, id: &CampaignId) -> Option<&mut Campaign> {
+    fn active_campaign_mut(&mut self, id: &CampaignId) -> Option<&mut Campaign> {
         self.state.fleet.campaigns.get_mut(id).filter(|campaign| campaign.ended_ms.is_none())
     }
 
-    fn checked(&mut self, id: &CampaignId, cluster: &ClusterId, found: &CheckOutcome) -> Response {
+    fn record_check(
+        &mut self,
+        id: &CampaignId,
+        cluster: &ClusterId,
+        found: &CheckOutcome,
+    ) -> Response {
         let at_ms = self.at_ms;
-        let member = self.under_way(id).and_then(|campaign| campaign.members.get_mut(cluster));
+        let member =
+            self.active_campaign_mut(id).and_then(|campaign| campaign.members.get_mut(cluster));
         let Some(member) = member.filter(|it| it.state == ClusterState::Waiting) else {
             return Response::ignored("the cluster does not wait any more");
         };
@@ -449,11 +470,18 @@ impl Applier<'_> {
     }
 
     /// Starts a cluster's rollout, if the fleet rollout still allows it.
-    fn begin(&mut self, id: &CampaignId, start: &RolloutStart, hosts_ms: &[u64]) -> Response {
+    fn begin_cluster(
+        &mut self,
+        id: &CampaignId,
+        start: &RolloutStart,
+        hosts_ms: &[u64],
+    ) -> Response {
         let cluster = &start.plan.cluster;
         let campaign = self.state.fleet.campaigns.get(id);
-        let Some(campaign) = campaign.filter(|it| it.ended_ms.is_none()) else { return gone() };
-        if let Err(why) = still_wants(campaign, self.state, cluster) {
+        let Some(campaign) = campaign.filter(|it| it.ended_ms.is_none()) else {
+            return no_such_campaign();
+        };
+        if let Err(why) = ensure_can_start(campaign, self.state, cluster) {
             return Response::ignored(why);
         }
         let package = start.plan.package.clone();
@@ -466,10 +494,10 @@ impl Applier<'_> {
             );
             return Response::refused(Code::PackageDiffers, why);
         }
-        let answer = self.start(start);
+        let answer = self.start_rollout(start);
         if let Response::Started { rollout } = &answer {
             let at_ms = self.at_ms;
-            let Some(campaign) = self.under_way(id) else { return gone() };
+            let Some(campaign) = self.active_campaign_mut(id) else { return no_such_campaign() };
             campaign.packages.insert(package.file, package.sha256);
             if let Some(member) = campaign.members.get_mut(cluster) {
                 let hosts_ms = hosts_ms.to_vec();
@@ -485,9 +513,14 @@ impl Applier<'_> {
         answer
     }
 
-    fn advance(&mut self, id: &CampaignId, from: CampaignStage, to: CampaignStage) -> Response {
+    fn advance_campaign(
+        &mut self,
+        id: &CampaignId,
+        from: CampaignStage,
+        to: CampaignStage,
+    ) -> Response {
         let at_ms = self.at_ms;
-        let Some(campaign) = self.under_way(id) else { return gone() };
+        let Some(campaign) = self.active_campaign_mut(id) else { return no_such_campaign() };
         if campaign.stage != from || campaign.paused || campaign.against.is_some() {
             return Response::ignored("the campaign is not there any more");
         }
@@ -508,18 +541,18 @@ impl Applier<'_> {
     }
 
     /// Propagates a rollout's state change to its fleet rollout.
-    pub(crate) fn emit_campaign_event(&mut self, id: &RolloutId, to: RolloutState) {
+    pub(crate) fn update_campaign_member(&mut self, id: &RolloutId, to: RolloutState) {
         let Some(rollout) = self.state.rollouts.get(id) else { return };
         let Some(campaign) = self.state.fleet.active().map(|campaign| campaign.id.clone()) else {
             return;
         };
         let cluster = rollout.cluster.clone();
         let reason = rollout.halted.clone();
-        let started = rollout.hosts.iter().any(|run| run.in_turn() && started_new(run));
+        let started = rollout.hosts.iter().any(|run| run.is_current() && may_have_started_new(run));
         let took = |run: &HostRun| Some(run.ended_ms?.saturating_sub(run.started_ms?));
         let took_ms = rollout.hosts.iter().filter_map(took).fold(0, u64::saturating_add);
         let at_ms = self.at_ms;
-        let Some(campaign) = self.under_way(&campaign) else { return };
+        let Some(campaign) = self.active_campaign_mut(&campaign) else { return };
         let member = campaign.members.get_mut(&cluster);
         let Some(member) = member.filter(|member| member.rollout.as_ref() == Some(id)) else {
             return;
@@ -550,19 +583,19 @@ impl Applier<'_> {
         };
         let failed = matches!(to, RolloutState::Halted | RolloutState::Failed);
         if let Some(reason) = reason.filter(|_| failed)
-            && speaks(reason.code, started) == FailureBlame::AgainstVersion
+            && assign_blame(reason.code, started) == FailureBlame::AgainstVersion
         {
-            speak_against(campaign, &cluster, &reason);
+            record_version_failure(campaign, &cluster, &reason);
         }
     }
 }
 
 /// The first failure wins: later ones are often the same.
-fn speak_against(campaign: &mut Campaign, cluster: &ClusterId, reason: &Reason) {
+fn record_version_failure(campaign: &mut Campaign, cluster: &ClusterId, reason: &Reason) {
     let against = || VersionFailure { cluster: cluster.clone(), reason: reason.clone() };
     campaign.against.get_or_insert_with(against);
 }
 
-fn gone() -> Response {
+fn no_such_campaign() -> Response {
     Response::ignored("there is no such campaign any more")
 }

@@ -6,7 +6,7 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion,
     fleet::{ClusterPlan, ClusterState, FleetPlan, Readiness, RolloutOptions, Strategy, WavePlan},
     reason::{Reason, Responsible},
-    text::some,
+    text::pluralize,
     windows::Span,
 };
 
@@ -16,8 +16,8 @@ use crate::{
     state::{Campaign, CampaignMember, CampaignStage, HostRun, State, fleet::CheckOutcome},
     view::View,
     windows::{
-        self, WindowFit, closed, fit, held_all, opens, partner_busy, shown_by, too_many_failed,
-        wave_name, with_margin,
+        self, WindowFit, closed_reason, first_fit, fleet_hold_reason, next_opening,
+        partner_busy_reason, status_command, wave_failure_reason, wave_name, with_margin,
     },
 };
 
@@ -81,9 +81,9 @@ impl<'a> CampaignView<'a> {
         campaign: &'a Campaign,
         now_ms: u64,
     ) -> Self {
-        let busy = state.unfinished().map(|rollout| &rollout.cluster).collect();
-        let missing = missing(state, view, now_ms);
-        let against_all = held_all(campaign).or_else(|| too_many_failed(campaign));
+        let busy = state.unfinished_rollouts().map(|rollout| &rollout.cluster).collect();
+        let missing = disconnected_clusters(state, view, now_ms);
+        let against_all = fleet_hold_reason(campaign).or_else(|| wave_failure_reason(campaign));
         Self { state, view, campaign, now_ms, busy, missing, against_all }
     }
 
@@ -91,7 +91,7 @@ impl<'a> CampaignView<'a> {
         self.view.fleet.wall_ms
     }
 
-    pub(super) fn reach(&self, cluster: &ClusterId) -> Reachability {
+    pub(super) fn reachability(&self, cluster: &ClusterId) -> Reachability {
         if self.view.fleet.since_ms.is_none() {
             return Reachability::Unsure;
         }
@@ -115,53 +115,54 @@ impl<'a> CampaignView<'a> {
         // While a command is applied there is no view, so the state alone must suffice.
         let bare = self.view.fleet.since_ms.is_none();
         rollout.waiting.iter().any(unseen)
-            && !rollout.hosts.iter().any(HostRun::in_turn)
-            && (bare || self.reach(cluster) == Reachability::Away)
+            && !rollout.hosts.iter().any(HostRun::is_current)
+            && (bare || self.reachability(cluster) == Reachability::Away)
     }
 
     /// Returns the partner that is being upgraded, or was left with a host that may be down.
     fn busy_partner(&self, cluster: &ClusterId) -> Option<&'a ClusterId> {
         let mut partners = self.state.fleet.partners(cluster);
-        partners.find(|it| self.busy.contains(it) || self.state.left_broken(it).is_some())
+        partners.find(|it| self.busy.contains(it) || self.state.unsettled_broken_lock(it).is_some())
     }
 
     /// How many more clusters of a wave may begin now.
-    pub(super) fn room(&self, wave: usize) -> usize {
-        let at_once = self.campaign.planned(wave).map_or(1, |planned| planned.at_once);
-        let under_way = self.campaign.of_wave(wave).filter(|(cluster, it)| {
+    pub(super) fn free_slots(&self, wave: usize) -> usize {
+        let at_once = self.campaign.planned_wave(wave).map_or(1, |planned| planned.at_once);
+        let under_way = self.campaign.wave_members(wave).filter(|(cluster, it)| {
             it.state == ClusterState::Running && !self.is_cut_off(cluster, it)
         });
         usize::try_from(at_once).unwrap_or(usize::MAX).saturating_sub(under_way.count())
     }
 
     /// Returns when a wave's soak began, and how long it must last. A late cluster soaks as long as the others.
-    pub(super) fn soak(&self, wave: usize) -> (u64, u64) {
+    pub(super) fn soak_period(&self, wave: usize) -> (u64, u64) {
         let campaign = self.campaign;
-        let soaking = campaign.of_wave(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
+        let soaking =
+            campaign.wave_members(wave).filter(|(_, it)| it.state == ClusterState::Soaking);
         let ended = soaking.filter_map(|(_, it)| it.ended_ms);
-        let soak_ms = campaign.planned(wave).map_or(0, |planned| planned.soak_ms);
+        let soak_ms = campaign.planned_wave(wave).map_or(0, |planned| planned.soak_ms);
         (ended.fold(campaign.stage_ms, u64::max), soak_ms)
     }
 
     /// The reason that blocks every cluster of the fleet rollout.
-    pub(super) const fn against_all(&self) -> Option<&Reason> {
+    pub(super) const fn global_blocker(&self) -> Option<&Reason> {
         self.against_all.as_ref()
     }
 
     /// Why a waiting cluster cannot start; `None` if it can, given a free slot in its wave.
-    pub(crate) fn against<'s>(
+    pub(crate) fn blocker<'s>(
         &'s self,
         cluster: &ClusterId,
         member: &'s CampaignMember,
     ) -> Option<Blocker<'s>> {
-        if self.reach(cluster) != Reachability::There {
+        if self.reachability(cluster) != Reachability::There {
             return Some(Blocker::Away);
         }
         let found = member.found.reason.as_ref().filter(|_| self.wall_ms() < member.again_ms);
         if let Some(why) = found {
             return Some(Blocker::Found(why));
         }
-        if let Some(why) = self.against_all() {
+        if let Some(why) = self.global_blocker() {
             return Some(Blocker::All(why));
         }
         match self.campaign.stage {
@@ -182,14 +183,14 @@ impl<'a> CampaignView<'a> {
         if let Some(partner) = self.busy_partner(cluster) {
             return Some(Blocker::Partner(partner));
         }
-        if is_anytime(&self.campaign.terms) {
+        if ignores_windows(&self.campaign.terms) {
             return None;
         }
-        let opens = opens(self.state, self.view, cluster, next_host_ms(member));
+        let opens = next_opening(self.state, self.view, cluster, next_host_ms(member));
         (opens != Some(WindowFit::Now)).then_some(Blocker::Closed)
     }
 
-    /// Renders the result of [`Self::against`] as a reason, with the time until which it applies, if known.
+    /// Renders the result of [`Self::blocker`] as a reason, with the time until which it applies, if known.
     pub(super) fn describe(
         &self,
         cluster: &ClusterId,
@@ -227,11 +228,11 @@ impl<'a> CampaignView<'a> {
                 Code::ClusterBusy,
                 name,
                 "somebody upgrades it in a rollout of its own",
-                format!("`{}` says how far it is", shown_by(self.state, cluster)),
+                format!("`{}` says how far it is", status_command(self.state, cluster)),
             ),
-            Blocker::Partner(partner) => partner_busy(self.state, cluster, partner),
+            Blocker::Partner(partner) => partner_busy_reason(self.state, cluster, partner),
             Blocker::Closed => {
-                return closed(self.state, self.view, cluster, next_host_ms(member));
+                return closed_reason(self.state, self.view, cluster, next_host_ms(member));
             }
         };
         Some((why, None))
@@ -239,7 +240,7 @@ impl<'a> CampaignView<'a> {
 }
 
 /// Whether the fleet rollout's options override maintenance windows and freezes.
-fn is_anytime(terms: &RolloutOptions) -> bool {
+fn ignores_windows(terms: &RolloutOptions) -> bool {
     terms.overrides.iter().any(|(gate, _)| gate == Gate::Window.name())
 }
 
@@ -250,7 +251,7 @@ fn next_host_ms(member: &CampaignMember) -> u64 {
 
 /// Finds the clusters with a disconnected host agent. A single merge pass over the enrolled hosts and the view's hosts,
 /// which are sorted alike: this runs every second, for thousands of hosts.
-fn missing<'a>(
+fn disconnected_clusters<'a>(
     state: &'a State,
     view: &View,
     now_ms: u64,
@@ -315,7 +316,7 @@ impl<'a> ScheduleForecast<'a> {
         clusters: impl Iterator<Item = (&'a ClusterId, usize, &'h [u64])> + Clone,
         now_ms: u64,
     ) -> Self {
-        let anytime = is_anytime(terms);
+        let anytime = ignores_windows(terms);
         let mut outlook = Self { state, view, anytime, times: BTreeMap::new() };
         let mut begins_ms = now_ms;
         for (number, wave) in strategy.waves.iter().enumerate() {
@@ -326,7 +327,7 @@ impl<'a> ScheduleForecast<'a> {
             let mut lanes = vec![begins_ms; at_once.min(of_wave.clone().count())];
             for (cluster, _, hosts) in of_wave {
                 let Some(lane) = lanes.iter_mut().min() else { continue };
-                let times = outlook.of_cluster(cluster, hosts, *lane);
+                let times = outlook.predict_cluster(cluster, hosts, *lane);
                 // A cluster that never fits a window delays no other here: an operator has to decide about it.
                 *lane = times.ends_ms.unwrap_or(*lane);
                 outlook.times.insert(cluster, times);
@@ -338,11 +339,11 @@ impl<'a> ScheduleForecast<'a> {
         outlook
     }
 
-    fn of_cluster(&self, cluster: &ClusterId, hosts: &[u64], from_ms: u64) -> PredictedTimes {
+    fn predict_cluster(&self, cluster: &ClusterId, hosts: &[u64], from_ms: u64) -> PredictedTimes {
         let partners = self.state.fleet.partners(cluster);
         let theirs = partners.filter_map(|it| self.times.get(it)?.ends_ms);
         let mut now_ms = theirs.fold(from_ms, u64::max);
-        let bounded = !self.anytime && self.state.fleet.is_bounded(cluster);
+        let bounded = !self.anytime && self.state.fleet.has_time_limits(cluster);
         let known = self.view.fleet.openings.get(cluster).filter(|_| bounded);
         let spans: Vec<Span> = match known {
             Some(openings) => openings.iter().map(|opening| opening.span).collect(),
@@ -350,14 +351,14 @@ impl<'a> ScheduleForecast<'a> {
             None => vec![Span { from_ms: 0, until_ms: u64::MAX }],
         };
         // The host that is in turn is finished regardless of the window.
-        let rollout = self.state.active(cluster);
-        let mut in_turn = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::in_turn));
+        let rollout = self.state.active_rollout(cluster);
+        let mut in_turn = rollout.is_some_and(|it| it.hosts.iter().any(HostRun::is_current));
         let (mut begins_ms, mut is_split) = (None, false);
         for host_ms in hosts {
             let fits = if std::mem::take(&mut in_turn) {
                 WindowFit::Now
             } else {
-                fit(spans.iter().copied(), now_ms, with_margin(*host_ms))
+                first_fit(spans.iter().copied(), now_ms, with_margin(*host_ms))
             };
             is_split |= fits != WindowFit::Now && begins_ms.is_some();
             match fits {
@@ -373,11 +374,11 @@ impl<'a> ScheduleForecast<'a> {
 
     /// Whether a cluster's windows do not suffice even if it begins immediately. Its predicted start is not used: late
     /// in a long fleet rollout the windows are not known yet.
-    fn never_ends(&self, cluster: &ClusterId, hosts: &[u64], now_ms: u64) -> bool {
+    fn is_unschedulable(&self, cluster: &ClusterId, hosts: &[u64], now_ms: u64) -> bool {
         // Waiting for partners is not the fault of its windows either.
         let alone = Self { times: BTreeMap::new(), ..*self };
         self.view.fleet.openings.contains_key(cluster)
-            && alone.of_cluster(cluster, hosts, now_ms).ends_ms.is_none()
+            && alone.predict_cluster(cluster, hosts, now_ms).ends_ms.is_none()
     }
 
     /// Returns the freeze that begins before a cluster is done.
@@ -399,7 +400,7 @@ pub fn plan(
     (target, terms): (&DdbVersion, &RolloutOptions),
     candidates: &BTreeMap<ClusterId, Candidate>,
 ) -> FleetPlan {
-    let Waves { of, left_out } = crate::fleet::waves(state, strategy);
+    let Waves { of, left_out } = crate::fleet::assign_waves(state, strategy);
     let now_ms = view.fleet.wall_ms;
     let hosts_ms = |cluster: &ClusterId| match candidates.get(cluster) {
         Some(Candidate::Checked(found)) if !found.done => found.hosts_ms.as_slice(),
@@ -411,14 +412,15 @@ pub fn plan(
         let times = outlook.times.get(cluster);
         let hosts = hosts_ms(cluster);
         let takes_ms = hosts.iter().copied().fold(0, u64::saturating_add);
-        let (readiness, text) = readiness(target, candidates.get(cluster));
+        let (readiness, text) = classify_readiness(target, candidates.get(cluster));
         let found = match candidates.get(cluster) {
             Some(Candidate::Checked(found)) => found.reason.clone(),
             Some(Candidate::Away) | None => None,
         };
-        let never = readiness == Readiness::Ready && outlook.never_ends(cluster, hosts, now_ms);
+        let never =
+            readiness == Readiness::Ready && outlook.is_unschedulable(cluster, hosts, now_ms);
         let (readiness, text, reason) = if never {
-            let why = windows::never(state, cluster);
+            let why = windows::insufficient_reason(state, cluster);
             (Readiness::Blocked, why.evidence.clone(), Some(why))
         } else if times.is_some_and(|times| times.is_split) {
             let text =
@@ -438,7 +440,7 @@ pub fn plan(
             // A blocker does not clear automatically, whatever its code means elsewhere.
             who: reason
                 .as_ref()
-                .map(|reason| reason.code.who())
+                .map(|reason| reason.code.responsible())
                 .map(|it| if it == Responsible::Itself && blocked { Responsible::You } else { it })
                 .or(away),
             remedy: reason.map(|reason| reason.remedy).unwrap_or_default(),
@@ -473,13 +475,14 @@ pub fn plan(
         None if of.is_empty() => Some("no wave selects a cluster that has host agents".to_owned()),
         None => None,
     };
-    let proven = proofs::unasked(state, view, of.keys(), target);
+    let proven = proofs::find_unaccepted_proof(state, view, of.keys(), target);
     FleetPlan {
         at_ms: now_ms,
         target: target.clone(),
         strategy: name.to_owned(),
         ready: against.is_none(),
-        text: against.unwrap_or_else(|| text(all()) + &strange_partners(state, of.keys())),
+        text: against
+            .unwrap_or_else(|| readiness_summary(all()) + &unknown_partners_hint(state, of.keys())),
         ends_ms: all().filter_map(|it| it.ends_ms).max().filter(|_| !never),
         waves,
         proven_on: proven
@@ -490,7 +493,10 @@ pub fn plan(
 }
 
 /// Names partners that have no hosts. Such a cluster may have been renamed, and is then not protected.
-fn strange_partners<'a>(state: &'a State, clusters: impl Iterator<Item = &'a ClusterId>) -> String {
+fn unknown_partners_hint<'a>(
+    state: &'a State,
+    clusters: impl Iterator<Item = &'a ClusterId>,
+) -> String {
     let partners = clusters.flat_map(|cluster| state.fleet.partners(cluster));
     let strange = partners.filter(|partner| state.hosts_of(partner).next().is_none());
     let strange: BTreeSet<String> = strange.map(|partner| format!("`{partner}`")).collect();
@@ -501,7 +507,7 @@ fn strange_partners<'a>(state: &'a State, clusters: impl Iterator<Item = &'a Clu
     format!("; no host of {names} has joined: is the name in `never_with` right?")
 }
 
-fn readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, String) {
+fn classify_readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, String) {
     let found = match candidate {
         None => return (Readiness::Unknown, "not looked at".to_owned()),
         Some(Candidate::Away) => {
@@ -518,7 +524,7 @@ fn readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, 
     (readiness, format!("{}: {}", reason.subject, reason.evidence))
 }
 
-fn text<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone) -> String {
+fn readiness_summary<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone) -> String {
     let many = |readiness| clusters.clone().filter(|it| it.readiness == readiness).count();
     let parts = [
         (many(Readiness::Ready), "ready"),
@@ -537,7 +543,7 @@ fn text<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone) -> String {
     let frozen = if frozen == 0 {
         String::new()
     } else {
-        format!("; {} cannot be done before the freeze", some(frozen, "cluster"))
+        format!("; {} cannot be done before the freeze", pluralize(frozen, "cluster"))
     };
-    format!("{}: {}{frozen}", some(clusters.clone().count(), "cluster"), parts.join(", "))
+    format!("{}: {}{frozen}", pluralize(clusters.clone().count(), "cluster"), parts.join(", "))
 }

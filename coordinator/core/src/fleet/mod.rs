@@ -24,7 +24,7 @@ use grayfin_types::{
 
 use self::eligibility::{CampaignView, Reachability};
 use crate::{
-    gates::{Gate, GateInput, GatePhase, allows_start, nodes_missing},
+    gates::{Gate, GateInput, GatePhase, allows_start, unaccepted_down_nodes},
     state::{
         Campaign, CampaignMember, CampaignStage, HostRun, State,
         commands::Cmd,
@@ -34,7 +34,7 @@ use crate::{
 };
 
 pub use eligibility::{Candidate, plan};
-pub use status::{shown, status};
+pub use status::{campaign_status, fleet_overview};
 
 /// Clusters by wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,9 +46,9 @@ pub struct Waves {
 }
 
 /// Finds a strategy by name; the empty name selects the default one.
-pub fn strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strategy, String> {
+pub fn find_strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strategy, String> {
     if name.is_empty() {
-        return Ok(Strategy::usual());
+        return Ok(Strategy::builtin());
     }
     let strategies = settings.map(|settings| &settings.strategies);
     if let Some(found) = strategies.and_then(|all| all.get(name)) {
@@ -57,12 +57,12 @@ pub fn strategy(settings: Option<&FleetConfig>, name: &str) -> Result<Strategy, 
     let known: Vec<String> =
         strategies.into_iter().flatten().map(|(name, _)| format!("`{name}`")).collect();
     let known = if known.is_empty() { "there are none".to_owned() } else { known.join(", ") };
-    Err(format!("there is no strategy `{}`; {known}", grayfin_types::text::cut(name)))
+    Err(format!("there is no strategy `{}`; {known}", grayfin_types::text::truncate_foreign(name)))
 }
 
 /// Assigns every cluster that has hosts to the first wave that selects it. A wave with a size limit takes the smallest
 /// clusters: less is at stake there.
-pub fn waves(state: &State, strategy: &Strategy) -> Waves {
+pub fn assign_waves(state: &State, strategy: &Strategy) -> Waves {
     let hosts = |cluster: &ClusterId| state.hosts_of(cluster).count();
     let mut left: Vec<(usize, ClusterId)> = state
         .hosts
@@ -101,7 +101,7 @@ pub enum FailureBlame {
 /// Attributes a rollout's halt to the new version or to the site. `started` is whether the new version may have been
 /// started on the host: before that it is hardly at fault, and afterwards it is blamed for everything that is not
 /// certainly the site's fault.
-pub const fn speaks(code: Code, started: bool) -> FailureBlame {
+pub const fn assign_blame(code: Code, started: bool) -> FailureBlame {
     let version = matches!(
         code,
         Code::StartFailed
@@ -155,13 +155,13 @@ pub struct PendingPlan {
     pub start: bool,
 }
 
-/// Computes the next decision. Only the leader calls it, after [`View::supervise`].
+/// Computes the next decision. Only the leader calls it, after [`View::track_down_nodes`].
 pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
     let Some(campaign) = state.fleet.active() else { return FleetDecision::default() };
     let look = CampaignView::new(state, view, campaign, now_ms);
     let id = || campaign.id.clone();
     if campaign.against.is_none()
-        && let Some((cluster, reason)) = look.node_gone()
+        && let Some((cluster, reason)) = look.find_failed_node()
     {
         let against = FleetCmd::Against { campaign: id(), cluster, reason };
         return FleetDecision { commands: vec![Cmd::Fleet(against)], wanted: Vec::new() };
@@ -170,10 +170,10 @@ pub fn decide(state: &State, view: &View, now_ms: u64) -> FleetDecision {
         let advance = FleetCmd::Advance { campaign: id(), from: campaign.stage, to };
         return FleetDecision { commands: vec![Cmd::Fleet(advance)], wanted: Vec::new() };
     }
-    FleetDecision { commands: Vec::new(), wanted: look.wanted() }
+    FleetDecision { commands: Vec::new(), wanted: look.pending_plans() }
 }
 
-pub fn found(answer: &PlanResponse) -> CheckOutcome {
+pub fn preflight_outcome(answer: &PlanResponse) -> CheckOutcome {
     let Some(preflight) = &answer.preflight else { return CheckOutcome::default() };
     let hosts_ms = preflight.hosts.iter().map(|host| host.ms).collect();
     let package = answer.findings.iter().find(|it| it.gate == Gate::Package.name());
@@ -185,13 +185,13 @@ pub fn found(answer: &PlanResponse) -> CheckOutcome {
         let code = check.code?;
         Some(Reason::new(code, check.name.clone(), check.seen.clone(), check.remedy.clone()))
     });
-    let last_copies = answer.plan.as_ref().filter(|_| answer.ready).and_then(last_copies);
+    let last_copies = answer.plan.as_ref().filter(|_| answer.ready).and_then(last_copies_risk);
     CheckOutcome {
         done: preflight.outcome == PreflightOutcome::NothingToDo,
         blocked: last_copies.is_some()
             || first.is_some_and(|check| check.result == CheckResult::Block),
         reason: against.or(last_copies),
-        supplied: package.is_none_or(|it| it.decision.passes()),
+        supplied: package.is_none_or(|it| it.decision.is_pass()),
         hosts_ms,
     }
 }
@@ -199,7 +199,7 @@ pub fn found(answer: &PlanResponse) -> CheckOutcome {
 /// Names a host whose data nodes are down, and that may have the only current copies of some chunks. An operator who
 /// accepted down nodes for an entire fleet does not know of them, and there is no rollback once the new version has
 /// started.
-fn last_copies(plan: &Plan) -> Option<Reason> {
+fn last_copies_risk(plan: &Plan) -> Option<Reason> {
     let down = plan.down.as_ref()?;
     let may_have_them = |host: &&HostPlan| {
         let mut data_nodes = host.nodes.iter().filter(|node| node.role == NodeRole::DataNode);
@@ -223,7 +223,7 @@ fn last_copies(plan: &Plan) -> Option<Reason> {
 
 impl View {
     /// Tracks which nodes went down after their upgrade.
-    pub fn supervise(&mut self, state: &State, now_ms: u64) {
+    pub fn track_down_nodes(&mut self, state: &State, now_ms: u64) {
         self.fleet.since_ms.get_or_insert(now_ms);
         let members = state.fleet.active().into_iter().flat_map(|campaign| &campaign.members);
         let down: BTreeMap<ClusterId, (NodeAlias, u64)> = members
@@ -234,7 +234,10 @@ impl View {
                 // not count against the version: their timer restarts on every call.
                 let idle = || {
                     let watched = member.state == ClusterState::Soaking;
-                    watched.then(|| self.ended_in(state, cluster, true))?.into_iter().next()
+                    watched
+                        .then(|| self.exited_cluster_nodes(state, cluster, true))?
+                        .into_iter()
+                        .next()
                 };
                 let first = || Some((nodes.first().cloned().or_else(idle)?, now_ms));
                 Some((cluster.clone(), known.cloned().or_else(first)?))
@@ -252,30 +255,35 @@ impl View {
         now_ms: u64,
     ) -> Vec<NodeAlias> {
         if member.state == ClusterState::Soaking {
-            return self.ended_in(state, cluster, false);
+            return self.exited_cluster_nodes(state, cluster, false);
         }
         let rollout = member.rollout.as_ref().and_then(|id| state.rollouts.get(id));
-        let Some(rollout) = rollout.filter(|_| member.is_under_way()) else { return Vec::new() };
+        let Some(rollout) = rollout.filter(|_| member.is_in_progress()) else { return Vec::new() };
         let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
         let mut down: Vec<NodeAlias> =
-            done.flat_map(|run| self.ended(&run.host, cluster)).collect();
+            done.flat_map(|run| self.exited_host_nodes(&run.host, cluster)).collect();
         if !rollout.waiting.iter().any(|why| why.code == Code::NodeDown) {
             return down;
         }
-        let input = GateInput::of_rollout(state, self, rollout, GatePhase::Grant, None, now_ms);
+        let input = GateInput::for_rollout(state, self, rollout, GatePhase::Grant, None, now_ms);
         let upgraded =
             |run: &&HostRun| matches!(run.phase(), HostPhase::Recovering | HostPhase::Done);
         let hosts = rollout.hosts.iter().filter(upgraded);
         let nodes = hosts.filter_map(|run| rollout.plan.host(&run.host)).flat_map(|it| &it.nodes);
         let nodes: BTreeSet<&NodeAlias> = nodes.map(|node| &node.alias).collect();
-        let missing = nodes_missing(&input).unwrap_or_default().into_iter();
+        let missing = unaccepted_down_nodes(&input).unwrap_or_default().into_iter();
         down.extend(missing.map(|it| it.alias).filter(|alias| nodes.contains(alias)));
         down
     }
 
     /// Lists a cluster's nodes that have no process. With `restarted`, on the machines that were rebooted since all
     /// their nodes ran; otherwise on the others.
-    fn ended_in(&self, state: &State, cluster: &ClusterId, restarted: bool) -> Vec<NodeAlias> {
+    fn exited_cluster_nodes(
+        &self,
+        state: &State,
+        cluster: &ClusterId,
+        restarted: bool,
+    ) -> Vec<NodeAlias> {
         let was_restarted = |host: &HostId| {
             let before = self.hosts.get(host).and_then(|known| known.ran_in.get(cluster));
             let now = self.facts(host, cluster).map(|seen| &seen.value.boot_id);
@@ -283,11 +291,11 @@ impl View {
         };
         let hosts = state.hosts_of(cluster).map(|known| &known.host);
         let hosts = hosts.filter(|host| was_restarted(host) == restarted);
-        hosts.flat_map(|host| self.ended(host, cluster)).collect()
+        hosts.flat_map(|host| self.exited_host_nodes(host, cluster)).collect()
     }
 
     /// Lists a host's nodes that have no process. Its host agent reports that without being asked.
-    fn ended(&self, host: &HostId, cluster: &ClusterId) -> Vec<NodeAlias> {
+    fn exited_host_nodes(&self, host: &HostId, cluster: &ClusterId) -> Vec<NodeAlias> {
         let nodes = self.facts(host, cluster).into_iter().flat_map(|seen| &seen.value.nodes);
         let ended = nodes.filter(|node| node.process == ProcessState::Absent);
         ended.map(|node| node.spec.alias.clone()).collect()
@@ -296,7 +304,7 @@ impl View {
 
 impl CampaignView<'_> {
     /// Finds a node that was upgraded, and has gone down since.
-    fn node_gone(&self) -> Option<(ClusterId, Reason)> {
+    fn find_failed_node(&self) -> Option<(ClusterId, Reason)> {
         let gone = |cluster: &ClusterId, node: &NodeAlias| {
             let hosts = self.state.hosts_of(cluster);
             let seen = hosts.filter_map(|known| self.view.facts(&known.host, cluster));
@@ -312,7 +320,8 @@ impl CampaignView<'_> {
         };
         // Another rollout of the cluster takes its nodes down on purpose.
         let again = |cluster: &ClusterId| {
-            let own = self.campaign.members.get(cluster).is_some_and(CampaignMember::is_under_way);
+            let own =
+                self.campaign.members.get(cluster).is_some_and(CampaignMember::is_in_progress);
             self.busy.contains(cluster) && !own
         };
         let mut down = self.view.fleet.down.iter();
@@ -335,7 +344,7 @@ impl CampaignView<'_> {
             }
             let open = |(cluster, it): (&ClusterId, &CampaignMember)| {
                 it.state == ClusterState::Waiting
-                    || it.is_under_way()
+                    || it.is_in_progress()
                     || it.state == ClusterState::Soaking && !self.has_soaked(cluster, it)
             };
             (!campaign.members.iter().any(open)).then_some(CampaignStage::Over)
@@ -343,24 +352,24 @@ impl CampaignView<'_> {
         let soaks = |it: &CampaignMember| it.state == ClusterState::Soaking;
         match campaign.stage {
             CampaignStage::Checking => {
-                self.all_checked().then_some(CampaignStage::Wave { wave: 0 })
+                self.are_all_checked().then_some(CampaignStage::Wave { wave: 0 })
             }
-            CampaignStage::Wave { wave } if !self.is_done(wave) => None,
+            CampaignStage::Wave { wave } if !self.is_wave_done(wave) => None,
             CampaignStage::Wave { wave } => {
-                if campaign.of_wave(wave).any(|(_, member)| soaks(member)) {
+                if campaign.wave_members(wave).any(|(_, member)| soaks(member)) {
                     Some(CampaignStage::Soaking { wave })
                 } else {
                     after(wave)
                 }
             }
             CampaignStage::Soaking { wave } => {
-                let (since_ms, soak_ms) = self.soak(wave);
+                let (since_ms, soak_ms) = self.soak_period(wave);
                 let over = self.wall_ms() >= since_ms.saturating_add(soak_ms);
                 let watched = |it: &ClusterId| campaign.members.get(it).is_some_and(soaks);
-                let well = !self.view.fleet.down.keys().any(watched) && self.is_done(wave);
+                let well = !self.view.fleet.down.keys().any(watched) && self.is_wave_done(wave);
                 // Clusters of the last wave finish their soak, although others may still be offline.
                 let next = || after(wave).unwrap_or(CampaignStage::Wave { wave });
-                (over && well && self.sees_all(wave)).then(next)
+                (over && well && self.is_reachability_known(wave)).then(next)
             }
             CampaignStage::Over => None,
         }
@@ -368,57 +377,57 @@ impl CampaignView<'_> {
 
     /// Whether every reachable cluster was checked and has its package. Offline and skipped clusters are not waited
     /// for.
-    fn all_checked(&self) -> bool {
+    fn are_all_checked(&self) -> bool {
         self.campaign.members.iter().all(|(cluster, member)| {
             member.state != ClusterState::Waiting
                 || member.found.supplied
-                || self.reach(cluster) == Reachability::Away
+                || self.reachability(cluster) == Reachability::Away
         })
     }
 
     /// Whether a wave has nothing left to do. Offline clusters do not count, and failures only beyond the wave's
     /// tolerance. No cluster is passed over before the wave is approved, or the next wave would begin without that
     /// approval.
-    fn is_done(&self, wave: usize) -> bool {
+    fn is_wave_done(&self, wave: usize) -> bool {
         let passed_over = |cluster: &ClusterId, member: &CampaignMember| {
             member.has_failed()
                 || member.state == ClusterState::Waiting
-                    && self.reach(cluster) == Reachability::Away
+                    && self.reachability(cluster) == Reachability::Away
                 || self.is_cut_off(cluster, member)
         };
         let is_approved = self.campaign.is_approved(wave);
         let done = |(cluster, member): (&ClusterId, &CampaignMember)| {
             member.is_settled() || is_approved && passed_over(cluster, member)
         };
-        (0..=wave).all(|wave| !self.campaign.too_many_failed(wave))
-            && self.campaign.of_wave(wave).all(done)
+        (0..=wave).all(|wave| !self.campaign.has_too_many_failures(wave))
+            && self.campaign.wave_members(wave).all(done)
     }
 
     /// Whether a cluster that was upgraded after its wave was over has soaked as long as the rest of the wave.
     fn has_soaked(&self, cluster: &ClusterId, member: &CampaignMember) -> bool {
-        let soak_ms = self.campaign.planned(member.wave).map_or(0, |planned| planned.soak_ms);
+        let soak_ms = self.campaign.planned_wave(member.wave).map_or(0, |planned| planned.soak_ms);
         let until_ms = member.ended_ms.unwrap_or_default().saturating_add(soak_ms);
         self.wall_ms() >= until_ms
             && !self.view.fleet.down.contains_key(cluster)
-            && self.reach(cluster) != Reachability::Unsure
+            && self.reachability(cluster) != Reachability::Unsure
     }
 
     /// A coordinator that has just become the leader does not know yet whether the soaking clusters are healthy.
-    fn sees_all(&self, wave: usize) -> bool {
+    fn is_reachability_known(&self, wave: usize) -> bool {
         let soaking = |it: &CampaignMember| it.state == ClusterState::Soaking;
-        let mut clusters = self.campaign.of_wave(wave).filter(|(_, member)| soaking(member));
-        clusters.all(|(cluster, _)| self.reach(cluster) != Reachability::Unsure)
+        let mut clusters = self.campaign.wave_members(wave).filter(|(_, member)| soaking(member));
+        clusters.all(|(cluster, _)| self.reachability(cluster) != Reachability::Unsure)
     }
 
     /// Lists the clusters to be planned now.
-    fn wanted(&self) -> Vec<PendingPlan> {
+    fn pending_plans(&self) -> Vec<PendingPlan> {
         let campaign = self.campaign;
         let waiting = campaign.members.iter().filter(|(_, it)| it.state == ClusterState::Waiting);
         let mut waiting: Vec<(&ClusterId, &CampaignMember)> = waiting.collect();
         // Within a wave, clusters that are refused repeatedly must not starve the others.
         waiting.sort_by_key(|(cluster, member)| (member.wave, member.again_ms, *cluster));
         let waves = 0..campaign.strategy.waves.len();
-        let mut room: Vec<usize> = waves.map(|wave| self.room(wave)).collect();
+        let mut room: Vec<usize> = waves.map(|wave| self.free_slots(wave)).collect();
         let mut chosen: BTreeSet<&ClusterId> = BTreeSet::new();
         let mut wanted = Vec::new();
         for (cluster, member) in waiting {
@@ -427,7 +436,7 @@ impl CampaignView<'_> {
                 let left = room.get_mut(member.wave).filter(|left| **left > 0);
                 let partner = || self.state.fleet.partners(cluster).any(|it| chosen.contains(it));
                 let Some(left) = left.filter(|_| !partner()) else { continue };
-                if self.against(cluster, member).is_some() {
+                if self.blocker(cluster, member).is_some() {
                     continue;
                 }
                 *left = left.saturating_sub(1);
@@ -435,7 +444,7 @@ impl CampaignView<'_> {
             } else if !self.is_check_due(cluster, member) {
                 continue;
             }
-            let request = campaign.terms.request(cluster, &campaign.target, &campaign.by);
+            let request = campaign.terms.plan_request(cluster, &campaign.target, &campaign.by);
             wanted.push(PendingPlan { request, start });
         }
         wanted
@@ -448,12 +457,12 @@ impl CampaignView<'_> {
         (unknown || member.found.blocked)
             && self.wall_ms() >= member.again_ms
             && !self.campaign.paused
-            && self.reach(cluster) == Reachability::There
+            && self.reachability(cluster) == Reachability::There
     }
 }
 
 /// Checks, from the state alone, that a fleet rollout still allows a cluster's rollout to start.
-fn still_wants(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Result<(), String> {
+fn ensure_can_start(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Result<(), String> {
     let Some(member) = campaign.members.get(cluster) else {
         return Err(format!("`{cluster}` is not part of the campaign"));
     };
@@ -464,10 +473,10 @@ fn still_wants(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Resul
     if member.state != ClusterState::Waiting {
         return Err("the cluster does not wait any more".to_owned());
     }
-    if let Some(why) = look.against_all() {
+    if let Some(why) = look.global_blocker() {
         return Err(why.evidence.clone());
     }
-    if !open || !campaign.is_approved(member.wave) || look.room(member.wave) == 0 {
+    if !open || !campaign.is_approved(member.wave) || look.free_slots(member.wave) == 0 {
         return Err("its turn in the campaign is not now".to_owned());
     }
     Ok(())

@@ -8,27 +8,28 @@ use grayfin_types::{
     },
     reason::{Reason, Responsible},
     rollout::HostPhase,
-    text::{some, time},
+    text::{format_time_progress, pluralize},
 };
 
 use crate::{
     fleet::eligibility::{CampaignView, Reachability, ScheduleForecast},
     state::{Campaign, CampaignMember, CampaignStage, State},
     view::View,
-    windows::{self, closed, wave_name},
+    windows::{self, closed_reason, wave_name},
 };
 
 /// How many upcoming window openings are shown per cluster.
 const OPENINGS_SHOWN: usize = 10;
 
 /// The declared fleet configuration, and its current effect.
-pub fn shown(state: &State, view: &View) -> FleetOverview {
+pub fn fleet_overview(state: &State, view: &View) -> FleetOverview {
     let (fleet, now_ms) = (&state.fleet, view.fleet.wall_ms);
     let mut clusters = state.hosts.clusters();
     clusters.extend(fleet.settings().into_iter().flat_map(|it| it.clusters.keys().cloned()));
     let line = |cluster: ClusterId| {
-        let closed = closed(state, view, &cluster, 0);
-        let openings = view.fleet.openings.get(&cluster).filter(|_| fleet.is_bounded(&cluster));
+        let closed = closed_reason(state, view, &cluster, 0);
+        let openings =
+            view.fleet.openings.get(&cluster).filter(|_| fleet.has_time_limits(&cluster));
         let next = openings.into_iter().flat_map(|all| all.iter());
         ClusterLine {
             labels: fleet.labels(&cluster),
@@ -58,11 +59,16 @@ pub fn shown(state: &State, view: &View) -> FleetOverview {
     }
 }
 
-pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> CampaignStatus {
+pub fn campaign_status(
+    state: &State,
+    view: &View,
+    campaign: &Campaign,
+    now_ms: u64,
+) -> CampaignStatus {
     let look = CampaignView::new(state, view, campaign, now_ms);
     let count = campaign.strategy.waves.len();
     let waves: Vec<WaveStatus> = (0..count).map(|wave| look.wave_status(wave)).collect();
-    let stands = look.stands();
+    let stands = look.stall_reason();
     CampaignStatus {
         id: campaign.id.clone(),
         target: campaign.target.clone(),
@@ -73,10 +79,10 @@ pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> C
         at_ms: view.fleet.wall_ms,
         state: campaign.state(),
         code: stands.as_ref().map(|why| why.code),
-        who: stands.as_ref().map(|why| why.code.who()),
+        who: stands.as_ref().map(|why| why.code.responsible()),
         remedy: stands.as_ref().map(|why| why.remedy.clone()).unwrap_or_default(),
         text: stands.map_or_else(|| look.headline(), |why| why.evidence),
-        ends_ms: look.ends_ms(),
+        ends_ms: look.predicted_end_ms(),
         waves,
         acts: campaign.acts.clone(),
     }
@@ -84,30 +90,30 @@ pub fn status(state: &State, view: &View, campaign: &Campaign, now_ms: u64) -> C
 
 impl CampaignView<'_> {
     /// What an operator has to do before the fleet rollout can continue.
-    fn stands(&self) -> Option<Reason> {
+    fn stall_reason(&self) -> Option<Reason> {
         let campaign = self.campaign;
         if campaign.ended_ms.is_some() {
             return None;
         }
-        if let Some(why) = self.against_all() {
+        if let Some(why) = self.global_blocker() {
             return Some(why.clone());
         }
         if campaign.stage == CampaignStage::Checking {
-            return self.without_package();
+            return self.missing_package_reason();
         }
-        let name = wave_name(campaign, campaign.to_approve()?);
+        let name = wave_name(campaign, campaign.wave_awaiting_approval()?);
         let text = format!("wave `{name}` waits for a person's approval");
         Some(Reason::new(Code::ApprovalMissing, name, text, "`grayfin fleet approve`"))
     }
 
     /// Names a cluster that delays the first wave because its package cannot be supplied automatically.
-    fn without_package(&self) -> Option<Reason> {
+    fn missing_package_reason(&self) -> Option<Reason> {
         let waits = |(cluster, member): &(&ClusterId, &CampaignMember)| {
             let (state, found) = (member.state, &member.found);
             state == ClusterState::Waiting
                 && found.blocked
                 && !found.supplied
-                && self.reach(cluster) != Reachability::Away
+                && self.reachability(cluster) != Reachability::Away
         };
         let (cluster, member) = self.campaign.members.iter().find(waits)?;
         let why = member.found.reason.as_ref()?;
@@ -123,7 +129,7 @@ impl CampaignView<'_> {
         let many = |state| all().filter(|it| it.state == state).count();
         let watched = many(ClusterState::Soaking);
         let done = many(ClusterState::Succeeded).saturating_add(watched);
-        let of = some(all().count(), "cluster");
+        let of = pluralize(all().count(), "cluster");
         match (campaign.state(), campaign.stage) {
             (CampaignState::Succeeded, _) => format!("done: {of} on {}", campaign.target),
             (CampaignState::Incomplete, _) => {
@@ -143,14 +149,14 @@ impl CampaignView<'_> {
                 format!("every cluster is checked before the first wave: {checked} of {of}")
             }
             (_, CampaignStage::Soaking { wave }) => {
-                let (since_ms, soak_ms) = self.soak(wave);
+                let (since_ms, soak_ms) = self.soak_period(wave);
                 let passed_ms = self.wall_ms().saturating_sub(since_ms);
                 let name = wave_name(campaign, wave);
-                let passed = time(passed_ms, soak_ms);
-                format!("wave `{name}` is done and watched: {passed}{}", self.node_down())
+                let passed = format_time_progress(passed_ms, soak_ms);
+                format!("wave `{name}` is done and watched: {passed}{}", self.node_down_suffix())
             }
             (_, CampaignStage::Wave { .. }) if watched > 0 && done == all().count() => {
-                let down = self.node_down();
+                let down = self.node_down_suffix();
                 format!("{of} on {}; {watched} still watched{down}", campaign.target)
             }
             (_, CampaignStage::Wave { wave }) => {
@@ -166,25 +172,25 @@ impl CampaignView<'_> {
     }
 
     /// Names a down node that keeps the soak from ending.
-    fn node_down(&self) -> String {
+    fn node_down_suffix(&self) -> String {
         let down = self.view.fleet.down.first_key_value();
         down.map(|(cluster, (node, _))| format!("; `{node}` of `{cluster}` does not run"))
             .unwrap_or_default()
     }
 
-    fn ends_ms(&self) -> Option<u64> {
-        if self.campaign.ended_ms.is_some() || self.against_all().is_some() {
+    fn predicted_end_ms(&self) -> Option<u64> {
+        if self.campaign.ended_ms.is_some() || self.global_blocker().is_some() {
             return None;
         }
         let left = self.campaign.members.iter().filter(|(_, it)| !it.is_settled());
         let left = left.map(|(cluster, member)| {
             let hosts_ms = &member.found.hosts_ms;
-            let done = self.hosts(member).0.min(hosts_ms.len());
+            let done = self.host_counts(member).0.min(hosts_ms.len());
             (cluster, member.wave, hosts_ms.get(done..).unwrap_or_default())
         });
         let soaked_ms = match self.campaign.stage {
             CampaignStage::Soaking { wave } => {
-                let (since_ms, soak_ms) = self.soak(wave);
+                let (since_ms, soak_ms) = self.soak_period(wave);
                 since_ms.saturating_add(soak_ms)
             }
             CampaignStage::Checking | CampaignStage::Wave { .. } | CampaignStage::Over => 0,
@@ -198,7 +204,7 @@ impl CampaignView<'_> {
     }
 
     /// Returns how many hosts run the target, and how many there are.
-    fn hosts(&self, member: &CampaignMember) -> (usize, usize) {
+    fn host_counts(&self, member: &CampaignMember) -> (usize, usize) {
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         match rollout {
             Some(rollout) => {
@@ -217,13 +223,16 @@ impl CampaignView<'_> {
 
     fn wave_status(&self, wave: usize) -> WaveStatus {
         let campaign = self.campaign;
-        let next =
-            if self.room(wave) > 0 { "its turn is next" } else { "others of its wave come first" };
+        let next = if self.free_slots(wave) > 0 {
+            "its turn is next"
+        } else {
+            "others of its wave come first"
+        };
         let clusters: Vec<ClusterStatus> = campaign
-            .of_wave(wave)
+            .wave_members(wave)
             .map(|(cluster, it)| self.cluster_status(cluster, it, next))
             .collect();
-        let done = campaign.of_wave(wave).filter(|(_, it)| it.is_settled()).count();
+        let done = campaign.wave_members(wave).filter(|(_, it)| it.is_settled()).count();
         let state = match campaign.stage {
             CampaignStage::Checking => WaveState::ToCome,
             CampaignStage::Wave { wave: now } if now == wave && !campaign.is_approved(wave) => {
@@ -240,7 +249,7 @@ impl CampaignView<'_> {
                 WaveState::Over
             }
         };
-        let text = format!("{done} of {} done", some(clusters.len(), "cluster"));
+        let text = format!("{done} of {} done", pluralize(clusters.len(), "cluster"));
         WaveStatus { name: wave_name(campaign, wave), state, text, clusters }
     }
 
@@ -251,18 +260,22 @@ impl CampaignView<'_> {
         member: &CampaignMember,
         next: &str,
     ) -> ClusterStatus {
-        let (hosts_done, hosts) = self.hosts(member);
+        let (hosts_done, hosts) = self.host_counts(member);
         let target = &self.campaign.target;
-        let progress = || format!("{hosts_done} of {} on {target}", some(hosts, "host"));
+        let progress = || format!("{hosts_done} of {} on {target}", pluralize(hosts, "host"));
         let waiting = member.state == ClusterState::Waiting && self.campaign.ended_ms.is_none();
-        let hindrance = if waiting { self.against(cluster, member) } else { None };
+        let hindrance = if waiting { self.blocker(cluster, member) } else { None };
         let hindrance = hindrance.and_then(|it| self.describe(cluster, member, it));
         let until_ms = hindrance.as_ref().and_then(|(_, until_ms)| *until_ms);
         // If no window is in sight, none will open without an operator.
         let windows_known = self.view.fleet.openings.contains_key(cluster);
         let never = hindrance.is_some() && until_ms.is_none() && windows_known;
         let who = |why: &Reason| {
-            if never && why.code == Code::WindowClosed { Responsible::You } else { why.code.who() }
+            if never && why.code == Code::WindowClosed {
+                Responsible::You
+            } else {
+                why.code.responsible()
+            }
         };
         let rollout = member.rollout.as_ref().and_then(|id| self.state.rollouts.get(id));
         // An abort leaves no other reason.

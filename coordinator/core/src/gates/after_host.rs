@@ -8,31 +8,31 @@ use grayfin_types::{
     host::{HostFacts, ProcessState},
     ids::NodeRole,
     reason::{Observed, Reason},
-    text::{duration, time},
+    text::{format_duration, format_time_progress},
     vouch::VouchedFact,
 };
 
 use crate::{
-    gates::{GateInput, GatePhase, GateResult, GateVerdict, each_host},
+    gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
     temporary_settings::{CANCEL, copies_elsewhere},
 };
 
 /// Whether a version matches the target in numbers and variant.
 pub(crate) fn is_target(version: &DdbVersion, target: &DdbVersion) -> bool {
-    version.same_numbers(target) && version.same_variant(target)
+    version.has_same_numbers(target) && version.has_same_variant(target)
 }
 
 /// Returns for how long every controller must have named the same leader. The policy is for the default
 /// election tick; elections of a slower one take longer in proportion.
 fn settled_after_ms(input: &GateInput<'_>) -> Result<u64, Reason> {
     let facts = input.cluster_facts()?;
-    let tick = input.known(&facts.election_tick, "the controllers' raftElectionTick")?;
+    let tick = input.require_known(&facts.election_tick, "the controllers' raftElectionTick")?;
     let settled_ms = input.policy.leader_settled_ms;
     Ok(settled_ms.saturating_mul((*tick).max(DEFAULT_ELECTION_TICK)) / DEFAULT_ELECTION_TICK)
 }
 
 /// For each controller that has not named the leader for long enough, how long it has; and the required time.
-pub(crate) fn settling(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), Reason> {
+pub(crate) fn settling_times(input: &GateInput<'_>) -> Result<(Vec<u64>, u64), Reason> {
     let (leader, controllers) = (input.leader()?, input.controllers()?);
     let needed_ms = settled_after_ms(input)?;
     let votes = input.view.clusters.get(input.cluster).map(|cluster| &cluster.votes);
@@ -61,9 +61,9 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
     };
     let empty = BTreeMap::new();
     let votes = input.view.clusters.get(input.cluster).map_or(&empty, |c| &c.votes);
-    let mut gone = input.state.nodes_gone(input.cluster);
+    let mut gone = input.state.dead_nodes(input.cluster);
     if let Some(host) = input.host().filter(|_| input.moment == GatePhase::Grant) {
-        gone.extend(input.given_up(host).into_keys());
+        gone.extend(input.accepted_exited_nodes(host).into_keys());
     }
     for alias in controllers.difference(&gone) {
         match votes.get(alias) {
@@ -77,7 +77,10 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
                 if settled_ms < needed_ms {
                     verdict.wait(not(
                         alias,
-                        format!("it has followed `{leader}` for {}", time(settled_ms, needed_ms)),
+                        format!(
+                            "it has followed `{leader}` for {}",
+                            format_time_progress(settled_ms, needed_ms)
+                        ),
                     ));
                 }
             }
@@ -121,7 +124,9 @@ pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
         verdict.wait(Reason::new(Code::ChunksRecovering, chunk.path.clone(), evidence, wait));
     }
     if listed.is_empty() {
-        for (_, count, example) in chunks.alike().filter(|(state, ..)| *state == "RECOVERING") {
+        for (_, count, example) in
+            chunks.chunk_groups().filter(|(state, ..)| *state == "RECOVERING")
+        {
             let evidence = format!("{count} chunk(s) like this one are RECOVERING");
             verdict.wait(Reason::new(Code::ChunksRecovering, example, evidence, wait));
         }
@@ -135,28 +140,28 @@ pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
                 "chunk {} is CONSTRUCTING at version {} for {} at least",
                 chunk.id,
                 chunk.version,
-                duration(input.policy.constructing_look_ms)
+                format_duration(input.policy.constructing_look_ms)
             ),
             "a transaction does not end: see DolphinDB's getTransactionStatus() on the data nodes",
         ));
     }
-    for (state, _, example) in chunks.alike() {
+    for (state, _, example) in chunks.chunk_groups() {
         if !matches!(state, "COMPLETE" | "CONSTRUCTING" | "RECOVERING") {
             let evidence = format!("its state is `{state}`, which Grayfin does not know");
             verdict.wait(Reason::new(Code::FactUnknown, example, evidence, wait));
         }
     }
-    let placed = chunks.placed();
+    let placed = chunks.placed_count();
     if placed != chunks.total {
         let why = format!("{} chunks were counted, and the states of {placed}", chunks.total);
-        verdict.wait(input.unknown("whether every chunk is settled", &why));
+        verdict.wait(input.unknown_fact("whether every chunk is settled", &why));
     }
     Ok(verdict)
 }
 
 pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
-    let tasks = *input.known(&facts.recovery_tasks, "the number of recovery tasks")?;
+    let tasks = *input.require_known(&facts.recovery_tasks, "the number of recovery tasks")?;
     if tasks == 0 {
         return Ok(GateVerdict::default());
     }
@@ -174,10 +179,12 @@ pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
 
 /// Every node of the hosts reports the target version, according to its own host agent.
 pub(super) fn versions(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| host_versions(input, host, facts, verdict)))
+    Ok(check_each_host(input, |host, facts, verdict| {
+        check_host_versions(input, host, facts, verdict)
+    }))
 }
 
-fn host_versions(
+fn check_host_versions(
     input: &GateInput<'_>,
     host: &HostId,
     facts: &HostFacts,
@@ -202,7 +209,7 @@ fn host_versions(
             continue;
         };
         if !matches!(node.process, ProcessState::Running(_)) {
-            verdict.wait(not(&alias, format!("it has {}", node.no_process())));
+            verdict.wait(not(&alias, format!("it has {}", node.no_process_message())));
         }
         match &node.version {
             Observed::Known(version) if is_target(version, target) => {}
@@ -227,7 +234,7 @@ fn host_versions(
         }
     }
     if matches!(input.moment, GatePhase::After | GatePhase::End) && facts.nodes.is_empty() {
-        verdict.wait(GateInput::unknown_at(host, "the list of its nodes", "it is empty"));
+        verdict.wait(GateInput::unknown_host_fact(host, "the list of its nodes", "it is empty"));
     }
     Ok(())
 }

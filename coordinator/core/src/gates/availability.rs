@@ -8,7 +8,7 @@ use grayfin_types::{
     cluster::{ClusterNode, DataNodeShortage, LaggingMember, Outage, Placement, ReplicaLoss},
     host::HostFacts,
     ids::NodeRole,
-    known_problems::{ReleaseNote, controller_outlives_sigterm},
+    known_problems::{ReleaseNote, controller_sigterm_fault},
     reason::{Observed, Reason},
 };
 
@@ -19,12 +19,12 @@ pub(super) fn leader_clear(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Returns the hosts that would go down, each with its nodes. A host whose nodes are unknown adds a wait to `verdict`.
-fn going_down<'a>(
+fn outage_hosts<'a>(
     input: &GateInput<'a>,
     verdict: &mut GateVerdict,
 ) -> Vec<(&'a HostId, BTreeSet<NodeAlias>)> {
     let mut known = Vec::new();
-    for host in input.to_go_down() {
+    for host in input.hosts_going_down() {
         match input.nodes_of(host) {
             Ok(own) => known.push((host, own)),
             Err(why) => verdict.wait(why),
@@ -35,12 +35,12 @@ fn going_down<'a>(
 
 /// DolphinDB's controllers alive now, minus this host's, are a majority of all configured.
 pub(super) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
-    let (all, alive) = (input.controllers()?, input.alive()?);
+    let (all, alive) = (input.controllers()?, input.live_nodes()?);
     let dead: Vec<String> =
         all.iter().filter(|c| !alive.contains(*c)).map(|c| format!("`{c}`")).collect();
     let mut verdict = GateVerdict::default();
-    for (host, own) in going_down(input, &mut verdict) {
-        let left = Outage { up: &alive, gone: &own }.controllers(&all);
+    for (host, own) in outage_hosts(input, &mut verdict) {
+        let left = Outage { up: &alive, gone: &own }.controller_margin(&all);
         if left.enough {
             continue;
         }
@@ -68,12 +68,13 @@ pub(super) fn controller_quorum(input: &GateInput<'_>) -> GateResult {
 
 /// Every streaming and MVCC Raft group keeps a majority of its configured members.
 pub(super) fn raft_groups(input: &GateInput<'_>) -> GateResult {
-    let groups = input.known(&input.cluster_facts()?.raft_groups, "the list of Raft groups")?;
-    let alive = input.alive()?;
+    let groups =
+        input.require_known(&input.cluster_facts()?.raft_groups, "the list of Raft groups")?;
+    let alive = input.live_nodes()?;
     let mut verdict = GateVerdict::default();
-    for (host, own) in going_down(input, &mut verdict) {
+    for (host, own) in outage_hosts(input, &mut verdict) {
         for group in groups {
-            let left = Outage { up: &alive, gone: &own }.raft_group(group);
+            let left = Outage { up: &alive, gone: &own }.raft_group_margin(group);
             if !left.enough {
                 let why = Reason::new(
                     Code::GroupAtRisk,
@@ -95,8 +96,8 @@ pub(super) fn raft_groups(input: &GateInput<'_>) -> GateResult {
 /// not report that, the plan says so.
 pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
-    let groups = input.known(&facts.raft_groups, "the list of Raft groups")?;
-    let alive = input.alive()?;
+    let groups = input.require_known(&facts.raft_groups, "the list of Raft groups")?;
+    let alive = input.live_nodes()?;
     let mut verdict = GateVerdict::default();
     for one in facts.group_progress.iter().flatten() {
         let group = groups.iter().find(|group| (&group.kind, &group.id) == (&one.kind, &one.id));
@@ -132,24 +133,25 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
 /// Every chunk keeps a current, uncorrupted replica on a live node of another host. A host on which nothing runs takes
 /// no replica away: it may even have the missing one, which only its upgrade may bring back.
 pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
-    let (chunks, alive) = (input.chunks()?, input.alive()?);
-    let placed = chunks.placed();
+    let (chunks, alive) = (input.chunks()?, input.live_nodes()?);
+    let placed = chunks.placed_count();
     if placed != chunks.total {
-        return Err(input.unknown(
+        return Err(input.unknown_fact(
             "the placement of the chunks",
             &format!("{} chunks were counted, {placed} were placed", chunks.total),
         ));
     }
     let mut verdict = GateVerdict::default();
     let runs = |(host, own): &(&HostId, BTreeSet<NodeAlias>)| {
-        let ended = input.without_process(host);
+        let ended = input.exited_nodes(host);
         own.is_empty() || own.iter().any(|node| !ended.contains_key(node))
     };
     let (hosts, nodes): (Vec<&HostId>, Vec<BTreeSet<NodeAlias>>) =
-        going_down(input, &mut verdict).into_iter().filter(runs).unzip();
-    for (host, loss) in hosts.into_iter().zip(chunks.without(|n| alive.contains(n), &nodes)) {
+        outage_hosts(input, &mut verdict).into_iter().filter(runs).unzip();
+    for (host, loss) in hosts.into_iter().zip(chunks.replica_losses(|n| alive.contains(n), &nodes))
+    {
         let mut remedy = "copy a replica to another host (`copyReplicas`), or start the data nodes that are down; this has no override".to_owned();
-        if may_end(input, host, &alive, &loss) {
+        if can_stop_remaining(input, host, &alive, &loss) {
             remedy.push_str(&format!(
                 ". If those of `{host}` cannot start before it is upgraded, end its other nodes too: then this check passes for it, and `{}` says how it is upgraded next",
                 Gate::NodesUp.name()
@@ -169,13 +171,13 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
             );
             verdict.block_at_start(input, why);
         }
-        verdict.more(loss.more);
+        verdict.add_omitted(loss.more);
         if let Some(group) = loss.unsure {
             let why = format!(
                 "{} chunk(s) like `{}` had current replicas at {} address(es) when they were counted; with `{host}` down, and the nodes that went down since, there may be none",
                 group.chunks, group.example, group.addresses
             );
-            verdict.wait(input.unknown("where some chunks lie", &why));
+            verdict.wait(input.unknown_fact("where some chunks lie", &why));
         }
     }
     Ok(verdict)
@@ -184,7 +186,7 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
 /// Whether an operator may stop the remaining nodes of a host whose data nodes have exited. Every replica that would be
 /// lost with it must be down already, and the other hosts must keep their quorums. Never while a host agent is stopping
 /// nodes itself.
-fn may_end(
+fn can_stop_remaining(
     input: &GateInput<'_>,
     host: &HostId,
     alive: &BTreeSet<NodeAlias>,
@@ -192,17 +194,17 @@ fn may_end(
 ) -> bool {
     let is_gone = |lost: &&Placement| !lost.current_on.iter().any(|node| alive.contains(node));
     matches!(input.moment, GatePhase::Start | GatePhase::Grant)
-        && input.has_ended_data_nodes(host)
+        && input.has_exited_data_nodes(host)
         && loss.more == 0
         && loss.unsure.is_none()
         && loss.lost.iter().all(is_gone)
-        && Gate::ControllerQuorum.evaluate(input).passes()
-        && Gate::RaftGroups.evaluate(input).passes()
+        && Gate::ControllerQuorum.evaluate(input).is_pass()
+        && Gate::RaftGroups.evaluate(input).is_pass()
 }
 
 /// Whether some chunks have no current replica on a running node.
-pub(crate) fn copies_are_down(input: &GateInput<'_>) -> bool {
-    let (Ok(chunks), Ok(alive)) = (input.chunks(), input.alive()) else { return false };
+pub(crate) fn has_unavailable_chunks(input: &GateInput<'_>) -> bool {
+    let (Ok(chunks), Ok(alive)) = (input.chunks(), input.live_nodes()) else { return false };
     let is_up = |node: &NodeAlias| alive.contains(node);
     let mut others = chunks.others.iter().flat_map(|others| &others.groups);
     chunks.placements.iter().any(|placement| !placement.current_on.iter().any(is_up))
@@ -210,7 +212,7 @@ pub(crate) fn copies_are_down(input: &GateInput<'_>) -> bool {
 }
 
 /// The warning for upgrading a host that may have the only current replicas of some chunks.
-pub(crate) fn at_stake(input: &GateInput<'_>, host: &HostId) -> String {
+pub(crate) fn last_copy_warning(input: &GateInput<'_>, host: &HostId) -> String {
     format!(
         "Some chunks have no current copy on a running node, and `{host}` may have the only one. Once {} has started there, there is no way back",
         input.target
@@ -221,20 +223,20 @@ pub(crate) fn at_stake(input: &GateInput<'_>, host: &HostId) -> String {
 /// must be on different ones.
 pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
-    let factor = *input.known(&facts.replication_factor, "dfsReplicationFactor")?;
-    let level = *input.known(&facts.reliability_level, "dfsReplicaReliabilityLevel")?;
-    let (nodes, alive) = (input.nodes()?, input.alive()?);
-    let owners: BTreeMap<NodeAlias, HostId> = input.hosts_of_nodes();
+    let factor = *input.require_known(&facts.replication_factor, "dfsReplicationFactor")?;
+    let level = *input.require_known(&facts.reliability_level, "dfsReplicaReliabilityLevel")?;
+    let (nodes, alive) = (input.nodes()?, input.live_nodes()?);
+    let owners: BTreeMap<NodeAlias, HostId> = input.node_owners();
     let place = |node: &ClusterNode| {
         let host = owners.get(&node.spec.alias).map(ToString::to_string);
         host.unwrap_or_else(|| node.spec.address.clone())
     };
     let mut verdict = GateVerdict::default();
-    for host in input.to_go_down() {
+    for host in input.hosts_going_down() {
         let own = input.nodes_of(host)?;
         let outage = Outage { up: &alive, gone: &own };
         for DataNodeShortage { stay, what, zone, needed } in
-            outage.partitions(facts, nodes, (factor, level), place)
+            outage.data_node_shortages(facts, nodes, (factor, level), place)
         {
             let why = Reason::new(
                 Code::PartitionCapacity,
@@ -252,20 +254,23 @@ pub(super) fn partition_capacity(input: &GateInput<'_>) -> GateResult {
 
 /// The release note by which a DolphinDB controller of a cluster with several keeps running after SIGTERM; `None` if it
 /// exits. If `lanCluster` is unknown, either value counts.
-fn outlives(version: &DdbVersion, lan_cluster: Option<bool>) -> Option<&'static ReleaseNote> {
+fn sigterm_problem(
+    version: &DdbVersion,
+    lan_cluster: Option<bool>,
+) -> Option<&'static ReleaseNote> {
     let with = |lan: bool| {
         let get = |key: &str| (key == "lanCluster").then(|| u8::from(lan).to_string());
-        controller_outlives_sigterm(version, &get)
+        controller_sigterm_fault(version, &get)
     };
     lan_cluster.map_or_else(|| with(true).or_else(|| with(false)), with)
 }
 
 /// Returns a host's controllers that may not exit on SIGTERM, with the reason.
-fn deaf(facts: &HostFacts) -> impl Iterator<Item = (&NodeAlias, String)> {
+fn controllers_ignoring_sigterm(facts: &HostFacts) -> impl Iterator<Item = (&NodeAlias, String)> {
     let controllers = facts.nodes.iter().filter(|node| node.spec.role == NodeRole::Controller);
     controllers.filter_map(|node| {
         let version = node.version.known()?;
-        let effect = &outlives(version, node.lan_cluster)?.effect;
+        let effect = &sigterm_problem(version, node.lan_cluster)?.effect;
         let why = format!(
             "a controller of {version} does not end on SIGTERM; the release notes say: {effect}"
         );
@@ -281,7 +286,9 @@ pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
     }
     for host in input.hosts {
         // Without facts, `facts-fresh` holds the rollout back.
-        for (alias, why) in input.host_facts(host).ok().into_iter().flat_map(deaf) {
+        for (alias, why) in
+            input.host_facts(host).ok().into_iter().flat_map(controllers_ignoring_sigterm)
+        {
             verdict.block(Reason::new(
                 Code::StopFailed,
                 alias.to_string(),
@@ -294,9 +301,13 @@ pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
 }
 
 /// A host's controllers that an operator allowed to be killed, by overriding `controllers-end`.
-pub(crate) fn may_kill(input: &GateInput<'_>, host: &HostId) -> Vec<NodeAlias> {
+pub(crate) fn killable_controllers(input: &GateInput<'_>, host: &HostId) -> Vec<NodeAlias> {
     let gate = Gate::ControllersEnd.name();
     let seen = input.view.facts(host, input.cluster);
     let facts = seen.filter(|_| input.overrides.iter().any(|one| one.gate == gate));
-    facts.into_iter().flat_map(|seen| deaf(&seen.value)).map(|(alias, _)| alias.clone()).collect()
+    facts
+        .into_iter()
+        .flat_map(|seen| controllers_ignoring_sigterm(&seen.value))
+        .map(|(alias, _)| alias.clone())
+        .collect()
 }

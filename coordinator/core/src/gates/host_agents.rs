@@ -10,13 +10,16 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::HostPhase,
     rule::mutant_active,
-    text::duration,
+    text::format_duration,
 };
 
 use crate::{
-    gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, at_stake, copies_are_down},
+    gates::{
+        Gate, GateInput, GatePhase, GateResult, GateVerdict, has_unavailable_chunks,
+        last_copy_warning,
+    },
     locks,
-    operator_actions::{self, start_agent},
+    operator_actions::{self, start_agent_remedy},
     state::{Enrolment, HostRun},
     turns,
     view::cluster::reads_cluster_nodes,
@@ -24,9 +27,9 @@ use crate::{
 
 pub(super) fn cluster_free(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    let Some(active) = input.state.active(input.cluster) else { return Ok(verdict) };
+    let Some(active) = input.state.active_rollout(input.cluster) else { return Ok(verdict) };
     if active.plan.turn.is_some() {
-        for why in turns::taken(input.view, active, input.now_ms) {
+        for why in turns::taken_reasons(input.view, active, input.now_ms) {
             verdict.wait(why);
         }
     } else {
@@ -52,14 +55,15 @@ pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
     for enrolment in input.state.hosts_of(input.cluster) {
         any = true;
         let host = &enrolment.host;
-        if let Some(why) = operator_actions::why_read_only(input.state, input.cluster, host, false)
+        if let Some(why) =
+            operator_actions::read_only_reason(input.state, input.cluster, host, false)
         {
             verdict.block(why);
         } else if !input.view.is_connected(host) {
             let lost = input.view.hosts.get(host).and_then(|h| h.lost_ms);
             let since = lost.map_or_else(
                 || "since this coordinator took the lead".to_owned(),
-                |lost| format!("for {}", duration(input.now_ms.saturating_sub(lost))),
+                |lost| format!("for {}", format_duration(input.now_ms.saturating_sub(lost))),
             );
             let why = Reason::new(
                 Code::AgentMissing,
@@ -67,8 +71,8 @@ pub(super) fn agents_connected(input: &GateInput<'_>) -> GateResult {
                 format!("its host agent is not connected, {since}"),
                 format!(
                     "{}; only if the host is switched off for good: `{}`",
-                    start_agent(host),
-                    operator_actions::declare_dead(input.state, host)
+                    start_agent_remedy(host),
+                    operator_actions::declare_dead_command(input.state, host)
                 ),
             );
             verdict.block_at_start(input, why);
@@ -94,7 +98,7 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
     // Only clusters of the hosts in question count. Other machines may be held for their own clusters.
     let hosts = input.hosts.iter();
     let mut covers: BTreeSet<_> =
-        hosts.flat_map(|host| locks::covers(input.state, host, input.cluster)).collect();
+        hosts.flat_map(|host| locks::covered_clusters(input.state, host, input.cluster)).collect();
     covers.insert(input.cluster.clone());
     for cluster in &covers {
         for enrolment in input.state.hosts_of(cluster) {
@@ -104,12 +108,12 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
             if ours {
                 continue;
             }
-            for why in lock_open(input, cluster, enrolment, token) {
+            for why in open_lock_reasons(input, cluster, enrolment, token) {
                 verdict.wait(why);
             }
         }
     }
-    if let Some(other) = locks::conflict(input.state, input.cluster, &covers)
+    if let Some(other) = locks::conflicting_lock(input.state, input.cluster, &covers)
         && input.moment != GatePhase::Start
     {
         let shared = covers.intersection(&other.covers).next().unwrap_or(input.cluster);
@@ -127,7 +131,7 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Explains why a host agent reports a lock as open, and what closes it.
-fn lock_open(
+fn open_lock_reasons(
     input: &GateInput<'_>,
     cluster: &ClusterId,
     enrolment: &Enrolment,
@@ -137,8 +141,8 @@ fn lock_open(
     let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
     let works = format!("its host agent still works for {cluster} under token {token}");
     if input.state.knows_lock(host, token) {
-        if let Some(turn) = turns::lent_under(input.state, token) {
-            return turns::taken(input.view, turn, input.now_ms);
+        if let Some(turn) = turns::find_lent_turn(input.state, token) {
+            return turns::taken_reasons(input.view, turn, input.now_ms);
         }
         let remedy =
             "it ends by itself when the host is up and checked; `grayfin lock show` says more";
@@ -149,9 +153,9 @@ fn lock_open(
     let outdated = seen.is_none_or(|position| position < enrolment.ledger_position);
     if token == enrolment.allotted && outdated && enrolment.stale_ledger.is_none() {
         let evidence = format!("its host agent has just closed the lock with token {token}");
-        return why(evidence, operator_actions::reprobes(Some(host)));
+        return why(evidence, operator_actions::reprobe_remedy(Some(host)));
     }
-    let remedy = operator_actions::unknown_lock(cluster, host);
+    let remedy = operator_actions::unknown_lock_remedy(cluster, host);
     why(format!("{works}, which the coordinators do not know"), remedy)
 }
 
@@ -181,9 +185,9 @@ pub(super) fn nodes_claimed(input: &GateInput<'_>) -> GateResult {
     }
     // No host agent claims the nodes of a host that an operator declared dead. If one of them is alive, the host is not
     // dead.
-    let gone = input.state.nodes_gone(input.cluster);
+    let gone = input.state.dead_nodes(input.cluster);
     topology.configured.retain(|alias, _| !gone.contains(alias));
-    let unclaimed = topology.unclaimed(&live);
+    let unclaimed = topology.ownership_problems(&live);
     // Do not advise joining a server again if its host agent is merely disconnected.
     if let Some(away) = topology.unheard.first().filter(|_| !unclaimed.is_empty()) {
         input.host_facts(away)?;
@@ -212,7 +216,7 @@ pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
         }
         match (&facts.nodes_digest, first) {
             (Observed::Unknown(why), _) => {
-                verdict.wait(GateInput::unknown_at(&enrolment.host, "cluster.nodes", why));
+                verdict.wait(GateInput::unknown_host_fact(&enrolment.host, "cluster.nodes", why));
             }
             (Observed::Known(digest), None) => first = Some((&enrolment.host, digest)),
             (Observed::Known(digest), Some((other, of_other))) if digest != of_other => {
@@ -304,7 +308,7 @@ pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
 
 /// Explains how to upgrade a host whose nodes no longer start, for example because upgraded nodes refuse them. `None`
 /// if it is not to be upgraded, or its upgrade has begun.
-fn upgrade_next(input: &GateInput<'_>, host: &HostId) -> Option<String> {
+fn upgrade_next_hint(input: &GateInput<'_>, host: &HostId) -> Option<String> {
     if input.turn.is_some() {
         return None;
     }
@@ -347,21 +351,24 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
         Some(host) => input.nodes_of(host)?,
         None => BTreeSet::new(),
     };
-    let down = nodes_missing(input)?;
-    let owners = input.hosts_of_nodes();
+    let down = unaccepted_down_nodes(input)?;
+    let owners = input.node_owners();
     // Lazy, because it scans all chunk placements.
-    let copies_down = LazyCell::new(|| copies_are_down(input));
+    let copies_down = LazyCell::new(|| has_unavailable_chunks(input));
     let mut verdict = GateVerdict::default();
     for DownNode { alias, role, evidence, apart } in down {
         if without.contains(&alias) {
             continue;
         }
-        let mut remedy = if apart { join_it(&alias) } else { start_it(&alias) };
+        let mut remedy =
+            if apart { unreachable_node_remedy(&alias) } else { start_node_remedy(&alias) };
         let owner = owners.get(&alias);
-        if let Some((host, way)) = owner.and_then(|host| Some((host, upgrade_next(input, host)?))) {
+        if let Some((host, way)) =
+            owner.and_then(|host| Some((host, upgrade_next_hint(input, host)?)))
+        {
             remedy = format!("{remedy}; {way}");
-            if input.has_ended_data_nodes(host) && *copies_down {
-                remedy = format!("{remedy}. {}", at_stake(input, host));
+            if input.has_exited_data_nodes(host) && *copies_down {
+                remedy = format!("{remedy}. {}", last_copy_warning(input, host));
             }
         }
         let (subject, evidence) = (alias.to_string(), format!("this {role} {evidence}"));
@@ -371,8 +378,8 @@ pub(super) fn nodes_up(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Lists the nodes that are not proven to be up, except those that an operator accepted as down.
-pub(crate) fn nodes_missing(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
-    let mut accepted = input.state.nodes_gone(input.cluster);
+pub(crate) fn unaccepted_down_nodes(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason> {
+    let mut accepted = input.state.dead_nodes(input.cluster);
     accepted.extend(input.accepted_down());
     let mut down = nodes_down(input)?;
     down.retain(|node| !accepted.contains(&node.alias));
@@ -413,7 +420,7 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
                 ProcessState::Absent => {
                     // Replaces the leader controller's evidence: this one includes the end of the node's log.
                     down.retain(|it| it.alias != *alias);
-                    format!("has {}", node.no_process())
+                    format!("has {}", node.no_process_message())
                 }
                 ProcessState::Unknown(_)
                     if down.iter().chain(&apart).any(|it| it.alias == *alias) =>
@@ -430,12 +437,12 @@ pub(crate) fn nodes_down(input: &GateInput<'_>) -> Result<Vec<DownNode>, Reason>
     Ok(down)
 }
 
-fn start_it(alias: &NodeAlias) -> String {
+fn start_node_remedy(alias: &NodeAlias) -> String {
     format!("start `{alias}` and see its log; every node must be up before a host is taken down")
 }
 
 /// For a node that already runs, so that starting it would not help.
-fn join_it(alias: &NodeAlias) -> String {
+fn unreachable_node_remedy(alias: &NodeAlias) -> String {
     format!(
         "find out why `{alias}` and the leading controller do not hear each other: a network or firewall \
          between their hosts, an address or port in `cluster.nodes` that is not the node's, versions that do \

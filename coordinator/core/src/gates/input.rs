@@ -11,12 +11,12 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::HostPhase,
     rule::check_rule,
-    text::duration,
+    text::format_duration,
 };
 
 use crate::{
     gates::Gate,
-    operator_actions::{reprobes, start_agent},
+    operator_actions::{reprobe_remedy, start_agent_remedy},
     state::{Rollout, State},
     view::{ChunkScan, View, cluster::Topology, is_majority, votes_for},
 };
@@ -72,7 +72,7 @@ pub struct GateInput<'a> {
 
 impl<'a> GateInput<'a> {
     /// Creates the input for a running rollout and one host.
-    pub fn of_rollout(
+    pub fn for_rollout(
         state: &'a State,
         view: &'a View,
         rollout: &'a Rollout,
@@ -101,7 +101,7 @@ impl<'a> GateInput<'a> {
     }
 
     /// The rollout, if its plan is for this cluster: a turn is also checked against the other clusters of its host.
-    fn planned(&self) -> Option<&'a Rollout> {
+    fn own_rollout(&self) -> Option<&'a Rollout> {
         self.rollout.filter(|rollout| rollout.cluster == *self.cluster)
     }
 
@@ -117,7 +117,7 @@ impl<'a> GateInput<'a> {
                 Code::AgentMissing,
                 host.to_string(),
                 "its host agent is not connected",
-                start_agent(host),
+                start_agent_remedy(host),
             ));
         }
         let Some(seen) = self.view.facts(host, self.cluster) else {
@@ -125,10 +125,10 @@ impl<'a> GateInput<'a> {
                 Code::FactUnknown,
                 host.to_string(),
                 "waiting for news from its host agent",
-                reprobes(Some(host)),
+                reprobe_remedy(Some(host)),
             ));
         };
-        self.fresh(seen.at_ms, host.as_str(), Some(host))?;
+        self.ensure_fresh(seen.at_ms, host.as_str(), Some(host))?;
         Ok(&seen.value)
     }
 
@@ -140,18 +140,18 @@ impl<'a> GateInput<'a> {
                 Code::FactUnknown,
                 self.cluster.to_string(),
                 "no host agent has looked at the whole cluster yet",
-                reprobes(self.observer()),
+                reprobe_remedy(self.observer()),
             ));
         };
-        self.fresh(seen.at_ms, self.cluster.as_str(), self.observer())?;
+        self.ensure_fresh(seen.at_ms, self.cluster.as_str(), self.observer())?;
         Ok(&seen.value)
     }
 
     /// Returns the nodes of the live configuration.
     pub fn nodes(&self) -> Result<&'a [ClusterNode], Reason> {
-        let nodes = self.known(&self.cluster_facts()?.nodes, "the list of nodes")?;
+        let nodes = self.require_known(&self.cluster_facts()?.nodes, "the list of nodes")?;
         if nodes.is_empty() {
-            return Err(self.unknown("the list of nodes", "it is empty"));
+            return Err(self.unknown_fact("the list of nodes", "it is empty"));
         }
         Ok(nodes)
     }
@@ -162,24 +162,25 @@ impl<'a> GateInput<'a> {
         let seen = self.view.clusters.get(self.cluster).and_then(|c| c.chunks.as_ref());
         let Some(seen) = seen else {
             let why = facts.chunks.why_unknown().unwrap_or("no scan was made yet");
-            return Err(self.unknown("the state of the chunks", why));
+            return Err(self.unknown_fact("the state of the chunks", why));
         };
         let age_ms = self.now_ms.saturating_sub(seen.scanned_ms);
-        let age_max_ms = self.policy.fact_age_max_ms.saturating_add(seen.facts.rationed_ms());
+        let age_max_ms =
+            self.policy.fact_age_max_ms.saturating_add(seen.facts.staleness_allowance_ms());
         if !check_rule("fact-recent", age_ms <= age_max_ms) {
             let why = facts.chunks.why_unknown().unwrap_or("the next scan is not there yet");
-            return Err(self.stale("the scan of the chunks", age_ms, why));
+            return Err(self.stale_fact("the scan of the chunks", age_ms, why));
         }
-        if self.misses_the_host(seen) {
+        if self.is_scan_outdated(seen) {
             let why = "the host has come up since, and the next scan is not there yet";
-            return Err(self.stale("the scan of the chunks", age_ms, why));
+            return Err(self.stale_fact("the scan of the chunks", age_ms, why));
         }
         Ok(&seen.facts)
     }
 
     /// Whether a host whose soak is over would pass on a scan that began before it was up, and so cannot show what its
     /// replicas missed. In a large cluster the interval between scans is longer than a host's downtime.
-    fn misses_the_host(&self, seen: &ChunkScan) -> bool {
+    fn is_scan_outdated(&self, seen: &ChunkScan) -> bool {
         let soak = self.rollout.and_then(|rollout| self.view.soaks.get(&rollout.id));
         let Some(soak) = soak.filter(|_| self.moment == GatePhase::After) else { return false };
         let begun_ms = seen.scanned_ms.saturating_sub(seen.facts.scan_ms);
@@ -215,27 +216,28 @@ impl<'a> GateInput<'a> {
     /// Returns every configured DolphinDB controller: of the live configuration and of the plan.
     pub fn controllers(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
         let live = self.nodes()?.iter().map(|n| &n.spec);
-        let planned = self.planned().into_iter().flat_map(|r| &r.plan.hosts).flat_map(|h| &h.nodes);
+        let planned =
+            self.own_rollout().into_iter().flat_map(|r| &r.plan.hosts).flat_map(|h| &h.nodes);
         let all: BTreeSet<NodeAlias> = live
             .chain(planned)
             .filter(|spec| spec.role == NodeRole::Controller)
             .map(|spec| spec.alias.clone())
             .collect();
         if all.is_empty() {
-            return Err(self.unknown("the list of DolphinDB controllers", "it is empty"));
+            return Err(self.unknown_fact("the list of DolphinDB controllers", "it is empty"));
         }
         Ok(all)
     }
 
     /// The nodes that count as alive: the leader reports them as up, and they responded to the observer.
-    pub fn alive(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
-        self.nodes().map(cluster::up)
+    pub fn live_nodes(&self) -> Result<BTreeSet<NodeAlias>, Reason> {
+        self.nodes().map(cluster::up_nodes)
     }
 
     /// Returns the nodes that would go down with a host: those that its agent has in its
     /// installation, and those that the plan names.
     pub fn nodes_of(&self, host: &HostId) -> Result<BTreeSet<NodeAlias>, Reason> {
-        let planned = self.planned().and_then(|r| r.plan.host(host));
+        let planned = self.own_rollout().and_then(|r| r.plan.host(host));
         let mut nodes: BTreeSet<NodeAlias> =
             planned.iter().flat_map(|h| h.nodes.iter().map(|n| n.alias.clone())).collect();
         match self.view.facts(host, self.cluster) {
@@ -249,7 +251,7 @@ impl<'a> GateInput<'a> {
     /// Returns the nodes that were down when the rollout was planned, and that an operator accepted as
     /// down. Once their host is done, they must be up like any other node.
     pub fn accepted_down(&self) -> BTreeSet<NodeAlias> {
-        let Some(rollout) = self.planned() else { return BTreeSet::new() };
+        let Some(rollout) = self.own_rollout() else { return BTreeSet::new() };
         let mut down: BTreeSet<NodeAlias> = rollout.plan.down.iter().flatten().cloned().collect();
         if !down.is_empty() {
             let done = rollout.hosts.iter().filter(|run| run.phase() == HostPhase::Done);
@@ -263,23 +265,23 @@ impl<'a> GateInput<'a> {
     }
 
     /// A host's nodes that have no process, according to its own host agent.
-    pub fn without_process(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
+    pub fn exited_nodes(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
         let facts = self.host_facts(host).ok();
         let nodes = facts.iter().flat_map(|facts| &facts.nodes);
         let absent = nodes.filter(|node| node.process == ProcessState::Absent);
         absent.map(|node| (node.spec.alias.clone(), node.spec.role)).collect()
     }
 
-    pub fn has_ended_data_nodes(&self, host: &HostId) -> bool {
-        self.without_process(host).values().any(|role| *role == NodeRole::DataNode)
+    pub fn has_exited_data_nodes(&self, host: &HostId) -> bool {
+        self.exited_nodes(host).values().any(|role| *role == NodeRole::DataNode)
     }
 
     /// A host's nodes that have no process, where an operator accepted that. It may take the upgrade to start them
     /// again next to nodes that run the new version. So this host goes next, and its nodes are not waited for.
-    pub fn given_up(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
+    pub fn accepted_exited_nodes(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
         let planning =
             self.rollout.is_none() && self.overrides.iter().any(|o| o.gate == Gate::NodesUp.name());
-        let mut ended = self.without_process(host);
+        let mut ended = self.exited_nodes(host);
         // This runs for each of thousands of hosts, and hardly any has such a node.
         if !planning && !ended.is_empty() {
             let accepted = self.accepted_down();
@@ -290,9 +292,9 @@ impl<'a> GateInput<'a> {
 
     /// The hosts that the cluster must be able to do without. Before a start these are all hosts. If one is down
     /// already, it is only that one: the others are checked when it is up again.
-    pub fn to_go_down(&self) -> Vec<&'a HostId> {
+    pub fn hosts_going_down(&self) -> Vec<&'a HostId> {
         let down: Vec<&HostId> =
-            self.hosts.iter().filter(|host| !self.given_up(host).is_empty()).collect();
+            self.hosts.iter().filter(|host| !self.accepted_exited_nodes(host).is_empty()).collect();
         if self.moment == GatePhase::Start && !down.is_empty() {
             return down;
         }
@@ -301,20 +303,21 @@ impl<'a> GateInput<'a> {
 
     /// Whether a host that is accepted as down, and not done yet, has replicas. They come back with it, and are counted
     /// then.
-    pub fn replicas_given_up(&self) -> bool {
+    pub fn has_accepted_down_replicas(&self) -> bool {
         let left =
-            self.rollout.iter().flat_map(|rollout| &rollout.hosts).filter(|run| !run.ended());
-        left.into_iter()
-            .any(|run| self.given_up(&run.host).values().any(|role| *role == NodeRole::DataNode))
+            self.rollout.iter().flat_map(|rollout| &rollout.hosts).filter(|run| !run.has_ended());
+        left.into_iter().any(|run| {
+            self.accepted_exited_nodes(&run.host).values().any(|role| *role == NodeRole::DataNode)
+        })
     }
 
     /// Computes which host agent claims which node.
     pub fn topology(&self) -> Topology {
-        Topology::read(self.state, self.view, self.cluster)
+        Topology::from_view(self.state, self.view, self.cluster)
     }
 
     /// Maps each node to its host, for the cluster's hosts whose agent has reported.
-    pub fn hosts_of_nodes(&self) -> BTreeMap<NodeAlias, HostId> {
+    pub fn node_owners(&self) -> BTreeMap<NodeAlias, HostId> {
         self.topology()
             .owners
             .into_iter()
@@ -323,15 +326,15 @@ impl<'a> GateInput<'a> {
     }
 
     /// Returns a fact's value, or a reason that says why it is unknown.
-    pub fn known<T>(&self, probe: &'a Observed<T>, what: &str) -> Result<&'a T, Reason> {
+    pub fn require_known<T>(&self, probe: &'a Observed<T>, what: &str) -> Result<&'a T, Reason> {
         match probe {
             Observed::Known(value) => Ok(value),
-            Observed::Unknown(why) => Err(self.unknown(what, why)),
+            Observed::Unknown(why) => Err(self.unknown_fact(what, why)),
         }
     }
 
     /// The reason for an unknown fact of the cluster.
-    pub fn unknown(&self, what: &str, why: &str) -> Reason {
+    pub fn unknown_fact(&self, what: &str, why: &str) -> Reason {
         Reason::new(
             Code::FactUnknown,
             self.cluster.to_string(),
@@ -341,7 +344,7 @@ impl<'a> GateInput<'a> {
     }
 
     /// The reason for an unknown fact of one host.
-    pub fn unknown_at(host: &HostId, what: &str, why: &str) -> Reason {
+    pub fn unknown_host_fact(host: &HostId, what: &str, why: &str) -> Reason {
         Reason::new(
             Code::FactUnknown,
             host.to_string(),
@@ -356,7 +359,12 @@ impl<'a> GateInput<'a> {
         cluster.observer.as_ref().map(|observer| &observer.host)
     }
 
-    fn fresh(&self, at_ms: u64, subject: &str, looks: Option<&HostId>) -> Result<(), Reason> {
+    fn ensure_fresh(
+        &self,
+        at_ms: u64,
+        subject: &str,
+        looks: Option<&HostId>,
+    ) -> Result<(), Reason> {
         let age_ms = self.now_ms.saturating_sub(at_ms);
         if check_rule("fact-recent", age_ms <= self.policy.fact_age_max_ms) {
             return Ok(());
@@ -366,25 +374,25 @@ impl<'a> GateInput<'a> {
             subject,
             format!(
                 "the last look is {} old, {} are allowed",
-                duration(age_ms),
-                duration(self.policy.fact_age_max_ms)
+                format_duration(age_ms),
+                format_duration(self.policy.fact_age_max_ms)
             ),
-            reprobes(looks),
+            reprobe_remedy(looks),
         ))
     }
 
-    fn stale(&self, what: &str, age_ms: u64, why: &str) -> Reason {
+    fn stale_fact(&self, what: &str, age_ms: u64, why: &str) -> Reason {
         Reason::new(
             Code::FactStale,
             self.cluster.to_string(),
-            format!("{what} is {} old: {why}", duration(age_ms)),
-            reprobes(self.observer()),
+            format!("{what} is {} old: {why}", format_duration(age_ms)),
+            reprobe_remedy(self.observer()),
         )
     }
 }
 
 /// The version that a host runs: as reported by its nodes, which must agree, or else that of the installed file.
-pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion, Reason> {
+pub(crate) fn host_version(host: &HostId, facts: &HostFacts) -> Result<DdbVersion, Reason> {
     let mut found: Option<DdbVersion> = None;
     for node in &facts.nodes {
         match (&node.version, &found) {
@@ -392,7 +400,7 @@ pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion,
             (Observed::Unknown(_), _) if node.process == ProcessState::Absent => {}
             (Observed::Unknown(why), _) => {
                 let what = format!("the version of `{}`", node.spec.alias);
-                return Err(GateInput::unknown_at(host, &what, why));
+                return Err(GateInput::unknown_host_fact(host, &what, why));
             }
             (Observed::Known(version), Some(other)) if version != other => {
                 let what = "the host's version";
@@ -400,7 +408,7 @@ pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion,
                     "`{}` answers with {version}, other nodes with {other}",
                     node.spec.alias
                 );
-                return Err(GateInput::unknown_at(host, what, &why));
+                return Err(GateInput::unknown_host_fact(host, what, &why));
             }
             (Observed::Known(version), None) => found = Some(version.clone()),
             (Observed::Known(_), Some(_)) => {}
@@ -410,7 +418,7 @@ pub(crate) fn version_of(host: &HostId, facts: &HostFacts) -> Result<DdbVersion,
         (Some(version), _) => Ok(version),
         (None, Observed::Known(version)) => Ok(version.clone()),
         (None, Observed::Unknown(why)) => {
-            Err(GateInput::unknown_at(host, "the host's version", why))
+            Err(GateInput::unknown_host_fact(host, "the host's version", why))
         }
     }
 }

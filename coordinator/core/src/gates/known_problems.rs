@@ -8,61 +8,61 @@ use grayfin_types::{
     ids::NodeRole,
     known_problems::{
         Condition, ConditionResult, Evidence, MEMORY, ReleaseNote, Risk, SettingPredicate,
-        SettingValue, SettingsFacts, Severity, VersionVerdict, has_release, knowledge,
+        SettingValue, SettingsFacts, Severity, VersionVerdict, includes_change, release_notes,
     },
     plan::PlanRequest,
     proofs::{self, Compatibility, EvidenceKind},
     reason::{Observed, Reason},
 };
 
-use crate::gates::{GateInput, version_of};
+use crate::gates::{GateInput, host_version};
 
 /// What to do where a cluster cannot be upgraded host by host.
 pub(crate) const WHOLE_CLUSTER: &str = "stop writing, stop every node in good order, back up the metadata of all hosts, replace the software everywhere and start again; or build a new cluster beside this one and copy the data. Ask the vendor's support first";
 
 /// Whether servers of the two versions refuse each other's connections, as they do if the first number differs (error
 /// S00014).
-pub fn is_other_line(from: &DdbVersion, to: &DdbVersion) -> bool {
+pub fn is_major_change(from: &DdbVersion, to: &DdbVersion) -> bool {
     from.release()[0] != to.release()[0]
 }
 
 /// The newest release of a version's line whose release notes the known problems cover.
-pub(crate) fn read_of_line(version: &DdbVersion) -> Option<&'static DdbVersion> {
+pub(crate) fn latest_covered_release(version: &DdbVersion) -> Option<&'static DdbVersion> {
     let line = |version: &DdbVersion| [version.release()[0], version.release()[1]];
-    knowledge().covers.iter().find(|read| line(read) == line(version))
+    release_notes().covers.iter().find(|read| line(read) == line(version))
 }
 
 /// Whether the known problems cover a version's release notes.
-pub(crate) fn is_read(version: &DdbVersion) -> bool {
-    read_of_line(version).is_some_and(|read| version.release() <= read.release())
+pub(crate) fn has_release_notes(version: &DdbVersion) -> bool {
+    latest_covered_release(version).is_some_and(|read| version.release() <= read.release())
 }
 
 /// Whether a release note applies to an upgrade path.
-fn concerns(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
-    if from.same_numbers(to) {
+fn path_verdict(entry: &ReleaseNote, from: &DdbVersion, to: &DdbVersion) -> VersionVerdict {
+    if from.has_same_numbers(to) {
         return VersionVerdict::Clear;
     }
     let variant = entry.variant.as_deref();
     let crossed = entry.change.is_empty()
-        || (!has_release(&entry.change, from) && has_release(&entry.change, to));
+        || (!includes_change(&entry.change, from) && includes_change(&entry.change, to));
     if !crossed || variant.is_some_and(|variant| variant != from.variant()) {
         return VersionVerdict::Clear;
     }
     let mut found = VersionVerdict::Affected;
-    let mut all = |standing: VersionVerdict| found = both(found, standing);
+    let mut all = |standing: VersionVerdict| found = verdict_and(found, standing);
     if let Some(range) = &entry.running {
-        all(range.status(from));
+        all(range.verdict(from));
     }
     if let Some(range) = &entry.target {
-        all(range.status(to));
+        all(range.verdict(to));
     }
     if let Some(range) = &entry.either {
-        all(one(range.status(from), range.status(to)));
+        all(verdict_or(range.verdict(from), range.verdict(to)));
     }
     found
 }
 
-const fn both(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
+const fn verdict_and(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     match (a, b) {
         (VersionVerdict::Clear, _) | (_, VersionVerdict::Clear) => VersionVerdict::Clear,
         (VersionVerdict::Unclear, _) | (_, VersionVerdict::Unclear) => VersionVerdict::Unclear,
@@ -70,7 +70,7 @@ const fn both(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     }
 }
 
-const fn one(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
+const fn verdict_or(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
     match (a, b) {
         (VersionVerdict::Affected, _) | (_, VersionVerdict::Affected) => VersionVerdict::Affected,
         (VersionVerdict::Unclear, _) | (_, VersionVerdict::Unclear) => VersionVerdict::Unclear,
@@ -80,11 +80,11 @@ const fn one(a: VersionVerdict, b: VersionVerdict) -> VersionVerdict {
 
 /// Returns the nearest version after the target that has none of the target's known faults. Only versions
 /// that the notes name are considered, and first those whose own notes were read.
-fn next_clear<'a>(
+fn next_unaffected_version<'a>(
     from: impl Iterator<Item = &'a DdbVersion> + Clone,
     to: &DdbVersion,
 ) -> Option<&'static DdbVersion> {
-    let entries = &knowledge().entry;
+    let entries = &release_notes().entry;
     let faults = entries.iter().filter(|entry| entry.target.is_some() || entry.either.is_some());
     let named = faults
         .clone()
@@ -92,18 +92,18 @@ fn next_clear<'a>(
     let clear = |candidate: &&DdbVersion| {
         let fault = |entry: &ReleaseNote| {
             let of = |range: &grayfin_types::known_problems::VersionRange| {
-                range.status(candidate) != VersionVerdict::Clear
+                range.verdict(candidate) != VersionVerdict::Clear
             };
             let here = entry.target.iter().chain(&entry.either).any(of);
             here && from
                 .clone()
-                .any(|from| concerns(entry, from, candidate) != VersionVerdict::Clear)
+                .any(|from| path_verdict(entry, from, candidate) != VersionVerdict::Clear)
         };
-        !is_other_line(to, candidate)
+        !is_major_change(to, candidate)
             && candidate.numbers() > to.numbers()
             && !faults.clone().any(fault)
     };
-    named.filter(clear).min_by_key(|version| (!is_read(version), version.numbers()))
+    named.filter(clear).min_by_key(|version| (!has_release_notes(version), version.numbers()))
 }
 
 /// The settings of every node of the cluster.
@@ -124,7 +124,7 @@ struct NodeWithSettings<'a> {
 
 impl NodeWithSettings<'_> {
     /// Whether the node's host agent looked for a setting: an older one knows fewer.
-    fn reports(&self, condition: &Condition) -> bool {
+    fn is_reported(&self, condition: &Condition) -> bool {
         self.own.looked_for.contains(&condition.key)
     }
 }
@@ -155,7 +155,7 @@ impl<'a> ClusterNodeSettings<'a> {
             let facts = match input.host_facts(host) {
                 Ok(facts) => facts,
                 Err(why) => {
-                    settings.unreported.push(unreported_by(host, &why.evidence));
+                    settings.unreported.push(unreported_evidence(host, &why.evidence));
                     continue;
                 }
             };
@@ -167,21 +167,21 @@ impl<'a> ClusterNodeSettings<'a> {
                         own,
                     }));
                 }
-                Observed::Unknown(why) => settings.unreported.push(unreported_by(host, why)),
+                Observed::Unknown(why) => settings.unreported.push(unreported_evidence(host, why)),
             }
         }
         settings
     }
 
     /// Why settings that `entries` need are missing, host by host.
-    fn unreported(&self, entries: &[&ReleaseNote]) -> Vec<Evidence> {
+    fn missing_settings(&self, entries: &[&ReleaseNote]) -> Vec<Evidence> {
         let mut missing = self.unreported.clone();
         let mut told = BTreeSet::new();
         for condition in entries.iter().flat_map(|entry| &entry.when) {
-            for node in self.readers(condition).filter(|node| !node.reports(condition)) {
+            for node in self.readers(condition).filter(|node| !node.is_reported(condition)) {
                 if told.insert((node.host, &condition.key)) {
                     let why = format!("its host agent does not know {} yet", condition.key);
-                    missing.push(unreported_by(node.host, &why));
+                    missing.push(unreported_evidence(node.host, &why));
                 }
             }
         }
@@ -190,20 +190,20 @@ impl<'a> ClusterNodeSettings<'a> {
 
     /// The nodes that read a setting.
     fn readers(&self, condition: &Condition) -> impl Iterator<Item = &NodeWithSettings<'a>> {
-        let roles = knowledge().setting.get(&condition.key).map(|s| s.nodes.as_slice());
+        let roles = release_notes().setting.get(&condition.key).map(|s| s.nodes.as_slice());
         let roles = roles.unwrap_or_default();
         self.nodes.iter().filter(move |node| roles.contains(&node.spec.role))
     }
 
     /// Checks an entry's conditions on the nodes: each must hold on one of them.
-    pub(crate) fn find(&self, entry: &ReleaseNote) -> ConditionMatch {
+    pub(crate) fn match_note(&self, entry: &ReleaseNote) -> ConditionMatch {
         let (mut shown, mut unknown) = (Vec::new(), Vec::new());
         for condition in &entry.when {
-            let (yes, open) = self.holds(condition);
+            let (yes, open) = self.evaluate_condition(condition);
             if yes.is_empty() && open.is_empty() {
                 // The condition may hold on a host whose settings are missing.
                 let whole = self.unreported.is_empty()
-                    && self.readers(condition).all(|node| node.reports(condition));
+                    && self.readers(condition).all(|node| node.is_reported(condition));
                 return if whole { ConditionMatch::No } else { ConditionMatch::Unreported };
             }
             if yes.is_empty() {
@@ -220,24 +220,26 @@ impl<'a> ClusterNodeSettings<'a> {
     }
 
     /// Returns the nodes on which a condition holds, and those on which it may.
-    fn holds(&self, condition: &Condition) -> (Vec<Evidence>, Vec<Evidence>) {
+    fn evaluate_condition(&self, condition: &Condition) -> (Vec<Evidence>, Vec<Evidence>) {
         let (mut yes, mut open) = (Vec::new(), Vec::new());
-        for node in self.readers(condition).filter(|node| node.reports(condition)) {
-            let get = |key: &str| self.value(node, key).map(|found| found.value.clone());
-            match condition.outcome(&get) {
+        for node in self.readers(condition).filter(|node| node.is_reported(condition)) {
+            let get = |key: &str| self.effective_value(node, key).map(|found| found.value.clone());
+            match condition.evaluate(&get) {
                 ConditionResult::No if condition.is == SettingPredicate::UnsetEverywhere => {
                     return Default::default();
                 }
                 ConditionResult::No => {}
                 ConditionResult::Yes => yes.push(self.evidence(node, condition)),
-                ConditionResult::Unknown(why) => open.push(Evidence { value: why, ..at(node, "") }),
+                ConditionResult::Unknown(why) => {
+                    open.push(Evidence { value: why, ..node_evidence(node, "") })
+                }
             }
         }
         (yes, open)
     }
 
     /// The value that the node starts with next time: the live `cluster.cfg` takes precedence over its running value.
-    fn value(&self, node: &NodeWithSettings<'a>, key: &str) -> Option<&'a SettingValue> {
+    fn effective_value(&self, node: &NodeWithSettings<'a>, key: &str) -> Option<&'a SettingValue> {
         let alias = &node.spec.alias;
         let worker = matches!(node.spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
         if worker && let Some(live) = self.cluster.get(&(alias, key)) {
@@ -247,26 +249,30 @@ impl<'a> ClusterNodeSettings<'a> {
     }
 
     fn evidence(&self, node: &NodeWithSettings<'a>, condition: &Condition) -> Evidence {
-        let Some(found) = condition.names().find_map(|name| self.value(node, name)) else {
-            return Evidence { value: format!("{} is not set", condition.key), ..at(node, "") };
+        let Some(found) = condition.names().find_map(|name| self.effective_value(node, name))
+        else {
+            return Evidence {
+                value: format!("{} is not set", condition.key),
+                ..node_evidence(node, "")
+            };
         };
         let mut value = format!("{}={}", found.key, found.value);
         if let (SettingPredicate::AboveHalfOfMemory, Some(memory)) =
-            (condition.is, self.value(node, MEMORY))
+            (condition.is, self.effective_value(node, MEMORY))
         {
             value.push_str(&format!(", {MEMORY}={}", memory.value));
         }
-        Evidence { value, ..at(node, &found.place) }
+        Evidence { value, ..node_evidence(node, &found.place) }
     }
 }
 
-fn at(node: &NodeWithSettings<'_>, place: &str) -> Evidence {
+fn node_evidence(node: &NodeWithSettings<'_>, place: &str) -> Evidence {
     let alias = &node.spec.alias;
     let subject = if place.is_empty() { alias.to_string() } else { format!("{alias} ({place})") };
     Evidence { host: Some(node.host.clone()), subject, value: String::new() }
 }
 
-fn unreported_by(host: &HostId, why: &str) -> Evidence {
+fn unreported_evidence(host: &HostId, why: &str) -> Evidence {
     Evidence { host: Some(host.clone()), subject: "settings".to_owned(), value: why.to_owned() }
 }
 
@@ -332,7 +338,7 @@ const STEPS_MAX: u16 = 64;
 /// What is published about the path from one version to another, and whether that is sufficient evidence for a rolling
 /// upgrade.
 pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
-    let found = published(from, to);
+    let found = published_compatibility(from, to);
     let evidence = |kind, source: &str| {
         Some(proofs::Evidence { kind, source: source.to_owned(), first: false })
     };
@@ -348,7 +354,7 @@ pub fn compatibility_between(from: &DdbVersion, to: &DdbVersion) -> Compatibilit
     Compatibility { evidence, ..found }
 }
 
-fn published(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
+fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
     if from.release() == to.release() {
         let patch = from.patch() != to.patch();
         let why = if patch {
@@ -364,7 +370,7 @@ fn published(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
         let why = format!("{to} is older than {from}: no level is published for going back");
         return Compatibility { level: None, patch: false, why, evidence: None };
     }
-    let steps = path(from.release(), to.release());
+    let steps = release_steps(from.release(), to.release());
     let mut words = Vec::new();
     let mut level = Some(5);
     let mut lowest = None;
@@ -393,7 +399,7 @@ fn published(from: &DdbVersion, to: &DdbVersion) -> Compatibility {
 }
 
 /// Adds the operator's acceptance of the risk as evidence, if the vendor provides none.
-pub(crate) fn accepted(found: Compatibility, request: &PlanRequest) -> Compatibility {
+pub(crate) fn with_accepted_risk(found: Compatibility, request: &PlanRequest) -> Compatibility {
     let word = request.accept_compat_risk.as_ref().map(|reason| proofs::Evidence {
         kind: EvidenceKind::Operator,
         source: format!("{}: {reason}", request.by),
@@ -403,12 +409,12 @@ pub(crate) fn accepted(found: Compatibility, request: &PlanRequest) -> Compatibi
 }
 
 /// Returns the steps of a path with their levels, oldest first.
-fn path(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
+fn release_steps(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
     let mut steps = Vec::new();
     let line = |release: [u16; 3]| [release[0], release[1]];
     if line(from) == line(to) {
         for last in (from[2]..to[2]).take(usize::from(STEPS_MAX)) {
-            push(&mut steps, [from[0], from[1], last.saturating_add(1)]);
+            push_release_step(&mut steps, [from[0], from[1], last.saturating_add(1)]);
         }
         return steps;
     }
@@ -418,12 +424,12 @@ fn path(from: [u16; 3], to: [u16; 3]) -> Vec<(String, Option<u8>)> {
     // What lies between the last release of the old line and the first of the new one is not
     // published; the steps within the new line are.
     for last in (0..=to[2]).take(usize::from(STEPS_MAX)) {
-        push(&mut steps, [to[0], to[1], last]);
+        push_release_step(&mut steps, [to[0], to[1], last]);
     }
     steps
 }
 
-fn push(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
+fn push_release_step(steps: &mut Vec<(String, Option<u8>)>, release: [u16; 3]) {
     let level = LEVELS.iter().find(|(of, _)| *of == release).map(|(_, level)| *level);
     steps.push((format!("{}.{:02}.{}", release[0], release[1], release[2]), level));
 }
@@ -444,16 +450,16 @@ pub(crate) struct AssessedRisk {
 
 /// Returns what keeps a node from starting with the target, or may do so and cannot be determined.
 pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
-    let (versions, _) = versions(input);
-    let blocking = assessed(input, &versions).into_iter().filter(|found| found.blocks);
+    let (versions, _) = hosts_by_version(input);
+    let blocking = assess_release_notes(input, &versions).into_iter().filter(|found| found.blocks);
     blocking
         .map(|AssessedRisk { risk, .. }| {
             let unknown = risk.severity == Severity::Unknown;
             let code = if unknown { Code::FactUnknown } else { Code::StartBlocked };
             let hosts: BTreeSet<&HostId> =
                 risk.evidence.iter().filter_map(|seen| seen.host.as_ref()).collect();
-            let subject = few(hosts.iter().map(|host| host.as_str()), ", ");
-            let seen = few(risk.evidence.iter().map(|seen| seen.value.as_str()), "; ");
+            let subject = join_truncated(hosts.iter().map(|host| host.as_str()), ", ");
+            let seen = join_truncated(risk.evidence.iter().map(|seen| seen.value.as_str()), "; ");
             Reason::new(
                 code,
                 subject,
@@ -465,7 +471,7 @@ pub(crate) fn blockers(input: &GateInput<'_>) -> Vec<Reason> {
 }
 
 /// Joins the first few distinct texts, and counts the rest.
-fn few<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
+fn join_truncated<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
     const SHOWN: usize = 3;
     let all: BTreeSet<&str> = texts.collect();
     let first: Vec<&str> = all.iter().copied().take(SHOWN).collect();
@@ -475,11 +481,13 @@ fn few<'a>(texts: impl Iterator<Item = &'a str>, between: &str) -> String {
 }
 
 /// Returns the versions that the input's hosts run, and a risk for each that is not known.
-pub(crate) fn versions(input: &GateInput<'_>) -> (BTreeMap<DdbVersion, Vec<HostId>>, Vec<Risk>) {
+pub(crate) fn hosts_by_version(
+    input: &GateInput<'_>,
+) -> (BTreeMap<DdbVersion, Vec<HostId>>, Vec<Risk>) {
     let mut versions: BTreeMap<DdbVersion, Vec<HostId>> = BTreeMap::new();
     let mut unknown = Vec::new();
     for host in input.hosts {
-        match input.host_facts(host).and_then(|facts| version_of(host, facts)) {
+        match input.host_facts(host).and_then(|facts| host_version(host, facts)) {
             Ok(version) => versions.entry(version).or_default().push(host.clone()),
             Err(why) => unknown.push(Evidence {
                 host: Some(host.clone()),
@@ -501,7 +509,7 @@ pub(crate) fn versions(input: &GateInput<'_>) -> (BTreeMap<DdbVersion, Vec<HostI
 }
 
 /// Evidence that these hosts run a version.
-pub(crate) fn runs(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
+pub(crate) fn running_version_evidence(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
     let of = |host: &HostId| Evidence {
         host: Some(host.clone()),
         subject: String::new(),
@@ -511,29 +519,29 @@ pub(crate) fn runs(from: &DdbVersion, hosts: &[HostId]) -> Vec<Evidence> {
 }
 
 /// Matches every release note against the versions and the settings.
-pub(crate) fn assessed(
+pub(crate) fn assess_release_notes(
     input: &GateInput<'_>,
     versions: &BTreeMap<DdbVersion, Vec<HostId>>,
 ) -> Vec<AssessedRisk> {
     let settings = ClusterNodeSettings::read(input);
-    let next = match next_clear(versions.keys(), input.target) {
+    let next = match next_unaffected_version(versions.keys(), input.target) {
         None => "a newer version".to_owned(),
-        Some(next) if is_read(next) => next.to_string(),
+        Some(next) if has_release_notes(next) => next.to_string(),
         Some(next) => format!("{next} (read its notes first: Grayfin does not know them)"),
     };
     let mut all = Vec::new();
     let mut unassessed: Vec<&ReleaseNote> = Vec::new();
-    for entry in &knowledge().entry {
+    for entry in &release_notes().entry {
         let concerned: Vec<_> = versions
             .iter()
-            .map(|(from, hosts)| (concerns(entry, from, input.target), from, hosts))
+            .map(|(from, hosts)| (path_verdict(entry, from, input.target), from, hosts))
             .filter(|(standing, ..)| *standing != VersionVerdict::Clear)
             .collect();
         if concerned.is_empty() {
             continue;
         }
         let open = concerned.iter().all(|(standing, ..)| *standing == VersionVerdict::Unclear);
-        let (severity, mut evidence) = match settings.find(entry) {
+        let (severity, mut evidence) = match settings.match_note(entry) {
             ConditionMatch::No => continue,
             ConditionMatch::Unreported => {
                 unassessed.push(entry);
@@ -543,7 +551,10 @@ pub(crate) fn assessed(
             ConditionMatch::Unknown(evidence) => (Severity::Unknown, evidence),
         };
         if evidence.is_empty() {
-            evidence = concerned.iter().flat_map(|(_, from, hosts)| runs(from, hosts)).collect();
+            evidence = concerned
+                .iter()
+                .flat_map(|(_, from, hosts)| running_version_evidence(from, hosts))
+                .collect();
         }
         let mut effect = entry.effect.clone();
         if open {
@@ -563,12 +574,12 @@ pub(crate) fn assessed(
             },
         });
     }
-    all.extend(unreported(&settings, &unassessed));
+    all.extend(unreported_settings_risk(&settings, &unassessed));
     all
 }
 
 /// One risk for all that cannot be assessed because host agents do not report settings.
-fn unreported(
+fn unreported_settings_risk(
     settings: &ClusterNodeSettings<'_>,
     unassessed: &[&ReleaseNote],
 ) -> Option<AssessedRisk> {
@@ -586,7 +597,7 @@ fn unreported(
             severity: Severity::Unknown,
             what: "not every node's settings are known".to_owned(),
             effect: format!("it cannot be told whether these concern you: {}", open.join("; ")),
-            evidence: settings.unreported(&grave),
+            evidence: settings.missing_settings(&grave),
             remedy: "upgrade the host agents that do not report them, then assess again".to_owned(),
             source: String::new(),
         },

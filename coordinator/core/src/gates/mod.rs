@@ -27,12 +27,12 @@ use crate::{
     view::View,
 };
 
-pub(crate) use after_host::{is_target, settling};
-pub(crate) use availability::{at_stake, copies_are_down, may_kill};
-pub(crate) use host_agents::{nodes_down, nodes_missing};
-pub(crate) use input::version_of;
+pub(crate) use after_host::{is_target, settling_times};
+pub(crate) use availability::{has_unavailable_chunks, killable_controllers, last_copy_warning};
+pub(crate) use host_agents::{nodes_down, unaccepted_down_nodes};
+pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
-pub(crate) use software::{WITHOUT_SHOULD, mismatches, package_of};
+pub(crate) use software::{WITHOUT_SHOULD, mismatched_plugins, package_of};
 
 /// How many reasons one check gives; the rest are counted.
 const REASONS_MAX: usize = 10;
@@ -40,38 +40,38 @@ const REASONS_MAX: usize = 10;
 impl Gate {
     /// The name that operators see and that `--override` takes.
     pub const fn name(self) -> &'static str {
-        self.row().name
+        self.spec().name
     }
 
     /// Returns the safety rule that it serves.
     pub const fn rule(self) -> &'static str {
-        self.row().rule
+        self.spec().rule
     }
 
     /// Whether an operator may override it with a reason.
-    pub fn overridable(self) -> bool {
-        self.row().overridable || mutant_active("some-gates-stay")
+    pub fn is_overridable(self) -> bool {
+        self.spec().overridable || mutant_active("some-gates-stay")
     }
 
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|gate| gate.name() == name)
     }
 
     /// The checks that run in a phase, in order.
-    pub fn asked(moment: GatePhase) -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(move |gate| gate.row().moments.contains(&moment))
+    pub fn for_phase(moment: GatePhase) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(move |gate| gate.spec().moments.contains(&moment))
     }
 
     pub fn evaluate(self, input: &GateInput<'_>) -> Decision {
-        self.look(input).0
+        self.evaluate_with_note(input).0
     }
 
     /// Evaluates the check, and returns any note that operators should see although it passes.
-    fn look(self, input: &GateInput<'_>) -> (Decision, Option<String>) {
+    fn evaluate_with_note(self, input: &GateInput<'_>) -> (Decision, Option<String>) {
         if mutant_active(self.name()) {
             return (Decision::Pass, None);
         }
-        let (decision, note) = match (self.row().ask)(input) {
+        let (decision, note) = match (self.spec().ask)(input) {
             Ok(mut verdict) => {
                 let note = verdict.note.take();
                 (verdict.into_decision(), note)
@@ -88,30 +88,37 @@ impl Gate {
 }
 
 /// Evaluates several checks, and attaches the operator's overrides to their findings.
-pub fn ask(gates: impl IntoIterator<Item = Gate>, input: &GateInput<'_>) -> Vec<Finding> {
-    gates.into_iter().map(|gate| finding(gate, gate.look(input), input)).collect()
+pub fn evaluate_gates(
+    gates: impl IntoIterator<Item = Gate>,
+    input: &GateInput<'_>,
+) -> Vec<Finding> {
+    gates
+        .into_iter()
+        .map(|gate| build_finding(gate, gate.evaluate_with_note(input), input))
+        .collect()
 }
 
 /// Evaluates every check of the input's phase.
-pub fn ask_all(input: &GateInput<'_>) -> Vec<Finding> {
-    let counts = |gate: &Gate| input.turn.is_none() || !gate.row().for_upgrades;
-    let mut findings = ask(Gate::asked(input.moment).filter(counts), input);
-    for cluster in input.state.beside(input.cluster, input.turn) {
-        findings.extend(against_beside(cluster, input));
+pub fn evaluate_all(input: &GateInput<'_>) -> Vec<Finding> {
+    let counts = |gate: &Gate| input.turn.is_none() || !gate.spec().for_upgrades;
+    let mut findings = evaluate_gates(Gate::for_phase(input.moment).filter(counts), input);
+    for cluster in input.state.colocated_clusters(input.cluster, input.turn) {
+        findings.extend(colocated_cluster_findings(cluster, input));
     }
     findings
 }
 
 /// The findings against a turn in another cluster on the same host. No down node of that cluster has been accepted.
-fn against_beside(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
+fn colocated_cluster_findings(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     let mut overrides = input.overrides.to_vec();
     overrides.retain(|it| it.gate != Gate::NodesUp.name());
     // These concern the lock, which covers all of the host's clusters.
     let of_the_lock = [Gate::LocksClosed, Gate::Campaign];
-    let gates = Gate::asked(input.moment)
-        .filter(|gate| !gate.row().for_upgrades && !of_the_lock.contains(gate));
-    let mut findings = ask(gates, &GateInput { cluster, overrides: &overrides, ..*input });
-    findings.retain(|finding| !finding.decision.passes());
+    let gates = Gate::for_phase(input.moment)
+        .filter(|gate| !gate.spec().for_upgrades && !of_the_lock.contains(gate));
+    let mut findings =
+        evaluate_gates(gates, &GateInput { cluster, overrides: &overrides, ..*input });
+    findings.retain(|finding| !finding.decision.is_pass());
     for finding in &mut findings {
         if let Decision::Wait { reasons } | Decision::Block { reasons } = &mut finding.decision {
             reasons
@@ -122,7 +129,7 @@ fn against_beside(cluster: &ClusterId, input: &GateInput<'_>) -> Vec<Finding> {
     findings
 }
 
-fn finding(
+fn build_finding(
     gate: Gate,
     (decision, note): (Decision, Option<String>),
     input: &GateInput<'_>,
@@ -131,7 +138,7 @@ fn finding(
     let by_name = gate == Gate::NodesUp && input.rollout.is_some_and(|r| r.plan.down.is_some());
     // Not overridable: the host agent would still refuse before it stops a node.
     let stays = decision.reasons().iter().any(|why| why.code == Code::StopScriptTooWide);
-    let may_be = gate.overridable() && !by_name && !stays && !decision.passes();
+    let may_be = gate.is_overridable() && !by_name && !stays && !decision.is_pass();
     let set_aside = input.overrides.iter().find(|o| may_be && o.gate == gate.name());
     Finding {
         gate: gate.name().to_owned(),
@@ -143,49 +150,49 @@ fn finding(
 }
 
 /// Whether the check passes, or an operator overrode it.
-pub fn passes(finding: &Finding) -> bool {
-    finding.overridden.is_some() || finding.decision.passes()
+pub fn is_passing(finding: &Finding) -> bool {
+    finding.overridden.is_some() || finding.decision.is_pass()
 }
 
 /// Whether a finding lets a rollout start: it passes, or it only waits.
 pub fn allows_start(finding: &Finding) -> bool {
     let waits = matches!(finding.decision, Decision::Wait { .. })
-        && Gate::named(&finding.gate).is_some_and(|gate| gate.row().may_wait);
-    passes(finding) || waits
+        && Gate::from_name(&finding.gate).is_some_and(|gate| gate.spec().may_wait);
+    is_passing(finding) || waits
 }
 
 /// Returns the reasons of all findings that do not pass.
 pub fn failures(findings: &[Finding]) -> Vec<Reason> {
-    findings.iter().filter(|f| !passes(f)).flat_map(|f| f.decision.reasons().to_vec()).collect()
+    findings.iter().filter(|f| !is_passing(f)).flat_map(|f| f.decision.reasons().to_vec()).collect()
 }
 
 /// The checks after a host (S7).
-pub fn after(
+pub fn evaluate_after_host(
     state: &State,
     view: &View,
     rollout: &Rollout,
     host: &HostId,
     now_ms: u64,
 ) -> Vec<Finding> {
-    ask_all(&GateInput::of_rollout(state, view, rollout, After, Some(host), now_ms))
+    evaluate_all(&GateInput::for_rollout(state, view, rollout, After, Some(host), now_ms))
 }
 
 /// The checks before a host is held.
-pub fn before(
+pub fn evaluate_before_host(
     state: &State,
     view: &View,
     rollout: &Rollout,
     host: &HostId,
     now_ms: u64,
 ) -> Vec<Finding> {
-    ask_all(&GateInput::of_rollout(state, view, rollout, Grant, Some(host), now_ms))
+    evaluate_all(&GateInput::for_rollout(state, view, rollout, Grant, Some(host), now_ms))
 }
 
 /// A check's result. An error is a missing fact, or the check's only finding; either makes it wait.
 type GateResult = Result<GateVerdict, Reason>;
 
 /// Runs a check on every host of the input. Missing facts of a host become a wait.
-fn each_host(
+fn check_each_host(
     input: &GateInput<'_>,
     ask: impl Fn(&HostId, &HostFacts, &mut GateVerdict) -> Result<(), Reason>,
 ) -> GateVerdict {
@@ -222,7 +229,7 @@ impl GateVerdict {
     }
 
     /// Blocking reasons come before waits.
-    pub(crate) fn first(&self) -> Option<&Reason> {
+    pub(crate) fn first_reason(&self) -> Option<&Reason> {
         self.blocks.first().or_else(|| self.waits.first())
     }
 
@@ -233,12 +240,12 @@ impl GateVerdict {
     }
 
     /// Sets a note for operators that does not fail the check.
-    pub(crate) fn note(&mut self, text: String) {
+    pub(crate) fn set_note(&mut self, text: String) {
         self.note = Some(text);
     }
 
     /// Counts further similar reasons without listing them.
-    const fn more(&mut self, count: usize) {
+    const fn add_omitted(&mut self, count: usize) {
         self.more = self.more.saturating_add(count);
     }
 
@@ -316,13 +323,13 @@ macro_rules! gates {
             pub const ALL: [Self; [$(stringify!($gate)),+].len()] = [$(Self::$gate),+];
 
             /// Describes what is true when the check passes.
-            pub(crate) const fn proves(self) -> &'static str {
+            pub(crate) const fn pass_text(self) -> &'static str {
                 match self {
                     $(Self::$gate => $proves,)+
                 }
             }
 
-            const fn row(self) -> GateSpec {
+            const fn spec(self) -> GateSpec {
                 match self {
                     $(Self::$gate => $row,)+
                 }
@@ -349,7 +356,7 @@ gates! {
         => row("holds-closed", "S3", &[Start, Grant, FirstPermit], host_agents::locks_closed),
     /// Every DolphinDB controller has its own settings again.
     DebtsPaid: "every temporary setting is restored"
-        => row("debts-paid", "S10", &[After, End], start_options::debts_paid),
+        => row("debts-paid", "S10", &[After, End], start_options::settings_restored),
     /// The facts of every host and of the cluster are present and fresh.
     FactsFresh: "what is known of hosts and cluster is new enough"
         => row("facts-fresh", "S9", &[Start, Grant, After, End], host_agents::facts_fresh),
@@ -397,7 +404,7 @@ gates! {
         => row("chunks-settled", "S7", &[Start, Grant, After], after_host::chunks_settled).overridable().may_wait(),
     /// Every chunk has its replicas, or as many as in the baseline.
     ReplicasWhole: "no chunk lacks copies"
-        => row("replicas-whole", "S7", &[Start, Grant, After], replicas::replicas_whole).overridable().may_wait(),
+        => row("replicas-whole", "S7", &[Start, Grant, After], replicas::replicas_complete).overridable().may_wait(),
     /// No recovery task waits or runs.
     RecoveryIdle: "no recovery runs"
         => row("recovery-idle", "S7", &[Start, Grant, After], after_host::recovery_idle).overridable().may_wait(),

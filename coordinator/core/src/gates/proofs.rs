@@ -20,14 +20,13 @@ use grayfin_types::{
     proofs::{Compatibility, Evidence, EvidenceKind, FeaturesInUse},
     rollout::HostPhase,
     rule::check_rule,
-    text::{duration, time},
+    text::{format_duration, format_time_progress},
 };
 
 use crate::{
     gates::{
-        GateInput, is_target,
-        known_problems::{self, is_other_line},
-        version_of,
+        GateInput, host_version, is_target,
+        known_problems::{self, is_major_change},
     },
     state::{ProofRecord, Rollout, State, Trial, TrialStage, VersionPair},
     view::View,
@@ -53,21 +52,21 @@ pub(crate) struct PathEvidence<'a> {
 }
 
 /// The evidence for the path from a version to the target on the input's cluster.
-pub(crate) fn known<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
+pub(crate) fn path_evidence<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidence<'a> {
     let compatibility = known_problems::compatibility_between(from, input.target);
     let mut known = PathEvidence { compatibility, ask: None, lacking: Vec::new() };
     let enough = known.compatibility.evidence.is_some();
-    if enough || is_target(from, input.target) || is_other_line(from, input.target) {
+    if enough || is_target(from, input.target) || is_major_change(from, input.target) {
         return known;
     }
     let (proofs, pair) = (&input.state.proofs, VersionPair::new(from, input.target));
     let uses = input
         .cluster_facts()
-        .and_then(|facts| input.known(&facts.uses, "what the cluster uses of DolphinDB"));
+        .and_then(|facts| input.require_known(&facts.uses, "what the cluster uses of DolphinDB"));
     let other = |cluster: &ClusterId| cluster != input.cluster;
     for proven in proofs.proven.iter().rev().filter(|it| it.pair == pair && other(&it.cluster)) {
         let lacks = match &uses {
-            Ok(uses) => lacks(proven, uses),
+            Ok(uses) => unproven_features(proven, uses),
             Err(why) => {
                 let why = format!("it works there, but {}", why.evidence);
                 known.lacking.push((&proven.cluster, why));
@@ -90,26 +89,26 @@ pub(crate) fn known<'a>(input: &GateInput<'a>, from: &DdbVersion) -> PathEvidenc
         known.lacking.push((&proven.cluster, why));
     }
     let trials = proofs.trials.iter().filter(|(cluster, it)| it.pair == pair && other(cluster));
-    known.lacking.extend(trials.map(|(cluster, trial)| (cluster, standing(trial))));
+    known.lacking.extend(trials.map(|(cluster, trial)| (cluster, describe_trial(trial))));
     known.lacking.truncate(NAMED_MAX);
     known
 }
 
 /// The worst compatibility among the input's hosts, which may run different versions.
-pub(crate) fn worst(input: &GateInput<'_>) -> Compatibility {
+pub(crate) fn worst_compatibility(input: &GateInput<'_>) -> Compatibility {
     let versions = input.hosts.iter().filter_map(|host| {
         let facts = &input.view.facts(host, input.cluster)?.value;
-        version_of(host, facts).ok()
+        host_version(host, facts).ok()
     });
     versions
-        .map(|from| known(input, &from).compatibility)
+        .map(|from| path_evidence(input, &from).compatibility)
         .min_by_key(|it| (it.evidence.is_some(), it.level.is_some(), it.level))
         .unwrap_or_else(|| known_problems::compatibility_between(input.target, input.target))
 }
 
 /// Finds a proof that a fleet rollout over these clusters would rely on, and that no operator has accepted yet. The
 /// operator can then be asked at the start, not in the middle of the night.
-pub fn unasked<'a>(
+pub fn find_unaccepted_proof<'a>(
     state: &'a State,
     view: &View,
     clusters: impl Iterator<Item = &'a ClusterId>,
@@ -125,14 +124,14 @@ pub fn unasked<'a>(
     clusters.flat_map(|cluster| state.hosts_of(cluster).map(move |it| (cluster, it))).find_map(
         |(cluster, host)| {
             let facts = &view.facts(&host.host, cluster)?.value;
-            let from = version_of(&host.host, facts).ok()?;
+            let from = host_version(&host.host, facts).ok()?;
             open.iter().copied().find(|it| it.pair.from == from && &it.cluster != cluster)
         },
     )
 }
 
 /// The engines and features that a cluster uses and that the proving cluster did not.
-fn lacks(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
+fn unproven_features(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
     let engines = uses.engines.difference(&proven.engines);
     let features = uses.features.difference(&proven.features);
     let lacks: Vec<String> = engines.chain(features).cloned().collect();
@@ -140,24 +139,24 @@ fn lacks(proven: &ProofRecord, uses: &FeaturesInUse) -> Vec<String> {
 }
 
 /// Describes another cluster's progress towards a proof.
-fn standing(trial: &Trial) -> String {
+fn describe_trial(trial: &Trial) -> String {
     match &trial.stage {
         TrialStage::Upgrading => format!(
             "it is being upgraded; both versions have run side by side for {}",
-            time(trial.side_by_side_ms, SIDE_BY_SIDE_MS)
+            format_time_progress(trial.side_by_side_ms, SIDE_BY_SIDE_MS)
         ),
         TrialStage::Watched if trial.watched_ms >= WATCHED_MS => {
             "it is upgraded, but not all its nodes were seen again after a day".to_owned()
         }
         TrialStage::Watched => format!(
             "it is upgraded, and no node has restarted by itself for {}",
-            time(trial.watched_ms, WATCHED_MS)
+            format_time_progress(trial.watched_ms, WATCHED_MS)
         ),
         TrialStage::Void { why } => format!("it is no proof: {why}"),
     }
 }
 
-pub(crate) fn trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
+pub(crate) fn begin_trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
     let froms: BTreeSet<&DdbVersion> =
         plan.hosts.iter().filter_map(|it| it.from.as_ref()).collect();
     let done = plan.hosts.iter().find(|host| host.already_done);
@@ -180,7 +179,7 @@ pub(crate) fn trial(plan: &Plan, rollout: &grayfin_types::RolloutId) -> Trial {
 }
 
 /// Why a successful rollout cannot prove its pair after the day of watching; `None` if it can.
-pub(crate) fn lacking(trial: &Trial, rollout: &Rollout) -> Option<String> {
+pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String> {
     let Some(uses) = &trial.uses else {
         return Some("it was not known what it uses of DolphinDB".to_owned());
     };
@@ -193,14 +192,14 @@ pub(crate) fn lacking(trial: &Trial, rollout: &Rollout) -> Option<String> {
     if trial.side_by_side_ms < SIDE_BY_SIDE_MS {
         return Some(format!(
             "both versions ran side by side for {}, not for an hour (`--pause-after first` gives the time)",
-            duration(trial.side_by_side_ms)
+            format_duration(trial.side_by_side_ms)
         ));
     }
     if let Some(host) = rollout.hosts.iter().find(|run| !trial.processes.contains_key(&run.host)) {
         return Some(format!("the nodes of {} were not seen at its end", host.host));
     }
     let total = rollout.canary.total(None);
-    if total.lost > 0 || total.verified == 0 || !rollout.canary.checked() {
+    if total.lost > 0 || total.verified == 0 || !rollout.canary.is_round_answered() {
         return Some("the canary has read no rows back, or not all".to_owned());
     }
     let unread = uses.engines.iter().find(|engine| !is_read_back(rollout, engine));

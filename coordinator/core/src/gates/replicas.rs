@@ -10,29 +10,29 @@ use grayfin_types::{
     cluster::{BaselineComparison, ChunkFacts, UnsettledChunk},
     reason::{Observed, Reason},
     rule::check_rule,
-    text::some,
+    text::pluralize,
 };
 
 use crate::{
     gates::{GateInput, GatePhase, GateResult, GateVerdict},
-    operator_actions::start_agent,
+    operator_actions::start_agent_remedy,
     state::Rollout,
-    view::{are_too_many, short_of_replicas},
+    view::{exceeds_baseline_max, under_replicated},
 };
 
 const REMEDY: &str = "recovery brings them back by itself; if this stays, have the data nodes report again (triggerNodeReport), see getRecoveryTaskStatus(), or copyReplicas";
 
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
-pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
-    if input.moment == GatePhase::Grant && input.replicas_given_up() {
+pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
+    if input.moment == GatePhase::Grant && input.has_accepted_down_replicas() {
         // Another check ensures that each chunk has a replica elsewhere.
         return Ok(GateVerdict::default());
     }
     let facts = input.cluster_facts()?;
-    let factor = *input.known(&facts.replication_factor, "dfsReplicationFactor")?;
+    let factor = *input.require_known(&facts.replication_factor, "dfsReplicationFactor")?;
     let chunks = input.chunks()?;
-    let alive = input.alive()?;
-    let short = short_of_replicas(chunks, factor);
+    let alive = input.live_nodes()?;
+    let short = under_replicated(chunks, factor);
     let mut verdict = GateVerdict::default();
     // There is no baseline for the other clusters of a host in turn: there, each chunk needs all of its replicas.
     let before = match input.rollout {
@@ -44,19 +44,26 @@ pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
         None => None,
     };
     let Some((listed, baseline)) = before else {
-        before_the_first_host(input, chunks, factor, &mut verdict);
+        check_before_baseline(input, chunks, factor, &mut verdict);
         return Ok(verdict);
     };
     let allowed = |chunk: &UnsettledChunk| {
         baseline.iter().any(|b| b.id == chunk.id && b.replica_count <= chunk.replica_count)
     };
     let given = if let Some(rollout) = listed {
-        let compared = compared(input, rollout, chunks)?;
+        let compared = baseline_comparison(input, rollout, chunks)?;
         for chunk in &compared.examples {
-            verdict.wait(missing(&chunk.path, &chunk.id, chunk.replicas, chunk.needed));
+            verdict.wait(missing_replicas_reason(
+                &chunk.path,
+                &chunk.id,
+                chunk.replicas,
+                chunk.needed,
+            ));
         }
         let named = compared.examples.len();
-        verdict.more(usize::try_from(compared.fewer).unwrap_or(usize::MAX).saturating_sub(named));
+        verdict.add_omitted(
+            usize::try_from(compared.fewer).unwrap_or(usize::MAX).saturating_sub(named),
+        );
         // Each of them has what it needs, or is named above.
         chunks.short.as_ref().map_or(0, |short| short.complete)
     } else {
@@ -64,16 +71,17 @@ pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
             let before = baseline.iter().find(|b| b.id == chunk.id);
             let needed = before.map_or(factor, |b| b.replica_count);
             let (id, has) = (&chunk.id, chunk.replica_count);
-            verdict.wait(missing(&chunk.path, id, has, needed));
+            verdict.wait(missing_replicas_reason(&chunk.path, id, has, needed));
         }
         short.iter().filter(|c| c.state == "COMPLETE" && allowed(c)).count() as u64
     };
     // Nodes may have gone down since the scan. This can only find more under-replicated chunks.
-    let (found, example) = match chunks.short_of(factor, |node| alive.contains(node)) {
+    let (found, example) = match chunks.count_under_replicated(factor, |node| alive.contains(node))
+    {
         Ok(found) => found,
         Err(node) => {
             let why = format!("`{node}` has gone down since they were counted");
-            verdict.wait(input.unknown("how many replicas chunks have", &why));
+            verdict.wait(input.unknown_fact("how many replicas chunks have", &why));
             return Ok(verdict);
         }
     };
@@ -90,7 +98,7 @@ pub(super) fn replicas_whole(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-fn missing(path: &str, id: &str, has: u32, needed: u32) -> Reason {
+fn missing_replicas_reason(path: &str, id: &str, has: u32, needed: u32) -> Reason {
     Reason::new(
         Code::ReplicasMissing,
         path,
@@ -100,16 +108,16 @@ fn missing(path: &str, id: &str, has: u32, needed: u32) -> Reason {
 }
 
 /// Chunks that are already under-replicated need no more replicas than they have, but it must be possible to list them.
-fn before_the_first_host(
+fn check_before_baseline(
     input: &GateInput<'_>,
     chunks: &ChunkFacts,
     factor: u32,
     verdict: &mut GateVerdict,
 ) {
-    let (short, max) = (short_of_replicas(chunks, factor), input.policy.baseline_max);
+    let (short, max) = (under_replicated(chunks, factor), input.policy.baseline_max);
     let listed = short.len() as u64;
     let all = chunks.short.as_ref().map_or(listed, |it| it.chunks.max(listed));
-    if chunks.short.is_none() && are_too_many(chunks, factor, max) {
+    if chunks.short.is_none() && exceeds_baseline_max(chunks, factor, max) {
         verdict.block(Reason::new(
             Code::BaselineTooLarge,
             short.first().map_or_else(String::new, |c| c.path.clone()),
@@ -121,15 +129,15 @@ fn before_the_first_host(
     } else if all > 0 {
         let (verb, they) = if all == 1 { ("has", "it needs") } else { ("have", "they need") };
         let has = if all == 1 { "it has" } else { "they have" };
-        verdict.note(format!(
+        verdict.set_note(format!(
             "{} {verb} fewer than {factor} replicas, as before the factor was raised; {they} no more than {has}. If it never was raised, repair them first",
-            some(usize::try_from(all).unwrap_or(usize::MAX), "chunk")
+            pluralize(usize::try_from(all).unwrap_or(usize::MAX), "chunk")
         ));
     }
 }
 
 /// The comparison of the chunks with the baseline list, or why no host agent reports one.
-fn compared<'a>(
+fn baseline_comparison<'a>(
     input: &GateInput<'a>,
     rollout: &Rollout,
     chunks: &'a ChunkFacts,
@@ -141,12 +149,12 @@ fn compared<'a>(
     };
     match told {
         Some(Observed::Known(it)) if check_rule("list-from-before", is_known(it)) => return Ok(it),
-        Some(Observed::Unknown(why)) => return Err(input.unknown(what, why)),
+        Some(Observed::Unknown(why)) => return Err(input.unknown_fact(what, why)),
         Some(Observed::Known(_)) | None => {}
     }
     let keepers = rollout.lists.keys();
     if keepers.clone().any(|host| input.view.is_connected(host) && !input.hosts.contains(host)) {
-        return Err(input.unknown(what, "the next scan is not there yet"));
+        return Err(input.unknown_fact(what, "the next scan is not there yet"));
     }
     let names: Vec<String> = keepers.clone().map(|host| format!("`{host}`")).collect();
     let away = keepers.clone().find(|host| !input.view.is_connected(host));
@@ -157,6 +165,6 @@ fn compared<'a>(
             "{what} is known on {} alone, and no host agent there can look now",
             names.join(", ")
         ),
-        away.map_or_else(|| "it goes on when the host is up".to_owned(), start_agent),
+        away.map_or_else(|| "it goes on when the host is up".to_owned(), start_agent_remedy),
     ))
 }

@@ -13,10 +13,9 @@ use grayfin_types::{
 
 use crate::{
     gates::{
-        GateInput, GateResult, GateVerdict, each_host, is_target,
-        known_problems::{self, is_other_line},
+        GateInput, GateResult, GateVerdict, check_each_host, host_version, is_target,
+        known_problems::{self, is_major_change},
         proofs::{self, PathEvidence},
-        version_of,
     },
     state::{PackageRecord, State},
     view::View,
@@ -32,28 +31,32 @@ pub(crate) fn is_needed(
     let (platform, target) = parse_name(file)?;
     let facts = &view.facts(host, cluster)?.value;
     // A surplus package does no harm; a missing one does.
-    let Ok(from) = version_of(host, facts) else { return Some(true) };
+    let Ok(from) = host_version(host, facts) else { return Some(true) };
     Some(
         from.numbers() < target.numbers()
-            && !is_other_line(&from, &target)
-            && target.continues(&from, platform == Platform::Arm64),
+            && !is_major_change(&from, &target)
+            && target.is_successor_variant(&from, platform == Platform::Arm64),
     )
 }
 
 /// The state of a package's transfer to an installation.
-pub(crate) fn arrival(
+pub(crate) fn transfer_state(
     view: &View,
     host: &HostId,
     cluster: &ClusterId,
     file: &str,
 ) -> TransferState {
-    let said = view.packages.of(host, cluster, file).cloned().unwrap_or(TransferState::Unknown);
+    let said = view
+        .packages
+        .transfer_state(host, cluster, file)
+        .cloned()
+        .unwrap_or(TransferState::Unknown);
     let past = is_needed(view, host, cluster, file) == Some(false);
     if said == TransferState::Unknown && past { TransferState::NotNeeded } else { said }
 }
 
 /// The added packages of a version: there is one per CPU architecture.
-pub(crate) fn of_version<'a>(
+pub(crate) fn added_packages<'a>(
     state: &'a State,
     target: &'a DdbVersion,
 ) -> impl Iterator<Item = (&'a String, &'a PackageRecord)> {
@@ -65,12 +68,12 @@ pub(crate) fn of_version<'a>(
 const SPARE_BYTES: u64 = 64 << 20;
 
 pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| {
-        let from = version_of(host, facts)?;
+    Ok(check_each_host(input, |host, facts, verdict| {
+        let from = host_version(host, facts)?;
         if is_target(&from, input.target) {
             return Ok(());
         }
-        if is_other_line(&from, input.target) {
+        if is_major_change(&from, input.target) {
             verdict.block(Reason::new(
                 Code::MajorLine,
                 host.to_string(),
@@ -82,12 +85,13 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
             ));
             return Ok(());
         }
-        let PathEvidence { compatibility: found, ask, lacking } = proofs::known(input, &from);
+        let PathEvidence { compatibility: found, ask, lacking } =
+            proofs::path_evidence(input, &from);
         if found.evidence.is_some() || input.compat_accepted.is_some() {
             return Ok(());
         }
         // The vendor's support does not help with a downgrade.
-        if let Some(why) = older(input, host, facts, &from) {
+        if let Some(why) = downgrade_reason(input, host, facts, &from) {
             verdict.block(why);
             return Ok(());
         }
@@ -128,8 +132,8 @@ pub(super) fn compat(input: &GateInput<'_>) -> GateResult {
 }
 
 pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| {
-        if let Some(why) = older(input, host, facts, &version_of(host, facts)?) {
+    Ok(check_each_host(input, |host, facts, verdict| {
+        if let Some(why) = downgrade_reason(input, host, facts, &host_version(host, facts)?) {
             verdict.block(why);
         }
         Ok(())
@@ -137,7 +141,7 @@ pub(super) fn downgrade(input: &GateInput<'_>) -> GateResult {
 }
 
 /// The reason to block if the target is older than what a host runs.
-fn older(
+fn downgrade_reason(
     input: &GateInput<'_>,
     host: &HostId,
     facts: &HostFacts,
@@ -166,8 +170,8 @@ fn older(
 const SHARK: &str = "SHARK";
 
 pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| {
-        let from = version_of(host, facts)?;
+    Ok(check_each_host(input, |host, facts, verdict| {
+        let from = host_version(host, facts)?;
         if facts.licence.known().is_some_and(|it| it.product == SHARK) {
             verdict.block(Reason::new(
                 Code::VariantMismatch,
@@ -180,7 +184,7 @@ pub(super) fn variant(input: &GateInput<'_>) -> GateResult {
         // The architecture is in the package's name. Without a package, check `package` blocks.
         let on_arm64 = package_of(facts, input.target)
             .is_none_or(|found| matches!(parse_name(&found.file), Some((Platform::Arm64, _))));
-        if !input.target.continues(&from, on_arm64) {
+        if !input.target.is_successor_variant(&from, on_arm64) {
             let word = |v: &DdbVersion| {
                 if v.variant().is_empty() { "plain".to_owned() } else { v.variant().to_owned() }
             };
@@ -212,9 +216,9 @@ pub(crate) fn package_of<'a>(
 }
 
 pub(super) fn package(input: &GateInput<'_>) -> GateResult {
-    let mut verdict = each_host(input, |host, facts, verdict| {
+    let mut verdict = check_each_host(input, |host, facts, verdict| {
         let Some(found) = package_of(facts, input.target) else {
-            missing(input, host, &facts.packages, verdict);
+            report_missing_package(input, host, &facts.packages, verdict);
             return Ok(());
         };
         match &found.intact {
@@ -245,15 +249,19 @@ pub(super) fn package(input: &GateInput<'_>) -> GateResult {
                 return Ok(());
             }
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_at(host, "whether the package is intact", why));
+                verdict.wait(GateInput::unknown_host_fact(
+                    host,
+                    "whether the package is intact",
+                    why,
+                ));
             }
         }
         match &found.sha256 {
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_at(host, "the package's checksum", why));
+                verdict.wait(GateInput::unknown_host_fact(host, "the package's checksum", why));
             }
             Observed::Known(digest) => {
-                if let Some(why) = another_than_added(input, host, found, digest) {
+                if let Some(why) = added_package_mismatch(input, host, found, digest) {
                     verdict.block(why);
                 }
             }
@@ -292,7 +300,7 @@ pub(super) fn package(input: &GateInput<'_>) -> GateResult {
 }
 
 /// A package that was put on a host by hand must be the one that was added, if one was.
-fn another_than_added(
+fn added_package_mismatch(
     input: &GateInput<'_>,
     host: &HostId,
     found: &PackageFacts,
@@ -320,7 +328,7 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
     let without = input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD);
     let least = if without { BackupClass::Must } else { BackupClass::Should };
-    Ok(each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, verdict| {
         let found = package_of(facts, input.target);
         let unpacked = match found.map(|p| &p.unpacked_bytes) {
             Some(Observed::Known(bytes)) => *bytes,
@@ -331,7 +339,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                 0
             }
             Some(Observed::Unknown(why)) => {
-                return Err(GateInput::unknown_at(host, "the package's unpacked size", why));
+                return Err(GateInput::unknown_host_fact(host, "the package's unpacked size", why));
             }
             // Check `package` reports that it is missing.
             None => 0,
@@ -347,7 +355,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                     }
                 }
                 Observed::Unknown(why) => {
-                    return Err(GateInput::unknown_at(
+                    return Err(GateInput::unknown_host_fact(
                         host,
                         &format!("the size of `{}`", part.path),
                         why,
@@ -370,7 +378,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         for purpose in ["backup", "installation"] {
             if !facts.volumes.iter().any(|v| v.purpose == purpose) {
                 let what = format!("the room on the {purpose} volume");
-                verdict.wait(GateInput::unknown_at(
+                verdict.wait(GateInput::unknown_host_fact(
                     host,
                     &what,
                     "the host agent did not report it",
@@ -394,13 +402,13 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
                     format!("{host}: {}", volume.path),
                     format!(
                         "{} are free; backup and upgrade need {}, and {} must stay free",
-                        text::bytes(volume.free_bytes),
-                        text::bytes(*bytes),
-                        text::bytes(floor)
+                        text::format_bytes(volume.free_bytes),
+                        text::format_bytes(*bytes),
+                        text::format_bytes(floor)
                     ),
                     format!(
                         "free {} there, or point `backup_dir` to another volume{leaner}",
-                        text::bytes(missing)
+                        text::format_bytes(missing)
                     ),
                 ));
             }
@@ -414,12 +422,12 @@ const LISTS_LOADED_PLUGINS: [u16; 3] = [3, 0, 2];
 
 /// Tells whether a plugin's version is of a release.
 fn is_of_release(version: &str, release: [u16; 3]) -> bool {
-    numbers(version).get(..3) == Some(&release[..])
+    version_numbers(version).get(..3) == Some(&release[..])
 }
 
 /// Tells whether it is known that no node of a host has loaded a plugin.
 fn is_unused(host: &HostId, facts: &HostFacts, name: &str, version: &str) -> bool {
-    let Ok(from) = version_of(host, facts) else { return false };
+    let Ok(from) = host_version(host, facts) else { return false };
     let is_loaded = |it: &MemoryObject| it.kind == "plugin" && it.name.eq_ignore_ascii_case(name);
     let cannot_be_loaded = !version.is_empty() && !is_of_release(version, from.release());
     match facts.memory.known() {
@@ -431,7 +439,7 @@ fn is_unused(host: &HostId, facts: &HostFacts, name: &str, version: &str) -> boo
 
 /// Returns the plugins of a host that neither match a version nor are replaced by its package. The vendor bundles a few
 /// that lag behind: those count unless they are known to be unused.
-pub(crate) fn mismatches<'a>(
+pub(crate) fn mismatched_plugins<'a>(
     host: &'a HostId,
     facts: &'a HostFacts,
     target: &DdbVersion,
@@ -451,18 +459,18 @@ pub(crate) fn mismatches<'a>(
 }
 
 pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, verdict| {
         if let Observed::Unknown(why) = &facts.plugins {
-            return Err(GateInput::unknown_at(host, "the list of plugins", why));
+            return Err(GateInput::unknown_host_fact(host, "the list of plugins", why));
         }
         let package = package_of(facts, input.target);
-        if package.is_none() && of_version(input.state, input.target).next().is_some() {
+        if package.is_none() && added_packages(input.state, input.target).next().is_some() {
             // The package is being transferred, and its plugins are unknown until it arrives.
             return Ok(());
         }
         // An uninspected package's plugins are unknown; the check that needs the package reports that.
         let is_read = package.is_some_and(|package| package.sha256.known().is_some());
-        let misfits = mismatches(host, facts, input.target);
+        let misfits = mismatched_plugins(host, facts, input.target);
         for (name, version) in misfits.filter(|(_, version)| is_read || !version.is_empty()) {
             let is = match version {
                 "" => "its description names no version".to_owned(),
@@ -491,12 +499,14 @@ pub(super) fn start_blockers(input: &GateInput<'_>) -> GateResult {
 }
 
 pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, verdict| {
         let licence = match &facts.licence {
             Observed::Known(licence) => licence,
             // No node runs there that could report the licence, or that could fail to restart.
-            Observed::Unknown(_) if !input.given_up(host).is_empty() => return Ok(()),
-            Observed::Unknown(why) => return Err(GateInput::unknown_at(host, "the licence", why)),
+            Observed::Unknown(_) if !input.accepted_exited_nodes(host).is_empty() => return Ok(()),
+            Observed::Unknown(why) => {
+                return Err(GateInput::unknown_host_fact(host, "the licence", why));
+            }
         };
         match &licence.days_left {
             Observed::Known(days) if *days > 0 => {}
@@ -510,7 +520,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 "put a new dolphindb.lic in place first (`updateLicense()` on each node)",
             )),
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_at(host, "the licence's expiry", why));
+                verdict.wait(GateInput::unknown_host_fact(host, "the licence's expiry", why));
             }
         }
         match &licence.version_cap {
@@ -525,7 +535,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 )),
                 None => {
                     let why = format!("`{cap}` is not a version");
-                    verdict.wait(GateInput::unknown_at(
+                    verdict.wait(GateInput::unknown_host_fact(
                         host,
                         "the licence's highest version",
                         &why,
@@ -533,7 +543,11 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
                 }
             },
             Observed::Unknown(why) => {
-                verdict.wait(GateInput::unknown_at(host, "the licence's highest version", why));
+                verdict.wait(GateInput::unknown_host_fact(
+                    host,
+                    "the licence's highest version",
+                    why,
+                ));
             }
         }
         Ok(())
@@ -541,7 +555,7 @@ pub(super) fn licence(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Reads the leading numbers of a dotted version.
-fn numbers(text: &str) -> Vec<u16> {
+fn version_numbers(text: &str) -> Vec<u16> {
     let first = text.split(|c: char| c.is_whitespace() || c == '_').next().unwrap_or_default();
     first.split('.').map_while(|part| part.parse().ok()).collect()
 }
@@ -553,7 +567,7 @@ const MIB: u64 = 1 << 20;
 const NAMED_MAX: usize = 5;
 
 /// Names the versions of which there is a package: perhaps the target was mistyped.
-fn others(input: &GateInput<'_>, there: &[PackageFacts]) -> String {
+fn available_versions_hint(input: &GateInput<'_>, there: &[PackageFacts]) -> String {
     let added = input.state.packages.keys().filter_map(|file| parse_name(file));
     let known = there.iter().map(|package| package.version.clone());
     let known: BTreeSet<DdbVersion> = known.chain(added.map(|(_, version)| version)).collect();
@@ -562,15 +576,15 @@ fn others(input: &GateInput<'_>, there: &[PackageFacts]) -> String {
 }
 
 /// Adds to `verdict` why the target's package is not on a host yet, with the remedy.
-fn missing(
+fn report_missing_package(
     input: &GateInput<'_>,
     host: &HostId,
     there: &[PackageFacts],
     verdict: &mut GateVerdict,
 ) {
-    let arrival = |file: &str| arrival(input.view, host, input.cluster, file);
+    let arrival = |file: &str| transfer_state(input.view, host, input.cluster, file);
     let mut found: Vec<(&String, &PackageRecord, TransferState)> =
-        of_version(input.state, input.target)
+        added_packages(input.state, input.target)
             .map(|(file, added)| (file, added, arrival(file)))
             .collect();
     // Prefer the package for this host's architecture.
@@ -582,7 +596,7 @@ fn missing(
             host.to_string(),
             format!(
                 "no file for {target} is in its package folder, and none was added{}",
-                others(input, there)
+                available_versions_hint(input, there)
             ),
             format!(
                 "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package folder of each host, named exactly as the vendor names it"
@@ -619,7 +633,9 @@ fn missing(
             "it is not fetched: this host cannot be upgraded to it".to_owned(),
             "the other checks say why",
         )),
-        TransferState::Unknown if input.view.packages.of(host, input.cluster, file).is_none() => {
+        TransferState::Unknown
+            if input.view.packages.transfer_state(host, input.cluster, file).is_none() =>
+        {
             verdict.wait(Reason::new(
                 Code::AgentMissing,
                 subject,

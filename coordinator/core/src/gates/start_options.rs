@@ -9,44 +9,44 @@ use grayfin_types::{
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rule::check_rule,
-    text::{self, duration, typed},
+    text::{self, format_duration, shell_quote},
     vouch::VouchedFact,
 };
 
 use crate::{
     data_loss,
-    forecast::{Forecast, down_ms},
-    gates::{GateInput, GatePhase, GateResult, GateVerdict, each_host},
+    forecast::{Forecast, downtime_ms},
+    gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
     locks,
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
-    temporary_settings::open as unrestored,
+    temporary_settings::outstanding_settings as unrestored,
     view::LiveCanary,
-    windows::{closed, held, partner_busy},
+    windows::{closed_reason, hold_reason, partner_busy_reason},
 };
 
 /// The most rows a second that the canary may write, so that no client of the site notices it.
 const CANARY_RATE_MAX: u32 = 10_000;
 
 pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
-    Ok(each_host(input, |host, facts, verdict| {
+    Ok(check_each_host(input, |host, facts, verdict| {
         let memory = match &facts.memory {
             Observed::Known(memory) => memory,
             Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Memory) => return Ok(()),
             Observed::Unknown(why) => {
-                let unknown = GateInput::unknown_at(host, "what lives only in memory", why);
+                let unknown = GateInput::unknown_host_fact(host, "what lives only in memory", why);
                 return Err(input.offer_vouch(host, VouchedFact::Memory, unknown));
             }
         };
         if input.moment == GatePhase::After {
-            missing_after(input, host, memory, verdict);
+            check_memory_restored(input, host, memory, verdict);
         } else {
-            would_vanish(input, memory, verdict);
+            check_memory_at_risk(input, memory, verdict);
         }
         Ok(())
     }))
 }
 
-fn would_vanish(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut GateVerdict) {
+fn check_memory_at_risk(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut GateVerdict) {
     for object in memory.iter().filter(|o| !o.provided_for) {
         let name = object.loss_name();
         if !check_rule("loss-accepted", input.accepted_losses.contains(&name)) {
@@ -58,7 +58,7 @@ fn would_vanish(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut Ga
                     "it exists only in memory, and no startup script creates it again: a restart loses it",
                     format!(
                         "have startup.dos create it, or accept the loss with `--accept-loss {}`",
-                        typed(&name)
+                        shell_quote(&name)
                     ),
                 ),
             );
@@ -67,7 +67,7 @@ fn would_vanish(input: &GateInput<'_>, memory: &[MemoryObject], verdict: &mut Ga
 }
 
 /// After a host, the in-memory objects that were provided for must exist again.
-fn missing_after(
+fn check_memory_restored(
     input: &GateInput<'_>,
     host: &HostId,
     now: &[MemoryObject],
@@ -89,15 +89,16 @@ fn missing_after(
 }
 
 pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
-    let blocks = data_loss::of_cluster(input.state, input.cluster).collect();
+    let blocks = data_loss::blocking_losses(input.state, input.cluster).collect();
     let mut verdict = GateVerdict { blocks, ..GateVerdict::default() };
     // The event log of the rollout that lost the rows is closed, so the next one's records who acknowledged them.
-    let before = input.state.newest(Some(input.cluster)).filter(|_| input.rollout.is_none());
+    let before =
+        input.state.newest_rollout(Some(input.cluster)).filter(|_| input.rollout.is_none());
     if let Some(rollout) = before
         && let Some(loss) = &rollout.loss
         && let Some(known) = &loss.acknowledged
     {
-        verdict.note(format!(
+        verdict.set_note(format!(
             "{} acknowledged the lost rows of rollout {}: {}",
             known.by, rollout.id, known.reason
         ));
@@ -111,26 +112,26 @@ pub(super) fn recovery_wait(input: &GateInput<'_>) -> GateResult {
         // that it no longer needs, so operators are told if those would not fit.
         RecoveryPolicy::Suspend => {
             let mut verdict = GateVerdict::default();
-            let room = room_for_copies(input).ok();
-            if let Some(lacking) = room.as_ref().and_then(GateVerdict::first) {
-                verdict.note(format!(
+            let room = check_recovery_space(input).ok();
+            if let Some(lacking) = room.as_ref().and_then(GateVerdict::first_reason) {
+                verdict.set_note(format!(
                     "recovery is suspended while a host is down. If DolphinDB still makes copies afterwards, they may not fit: {}: {}",
                     lacking.subject, lacking.evidence
                 ));
             }
             Ok(verdict)
         }
-        RecoveryPolicy::Allow => room_for_copies(input),
-        RecoveryPolicy::Refuse => refused_wait(input),
+        RecoveryPolicy::Allow => check_recovery_space(input),
+        RecoveryPolicy::Refuse => check_predicted_downtime(input),
     }
 }
 
 /// DolphinDB copies the replicas of a host that stays down to the other hosts, until their volumes are full and their
 /// data nodes exit.
-fn room_for_copies(input: &GateInput<'_>) -> GateResult {
+fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
     let facts = input.cluster_facts()?;
-    if *input.known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
+    if *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")? == 0 {
         return Ok(verdict);
     }
     let volumes = |host: &HostId| {
@@ -140,7 +141,7 @@ fn room_for_copies(input: &GateInput<'_>) -> GateResult {
             facts.volumes.iter().filter(|volume| volume.purpose == VolumeFacts::DATA).collect();
         if stores && found.is_empty() {
             let why = "its host agent does not report it";
-            return Err(GateInput::unknown_at(
+            return Err(GateInput::unknown_host_fact(
                 host,
                 "the room on the volumes of its data nodes",
                 why,
@@ -167,8 +168,8 @@ fn room_for_copies(input: &GateInput<'_>) -> GateResult {
                 host.to_string(),
                 format!(
                     "DolphinDB would copy up to {} from it to the other hosts, which have room for {}",
-                    text::bytes(needed),
-                    text::bytes(free)
+                    text::format_bytes(needed),
+                    text::format_bytes(free)
                 ),
                 "leave `--recovery` out, or `--recovery suspend`: nothing is copied then",
             ));
@@ -177,23 +178,23 @@ fn room_for_copies(input: &GateInput<'_>) -> GateResult {
     Ok(verdict)
 }
 
-fn refused_wait(input: &GateInput<'_>) -> GateResult {
+fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
     let facts = input.cluster_facts()?;
-    let wait_ms = *input.known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
+    let wait_ms = *input.require_known(&facts.recovery_wait_ms, "dfsRecoveryWaitTime")?;
     let mut verdict = GateVerdict::default();
     if wait_ms == 0 {
         return Ok(verdict);
     }
     for host in input.hosts {
-        let predicted_ms = down_ms(&input.host_facts(host)?.backup);
+        let predicted_ms = downtime_ms(&input.host_facts(host)?.backup);
         if predicted_ms > wait_ms {
             verdict.block(Reason::new(
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
                     "it would be down for about {}; after {} DolphinDB copies its replicas to other nodes",
-                    duration(predicted_ms),
-                    duration(wait_ms)
+                    format_duration(predicted_ms),
+                    format_duration(wait_ms)
                 ),
                 "`--recovery suspend`, and nothing is copied; or `--recovery allow`, and wait for the copies to end; or raise dfsRecoveryWaitTime, which needs a restart",
             ));
@@ -203,7 +204,7 @@ fn refused_wait(input: &GateInput<'_>) -> GateResult {
 }
 
 /// Every DolphinDB controller's settings are restored before the checks after a host count (S10).
-pub(super) fn debts_paid(input: &GateInput<'_>) -> GateResult {
+pub(super) fn settings_restored(input: &GateInput<'_>) -> GateResult {
     let waits = unrestored(input.state, input.view, input.cluster, None, input.now_ms);
     Ok(GateVerdict { waits, ..GateVerdict::default() })
 }
@@ -211,19 +212,19 @@ pub(super) fn debts_paid(input: &GateInput<'_>) -> GateResult {
 /// Why a canary that creates partitions would soon halt its own rollout: all replicas of a new partition may be placed
 /// on one host. `None` if a fact is unknown, because the partition capacity check needs the same facts and waits for
 /// them.
-fn in_its_own_way(input: &GateInput<'_>) -> Option<Reason> {
+fn canary_placement_risk(input: &GateInput<'_>) -> Option<Reason> {
     let facts = input.cluster_facts().ok()?;
     let (level, factor) = (*facts.reliability_level.known()?, *facts.replication_factor.known()?);
     if level != 0 && factor > 1 {
         return None;
     }
-    let owners = input.hosts_of_nodes();
+    let owners = input.node_owners();
     let mut data: BTreeMap<&HostId, BTreeSet<&NodeAlias>> = BTreeMap::new();
     for node in input.nodes().ok()?.iter().filter(|n| n.spec.role == NodeRole::DataNode) {
         data.entry(owners.get(&node.spec.alias)?).or_default().insert(&node.spec.alias);
     }
     let all = data.values().flatten().copied().collect();
-    let needed = facts.needed_for_partitions(factor, &all);
+    let needed = facts.replica_requirements(factor, &all);
     // With zones, a host has all replicas only if it has those of every zone.
     let takes_all = |own: &BTreeSet<&NodeAlias>| {
         needed.iter().all(|(_, needed, members)| own.intersection(members).count() >= *needed)
@@ -241,10 +242,10 @@ fn in_its_own_way(input: &GateInput<'_>) -> Option<Reason> {
 }
 
 /// Whether the canary's writer has yet to show that it writes at its full rate, in every storage engine.
-fn is_slow(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
+fn is_ramping_up(input: &GateInput<'_>, rollout: &Rollout, live: &LiveCanary) -> bool {
     let enrolment = input.state.hosts.get(&live.host);
-    let untold =
-        enrolment.is_some_and(|it| it.awaits(input.cluster, &rollout.id, OrderKind::CanaryStart));
+    let untold = enrolment
+        .is_some_and(|it| it.is_order_pending(input.cluster, &rollout.id, OrderKind::CanaryStart));
     rollout.canary.idle || untold || matches!(live.status.state.as_str(), "idle" | "starting")
 }
 
@@ -266,7 +267,7 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
             ));
         }
         if matches!(input.canary, CanarySpec::New { .. })
-            && let Some(why) = in_its_own_way(input)
+            && let Some(why) = canary_placement_risk(input)
         {
             verdict.block(why);
         }
@@ -312,12 +313,12 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
         Some(seen) => {
             let age_ms = input.now_ms.saturating_sub(seen.at_ms);
             if age_ms > input.policy.fact_age_max_ms {
-                verdict.wait(down(format!("its last report is {} old", duration(age_ms))));
+                verdict.wait(down(format!("its last report is {} old", format_duration(age_ms))));
             } else if let Some(problem) = &seen.value.status.problem {
                 verdict.wait(down(problem.clone()));
             } else if seen.value.status.acknowledged == 0 {
                 verdict.wait(down("no row was acknowledged yet".to_owned()));
-            } else if input.host().is_some() && is_slow(input, rollout, &seen.value) {
+            } else if input.host().is_some() && is_ramping_up(input, rollout, &seen.value) {
                 let mut why = down("the canary is about to write at its full rate".to_owned());
                 // The order is written to the ledger before the writer gets it.
                 "if that lasts, see whether the disk with its host agent's state answers"
@@ -335,7 +336,7 @@ fn pass_unless(against: Option<Reason>) -> GateResult {
 
 /// A window is open, and the next host's predicted duration fits into the rest of it.
 pub(super) fn window(input: &GateInput<'_>) -> GateResult {
-    if !input.state.fleet.is_bounded(input.cluster) {
+    if !input.state.fleet.has_time_limits(input.cluster) {
         // Fast path: every rollout runs this constantly, and a prediction scans all earlier rollouts.
         return Ok(GateVerdict::default());
     }
@@ -345,7 +346,7 @@ pub(super) fn window(input: &GateInput<'_>) -> GateResult {
         let host = rollout.plan.host(input.host()?)?;
         Some(Forecast::new(input.state, &rollout.plan, Some(rollout)).host_ms(host))
     });
-    let closed = closed(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
+    let closed = closed_reason(input.state, input.view, input.cluster, host_ms.unwrap_or_default());
     pass_unless(closed.map(|(why, _)| why))
 }
 
@@ -357,25 +358,28 @@ pub(super) fn partners(input: &GateInput<'_>) -> GateResult {
     let first = |other: &Rollout| input.rollout.is_none_or(|own| place(other) < place(own));
     let (state, cluster) = (input.state, input.cluster);
     let own = input.host().and_then(|host| input.rollout?.host(host));
-    let is_begun = own.is_some_and(|run| run.disturbed());
+    let is_begun = own.is_some_and(|run| run.is_disturbed());
     for partner in state.fleet.partners(cluster) {
-        let active = state.active(partner);
+        let active = state.active_rollout(partner);
         let lock = active.and_then(|rollout| state.lock_of(&rollout.id));
         let is_locked = lock.is_some_and(|lock| lock.stage != LockStage::Asking);
         // The partner waits for the lock of a host that was begun, so that host is finished first. Its undo may have
         // failed: if it were turned back again, the two would deadlock.
         let is_finished_first = is_begun && !is_locked;
         let goes_first = !is_finished_first && active.is_some_and(first);
-        if goes_first || state.left_broken(partner).is_some() {
-            return Err(partner_busy(state, cluster, partner));
+        if goes_first || state.unsettled_broken_lock(partner).is_some() {
+            return Err(partner_busy_reason(state, cluster, partner));
         }
     }
-    pass_unless(beside_partner(input, first))
+    pass_unless(partner_lock_conflict(input, first))
 }
 
 /// Names a host that must finish first, because its lock covers a partner. A machine that serves several clusters
 /// counts for each of them (S1), whichever is upgraded there.
-fn beside_partner(input: &GateInput<'_>, first: impl Fn(&Rollout) -> bool) -> Option<Reason> {
+fn partner_lock_conflict(
+    input: &GateInput<'_>,
+    first: impl Fn(&Rollout) -> bool,
+) -> Option<Reason> {
     let (state, cluster, host) = (input.state, input.cluster, input.host()?);
     let own = input.rollout.map(|rollout| &rollout.id);
     let is_ahead = |lock: &HostLock| {
@@ -386,10 +390,10 @@ fn beside_partner(input: &GateInput<'_>, first: impl Fn(&Rollout) -> bool) -> Op
         };
         own != Some(&lock.rollout) && (lock.stage != LockStage::Asking || asks_first())
     };
-    for served in locks::covers(state, host, cluster) {
+    for served in locks::covered_clusters(state, host, cluster) {
         for partner in state.fleet.partners(&served) {
-            if state.left_broken(partner).is_some() {
-                return Some(partner_busy(state, &served, partner));
+            if state.unsettled_broken_lock(partner).is_some() {
+                return Some(partner_busy_reason(state, &served, partner));
             }
             let mut locks = state.locks.values();
             let ahead = locks.find(|lock| lock.covers.contains(partner) && is_ahead(lock));
@@ -414,5 +418,5 @@ fn beside_partner(input: &GateInput<'_>, first: impl Fn(&Rollout) -> bool) -> Op
 
 /// The fleet rollout that this rollout belongs to may continue.
 pub(super) fn campaign(input: &GateInput<'_>) -> GateResult {
-    pass_unless(input.rollout.and_then(|rollout| held(input.state, rollout)))
+    pass_unless(input.rollout.and_then(|rollout| hold_reason(input.state, rollout)))
 }

@@ -26,7 +26,7 @@ use crate::state::{
     rollout::RolloutStart,
 };
 
-pub(crate) fn wrong(why: String) -> Response {
+pub(crate) fn wrong_state(why: String) -> Response {
     Response::refused(Code::WrongState, why)
 }
 

@@ -210,7 +210,7 @@ impl CampaignMember {
     }
 
     /// Returns whether its rollout has begun and not ended.
-    pub const fn is_under_way(&self) -> bool {
+    pub const fn is_in_progress(&self) -> bool {
         matches!(self.state, ClusterState::Running | ClusterState::Halted)
     }
 }
@@ -263,7 +263,7 @@ impl Fleet {
     }
 
     /// Returns the cluster's market if its calendar is due to be queried.
-    pub fn market_wanted(&self, cluster: &ClusterId, wall_ms: u64) -> Option<&str> {
+    pub fn market_to_query(&self, cluster: &ClusterId, wall_ms: u64) -> Option<&str> {
         let known = self.market_calendar(cluster);
         self.market(cluster).filter(|_| known.is_none_or(|calendar| calendar.is_due(wall_ms)))
     }
@@ -287,7 +287,7 @@ impl Fleet {
     }
 
     /// Returns whether there are times at which no host of a cluster may be taken down.
-    pub fn is_bounded(&self, cluster: &ClusterId) -> bool {
+    pub fn has_time_limits(&self, cluster: &ClusterId) -> bool {
         let declared = self.settings().and_then(|settings| settings.clusters.get(cluster));
         declared.is_some_and(|declared| !declared.windows.is_empty())
             || self.freezes_of(cluster).next().is_some()
@@ -310,33 +310,35 @@ impl Campaign {
         }
     }
 
-    pub fn planned(&self, wave: usize) -> Option<&Wave> {
+    pub fn planned_wave(&self, wave: usize) -> Option<&Wave> {
         self.strategy.waves.get(wave)
     }
 
     /// Returns the clusters of a wave.
-    pub fn of_wave(&self, wave: usize) -> impl Iterator<Item = (&ClusterId, &CampaignMember)> {
+    pub fn wave_members(&self, wave: usize) -> impl Iterator<Item = (&ClusterId, &CampaignMember)> {
         self.members.iter().filter(move |(_, member)| member.wave == wave)
     }
 
     /// Returns whether more clusters of a wave failed than it tolerates.
-    pub fn too_many_failed(&self, wave: usize) -> bool {
-        let failed = self.of_wave(wave).filter(|(_, member)| member.has_failed()).count();
-        let tolerated = self.planned(wave).map_or(0, |planned| planned.tolerate);
+    pub fn has_too_many_failures(&self, wave: usize) -> bool {
+        let failed = self.wave_members(wave).filter(|(_, member)| member.has_failed()).count();
+        let tolerated = self.planned_wave(wave).map_or(0, |planned| planned.tolerate);
         u32::try_from(failed).unwrap_or(u32::MAX) > tolerated
     }
 
     /// Returns whether a wave was approved, or needs no approval.
     pub fn is_approved(&self, wave: usize) -> bool {
-        !self.planned(wave).is_some_and(|planned| planned.approval) || self.approved.contains(&wave)
+        !self.planned_wave(wave).is_some_and(|planned| planned.approval)
+            || self.approved.contains(&wave)
     }
 
     /// Returns the wave whose clusters wait for an operator's approval. It may be an earlier wave: a skipped cluster
     /// can be retried.
-    pub(crate) fn to_approve(&self) -> Option<usize> {
+    pub(crate) fn wave_awaiting_approval(&self) -> Option<usize> {
         let waits =
             |(_, member): (&ClusterId, &CampaignMember)| member.state == ClusterState::Waiting;
-        let is_meant = |wave: &usize| !self.is_approved(*wave) && self.of_wave(*wave).any(waits);
+        let is_meant =
+            |wave: &usize| !self.is_approved(*wave) && self.wave_members(*wave).any(waits);
         (0..=self.wave()?).find(is_meant)
     }
 
@@ -353,7 +355,10 @@ impl Campaign {
             CampaignState::Paused
         } else if self.stage == CampaignStage::Checking {
             CampaignState::Checking
-        } else if self.wave().is_some_and(|now| (0..=now).any(|wave| self.too_many_failed(wave))) {
+        } else if self
+            .wave()
+            .is_some_and(|now| (0..=now).any(|wave| self.has_too_many_failures(wave)))
+        {
             CampaignState::Halted
         } else {
             CampaignState::Running

@@ -92,12 +92,12 @@ pub struct Outbox {
     /// The last order number assigned.
     pub last: OrderNumber,
     /// Unanswered orders, oldest first. Each is resent until it is answered.
-    #[serde(deserialize_with = "still_given")]
+    #[serde(deserialize_with = "deserialize_orders")]
     pub pending: Vec<OrderEntry>,
 }
 
 /// Deserializes orders, dropping those about debts: older coordinators issued them, and no host agent accepts them.
-fn still_given<'de, D: Deserializer<'de>>(stored: D) -> Result<Vec<OrderEntry>, D::Error> {
+fn deserialize_orders<'de, D: Deserializer<'de>>(stored: D) -> Result<Vec<OrderEntry>, D::Error> {
     let mut orders = Vec::<Value>::deserialize(stored)?;
     orders.retain(|order| order.get("kind").is_none_or(|kind| kind != "debt"));
     serde_json::from_value(Value::Array(orders)).map_err(D::Error::custom)
@@ -157,7 +157,7 @@ pub enum OrderBody {
 
 impl Enrolment {
     /// Puts an order into the outbox and returns its number.
-    pub fn push(
+    pub fn push_order(
         &mut self,
         cluster: &ClusterId,
         token: Token,
@@ -173,7 +173,7 @@ impl Enrolment {
     }
 
     /// Records the ledger's position and its running hash there, as the host agent reported them.
-    pub(crate) fn heard(&mut self, position: u64, chain: &str) {
+    pub(crate) fn record_ledger_position(&mut self, position: u64, chain: &str) {
         self.ledger_position = self.ledger_position.max(position);
         if !chain.is_empty() && self.mark.as_ref().is_none_or(|mark| mark.position <= position) {
             self.mark = Some(LedgerMark { position, chain: chain.to_owned() });
@@ -181,12 +181,12 @@ impl Enrolment {
     }
 
     /// Returns whether any order is unanswered.
-    pub fn awaits_answers(&self) -> bool {
+    pub fn has_pending_orders(&self) -> bool {
         self.outboxes.values().any(|outbox| !outbox.pending.is_empty())
     }
 
     /// Finds an unanswered order.
-    pub fn pending(&self, cluster: &ClusterId, number: OrderNumber) -> Option<&OrderEntry> {
+    pub fn pending_order(&self, cluster: &ClusterId, number: OrderNumber) -> Option<&OrderEntry> {
         self.outboxes.get(cluster)?.pending.iter().find(|o| o.number == number)
     }
 
@@ -198,7 +198,12 @@ impl Enrolment {
     }
 
     /// Returns whether an order of this kind is unanswered.
-    pub fn awaits(&self, cluster: &ClusterId, rollout: &RolloutId, kind: OrderKind) -> bool {
+    pub fn is_order_pending(
+        &self,
+        cluster: &ClusterId,
+        rollout: &RolloutId,
+        kind: OrderKind,
+    ) -> bool {
         self.outboxes.get(cluster).is_some_and(|outbox| {
             outbox.pending.iter().any(|o| o.kind == kind && &o.rollout == rollout)
         })
@@ -230,7 +235,7 @@ impl Hosts {
     }
 
     pub fn get_mut(&mut self, host: &HostId) -> Option<&mut Enrolment> {
-        self.follow();
+        self.sync_index();
         let found = self.all.get_mut(host)?;
         self.changed = Some(host.clone());
         Some(found)
@@ -242,7 +247,7 @@ impl Hosts {
         host: &HostId,
         enrolment: impl FnOnce() -> Enrolment,
     ) -> &mut Enrolment {
-        self.follow();
+        self.sync_index();
         if !self.all.contains_key(host) {
             self.all.insert(host.clone(), enrolment());
         }
@@ -251,7 +256,7 @@ impl Hosts {
     }
 
     pub fn remove(&mut self, host: &HostId) {
-        self.follow();
+        self.sync_index();
         self.all.remove(host);
     }
 
@@ -284,14 +289,14 @@ impl Hosts {
     }
 
     /// Returns the hosts that claim a cluster, in order, including those declared dead.
-    pub fn claiming<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
+    pub fn in_cluster<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
         let claimed = self.claims.get(cluster).map(AsRef::as_ref);
         self.indexed(claimed).filter(move |host| host.clusters.contains(cluster))
     }
 
     /// Returns the hosts with unanswered orders, in order.
     pub fn with_orders(&self) -> impl Iterator<Item = &Enrolment> {
-        self.indexed(Some(&self.ordered)).filter(|host| host.awaits_answers())
+        self.indexed(Some(&self.ordered)).filter(|host| host.has_pending_orders())
     }
 
     /// Returns every cluster that a host claims.
@@ -299,7 +304,7 @@ impl Hosts {
         if self.unknown {
             return self.values().flat_map(|host| host.clusters.iter().cloned()).collect();
         }
-        let claimed = |cluster: &&ClusterId| self.claiming(cluster).next().is_some();
+        let claimed = |cluster: &&ClusterId| self.in_cluster(cluster).next().is_some();
         let late = self.changed.iter().filter_map(|host| self.get(host));
         let late = late.flat_map(|host| host.clusters.iter().cloned());
         self.claims.keys().filter(claimed).cloned().chain(late).collect()
@@ -326,7 +331,7 @@ impl Hosts {
     }
 
     /// Updates the index for the hosts that were last borrowed mutably.
-    fn follow(&mut self) {
+    fn sync_index(&mut self) {
         if std::mem::take(&mut self.unknown) {
             let all = std::mem::take(&mut self.all);
             *self = Self::from(all);
@@ -334,10 +339,10 @@ impl Hosts {
         }
         let Some(host) = self.changed.take() else { return };
         let Some(known) = self.all.get(&host) else { return };
-        Self::note(&mut self.claims, &mut self.ordered, known);
+        Self::index_host(&mut self.claims, &mut self.ordered, known);
     }
 
-    fn note(
+    fn index_host(
         claims: &mut BTreeMap<ClusterId, Arc<BTreeSet<HostId>>>,
         ordered: &mut BTreeSet<HostId>,
         known: &Enrolment,
@@ -348,7 +353,7 @@ impl Hosts {
                 Arc::make_mut(hosts).insert(known.host.clone());
             }
         }
-        if known.awaits_answers() {
+        if known.has_pending_orders() {
             ordered.insert(known.host.clone());
         } else {
             ordered.remove(&known.host);
@@ -359,7 +364,7 @@ impl Hosts {
 impl From<SharedMap<HostId, Enrolment>> for Hosts {
     fn from(all: SharedMap<HostId, Enrolment>) -> Self {
         let (mut claims, mut ordered) = (BTreeMap::new(), BTreeSet::new());
-        all.values().for_each(|known| Self::note(&mut claims, &mut ordered, known));
+        all.values().for_each(|known| Self::index_host(&mut claims, &mut ordered, known));
         Self { all, claims, ordered, changed: None, unknown: false }
     }
 }

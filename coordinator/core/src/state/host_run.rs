@@ -15,7 +15,7 @@
 //!  waiting, staged ──left_out──► skipped              any with a lock ──lock_broken──► failed
 //! ```
 //!
-//! `step_began`, `permit_answered`, `lent`, `given_back` and `noted` change what is known within a state. What the host does itself has its
+//! `on_step_began`, `on_permit_answered`, `lent`, `on_given_back` and `noted` change what is known within a state. What the host does itself has its
 //! home in `grayfin_agent_core::host_sequence`.
 
 use grayfin_types::{
@@ -181,7 +181,7 @@ impl HostRun {
     }
 
     /// Its package is staged and verified.
-    pub fn prepared(&mut self) {
+    pub fn on_prepared(&mut self) {
         self.staging = StagingProgress::Done;
         if self.phase == HostPhase::Waiting {
             self.phase = HostPhase::Staged;
@@ -189,12 +189,12 @@ impl HostRun {
     }
 
     /// An operator or the plan skips the host before it begins.
-    pub const fn left_out(&mut self) {
+    pub const fn on_left_out(&mut self) {
         self.phase = HostPhase::Skipped;
     }
 
     /// A fencing token is allotted to the host: a new run begins, in which nothing of an earlier one counts.
-    pub fn lock_asked(&mut self, token: Token) {
+    pub fn on_lock_asked(&mut self, token: Token) {
         self.phase = HostPhase::Granting;
         self.token = Some(token);
         self.sequence = None;
@@ -205,19 +205,19 @@ impl HostRun {
     }
 
     /// Its token is not used after all.
-    pub const fn lock_given_up(&mut self) {
+    pub const fn on_lock_given_up(&mut self) {
         self.phase = HostPhase::Staged;
         self.token = None;
     }
 
     /// Its lock is in force.
-    pub const fn granted(&mut self, at_ms: u64) {
+    pub const fn on_granted(&mut self, at_ms: u64) {
         self.phase = HostPhase::Working { step: Step::Guard };
         self.started_ms = Some(at_ms);
     }
 
     /// Its agent has begun a step, or to undo one.
-    pub fn step_began(&mut self, step: Step, undo: bool) {
+    pub fn on_step_began(&mut self, step: Step, undo: bool) {
         if matches!(self.phase, HostPhase::Working { .. })
             && !(self.is_lent() && self.awaits_tool())
         {
@@ -230,7 +230,7 @@ impl HostRun {
 
     /// Records the decision on its agent's permit request. A host that came `too_late` for its window, or whose partner
     /// is being upgraded by now, is queued again for later: nothing that serves clients is down yet.
-    pub fn permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
+    pub fn on_permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
         let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
         // The guard step requests a permit before the host's files are copied, which may take long. Nothing goes down
         // with that permit.
@@ -244,8 +244,8 @@ impl HostRun {
 
     /// Its agent reports the state of its sequence. If that was refused or undone, returns the action pending for this
     /// case.
-    pub fn reported(&mut self, state: &SequenceState) -> Option<PendingHostAction> {
-        self.noted(state);
+    pub fn on_reported(&mut self, state: &SequenceState) -> Option<PendingHostAction> {
+        self.record_sequence(state);
         match state {
             SequenceState::Running { step } => self.phase = HostPhase::Working { step: *step },
             SequenceState::Lent => {
@@ -273,55 +273,55 @@ impl HostRun {
     }
 
     /// Records a sequence state without a transition: the host's lock is being closed, or was broken.
-    pub fn noted(&mut self, state: &SequenceState) {
+    pub fn record_sequence(&mut self, state: &SequenceState) {
         self.sequence = Some(state.clone());
     }
 
     /// Its turn is tied to its tool from here on.
-    pub fn tracked(&mut self) {
+    pub fn on_tracked(&mut self) {
         let returned = self.disturbed && !self.is_lent();
         self.loan.get_or_insert(if returned { TurnHandover::Returned } else { TurnHandover::Open });
     }
 
     /// Its agent has reported something that follows the loan, and the tool may still run.
-    pub fn lent(&mut self, up: bool, locked: bool) {
+    pub fn on_lent(&mut self, up: bool, locked: bool) {
         self.loan = Some(if up { TurnHandover::Rebooted } else { TurnHandover::Open });
         if locked {
-            self.reported(&SequenceState::Lent);
+            self.on_reported(&SequenceState::Lent);
         } else {
-            self.noted(&SequenceState::Lent);
+            self.record_sequence(&SequenceState::Lent);
         }
     }
 
     /// The tool that the host was lent to has exited. Returns whether its agent has already reported that the nodes are
     /// up.
-    pub fn given_back(&mut self, locked: bool) -> bool {
+    pub fn on_given_back(&mut self, locked: bool) -> bool {
         let up =
             self.loan == Some(TurnHandover::Rebooted) || self.sequence == Some(SequenceState::Up);
         self.loan = self.loan.and(Some(TurnHandover::Returned));
         if locked {
-            self.ordered(Step::Join);
+            self.on_ordered(Step::Join);
         }
-        self.noted(&SequenceState::Running { step: Step::Join });
+        self.record_sequence(&SequenceState::Running { step: Step::Join });
         up
     }
 
     /// An operator orders its agent to continue, or roll back, from this step.
-    pub const fn ordered(&mut self, step: Step) {
+    pub const fn on_ordered(&mut self, step: Step) {
         self.phase = HostPhase::Working { step };
     }
 
     /// An operator retries from this step. A host that is `as_before` is disturbed only by its next permit.
-    pub const fn retried(&mut self, step: Step, as_before: bool) {
+    pub const fn on_retried(&mut self, step: Step, as_before: bool) {
         // Its temporary settings may have been dropped meanwhile: they are confirmed again before more nodes stop.
         self.last_go = None;
         self.disturbed &= !as_before;
-        self.ordered(step);
+        self.on_ordered(step);
     }
 
     /// Its agent refuses an order; `early_retry` if that was a retry, and its sequence is not over. Returns whether an
     /// operator is needed.
-    pub const fn order_refused(&mut self, early_retry: bool) -> bool {
+    pub const fn on_order_refused(&mut self, early_retry: bool) -> bool {
         let working = matches!(self.phase, HostPhase::Working { .. });
         // The host agent itself had reported that the sequence was over, so the machine has rebooted since and the
         // agent is working again, or done. It does not matter whether its reports of that have arrived. A refused
@@ -341,20 +341,20 @@ impl HostRun {
     }
 
     /// A check has failed. That counts against a host that is up and has not passed its checks yet.
-    pub const fn fails_check(&mut self) {
+    pub const fn on_check_failed(&mut self) {
         let unverified = !matches!(self.close_as, Some(CloseAs::Done));
         self.check_failed |= unverified && matches!(self.sequence, Some(SequenceState::Up));
     }
 
     /// Its lock is to be closed. Without `close_as` the host is queued again.
-    pub fn close_ordered(&mut self, close_as: Option<CloseAs>) {
+    pub fn on_close_ordered(&mut self, close_as: Option<CloseAs>) {
         self.phase = HostPhase::Closing;
         self.close_as = close_as;
     }
 
     /// Its agent refuses to close the lock; `at_work` if it reports that its sequence is not over. Returns whether an
     /// operator is needed.
-    pub fn close_refused(&mut self, at_work: bool) -> bool {
+    pub fn on_close_refused(&mut self, at_work: bool) -> bool {
         if let Some(SequenceState::Running { step }) = self.sequence {
             // The machine rebooted, and its agent brings the host up again. The next outcome decides: a host that is
             // done has to soak again, and any other pending close is carried out then.
@@ -374,7 +374,7 @@ impl HostRun {
     }
 
     /// Its lock is closed. Returns the operator's reason if that skips the host.
-    pub fn released(&mut self, at_ms: u64) -> Option<String> {
+    pub fn on_released(&mut self, at_ms: u64) -> Option<String> {
         let up = self.sequence.replace(SequenceState::Closed) == Some(SequenceState::Up);
         self.disturbed = false;
         self.ended_ms = Some(at_ms);
@@ -398,7 +398,7 @@ impl HostRun {
     }
 
     /// An operator has broken its lock.
-    pub const fn lock_broken(&mut self) {
+    pub const fn on_lock_broken(&mut self) {
         self.phase = HostPhase::Failed;
     }
 }
@@ -414,12 +414,12 @@ impl HostRun {
     }
 
     /// Returns whether its agent was permitted to stop nodes under a lock that is not closed yet.
-    pub const fn disturbed(&self) -> bool {
+    pub const fn is_disturbed(&self) -> bool {
         self.disturbed
     }
 
     /// Returns whether a check after its upgrade has failed, and not passed since.
-    pub const fn check_failed(&self) -> bool {
+    pub const fn has_failed_check(&self) -> bool {
         self.check_failed
     }
 
@@ -429,7 +429,7 @@ impl HostRun {
     }
 
     /// The state of the handover to the tool whose turn it is.
-    pub const fn loan(&self) -> Option<TurnHandover> {
+    pub const fn handover(&self) -> Option<TurnHandover> {
         self.loan
     }
 
@@ -446,13 +446,13 @@ impl HostRun {
     }
 
     /// Returns whether the host is queued again when it is up.
-    pub const fn retry_when_up(&self) -> bool {
+    pub const fn should_retry_when_up(&self) -> bool {
         self.retry_when_up
     }
 
     /// Counts a report against the quota, and returns whether the events may store it. A report that is not stored
     /// still takes effect. The quota keeps a stolen host agent key from filling a coordinator's disk.
-    pub(crate) fn keeps(&mut self, report: &mut Report) -> bool {
+    pub(crate) fn charge_report(&mut self, report: &mut Report) -> bool {
         let texts: usize = report.texts_mut().iter().map(|text| text.len()).sum();
         let bytes = REPORT_BYTES.saturating_add(u64::try_from(texts).unwrap_or(u64::MAX));
         self.reported_bytes = self.reported_bytes.saturating_add(bytes).min(REPORTS_MAX);
@@ -460,12 +460,12 @@ impl HostRun {
     }
 
     /// Returns whether the host is done or skipped.
-    pub const fn ended(&self) -> bool {
+    pub const fn has_ended(&self) -> bool {
         matches!(self.phase, HostPhase::Done | HostPhase::Skipped)
     }
 
     /// Returns whether this is the host that the rollout is currently working on.
-    pub const fn in_turn(&self) -> bool {
+    pub const fn is_current(&self) -> bool {
         match self.phase {
             HostPhase::Granting
             | HostPhase::Working { .. }

@@ -83,7 +83,7 @@ pub struct JoinRecord {
 const COORDINATOR: &str = "coordinator ";
 
 impl TokenUse {
-    pub(crate) fn by_coordinator(id: u64) -> String {
+    pub(crate) fn coordinator_name(id: u64) -> String {
         format!("{COORDINATOR}{id}")
     }
 
@@ -101,7 +101,7 @@ impl Joining {
 
 impl JoinToken {
     /// Returns whether the token is unused and has not expired.
-    pub const fn is_open(&self, now_ms: u64) -> bool {
+    pub const fn is_redeemable(&self, now_ms: u64) -> bool {
         self.used.is_none() && now_ms < self.until_ms
     }
 }
@@ -115,7 +115,7 @@ impl State {
     }
 
     /// Returns whether a certificate of this generation is no longer valid: there is a newer one, or the host has left.
-    pub fn is_spent(&self, host: &HostId, generation: Generation) -> bool {
+    pub fn is_superseded(&self, host: &HostId, generation: Generation) -> bool {
         let left = self.joining.hosts.get(host).is_some_and(|it| it.left);
         let newest = self.generation_of(host);
         newest.is_some_and(|newest| generation < newest || left && generation == newest)

@@ -18,7 +18,7 @@ use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, NodeAlias, RolloutId, Term, Token,
     notices::Notice,
     plan::MaintenanceTurn,
-    temporary_settings::{TemporarySetting, TemporarySettings, add},
+    temporary_settings::{TemporarySetting, TemporarySettings, merge_changes},
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -86,7 +86,7 @@ pub struct State {
     /// Locks that an operator broke and whose host agent has not closed them yet (S3).
     pub broken: Vec<BrokenLock>,
     /// Temporary settings of DolphinDB's controllers (S10). Older coordinators stored debts in their place.
-    #[serde(default, rename = "debts", deserialize_with = "read_temporary")]
+    #[serde(default, rename = "debts", deserialize_with = "deserialize_temporary")]
     pub temporary: BTreeMap<ClusterId, DesiredTemporarySettings>,
     pub rollouts: SharedMap<RolloutId, Rollout>,
     /// Packages that operators added, by file name.
@@ -144,17 +144,17 @@ impl State {
         self.group.is_empty() && self.lease.is_some()
     }
 
-    pub fn unfinished(&self) -> impl Iterator<Item = &Rollout> {
+    pub fn unfinished_rollouts(&self) -> impl Iterator<Item = &Rollout> {
         self.rollouts.values().filter(|rollout| !rollout.state.is_final())
     }
 
     /// Returns the unfinished rollout of a cluster. There is at most one (I10).
-    pub fn active(&self, cluster: &ClusterId) -> Option<&Rollout> {
-        self.unfinished().find(|rollout| &rollout.cluster == cluster)
+    pub fn active_rollout(&self, cluster: &ClusterId) -> Option<&Rollout> {
+        self.unfinished_rollouts().find(|rollout| &rollout.cluster == cluster)
     }
 
     /// Returns the other clusters that go down with a host whose turn a tool takes; none for an upgrade.
-    pub fn beside(
+    pub fn colocated_clusters(
         &self,
         cluster: &ClusterId,
         turn: Option<&MaintenanceTurn>,
@@ -164,15 +164,16 @@ impl State {
     }
 
     /// Returns the unfinished turns of other clusters that take a host of this one down.
-    pub(crate) fn turns_beside(&self, cluster: &ClusterId) -> impl Iterator<Item = &Rollout> {
-        self.unfinished().filter(move |rollout| {
-            self.beside(&rollout.cluster, rollout.plan.turn.as_ref()).any(|it| it == cluster)
+    pub(crate) fn colocated_turns(&self, cluster: &ClusterId) -> impl Iterator<Item = &Rollout> {
+        self.unfinished_rollouts().filter(move |rollout| {
+            self.colocated_clusters(&rollout.cluster, rollout.plan.turn.as_ref())
+                .any(|it| it == cluster)
         })
     }
 
     /// Returns a broken lock whose host serves this cluster and may still be down, whichever cluster was being upgraded
     /// there.
-    pub(crate) fn left_broken(&self, cluster: &ClusterId) -> Option<&BrokenLock> {
+    pub(crate) fn unsettled_broken_lock(&self, cluster: &ClusterId) -> Option<&BrokenLock> {
         let serves = |broken: &BrokenLock| {
             let host = self.hosts.get(&broken.host);
             &broken.cluster == cluster || host.is_some_and(|it| it.clusters.contains(cluster))
@@ -181,7 +182,7 @@ impl State {
     }
 
     /// Returns the newest rollout of a cluster, or of all clusters.
-    pub fn newest(&self, cluster: Option<&ClusterId>) -> Option<&Rollout> {
+    pub fn newest_rollout(&self, cluster: Option<&ClusterId>) -> Option<&Rollout> {
         self.rollouts
             .values()
             .filter(|r| cluster.is_none_or(|c| &r.cluster == c))
@@ -190,7 +191,7 @@ impl State {
 
     /// Returns the hosts that claim a cluster, except those that were declared dead.
     pub fn hosts_of<'a>(&'a self, cluster: &'a ClusterId) -> impl Iterator<Item = &'a Enrolment> {
-        self.hosts.claiming(cluster).filter(|e| e.gone.is_none())
+        self.hosts.in_cluster(cluster).filter(|e| e.gone.is_none())
     }
 
     /// Returns whether a lock that is open at a host can be ended from here: it is in force, or broken and not closed
@@ -201,17 +202,17 @@ impl State {
     }
 
     /// Returns the hosts of a cluster that an operator declared dead.
-    pub fn gone_from(&self, cluster: &ClusterId) -> BTreeSet<HostId> {
-        let gone = self.hosts.claiming(cluster).filter(|e| e.gone.is_some());
+    pub fn dead_hosts(&self, cluster: &ClusterId) -> BTreeSet<HostId> {
+        let gone = self.hosts.in_cluster(cluster).filter(|e| e.gone.is_some());
         gone.map(|e| e.host.clone()).collect()
     }
 
-    /// Returns the nodes of the [`Self::gone_from`] hosts, each host's taken from the newest plan that names it.
-    pub fn nodes_gone(&self, cluster: &ClusterId) -> BTreeSet<NodeAlias> {
+    /// Returns the nodes of the [`Self::dead_hosts`] hosts, each host's taken from the newest plan that names it.
+    pub fn dead_nodes(&self, cluster: &ClusterId) -> BTreeSet<NodeAlias> {
         let mut rollouts: Vec<&Rollout> =
             self.rollouts.values().filter(|r| &r.cluster == cluster).collect();
         rollouts.sort_by_key(|r| (r.started_ms, r.id.clone()));
-        let gone = self.gone_from(cluster);
+        let gone = self.dead_hosts(cluster);
         let planned =
             gone.iter().filter_map(|host| rollouts.iter().rev().find_map(|r| r.plan.host(host)));
         planned.flat_map(|host| host.nodes.iter().map(|n| n.alias.clone())).collect()
@@ -230,22 +231,22 @@ impl State {
     }
 
     /// Returns the lock under which a host is worked on.
-    pub(crate) fn in_force(&self, host: &HostId) -> Option<&HostLock> {
+    pub(crate) fn lock_in_force(&self, host: &HostId) -> Option<&HostLock> {
         self.locks.values().find(|h| &h.host == host && h.stage != LockStage::Asking)
     }
 
     /// Returns the temporary settings that are requested of host agents.
-    pub fn asked(&self, cluster: &ClusterId) -> TemporarySettings {
+    pub fn requested_settings(&self, cluster: &ClusterId) -> TemporarySettings {
         self.temporary.get(cluster).map(|it| it.asked.clone()).unwrap_or_default()
     }
 
     /// Describes the settings that are still to be restored on a cluster's controllers.
-    pub fn to_be_restored(&self, cluster: &ClusterId) -> Vec<String> {
-        self.asked(cluster).changes.iter().map(ToString::to_string).collect()
+    pub fn settings_to_restore(&self, cluster: &ClusterId) -> Vec<String> {
+        self.requested_settings(cluster).changes.iter().map(ToString::to_string).collect()
     }
 
     /// Returns the response that was given to a request.
-    pub fn remembered(&self, request_id: &str) -> Option<&Response> {
+    pub fn cached_response(&self, request_id: &str) -> Option<&Response> {
         self.requests.get(request_id)
     }
 }
@@ -346,7 +347,7 @@ pub struct DesiredTemporarySettings {
 /// Deserializes the temporary settings. Older coordinators had one host agent change a setting on every controller, and
 /// stored a debt for it. Open debts are migrated, and every host agent restores its own controller. Version 1 means
 /// that nothing was changed before.
-fn read_temporary<'de, D: Deserializer<'de>>(
+fn deserialize_temporary<'de, D: Deserializer<'de>>(
     stored: D,
 ) -> Result<BTreeMap<ClusterId, DesiredTemporarySettings>, D::Error> {
     #[derive(Deserialize)]
@@ -370,7 +371,7 @@ fn read_temporary<'de, D: Deserializer<'de>>(
     for debt in debts {
         let DesiredTemporarySettings { asked, rollout } = out.entry(debt.cluster).or_default();
         (asked.version, asked.lock, *rollout) = (2, Some(debt.token), Some(debt.rollout));
-        add(&mut asked.changes, [debt.effect]);
+        merge_changes(&mut asked.changes, [debt.effect]);
     }
     Ok(out)
 }

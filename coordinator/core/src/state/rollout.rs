@@ -89,17 +89,17 @@ impl Rollout {
     }
 
     /// Returns the host that is currently being worked on.
-    pub fn host_in_turn(&self) -> Option<&HostRun> {
-        self.hosts.iter().find(|run| run.in_turn())
+    pub fn current_host(&self) -> Option<&HostRun> {
+        self.hosts.iter().find(|run| run.is_current())
     }
 
     /// Returns whether every host is done or skipped.
     pub fn all_ended(&self) -> bool {
-        self.hosts.iter().all(HostRun::ended)
+        self.hosts.iter().all(HostRun::has_ended)
     }
 
     /// Returns the hosts that an operator skipped; those that were on the target already do not count.
-    pub fn left_out(&self) -> Vec<HostId> {
+    pub fn skipped_hosts(&self) -> Vec<HostId> {
         let out = |h: &&HostRun| {
             h.phase() == HostPhase::Skipped && !matches!(h.staging, StagingProgress::NotNeeded)
         };
@@ -136,7 +136,7 @@ impl Rollout {
     pub fn all_staged(&self) -> bool {
         self.hosts.iter().all(|h| {
             let prepared = matches!(h.staging, StagingProgress::Done | StagingProgress::NotNeeded);
-            check_rule("prepared-before-lock", h.ended() || prepared)
+            check_rule("prepared-before-lock", h.has_ended() || prepared)
         })
     }
 }
@@ -203,13 +203,13 @@ pub struct ReadBackRound {
 
 impl ReadBackRound {
     /// Returns whether the response has arrived and accounts for every acknowledged row.
-    pub fn complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.result.as_ref().is_some_and(accounts_for_all)
     }
 
     /// Returns the last response if it does not account for every row. It still counts while it is being requested
     /// again.
-    pub(crate) fn left_open(&self) -> Option<&CanaryStatus> {
+    pub(crate) fn incomplete_result(&self) -> Option<&CanaryStatus> {
         self.result.as_ref().or(self.before.as_ref()).filter(|answer| !accounts_for_all(answer))
     }
 }
@@ -273,7 +273,7 @@ impl CanaryRun {
     }
 
     /// Returns whether every host that wrote has responded in the current round.
-    pub fn checked(&self) -> bool {
+    pub fn is_round_answered(&self) -> bool {
         self.wrote.iter().all(|h| self.checks.get(h).is_some_and(|c| c.result.is_some()))
     }
 
@@ -331,14 +331,14 @@ impl CanaryRun {
         let results = self.checks.values().filter_map(|c| c.result.as_ref().or(c.before.as_ref()));
         let mut read_back = Vec::new();
         for one in results.flat_map(|result| &result.engines) {
-            let read = EngineRows::of(&mut read_back, &one.engine);
+            let read = EngineRows::get_or_insert(&mut read_back, &one.engine);
             read.acknowledged = read.acknowledged.saturating_add(one.acknowledged);
             read.verified = read.verified.saturating_add(one.verified);
             read.lost = read.lost.saturating_add(one.lost);
             read.duplicates = read.duplicates.saturating_add(one.duplicates);
         }
         for read in read_back {
-            let rows = EngineRows::of(&mut sum.engines, &read.engine);
+            let rows = EngineRows::get_or_insert(&mut sum.engines, &read.engine);
             rows.acknowledged = rows.acknowledged.max(read.acknowledged);
             rows.verified = read.verified;
             rows.lost = read.lost;
@@ -349,7 +349,7 @@ impl CanaryRun {
 
 fn add_writer(sum: &mut CanaryStatus, status: &CanaryStatus, present: bool) {
     for one in &status.engines {
-        let rows = EngineRows::of(&mut sum.engines, &one.engine);
+        let rows = EngineRows::get_or_insert(&mut sum.engines, &one.engine);
         rows.acknowledged = rows.acknowledged.saturating_add(one.acknowledged);
         rows.longest_gap_ms = rows.longest_gap_ms.max(one.longest_gap_ms);
         if present {

@@ -8,7 +8,7 @@ use grayfin_types::{
     rollout::{Explanation, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, HostSummary, Progress},
     step::{Precondition, Step},
-    text::{part, typed},
+    text::{format_progress, shell_quote},
 };
 
 use crate::{
@@ -19,20 +19,20 @@ use crate::{
     permit::lost_promises,
     state::{HostRun, Rollout, StagingProgress, State},
     status_view::{LeadersView, vouch_actions},
-    temporary_settings::open,
+    temporary_settings::outstanding_settings,
     turns,
     view::View,
 };
 
 /// Summarizes a host from the rollout's status alone.
-pub(super) fn bare(run: &HostStatus, status: &RolloutStatus) -> HostSummary {
+pub(super) fn summarize(run: &HostStatus, status: &RolloutStatus) -> HostSummary {
     HostSummary {
         host: run.host.clone(),
-        group: group(run),
+        group: host_group(run),
         step: if status.turn.is_some() {
-            turns::step(run.phase, run.sequence.as_ref()).to_owned()
+            turns::describe_step(run.phase, run.sequence.as_ref()).to_owned()
         } else {
-            step(run, status.state)
+            describe_step(run, status.state)
         },
         progress: None,
         started_ms: run.started_ms,
@@ -42,7 +42,7 @@ pub(super) fn bare(run: &HostStatus, status: &RolloutStatus) -> HostSummary {
     }
 }
 
-pub(super) const fn group(run: &HostStatus) -> HostGroup {
+pub(super) const fn host_group(run: &HostStatus) -> HostGroup {
     match run.phase {
         HostPhase::Waiting | HostPhase::Staged => HostGroup::ToCome,
         HostPhase::Granting
@@ -57,7 +57,7 @@ pub(super) const fn group(run: &HostStatus) -> HostGroup {
 
 /// Returns whether a host agent is undoing its steps, last one first. Its sequence still names the step that it had
 /// reached.
-pub(crate) fn goes_back(
+pub(crate) fn is_rolling_back(
     phase: HostPhase,
     sequence: Option<&SequenceState>,
     state: RolloutState,
@@ -81,33 +81,33 @@ pub(crate) fn goes_back(
     }
 }
 
-fn step(run: &HostStatus, state: RolloutState) -> String {
+fn describe_step(run: &HostStatus, state: RolloutState) -> String {
     match &run.phase {
         HostPhase::Waiting => "waits for its turn".to_owned(),
         HostPhase::Staged => "prepared, waits for its turn".to_owned(),
         HostPhase::Granting => "getting the lock".to_owned(),
-        HostPhase::Working { step } if goes_back(run.phase, run.sequence.as_ref(), state) => {
-            undoing(*step)
+        HostPhase::Working { step } if is_rolling_back(run.phase, run.sequence.as_ref(), state) => {
+            describe_undo(*step)
         }
         HostPhase::Working { step } => step.spec().wording.to_owned(),
         HostPhase::Recovering => "up, being checked".to_owned(),
         HostPhase::Closing => "up, finishing".to_owned(),
         HostPhase::Done => "done".to_owned(),
         HostPhase::Skipped => "left out".to_owned(),
-        HostPhase::Failed => failure(run),
+        HostPhase::Failed => describe_failure(run),
     }
 }
 
-fn undoing(step: Step) -> String {
+fn describe_undo(step: Step) -> String {
     format!("undoing: {}", step.spec().wording)
 }
 
 /// Describes the current host of a halted rollout.
-pub(super) fn halted(run: &HostStatus) -> String {
+pub(super) fn describe_halted(run: &HostStatus) -> String {
     let host = &run.host;
     match run.phase {
         HostPhase::Working { .. }
-            if goes_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
+            if is_rolling_back(run.phase, run.sequence.as_ref(), RolloutState::Halted) =>
         {
             format!("undoing the upgrade of {host}")
         }
@@ -120,11 +120,11 @@ pub(super) fn halted(run: &HostStatus) -> String {
         | HostPhase::Waiting
         | HostPhase::Staged
         | HostPhase::Done
-        | HostPhase::Skipped => format!("{host} {}", failure(run)),
+        | HostPhase::Skipped => format!("{host} {}", describe_failure(run)),
     }
 }
 
-fn failure(run: &HostStatus) -> String {
+fn describe_failure(run: &HostStatus) -> String {
     match &run.sequence {
         Some(SequenceState::Failed { step, .. }) => format!("failed while {}", step.spec().wording),
         Some(SequenceState::Refused { .. }) => "failed a check, nothing was changed".to_owned(),
@@ -139,7 +139,7 @@ fn failure(run: &HostStatus) -> String {
 
 /// Distinguishes hosts that need no upgrade, or could not be staged, from those still to come and those that an
 /// operator skipped.
-pub(super) fn by_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
+pub(super) fn annotate_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
     let idle =
         |line: &&mut HostSummary| matches!(line.group, HostGroup::ToCome | HostGroup::LeftOut);
     for line in lines.iter_mut().filter(idle) {
@@ -163,7 +163,7 @@ pub(super) fn by_staging(rollout: &Rollout, lines: &mut [HostSummary]) {
 }
 
 /// Distinguishes hosts that an abort left on the new version despite a failed check from those that are down.
-pub(super) fn by_check(rollout: &Rollout, lines: &mut [HostSummary]) {
+pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary]) {
     for line in lines.iter_mut().filter(|line| line.group == HostGroup::Failed) {
         if rollout.host(&line.host).is_some_and(|run| run.phase() == HostPhase::Done) {
             "up, but its check failed".clone_into(&mut line.step);
@@ -172,8 +172,8 @@ pub(super) fn by_check(rollout: &Rollout, lines: &mut [HostSummary]) {
 }
 
 /// Counts the hosts that are staged, and those that need staging.
-pub(super) fn prepared(rollout: &Rollout) -> (usize, usize) {
-    let to_do = |run: &&HostRun| !run.ended() && run.staging != StagingProgress::NotNeeded;
+pub(super) fn staging_counts(rollout: &Rollout) -> (usize, usize) {
+    let to_do = |run: &&HostRun| !run.has_ended() && run.staging != StagingProgress::NotNeeded;
     let ready =
         rollout.hosts.iter().filter(to_do).filter(|run| run.staging == StagingProgress::Done);
     (ready.count(), rollout.hosts.iter().filter(to_do).count())
@@ -186,14 +186,14 @@ pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
         line.leads = leads.as_ref() == Some(&line.host);
         let Some(run) = seen.rollout.host(&line.host) else { continue };
         match run.phase() {
-            HostPhase::Working { step } => at_work(seen, run, step, line),
+            HostPhase::Working { step } => add_step_progress(seen, run, step, line),
             HostPhase::Waiting if run.staging == StagingProgress::Ordered => {
                 Step::Stage.spec().wording.clone_into(&mut line.step);
-                at_work(seen, run, Step::Stage, line);
+                add_step_progress(seen, run, Step::Stage, line);
             }
-            HostPhase::Recovering => checks(seen, line),
+            HostPhase::Recovering => add_soak_progress(seen, line),
             HostPhase::Failed if matches!(run.sequence(), Some(SequenceState::Failed { .. })) => {
-                count_nodes(seen, line);
+                add_node_count(seen, line);
             }
             HostPhase::Waiting
             | HostPhase::Staged
@@ -207,7 +207,7 @@ pub(super) fn enrich(seen: &LeadersView<'_>, lines: &mut [HostSummary]) {
 }
 
 /// Adds the host agent's last report on this step.
-fn at_work(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSummary) {
+fn add_step_progress(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSummary) {
     let token = if step == Step::Stage { 0 } else { run.token.unwrap_or_default().0 };
     let Some(said) = seen.view.said.get(&run.host) else { return };
     // A machine may be staged for two clusters.
@@ -215,16 +215,16 @@ fn at_work(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSum
     if said.step != step || said.token.0 != token || !here {
         return;
     }
-    let back = goes_back(run.phase(), run.sequence(), seen.rollout.state);
+    let back = is_rolling_back(run.phase(), run.sequence(), seen.rollout.state);
     if back && !said.undo {
         // That report is from before the rollback.
         return;
     }
     if said.undo {
-        line.step = undoing(step);
+        line.step = describe_undo(step);
     }
     if let ReportKind::Progress { done, total, unit } = &said.happened {
-        line.step = format!("{}, {}", line.step, part(*done, *total, unit));
+        line.step = format!("{}, {}", line.step, format_progress(*done, *total, unit));
         line.progress = Some(Progress { done: *done, total: *total, unit: unit.clone() });
     } else if let ReportKind::Node { alias, state } = &said.happened {
         line.step = format!("{}, {alias} {state}", line.step);
@@ -233,7 +233,7 @@ fn at_work(seen: &LeadersView<'_>, run: &HostRun, step: Step, line: &mut HostSum
 
 /// Adds how many nodes run on a failed host: the operator who decides needs to know whether it is down. Facts from
 /// before the failure say nothing about that.
-fn count_nodes(seen: &LeadersView<'_>, line: &mut HostSummary) {
+fn add_node_count(seen: &LeadersView<'_>, line: &mut HostSummary) {
     let failed = (line.host.clone(), HostPhase::Failed);
     let turn = seen.view.turns.get(&seen.rollout.id);
     let Some(turn) = turn.filter(|turn| turn.phase.as_ref() == Some(&failed)) else { return };
@@ -252,22 +252,22 @@ fn count_nodes(seen: &LeadersView<'_>, line: &mut HostSummary) {
 }
 
 /// Adds how long everything has been healthy.
-fn checks(seen: &LeadersView<'_>, line: &mut HostSummary) {
+fn add_soak_progress(seen: &LeadersView<'_>, line: &mut HostSummary) {
     let soak = seen.view.soaks.get(&seen.rollout.id).filter(|soak| soak.host == line.host);
     let Some(done) = soak.and_then(|soak| soak.soaked_ms()) else { return };
     let total = seen.rollout.plan.policy.soak_ms;
-    line.step = format!("up, healthy for {}", part(done.min(total), total, "ms"));
+    line.step = format!("up, healthy for {}", format_progress(done.min(total), total, "ms"));
     line.progress = Some(Progress { done: done.min(total), total, unit: "ms".to_owned() });
 }
 
 /// Explains a rollout: why nothing happens, which host is next, and whether a rollback is possible.
 pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Option<Explanation> {
     let rollout = state.rollouts.get(id)?;
-    let in_turn = rollout.host_in_turn();
+    let in_turn = rollout.current_host();
     let next = match in_turn {
         _ if rollout.state.is_final() => None,
-        Some(run) => Some((run.host.clone(), in_turn_now(rollout, run))),
-        None => next_host::next_in_order(state, view, rollout, now_ms)
+        Some(run) => Some((run.host.clone(), describe_current_host(rollout, run))),
+        None => next_host::choose_next_host(state, view, rollout, now_ms)
             .ok()
             .flatten()
             .map(|choice| (choice.host, choice.reason)),
@@ -291,17 +291,19 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
         rollout: id.clone(),
         state: rollout.state,
         waiting,
-        gates: gates_now(state, view, rollout, next.as_ref().map(|(host, _)| host), now_ms),
+        gates: current_findings(state, view, rollout, next.as_ref().map(|(host, _)| host), now_ms),
         next,
-        way_back: way_back(rollout, in_turn),
+        way_back: describe_rollback(rollout, in_turn),
         way_forward: in_turn
-            .filter(|run| operator_actions::started_new(run) && rollout.plan.turn.is_none())
-            .map(|run| operator_actions::repair(rollout, run, &is_down))
+            .filter(|run| {
+                operator_actions::may_have_started_new(run) && rollout.plan.turn.is_none()
+            })
+            .map(|run| operator_actions::repair_advice(rollout, run, &is_down))
             .unwrap_or_default(),
         commands: vouch_actions(state, view, rollout, now_ms)
             .into_iter()
             .map(|action| action.command)
-            .chain(operator_actions::commands(state, rollout))
+            .chain(operator_actions::suggested_commands(state, rollout))
             .collect(),
         situation: None,
     })
@@ -316,36 +318,42 @@ pub(crate) fn add_obstacles(
     waiting: &mut Vec<Reason>,
     now_ms: u64,
 ) {
-    let in_turn = rollout.host_in_turn();
+    let in_turn = rollout.current_host();
     if waiting.is_empty() && in_turn.is_some_and(HostRun::is_lent) {
         // A wait is recorded a moment after it has begun.
-        waiting.extend(turns::taken(view, rollout, now_ms));
+        waiting.extend(turns::taken_reasons(view, rollout, now_ms));
     }
     if let Some(run) = in_turn.filter(|_| waiting.is_empty() && !rollout.state.is_final()) {
-        *waiting = missed_at_work(state, view, rollout, run, now_ms);
+        *waiting = unmet_preconditions(state, view, rollout, run, now_ms);
     }
     if let Some(run) = in_turn.filter(|_| rollout.state == RolloutState::Halted) {
         // Whatever the operator does next waits for this.
-        waiting.extend(operator_actions::why_read_only(state, &rollout.cluster, &run.host, true));
-        let held = state.lock_of(&rollout.id).filter(|_| !operator_actions::started_new(run));
+        waiting.extend(operator_actions::read_only_reason(
+            state,
+            &rollout.cluster,
+            &run.host,
+            true,
+        ));
+        let held =
+            state.lock_of(&rollout.id).filter(|_| !operator_actions::may_have_started_new(run));
         waiting.extend(held.map(|held| lost_promises(state, held)).unwrap_or_default());
     }
     if rollout.state.is_final() {
-        waiting.extend(of_broken(state, rollout));
+        waiting.extend(broken_lock_obstacles(state, rollout));
     }
     if rollout.state == RolloutState::Halted || rollout.state.is_final() {
         // Temporary settings are still to be restored after a lock is broken, and eventually for a failed host (S10).
         let temporary = state.temporary.get(&rollout.cluster);
         let own = temporary.filter(|it| it.rollout.as_ref() == Some(&rollout.id));
-        let open = own.map(|_| open(state, view, &rollout.cluster, None, now_ms));
+        let open = own.map(|_| outstanding_settings(state, view, &rollout.cluster, None, now_ms));
         waiting.extend(open.unwrap_or_default());
     }
 }
 
-fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
+fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {
     match run.phase() {
         HostPhase::Working { step } if rollout.plan.turn.is_none() => {
-            let back = goes_back(run.phase(), run.sequence(), rollout.state);
+            let back = is_rolling_back(run.phase(), run.sequence(), rollout.state);
             let deed = if back { "its upgrade is being undone" } else { "it is being upgraded" };
             format!("{deed} now, at step `{step}` ({})", step.spec().wording)
         }
@@ -364,7 +372,7 @@ fn in_turn_now(rollout: &Rollout, run: &HostRun) -> String {
 /// Returns what a working host agent needs and lacks, as seen by the coordinator; the agent's own message comes when
 /// the step ends. It stops and starts data nodes through the DolphinDB leader, and a host has joined when its nodes
 /// respond and follow a leader.
-fn missed_at_work(
+fn unmet_preconditions(
     state: &State,
     view: &View,
     rollout: &Rollout,
@@ -377,11 +385,11 @@ fn missed_at_work(
         Precondition::NodesUp => Gate::NodesUp,
     });
     let (moment, host) = (GatePhase::After, Some(&run.host));
-    let input = GateInput::of_rollout(state, view, rollout, moment, host, now_ms);
-    gates::failures(&gates::ask(needed, &input))
+    let input = GateInput::for_rollout(state, view, rollout, moment, host, now_ms);
+    gates::failures(&gates::evaluate_gates(needed, &input))
 }
 
-fn gates_now(
+fn current_findings(
     state: &State,
     view: &View,
     rollout: &Rollout,
@@ -397,10 +405,10 @@ fn gates_now(
     } else {
         GatePhase::Grant
     };
-    gates::ask_all(&GateInput::of_rollout(state, view, rollout, moment, Some(host), now_ms))
+    gates::evaluate_all(&GateInput::for_rollout(state, view, rollout, moment, Some(host), now_ms))
 }
 
-fn way_back(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
+fn describe_rollback(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     if rollout.plan.turn.is_some() {
         return "not needed: Grayfin changes nothing in a turn".to_owned();
     }
@@ -421,26 +429,26 @@ fn way_back(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
             format!("no: {of_done}; the other hosts are unchanged")
         };
     };
-    let here = way_back_of(rollout, run);
+    let here = describe_host_rollback(rollout, run);
     if done.is_empty() { here } else { format!("{here}; {of_done}") }
 }
 
 /// Returns the command that restores a host's metadata from its backup.
-fn restore(run: &HostRun) -> String {
+fn restore_command(run: &HostRun) -> String {
     let name = run.backup.as_ref().map_or("", |(name, _)| name.as_str());
-    let name = if name.is_empty() { "NAME".to_owned() } else { typed(name) };
+    let name = if name.is_empty() { "NAME".to_owned() } else { shell_quote(name) };
     format!("`grayfin-agent backup restore {name} --in-place` on `{}`", run.host)
 }
 
 /// Returns what blocks a host whose lock was broken and that is still to be brought up.
-fn of_broken(state: &State, rollout: &Rollout) -> Vec<Reason> {
+fn broken_lock_obstacles(state: &State, rollout: &Rollout) -> Vec<Reason> {
     let open = state.broken.iter().filter(|it| it.rollout == rollout.id && !it.settled);
     let mut against = Vec::new();
     for broken in open {
         let (cluster, host) = (&broken.cluster, &broken.host);
-        against.extend(operator_actions::why_read_only(state, cluster, host, false));
+        against.extend(operator_actions::read_only_reason(state, cluster, host, false));
         let Some(run) = rollout.host(host) else { continue };
-        if operator_actions::cannot_go_back(run) {
+        if operator_actions::is_undo_impossible(run) {
             let id = &rollout.id;
             against.push(Reason::new(
                 Code::UndoImpossible,
@@ -448,7 +456,7 @@ fn of_broken(state: &State, rollout: &Rollout) -> Vec<Reason> {
                 "its metadata differs from its backup: as it is, an abort cannot bring it up",
                 format!(
                     "`grayfin rollout retry {id}` finishes the upgrade there. Only if no node has run there since the backup, you can also go back: {}, then `grayfin rollout abort {id}`",
-                    restore(run)
+                    restore_command(run)
                 ),
             ));
         }
@@ -456,7 +464,7 @@ fn of_broken(state: &State, rollout: &Rollout) -> Vec<Reason> {
     against
 }
 
-fn way_back_of(rollout: &Rollout, run: &HostRun) -> String {
+fn describe_host_rollback(rollout: &Rollout, run: &HostRun) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
     match run.sequence() {
         Some(SequenceState::Failed { first_start: true, .. } | SequenceState::Up) => format!(
@@ -467,7 +475,7 @@ fn way_back_of(rollout: &Rollout, run: &HostRun) -> String {
         ),
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
             "no: the metadata of `{host}` differs from its backup; finish the upgrade. Only if no node has run there since the backup: {}, then `grayfin rollout rollback-host {}`",
-            restore(run),
+            restore_command(run),
             rollout.id
         ),
         Some(SequenceState::Failed { .. }) => format!(

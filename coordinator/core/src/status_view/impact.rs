@@ -1,6 +1,6 @@
 //! The impact of a halt, for whoever is on call: is the database available, and can it wait until morning?
 
-use grayfin_types::{host::ProcessState, rollout::RolloutState, text::count};
+use grayfin_types::{host::ProcessState, rollout::RolloutState, text::format_count};
 use serde::Serialize;
 
 use crate::{
@@ -32,18 +32,21 @@ impl ImpactSummary {
 }
 
 /// Assesses the impact on a rollout's cluster.
-pub fn of(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactSummary {
-    let lost = lists::canary_of(rollout, Some(view)).lost;
+pub fn for_rollout(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactSummary {
+    let lost = lists::live_canary_status(rollout, Some(view)).lost;
     if lost > 0 {
         return ImpactSummary::urgent(format!(
             "Test rows that were acknowledged are missing: {}.",
-            count(lost)
+            format_count(lost)
         ));
     }
-    let input = GateInput::of_rollout(state, view, rollout, GatePhase::Permit, None, now_ms);
+    let input = GateInput::for_rollout(state, view, rollout, GatePhase::Permit, None, now_ms);
     // After the rollout has ended, the cluster as a whole is no longer probed.
-    let seen =
-        if rollout.state.is_final() { by_hosts(&input) } else { by_cluster(&input, rollout) };
+    let seen = if rollout.state.is_final() {
+        availability_from_hosts(&input)
+    } else {
+        availability_from_cluster(&input, rollout)
+    };
     let (serves, down) = match seen {
         Ok(seen) => seen,
         Err(why) => return ImpactSummary::urgent(why),
@@ -64,15 +67,15 @@ pub fn of(state: &State, view: &View, rollout: &Rollout, now_ms: u64) -> ImpactS
 }
 
 /// Assesses all clusters that are being upgraded: an urgent one determines the result.
-pub fn of_all(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
+pub fn for_fleet(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
     let lost = state.rollouts.values().filter(|rollout| rollout.has_open_loss());
-    for rollout in lost.chain(state.unfinished()) {
-        let one = of(state, view, rollout, now_ms);
+    for rollout in lost.chain(state.unfinished_rollouts()) {
+        let one = for_rollout(state, view, rollout, now_ms);
         if one.urgent {
             return ImpactSummary { serves: format!("{}: {}", rollout.cluster, one.serves), ..one };
         }
     }
-    let serves = match state.unfinished().count() {
+    let serves = match state.unfinished_rollouts().count() {
         0 => "No cluster is being upgraded now.",
         _ => "Each cluster that is being upgraded serves.",
     };
@@ -83,22 +86,22 @@ pub fn of_all(state: &State, view: &View, now_ms: u64) -> ImpactSummary {
 /// A description and whether nodes are down, if the database is available; otherwise why it may not be.
 type Availability = Result<(String, bool), String>;
 
-fn by_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availability {
+fn availability_from_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availability {
     let unknown = |why: &str| format!("Whether the database serves is not known: {why}.");
     let nodes = input.nodes().map_err(|why| unknown(&why.evidence))?;
     let doubt = |why: &str| format!("The database may not serve: {why}.");
     input.leader().map_err(|why| doubt(&why.evidence))?;
-    let alive = input.alive().unwrap_or_default();
+    let alive = input.live_nodes().unwrap_or_default();
     let down = nodes.iter().map(|node| &node.spec.alias).filter(|alias| !alive.contains(*alias));
     let down: Vec<&str> = down.map(|alias| alias.as_str()).collect();
     // The last scan may be old. Chunks are still where they were then, unless they were copied.
     let chunks = input.view.clusters.get(input.cluster).and_then(|seen| seen.chunks.as_ref());
     if let Some(Ok((1.., example))) =
-        chunks.map(|it| it.facts.short_of(1, |node| alive.contains(node)))
+        chunks.map(|it| it.facts.count_under_replicated(1, |node| alive.contains(node)))
     {
         return Err(doubt(&format!("no node that is up has a current copy of {example}")));
     }
-    if let Some(problem) = lists::canary_of(rollout, Some(input.view)).problem {
+    if let Some(problem) = lists::live_canary_status(rollout, Some(input.view)).problem {
         return Err(doubt(&format!("test writes fail: {problem}")));
     }
     let proof = if matches!(rollout.canary.phase, CanaryPhase::Writing { .. }) {
@@ -109,10 +112,10 @@ fn by_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availability {
     } else {
         "its controllers have a leader (no test rows are being written)"
     };
-    Ok((format!("The database serves: {proof}. {}", nodes_down(&down)), !down.is_empty()))
+    Ok((format!("The database serves: {proof}. {}", describe_down_nodes(&down)), !down.is_empty()))
 }
 
-fn by_hosts(input: &GateInput<'_>) -> Availability {
+fn availability_from_hosts(input: &GateInput<'_>) -> Availability {
     let mut down = Vec::new();
     for enrolment in input.state.hosts_of(input.cluster).filter(|it| it.gone.is_none()) {
         let facts = input.host_facts(&enrolment.host).map_err(|why| {
@@ -122,12 +125,15 @@ fn by_hosts(input: &GateInput<'_>) -> Availability {
         down.extend(ended.map(|node| node.spec.alias.as_str()));
     }
     if down.is_empty() {
-        return Ok((nodes_down(&down), false));
+        return Ok((describe_down_nodes(&down), false));
     }
-    Err(format!("{} Nobody checks any more whether the database serves.", nodes_down(&down)))
+    Err(format!(
+        "{} Nobody checks any more whether the database serves.",
+        describe_down_nodes(&down)
+    ))
 }
 
-fn nodes_down(down: &[&str]) -> String {
+fn describe_down_nodes(down: &[&str]) -> String {
     match down.split_at_checked(NAMED_MAX) {
         _ if down.is_empty() => "Every node is up.".to_owned(),
         Some((named, more @ [_, ..])) => {

@@ -11,31 +11,35 @@ use grayfin_types::{
         CanaryStatus, Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus,
     },
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
-    text::some,
+    text::pluralize,
 };
 
 use crate::{
     State, View, data_loss,
-    decide::{decide, same},
+    decide::{are_same_reasons, decide},
     forecast::Forecast,
     gates::Gate,
     state::{HostRun, LockStage, Rollout},
-    status_view::{self, hosts::explain, together},
-    view::cluster::{Topology, join_there},
+    status_view::{self, hosts::explain, join_alike},
+    view::cluster::{Topology, join_remedy},
 };
 
 /// A rollout's status. `live` is the leader's current view, with the current time: it adds what is newer than the log.
 /// Without it the status is marked as stale.
-pub fn rollout(state: &State, rollout: &Rollout, live: Option<(&View, u64)>) -> RolloutStatus {
-    one(rollout, live.map(|(view, _)| view), &waits_now(state, live))
+pub fn rollout_status(
+    state: &State,
+    rollout: &Rollout,
+    live: Option<(&View, u64)>,
+) -> RolloutStatus {
+    build_status(rollout, live.map(|(view, _)| view), &live_waits(state, live))
 }
 
 /// All rollouts, newest first; `live` as in [`rollout`].
 pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
-    let now = waits_now(state, live);
+    let now = live_waits(state, live);
     let mut all: Vec<&Rollout> = state.rollouts.values().collect();
     all.sort_by(|a, b| (b.started_ms, &b.id).cmp(&(a.started_ms, &a.id)));
-    all.into_iter().map(|r| one(r, live.map(|(view, _)| view), &now)).collect()
+    all.into_iter().map(|r| build_status(r, live.map(|(view, _)| view), &now)).collect()
 }
 
 /// A rollout's status with its status view. `wall_ms` is the current wall-clock time.
@@ -45,8 +49,8 @@ pub fn describe(
     live: Option<(&View, u64)>,
     wall_ms: u64,
 ) -> RolloutStatus {
-    let mut status = rollout(state, of, live);
-    status.situation = Some(status_view::of(state, of, &status, live, wall_ms));
+    let mut status = rollout_status(state, of, live);
+    status.situation = Some(status_view::build(state, of, &status, live, wall_ms));
     status
 }
 
@@ -60,7 +64,7 @@ pub fn describe_list(
     let mut all = list(state, live);
     for status in &mut all {
         let Some(of) = state.rollouts.get(&status.id) else { continue };
-        let mut now = status_view::of(state, of, status, live, wall_ms);
+        let mut now = status_view::build(state, of, status, live, wall_ms);
         if of.state.is_final() {
             now.hosts.clear();
         }
@@ -70,7 +74,7 @@ pub fn describe_list(
 }
 
 /// A rollout's explanation with its status view. `wall_ms` is the current wall-clock time.
-pub fn explained(
+pub fn explain_with_status(
     state: &State,
     view: &View,
     id: &RolloutId,
@@ -84,12 +88,12 @@ pub fn explained(
 }
 
 /// What each rollout waits for, according to the leader's current view.
-fn waits_now(state: &State, live: Option<(&View, u64)>) -> BTreeMap<RolloutId, Vec<Reason>> {
+fn live_waits(state: &State, live: Option<(&View, u64)>) -> BTreeMap<RolloutId, Vec<Reason>> {
     live.map(|(view, now_ms)| decide(state, view, now_ms).waiting).unwrap_or_default()
 }
 
 /// The canary's results, including its writer's last report.
-pub(super) fn canary_of(rollout: &Rollout, view: Option<&View>) -> CanaryStatus {
+pub(super) fn live_canary_status(rollout: &Rollout, view: Option<&View>) -> CanaryStatus {
     let live = view
         .and_then(|v| v.canaries.get(&rollout.id))
         .filter(|seen| seen.value.epoch == rollout.canary.epoch)
@@ -102,7 +106,7 @@ pub(super) fn canary_of(rollout: &Rollout, view: Option<&View>) -> CanaryStatus 
     canary
 }
 
-fn one(
+fn build_status(
     rollout: &Rollout,
     view: Option<&View>,
     now: &BTreeMap<RolloutId, Vec<Reason>>,
@@ -118,7 +122,7 @@ fn one(
             .iter()
             .map(|run| HostStatus {
                 host: run.host.clone(),
-                phase: shown_phase(rollout, run),
+                phase: display_phase(rollout, run),
                 sequence: run.sequence().cloned(),
                 started_ms: run.started_ms,
                 ended_ms: run.ended_ms,
@@ -127,9 +131,9 @@ fn one(
                 vouches: run.vouches.clone(),
             })
             .collect(),
-        waiting: waiting(rollout, now),
+        waiting: wait_reasons(rollout, now),
         waiting_since_ms: rollout.waiting_since_ms,
-        canary: canary_of(rollout, view),
+        canary: live_canary_status(rollout, view),
         data_loss: rollout.data_loss(),
         leader_changes: rollout.leader_changes,
         last_seq: rollout.last_seq,
@@ -143,36 +147,36 @@ fn one(
 }
 
 /// An abort closes the lock of a host that is up, whatever the results of its checks.
-fn shown_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
-    let failed = run.phase() == HostPhase::Done && data_loss::check_failed(rollout, run);
+fn display_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
+    let failed = run.phase() == HostPhase::Done && data_loss::has_failed_check(rollout, run);
     if failed { HostPhase::Failed } else { run.phase() }
 }
 
 /// What a rollout waits for. The log has the evidence from when the wait began; while it is the same wait, `now` shows
 /// its progress.
-fn waiting(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
+fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
     let stops: Vec<Reason> =
         data_loss::unacknowledged(rollout).into_iter().chain(rollout.halted.clone()).collect();
     if !stops.is_empty() {
         return stops;
     }
-    let newer = now.get(&rollout.id).filter(|newer| same(newer, &rollout.waiting));
+    let newer = now.get(&rollout.id).filter(|newer| are_same_reasons(newer, &rollout.waiting));
     newer.unwrap_or(&rollout.waiting).clone()
 }
 
 /// All hosts. The first one of a cluster also lists the cluster's machines on which no host agent has joined.
 pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
-    let mut lines = enrolled(state, view, now_ms);
+    let mut lines = enrolled_hosts(state, view, now_ms);
     for cluster in state.clusters() {
-        let topology = Topology::read(state, view, &cluster);
-        let without = topology.without_agent();
+        let topology = Topology::from_view(state, view, &cluster);
+        let without = topology.agentless_addresses();
         let first =
             lines.iter_mut().find(|line| line.connected && line.clusters.contains(&cluster));
         if let Some(first) = first.filter(|_| topology.unheard.is_empty() && !without.is_empty()) {
             first.problems.push(Problem {
                 code: Code::NodeUnclaimed,
                 subject: cluster.to_string(),
-                detail: format!("some of its servers have not joined: {}", join_there(&without)),
+                detail: format!("some of its servers have not joined: {}", join_remedy(&without)),
             });
         }
     }
@@ -188,7 +192,7 @@ pub fn hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
 }
 
 /// All hosts, without cluster-wide problems.
-pub fn enrolled(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
+pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
     state
         .hosts
         .values()
@@ -226,7 +230,7 @@ pub fn enrolled(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> {
 }
 
 /// Returns whether a node has a process, if that is known.
-pub const fn runs(node: &NodeFacts) -> Option<bool> {
+pub const fn is_running(node: &NodeFacts) -> Option<bool> {
     match node.process {
         ProcessState::Running(_) => Some(true),
         ProcessState::Absent => Some(false),
@@ -235,7 +239,7 @@ pub const fn runs(node: &NodeFacts) -> Option<bool> {
 }
 
 fn node_line(node: &NodeFacts) -> (String, String, String, String) {
-    let process = runs(node).map_or("unknown", |runs| if runs { "up" } else { "down" });
+    let process = is_running(node).map_or("unknown", |runs| if runs { "up" } else { "down" });
     let version = match &node.version {
         Observed::Known(version) => version.to_string(),
         Observed::Unknown(why) => why.clone(),
@@ -244,7 +248,7 @@ fn node_line(node: &NodeFacts) -> (String, String, String, String) {
 }
 
 /// The lock of every cluster, and those that were broken and are not closed yet.
-pub fn holds(state: &State) -> Vec<LockStatus> {
+pub fn lock_statuses(state: &State) -> Vec<LockStatus> {
     let broken = state.broken.iter().map(|broken| LockStatus {
         cluster: broken.cluster.clone(),
         token: broken.token,
@@ -275,7 +279,7 @@ pub fn holds(state: &State) -> Vec<LockStatus> {
                 state: held.map_or("none", |held| held.stage.label()).to_owned(),
                 promised: of(true),
                 awaited: if asks { of(false) } else { Vec::new() },
-                debts: state.to_be_restored(&cluster),
+                debts: state.settings_to_restore(&cluster),
                 cluster,
             }
         })
@@ -284,8 +288,8 @@ pub fn holds(state: &State) -> Vec<LockStatus> {
 }
 
 /// Summarizes a plan response, with the estimated duration.
-pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {
-    let mut preflight = bare_preflight(answer);
+pub(crate) fn preflight_with_forecast(state: &State, answer: &PlanResponse) -> Preflight {
+    let mut preflight = preflight_summary(answer);
     let Some(plan) =
         answer.plan.as_ref().filter(|_| preflight.outcome != PreflightOutcome::NothingToDo)
     else {
@@ -295,7 +299,7 @@ pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {
     let todo: Vec<&HostPlan> = plan.hosts.iter().filter(|host| !host.already_done).collect();
     let alone = |host: &&HostPlan| HostTime { host: host.host.clone(), ms: forecast.host_ms(host) };
     preflight.hosts = todo.iter().map(alone).collect();
-    let mut time = forecast.sum(todo.iter().copied(), 0);
+    let mut time = forecast.estimate_remaining(todo.iter().copied(), 0);
     if todo.len() > 1 {
         // The host that is staged first is watched before the others are staged.
         time.ms = time.ms.saturating_add(plan.policy.stage_watch_ms);
@@ -305,8 +309,8 @@ pub(crate) fn preflight_of(state: &State, answer: &PlanResponse) -> Preflight {
 }
 
 /// Summarizes a plan response on its own: everything but the estimated duration.
-pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
-    let checks = checks(&answer.findings);
+pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
+    let checks = describe_checks(&answer.findings);
     let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
     let is_done = answer.plan.is_some() && hosts.clone().all(|host| host.already_done);
     let many = |result| checks.iter().filter(|check| check.result == result).count();
@@ -314,7 +318,8 @@ pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
     let (outcome, text) = match &answer.plan {
         Some(plan) if is_done => {
             let nodes = hosts.map(|host| host.nodes.len()).sum();
-            let text = format!("Nothing to do: all {} run {}", some(nodes, "node"), plan.target);
+            let text =
+                format!("Nothing to do: all {} run {}", pluralize(nodes, "node"), plan.target);
             (PreflightOutcome::NothingToDo, text)
         }
         _ if answer.ready && waits == 0 => {
@@ -329,12 +334,13 @@ pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
             let verb = if blocks == 1 { "blocks" } else { "block" };
             (
                 PreflightOutcome::Block,
-                format!("Not ready: {} {verb} the rollout", some(blocks, "check")),
+                format!("Not ready: {} {verb} the rollout", pluralize(blocks, "check")),
             )
         }
         _ => {
             let verb = if waits == 1 { "waits" } else { "wait" };
-            let text = format!("Not yet: {} {verb}, and may pass by itself", some(waits, "check"));
+            let text =
+                format!("Not yet: {} {verb}, and may pass by itself", pluralize(waits, "check"));
             (PreflightOutcome::Wait, text)
         }
     };
@@ -342,16 +348,16 @@ pub fn bare_preflight(answer: &PlanResponse) -> Preflight {
 }
 
 /// Describes the results of the checks, those that block or wait first.
-pub fn checks(findings: &[Finding]) -> Vec<Check> {
+pub fn describe_checks(findings: &[Finding]) -> Vec<Check> {
     let mut checks: Vec<Check> = findings
         .iter()
         .enumerate()
         .map(|(at, finding)| {
             let before = findings.get(..at).unwrap_or_default();
             let same = |other: &&Finding| {
-                !other.decision.passes() && other.decision.reasons() == finding.decision.reasons()
+                !other.decision.is_pass() && other.decision.reasons() == finding.decision.reasons()
             };
-            check(finding, before.iter().find(same))
+            describe_check(finding, before.iter().find(same))
         })
         .collect();
     checks.sort_by_key(|check| check.result);
@@ -359,7 +365,7 @@ pub fn checks(findings: &[Finding]) -> Vec<Check> {
 }
 
 /// Builds one line; `same` is an earlier check with the same reasons.
-fn check(finding: &Finding, same: Option<&Finding>) -> Check {
+fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
     let reasons = finding.decision.reasons();
     let first = reasons.first();
     let result = match (&finding.decision, &finding.overridden) {
@@ -369,15 +375,17 @@ fn check(finding: &Finding, same: Option<&Finding>) -> Check {
         (Decision::Block { .. }, None) => CheckResult::Block,
     };
     let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
-        (_, Some(why)) if first.is_some() => format!("reason: {why}; {}", together_of(reasons)),
+        (_, Some(why)) if first.is_some() => {
+            format!("reason: {why}; {}", summarize_reasons(reasons))
+        }
         (Some(same), _) => format!("the same as {}", same.gate),
         (None, _) if finding.note.is_some() && first.is_none() => {
             finding.note.clone().unwrap_or_default()
         }
-        (None, _) if first.is_none() => {
-            Gate::named(&finding.gate).map_or("nothing speaks against it", Gate::proves).to_owned()
-        }
-        (None, _) => together_of(reasons),
+        (None, _) if first.is_none() => Gate::from_name(&finding.gate)
+            .map_or("nothing speaks against it", Gate::pass_text)
+            .to_owned(),
+        (None, _) => summarize_reasons(reasons),
     };
     let stands = matches!(result, CheckResult::Block | CheckResult::Wait);
     let first = first.filter(|_| stands);
@@ -388,10 +396,10 @@ fn check(finding: &Finding, same: Option<&Finding>) -> Check {
         seen,
         code: first.map(|first| first.code),
         who: first.map(|first| match result {
-            CheckResult::Wait => first.code.who(),
+            CheckResult::Wait => first.code.responsible(),
             // A block does not clear automatically, whatever else the code is used for.
             CheckResult::Block | CheckResult::SetAside | CheckResult::Pass | CheckResult::Other => {
-                Some(first.code.who())
+                Some(first.code.responsible())
                     .filter(|it| *it != Responsible::Itself)
                     .unwrap_or(Responsible::You)
             }
@@ -401,11 +409,11 @@ fn check(finding: &Finding, same: Option<&Finding>) -> Check {
 }
 
 /// Writes the reasons of a check in one line: those like the first one, and how many others there are.
-fn together_of(reasons: &[Reason]) -> String {
+fn summarize_reasons(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let (alike, others): (Vec<&Reason>, Vec<&Reason>) =
         reasons.iter().partition(|reason| reason.evidence == first.evidence);
     let more =
         if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
-    format!("{}{more}", together(&alike))
+    format!("{}{more}", join_alike(&alike))
 }

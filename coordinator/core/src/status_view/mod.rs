@@ -1,6 +1,6 @@
 //! Builds the status view of a rollout: the one model that all screens and pages render.
 //!
-//! [`of`] builds it from the state, the view and the time. [`bare`] builds as much of it as a [`RolloutStatus`] holds:
+//! [`build`] builds it from the state, the view and the time. [`from_status`] builds as much of it as a [`RolloutStatus`] holds:
 //! for a coordinator that is not the leader, and for clients of an older one.
 
 pub mod hosts;
@@ -14,7 +14,7 @@ use grayfin_types::{
     reason::{Reason, Responsible},
     rollout::{CanaryStatus, EngineRows, HostPhase, HostStatus, RolloutState, RolloutStatus},
     status_view::{HostGroup, OperatorAction, Progress, RolloutHealth, StatusView, Wait},
-    text::{count, duration, some, time},
+    text::{format_count, format_duration, format_time_progress, pluralize},
     vouch::VouchedFact,
 };
 
@@ -28,45 +28,48 @@ use crate::{
     turns,
     view::View,
     vouching,
-    windows::is_for_later,
+    windows::is_postponement,
 };
 
-pub(crate) use hosts::goes_back;
+pub(crate) use hosts::is_rolling_back;
 
 /// Builds the status view. `live` is the leader's current view, with the current time of the view's clock; `wall_ms` is
 /// the same instant by the wall clock.
-pub fn of(
+pub fn build(
     state: &State,
     rollout: &Rollout,
     status: &RolloutStatus,
     live: Option<(&View, u64)>,
     wall_ms: u64,
 ) -> StatusView {
-    let mut now = bare(status, wall_ms);
-    now.actions = actions_of(state, rollout);
-    hosts::by_staging(rollout, &mut now.hosts);
-    hosts::by_check(rollout, &mut now.hosts);
+    let mut now = from_status(status, wall_ms);
+    now.actions = available_actions(state, rollout);
+    hosts::annotate_staging(rollout, &mut now.hosts);
+    hosts::annotate_failed_checks(rollout, &mut now.hosts);
     if rollout.state == RolloutState::Staging {
-        let (ready, all) = hosts::prepared(rollout);
-        now.now = preparing(ready, all);
+        let (ready, all) = hosts::staging_counts(rollout);
+        now.now = staging_headline(ready, all);
     }
     let Some((view, now_ms)) = live else { return now };
     let seen = LeadersView { state, view, rollout, now_ms, wall_ms };
     let mut reasons = status.waiting.clone();
     hosts::add_obstacles(state, view, rollout, &mut reasons, now_ms);
-    now.waits =
-        waits_of(&reasons, |reason, alike| seen.progress(reason, alike), |code| seen.who(code));
-    seen.postpone(&mut now.waits);
-    now.standing = standing(status, &now.waits);
+    now.waits = group_waits(
+        &reasons,
+        |reason, alike| seen.wait_progress(reason, alike),
+        |code| seen.responsible_for(code),
+    );
+    seen.postpone_decision(&mut now.waits);
+    now.standing = rollout_health(status, &now.waits);
     if rollout.state.is_final() {
         return now;
     }
     now.actions.splice(..0, vouch_actions(state, view, rollout, now_ms));
     hosts::enrich(&seen, &mut now.hosts);
-    if let Some(writes) = seen.writes(&status.canary) {
+    if let Some(writes) = seen.describe_writes(&status.canary) {
         now.canary = format!("{writes}; {}", now.canary);
     }
-    if let Some((since_ms, limit_ms)) = seen.present_step() {
+    if let Some((since_ms, limit_ms)) = seen.current_step_timing() {
         now.since_ms = Some(since_ms);
         now.limit_ms = limit_ms;
     }
@@ -74,29 +77,32 @@ pub fn of(
     // Nobody knows when an operator acts, or how long it is until a window opens. An abort ends the rollout early.
     let goes_on = matches!(now.standing, RolloutHealth::Works | RolloutHealth::Waits)
         && !matches!(rollout.state, RolloutState::Halted | RolloutState::Aborting)
-        && !now.waits.iter().any(|wait| is_for_later(wait.code));
+        && !now.waits.iter().any(|wait| is_postponement(wait.code));
     if goes_on && rollout.plan.turn.is_none() {
-        seen.forecast(&mut now);
+        seen.add_forecast(&mut now);
     }
     now
 }
 
 /// Builds the view from a status alone. `wall_ms` is the current time.
-pub fn bare(status: &RolloutStatus, wall_ms: u64) -> StatusView {
-    let waits = waits_in(status.state, &status.waiting);
-    let standing = standing(status, &waits);
+pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
+    let waits = rollout_waits(status.state, &status.waiting);
+    let standing = rollout_health(status, &waits);
     // The status has the start of a wait, but not the start of the current host's step.
-    let stands = standing == RolloutHealth::Halted || in_turn(status).is_none();
+    let stands = standing == RolloutHealth::Halted || current_host(status).is_none();
     StatusView {
         at_ms: wall_ms,
         standing,
-        now: lost(status) + &headline(status) + &units_down(status) + &vouched(status),
+        now: loss_prefix(status)
+            + &headline(status)
+            + &units_down_suffix(status)
+            + &vouched_suffix(status),
         since_ms: status.waiting_since_ms.filter(|_| stands),
         limit_ms: None,
         left: None,
-        hosts: status.hosts.iter().map(|run| hosts::bare(run, status)).collect(),
+        hosts: status.hosts.iter().map(|run| hosts::summarize(run, status)).collect(),
         leader: None,
-        canary: canary(&status.canary),
+        canary: describe_canary(&status.canary),
         waits,
         actions: Vec::new(),
         unsent: Vec::new(),
@@ -104,25 +110,26 @@ pub fn bare(status: &RolloutStatus, wall_ms: u64) -> StatusView {
 }
 
 /// Describes reasons, one line per code.
-pub fn waits(reasons: &[Reason]) -> Vec<Wait> {
-    waits_of(reasons, |_, _| None, Code::who)
+pub fn describe_waits(reasons: &[Reason]) -> Vec<Wait> {
+    group_waits(reasons, |_, _| None, Code::responsible)
 }
 
 /// Describes what a rollout waits for. A reason that stopped it does not clear automatically, whatever else its code is
 /// used for.
-fn waits_in(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
+fn rollout_waits(state: RolloutState, reasons: &[Reason]) -> Vec<Wait> {
     let stopped =
         matches!(state, RolloutState::Halted | RolloutState::Incomplete | RolloutState::Failed);
-    let clears = |code: Code| if stopped { a_person(code.who()) } else { code.who() };
-    waits_of(reasons, |_, _| None, clears)
+    let clears =
+        |code: Code| if stopped { require_person(code.responsible()) } else { code.responsible() };
+    group_waits(reasons, |_, _| None, clears)
 }
 
-const fn a_person(who: Responsible) -> Responsible {
+const fn require_person(who: Responsible) -> Responsible {
     if matches!(who, Responsible::Itself) { Responsible::You } else { who }
 }
 
 /// Builds the view for an explanation, which names neither hosts nor the canary.
-pub fn of_reasons(
+pub fn from_reasons(
     state: RolloutState,
     reasons: &[Reason],
     actions: Vec<OperatorAction>,
@@ -147,16 +154,16 @@ pub fn of_reasons(
         hosts: Vec::new(),
         leader: None,
         canary: String::new(),
-        waits: waits_in(state, reasons),
+        waits: rollout_waits(state, reasons),
         actions,
         unsent: Vec::new(),
     }
 }
 
-fn standing(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
+fn rollout_health(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
     let works =
         |run: &HostStatus| matches!(run.phase, HostPhase::Working { .. } | HostPhase::Closing);
-    let busy = in_turn(status).is_some_and(|(_, run)| works(run));
+    let busy = current_host(status).is_some_and(|(_, run)| works(run));
     if status.state.is_final() {
         RolloutHealth::Ended
     } else if status.state == RolloutState::Halted && !busy {
@@ -171,10 +178,12 @@ fn standing(status: &RolloutStatus, waits: &[Wait]) -> RolloutHealth {
 }
 
 /// The current host, and its position in the order.
-fn in_turn(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
+fn current_host(status: &RolloutStatus) -> Option<(usize, &HostStatus)> {
     let fails = |run: &HostStatus| run.phase == HostPhase::Failed && run.ended_ms.is_none();
-    let run =
-        status.hosts.iter().find(|run| hosts::group(run) == HostGroup::InTurn || fails(run))?;
+    let run = status
+        .hosts
+        .iter()
+        .find(|run| hosts::host_group(run) == HostGroup::InTurn || fails(run))?;
     let ended = |run: &&HostStatus| matches!(run.phase, HostPhase::Done | HostPhase::Skipped);
     Some((status.hosts.iter().filter(ended).count().saturating_add(1), run))
 }
@@ -186,29 +195,29 @@ fn headline(status: &RolloutStatus) -> String {
     }
     let (all, target) = (status.hosts.len(), &status.target);
     let done = status.hosts.iter().filter(|run| run.phase == HostPhase::Done).count();
-    let turn = in_turn(status);
+    let turn = current_host(status);
     match status.state {
         RolloutState::Staging => {
             let ready = |run: &&HostStatus| run.phase != HostPhase::Waiting;
-            preparing(status.hosts.iter().filter(ready).count(), all)
+            staging_headline(status.hosts.iter().filter(ready).count(), all)
         }
         RolloutState::Running | RolloutState::Paused => match turn {
             Some((place, run)) => {
                 let pauses = status.state == RolloutState::Paused;
                 let then = if pauses { "; then it pauses" } else { "" };
-                let deed = deed(run, status.state);
+                let deed = activity_phrase(run, status.state);
                 format!("{deed} {}, host {place} of {all}{then}", run.host)
             }
             None if status.state == RolloutState::Paused => {
-                format!("paused, {done} of {} done", some(all, "host"))
+                format!("paused, {done} of {} done", pluralize(all, "host"))
             }
             None if !status.waiting.is_empty() => {
-                format!("waiting before the next host, {done} of {} done", some(all, "host"))
+                format!("waiting before the next host, {done} of {} done", pluralize(all, "host"))
             }
             None => "choosing the next host".to_owned(),
         },
         RolloutState::Halted => match turn {
-            Some((_, run)) => format!("halted, {}", hosts::halted(run)),
+            Some((_, run)) => format!("halted, {}", hosts::describe_halted(run)),
             None if status.hosts.iter().any(|run| run.phase == HostPhase::Waiting) => {
                 "halted while preparing the hosts".to_owned()
             }
@@ -223,31 +232,33 @@ fn headline(status: &RolloutStatus) -> String {
         RolloutState::Incomplete => {
             format!("done, every node runs {target} except on hosts that were left out")
         }
-        RolloutState::Aborted => format!("aborted, {done} of {} done", some(all, "host")),
+        RolloutState::Aborted => format!("aborted, {done} of {} done", pluralize(all, "host")),
         RolloutState::Failed => "failed".to_owned(),
     }
 }
 
 /// Lost rows come before everything else.
-fn lost(status: &RolloutStatus) -> String {
+fn loss_prefix(status: &RolloutStatus) -> String {
     status.data_loss.iter().map(|loss| format!("{}; ", data_loss::summary(loss))).collect()
 }
 
-fn vouched(status: &RolloutStatus) -> String {
+fn vouched_suffix(status: &RolloutStatus) -> String {
     let hosts = status.hosts.iter().filter(|run| !run.vouches.is_empty());
-    notices::vouched(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
+    notices::vouched_suffix(hosts.map(|run| &run.host).filter(|_| status.state.is_final()))
 }
 
-fn units_down(status: &RolloutStatus) -> String {
-    notices::units_down(status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())))
+fn units_down_suffix(status: &RolloutStatus) -> String {
+    notices::units_down_suffix(
+        status.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())),
+    )
 }
 
-fn preparing(ready: usize, all: usize) -> String {
+fn staging_headline(ready: usize, all: usize) -> String {
     format!("preparing the hosts, {ready} of {all} ready")
 }
 
-fn deed(run: &HostStatus, state: RolloutState) -> &'static str {
-    if goes_back(run.phase, run.sequence.as_ref(), state) {
+fn activity_phrase(run: &HostStatus, state: RolloutState) -> &'static str {
+    if is_rolling_back(run.phase, run.sequence.as_ref(), state) {
         return "undoing the upgrade of";
     }
     match run.phase {
@@ -264,7 +275,7 @@ fn deed(run: &HostStatus, state: RolloutState) -> &'static str {
 }
 
 /// Describes what the canary found.
-pub fn canary(canary: &CanaryStatus) -> String {
+pub fn describe_canary(canary: &CanaryStatus) -> String {
     if canary.state == "off" {
         return "off, so nobody checks that writes go on".to_owned();
     }
@@ -283,16 +294,20 @@ pub fn canary(canary: &CanaryStatus) -> String {
     let mut text = match (read, canary.acknowledged) {
         (0, 0) => "no row written yet".to_owned(),
         // They are read back after each host.
-        (0, written) => format!("{} rows written{place}, to be read back", count(written)),
+        (0, written) => format!("{} rows written{place}, to be read back", format_count(written)),
         (read, _) => {
-            format!("{} lost of {} rows read back{place}", count(canary.lost), count(read))
+            format!(
+                "{} lost of {} rows read back{place}",
+                format_count(canary.lost),
+                format_count(read)
+            )
         }
     };
     if canary.longest_gap_ms > 0 {
-        text.push_str(&format!(", longest gap {}", duration(canary.longest_gap_ms)));
+        text.push_str(&format!(", longest gap {}", format_duration(canary.longest_gap_ms)));
     }
     if canary.duplicates > 0 {
-        text.push_str(&format!(", {} found twice", count(canary.duplicates)));
+        text.push_str(&format!(", {} found twice", format_count(canary.duplicates)));
     }
     if let Some(problem) = &canary.problem {
         text = format!("cannot write: {problem}; {text}");
@@ -325,12 +340,12 @@ struct LeadersView<'a> {
 
 impl LeadersView<'_> {
     /// Converts an instant of the view's clock to wall-clock time.
-    fn wall(&self, at_ms: u64) -> u64 {
+    fn to_wall_ms(&self, at_ms: u64) -> u64 {
         self.wall_ms.saturating_sub(self.now_ms.saturating_sub(at_ms))
     }
 
-    fn input(&self) -> GateInput<'_> {
-        GateInput::of_rollout(
+    fn gate_input(&self) -> GateInput<'_> {
+        GateInput::for_rollout(
             self.state,
             self.view,
             self.rollout,
@@ -342,19 +357,19 @@ impl LeadersView<'_> {
 
     /// The leading DolphinDB controller and its host.
     fn leader(&self) -> Option<(String, grayfin_types::HostId)> {
-        let input = self.input();
+        let input = self.gate_input();
         let alias = input.leader().ok()?;
         Some((alias.to_string(), input.topology().host_of(alias)?.clone()))
     }
 
     /// Describes whether rows still arrive: the operator who decides about a halted rollout needs to know that first. A
     /// canary that cannot write reports that itself.
-    fn writes(&self, canary: &CanaryStatus) -> Option<String> {
+    fn describe_writes(&self, canary: &CanaryStatus) -> Option<String> {
         let is_halted = self.rollout.state == RolloutState::Halted;
         if !is_halted || canary.acknowledged == 0 || canary.problem.is_some() {
             return None;
         }
-        let found = Gate::Canary.evaluate(&self.input());
+        let found = Gate::Canary.evaluate(&self.gate_input());
         let why = match found.reasons().first() {
             // The canary is not moved while the rollout is halted.
             _ if !matches!(self.rollout.canary.phase, CanaryPhase::Writing { .. }) => {
@@ -367,7 +382,7 @@ impl LeadersView<'_> {
     }
 
     /// Returns the progress of a wait of known duration.
-    fn progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
+    fn wait_progress(&self, reason: &Reason, alike: usize) -> Option<Progress> {
         if self.rollout.halted.is_some() || self.rollout.plan.turn.is_some() {
             // The wait failed and is over; or this is a turn, not an upgrade.
             return None;
@@ -377,7 +392,7 @@ impl LeadersView<'_> {
             let soak = self.view.soaks.get(&self.rollout.id)?;
             (soak.soaked_ms().unwrap_or(0), policy.soak_ms)
         } else if reason.code == Code::NotCaughtUp {
-            let (times, needed_ms) = gates::settling(&self.input()).ok()?;
+            let (times, needed_ms) = gates::settling_times(&self.gate_input()).ok()?;
             // Otherwise some of them lack more than time.
             (times.iter().copied().min().filter(|_| times.len() >= alike)?, needed_ms)
         } else if reason.code == Code::StagingWatched {
@@ -390,9 +405,9 @@ impl LeadersView<'_> {
     }
 
     /// While the agent of a halted rollout's host is still working, nobody has to decide anything.
-    fn postpone(&self, waits: &mut [Wait]) {
+    fn postpone_decision(&self, waits: &mut [Wait]) {
         let Some(halted) = &self.rollout.halted else { return };
-        let busy = |run: &&HostRun| run.in_turn() && operator_actions::is_busy(run);
+        let busy = |run: &&HostRun| run.is_current() && operator_actions::is_busy(run);
         let Some(run) = self.rollout.hosts.iter().find(busy) else { return };
         for wait in waits.iter_mut().filter(|wait| wait.code == halted.code) {
             wait.who = Responsible::Itself;
@@ -402,49 +417,55 @@ impl LeadersView<'_> {
     }
 
     /// Returns who can currently clear a reason with this code.
-    fn who(&self, code: Code) -> Responsible {
+    fn responsible_for(&self, code: Code) -> Responsible {
         if self.rollout.halted.as_ref().is_some_and(|why| why.code == code) {
-            return a_person(code.who());
+            return require_person(code.responsible());
         }
         let away = || {
-            let missing =
-                self.state.lock_of(&self.rollout.id).map(|held| locks::missing(self.state, held));
+            let missing = self
+                .state
+                .lock_of(&self.rollout.id)
+                .map(|held| locks::missing_promises(self.state, held));
             missing.into_iter().flatten().any(|(host, _)| !self.view.is_connected(&host))
         };
-        if code == Code::PromiseMissing && away() { Responsible::HostAdmin } else { code.who() }
+        if code == Code::PromiseMissing && away() {
+            Responsible::HostAdmin
+        } else {
+            code.responsible()
+        }
     }
 
     /// When the current step began, and the timeout after which the rollout halts.
-    fn present_step(&self) -> Option<(u64, Option<u64>)> {
+    fn current_step_timing(&self) -> Option<(u64, Option<u64>)> {
         let (id, policy) = (&self.rollout.id, &self.rollout.plan.policy);
         if self.rollout.state == RolloutState::Verifying {
             let since_ms = self.view.stages.get(id)?.at_ms;
-            return Some((self.wall(since_ms), Some(policy.recover_timeout_ms)));
+            return Some((self.to_wall_ms(since_ms), Some(policy.recover_timeout_ms)));
         }
-        let run = self.rollout.host_in_turn()?;
+        let run = self.rollout.current_host()?;
         if self.rollout.state == RolloutState::Halted && !operator_actions::is_busy(run) {
             return None;
         }
         if run.phase() == HostPhase::Recovering {
             let soak = self.view.soaks.get(id)?;
             let limit_ms = (!run.must_soak()).then_some(policy.recover_timeout_ms);
-            return Some((self.wall(soak.began_ms), limit_ms));
+            return Some((self.to_wall_ms(soak.began_ms), limit_ms));
         }
         let since_ms = self.view.turns.get(id)?.since_ms?;
         // The host's agent reports how long it keeps retrying.
         let is_stuck = self.view.problem_of(run, self.now_ms).is_some() || run.must_soak();
         let limit_ms = if let (HostPhase::Working { step }, false) = (run.phase(), is_stuck) {
             let nodes = self.rollout.plan.host(&run.host).map_or(0, |host| host.nodes.len());
-            let undo = goes_back(run.phase(), run.sequence(), self.rollout.state);
-            Some(self.rollout.plan.step_limit_ms(step, undo, nodes))
+            let undo = is_rolling_back(run.phase(), run.sequence(), self.rollout.state);
+            Some(self.rollout.plan.step_timeout_ms(step, undo, nodes))
         } else {
             None
         };
-        Some((self.wall(since_ms), limit_ms))
+        Some((self.to_wall_ms(since_ms), limit_ms))
     }
 
     /// Adds the time remaining for each host and in total. Nobody knows how long a rollout will be paused.
-    fn forecast(&self, now: &mut StatusView) {
+    fn add_forecast(&self, now: &mut StatusView) {
         let plan = &self.rollout.plan;
         let pauses = self.rollout.state == RolloutState::Paused;
         let forecast = Forecast::new(self.state, plan, Some(self.rollout));
@@ -473,7 +494,7 @@ impl LeadersView<'_> {
             open.push(host);
         }
         if !open.is_empty() && !pauses {
-            now.left = Some(forecast.sum(open, passed_ms));
+            now.left = Some(forecast.estimate_remaining(open, passed_ms));
         }
     }
 }
@@ -483,7 +504,7 @@ const NAMES_MAX: usize = 4;
 
 /// Describes reasons; those with the same code share a line. `progress` gives the progress of a wait of known duration,
 /// and is passed how many reasons are alike. `who` gives who can clear a code.
-fn waits_of(
+fn group_waits(
     reasons: &[Reason],
     progress: impl Fn(&Reason, usize) -> Option<Progress>,
     who: impl Fn(Code) -> Responsible,
@@ -496,10 +517,10 @@ fn waits_of(
         let alike: Vec<&Reason> =
             reasons.iter().filter(|other| other.code == reason.code).collect();
         let progress = progress(reason, alike.len());
-        let text = progress.as_ref().and_then(|so_far| timed(reason, so_far));
+        let text = progress.as_ref().and_then(|so_far| describe_timed_wait(reason, so_far));
         waits.push(Wait {
             code: reason.code,
-            text: text.unwrap_or_else(|| together(&alike)),
+            text: text.unwrap_or_else(|| join_alike(&alike)),
             progress,
             who: who(reason.code),
             remedy: reason.remedy.clone(),
@@ -511,18 +532,18 @@ fn waits_of(
 }
 
 /// Joins similar reasons into one line, without repeating what they share.
-pub fn together(alike: &[&Reason]) -> String {
+pub fn join_alike(alike: &[&Reason]) -> String {
     let Some((first, others)) = alike.split_first() else { return String::new() };
     if first.subject.is_empty() {
         return first.evidence.clone();
     }
     if others.iter().all(|other| other.evidence == first.evidence) {
-        return format!("{}: {}", names(alike), first.evidence);
+        return format!("{}: {}", subject_list(alike), first.evidence);
     }
-    format!("{}: {} (also {})", first.subject, first.evidence, names(others))
+    format!("{}: {} (also {})", first.subject, first.evidence, subject_list(others))
 }
 
-fn names(reasons: &[&Reason]) -> String {
+fn subject_list(reasons: &[&Reason]) -> String {
     let mut names: Vec<&str> = reasons.iter().map(|reason| reason.subject.as_str()).collect();
     names.dedup();
     let more = names.len().saturating_sub(NAMES_MAX);
@@ -532,8 +553,8 @@ fn names(reasons: &[&Reason]) -> String {
 }
 
 /// Describes how much of a known duration has passed.
-fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
-    let passed = time(so_far.done, so_far.total);
+fn describe_timed_wait(reason: &Reason, so_far: &Progress) -> Option<String> {
+    let passed = format_time_progress(so_far.done, so_far.total);
     let host = &reason.subject;
     if reason.code == Code::NotCaughtUp {
         Some(format!("Waiting for a stable DolphinDB leader: {passed}"))
@@ -547,11 +568,14 @@ fn timed(reason: &Reason, so_far: &Progress) -> Option<String> {
 }
 
 /// Lists the commands that are accepted now, the most likely one first.
-fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
-    let verbs = operator_actions::possible(state, rollout);
+fn available_actions(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
+    let verbs = operator_actions::possible_actions(state, rollout);
     if verbs.is_empty() && rollout.has_open_loss() {
         let effect = "when you know what became of the rows: let maintenance go on".to_owned();
-        return vec![OperatorAction { command: data_loss::command(&rollout.id), effect }];
+        return vec![OperatorAction {
+            command: data_loss::acknowledge_command(&rollout.id),
+            effect,
+        }];
     }
     let lent = rollout.hosts.iter().any(HostRun::is_lent);
     let is_over = rollout.plan.turn.is_some() && verbs.is_empty() && !lent;
@@ -559,7 +583,7 @@ fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
         return Vec::new();
     }
     let forgotten = state.lock_of(&rollout.id).is_some_and(|held| held.forgotten);
-    let commands = operator_actions::commands(state, rollout);
+    let commands = operator_actions::suggested_commands(state, rollout);
     if forgotten || lent || verbs.is_empty() {
         let effect = if forgotten {
             "break the lock: the new agent of its host does not know it"
@@ -571,7 +595,7 @@ fn actions_of(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
         let action = |command| OperatorAction { command, effect: effect.to_owned() };
         return commands.into_iter().map(action).collect();
     }
-    let effects = verbs.into_iter().map(|verb| effect(verb, rollout));
+    let effects = verbs.into_iter().map(|verb| describe_effect(verb, rollout));
     let both = commands.into_iter().zip(effects);
     both.map(|(command, effect)| OperatorAction { command, effect }).collect()
 }
@@ -584,17 +608,17 @@ pub(super) fn vouch_actions(
     now_ms: u64,
 ) -> Vec<OperatorAction> {
     let is_halted = rollout.state == RolloutState::Halted;
-    let run = rollout.host_in_turn().filter(|run| is_halted && !operator_actions::is_busy(run));
+    let run = rollout.current_host().filter(|run| is_halted && !operator_actions::is_busy(run));
     let Some(run) = run else { return Vec::new() };
     let action = |(fact, _): (VouchedFact, String)| OperatorAction {
-        command: fact.command(&rollout.id, &run.host),
-        effect: format!("go on, if you have checked it with `{}`", fact.query()),
+        command: fact.vouch_command(&rollout.id, &run.host),
+        effect: format!("go on, if you have checked it with `{}`", fact.check_script()),
     };
-    vouching::open(state, view, rollout, now_ms).into_iter().map(action).collect()
+    vouching::unvouched_facts(state, view, rollout, now_ms).into_iter().map(action).collect()
 }
 
-fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
-    let run = rollout.host_in_turn();
+fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
+    let run = rollout.current_host();
     let host = run.map(|run| run.host.as_str()).unwrap_or_default();
     match verb {
         RolloutAction::Watch => "see its progress".to_owned(),
@@ -611,10 +635,10 @@ fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
             "end the turn when the cluster is healthy".to_owned()
         }
         RolloutAction::Retry if run.is_none() => "prepare the host again".to_owned(),
-        RolloutAction::Retry if run.is_some_and(operator_actions::is_as_before) => {
+        RolloutAction::Retry if run.is_some_and(operator_actions::is_on_old_version) => {
             format!("upgrade {host} again from the beginning")
         }
-        RolloutAction::Retry if run.is_some_and(operator_actions::cannot_go_back) => {
+        RolloutAction::Retry if run.is_some_and(operator_actions::is_undo_impossible) => {
             format!("finish the upgrade of {host}")
         }
         RolloutAction::Retry => format!("try {host} again from where it failed"),
@@ -625,19 +649,19 @@ fn effect(verb: RolloutAction, rollout: &Rollout) -> String {
         RolloutAction::RollbackHost => format!("bring {host} back to the old version"),
         RolloutAction::Abort => run.map_or_else(
             || "end the rollout; no host is down".to_owned(),
-            |run| abort(run, rollout),
+            |run| describe_abort(run, rollout),
         ),
     }
 }
 
 /// Describes what an abort does to the current host.
-fn abort(run: &HostRun, rollout: &Rollout) -> String {
+fn describe_abort(run: &HostRun, rollout: &Rollout) -> String {
     let (host, target) = (&run.host, &rollout.plan.target);
-    let forward = operator_actions::started_new(run)
+    let forward = operator_actions::may_have_started_new(run)
         || matches!(run.phase(), HostPhase::Working { step } if step.is_past_first_start());
     match run.sequence() {
         Some(SequenceState::Up) => format!("end the rollout; {host} stays on {target}"),
-        _ if operator_actions::cannot_go_back(run) => {
+        _ if operator_actions::is_undo_impossible(run) => {
             format!("bring {host} back, if its metadata is as in the backup again")
         }
         _ if forward => format!("start {host} with {target}, then end the rollout"),

@@ -79,7 +79,7 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// Records a probe. Returns whether it was newer than the last one.
-    pub(super) fn take(
+    pub(super) fn record_probe(
         &mut self,
         mut facts: ClusterFacts,
         now_ms: u64,
@@ -109,16 +109,16 @@ impl ClusterView {
             let kept = Observed::Unknown("the next scan is not there yet".to_owned());
             // Chunks are ignored if they come from a controller that the others do not name as their leader.
             if let Observed::Known(chunks) = std::mem::replace(&mut facts.chunks, kept)
-                && is_led(&facts)
+                && has_majority_leader(&facts)
             {
-                self.take_chunks(&facts.seen_from, chunks, now_ms, stuck_after_ms);
+                self.record_scan(&facts.seen_from, chunks, now_ms, stuck_after_ms);
             }
         }
         self.facts = Some(Timestamped { at_ms: now_ms, value: facts });
         true
     }
 
-    fn take_chunks(
+    fn record_scan(
         &mut self,
         seen_from: &HostId,
         chunks: ChunkFacts,
@@ -146,7 +146,7 @@ impl ClusterView {
             .filter(|_| !mutant_active("construction-ends"))
             .map(|(id, _)| id.clone())
             .collect();
-        if let Some(compared) = compared(&chunks) {
+        if let Some(compared) = baseline_comparison(&chunks) {
             let list = (compared.rollout.clone(), compared.list.clone());
             self.lists.retain(|_, (rollout, _)| *rollout == list.0);
             self.lists.insert(seen_from.clone(), list);
@@ -156,21 +156,21 @@ impl ClusterView {
     }
 
     /// Returns whether a rollout still needs host agents to list the under-replicated chunks.
-    fn is_to_be_listed(&self, rollout: &Rollout) -> bool {
+    fn needs_chunk_list(&self, rollout: &Rollout) -> bool {
         let facts = self.facts.as_ref().map(|seen| &seen.value);
         let factor = facts.and_then(|facts| facts.replication_factor.known());
         rollout.baseline.is_none()
             && self.chunks.as_ref().zip(factor).is_some_and(|(seen, factor)| {
-                are_too_many(&seen.facts, *factor, rollout.plan.policy.baseline_max)
+                exceeds_baseline_max(&seen.facts, *factor, rollout.plan.policy.baseline_max)
             })
     }
 
     /// Returns the hosts of which one must scan the chunks, because of the lists that they store or are to make. Empty
     /// if any host may.
-    fn keepers(&self, rollout: &Rollout, fit: &[HostId]) -> Vec<HostId> {
+    fn list_keepers(&self, rollout: &Rollout, fit: &[HostId]) -> Vec<HostId> {
         let listed =
             |host: &HostId| self.lists.get(host).is_some_and(|(before, _)| *before == rollout.id);
-        let are_missing = self.is_to_be_listed(rollout)
+        let are_missing = self.needs_chunk_list(rollout)
             && fit.iter().filter(|host| listed(host)).count() < KEEPERS;
         let is_one =
             |host: &&HostId| rollout.lists.contains_key(*host) || are_missing && !listed(host);
@@ -179,23 +179,23 @@ impl ClusterView {
 
     /// Returns whether a host agent has scanned the chunks without the list: it is older, has lost the list, or was not
     /// asked for it yet. Another agent is then asked, because the first one's next scan may be minutes away.
-    fn looked_without_list(&self, host: &HostId) -> bool {
+    fn has_scanned_without_list(&self, host: &HostId) -> bool {
         let last = self.chunks.as_ref().filter(|seen| seen.seen_from == *host);
-        last.is_some_and(|seen| compared(&seen.facts).is_none())
+        last.is_some_and(|seen| baseline_comparison(&seen.facts).is_none())
     }
 }
 
 impl View {
     /// Returns which list a host's agent is to compare the chunks with, or to make.
-    pub fn list_wanted(&self, rollout: &Rollout, host: &HostId) -> Option<BaselineRequest> {
+    pub fn baseline_request(&self, rollout: &Rollout, host: &HostId) -> Option<BaselineRequest> {
         let seen = self.clusters.get(&rollout.cluster);
         let list = rollout.lists.get(host).map(|list| list.digest.clone());
-        let wanted = list.is_some() || seen.is_some_and(|seen| seen.is_to_be_listed(rollout));
+        let wanted = list.is_some() || seen.is_some_and(|seen| seen.needs_chunk_list(rollout));
         wanted.then(|| BaselineRequest { rollout: rollout.id.clone(), digest: list })
     }
 
     /// Returns which hosts store a list of the under-replicated chunks, once enough host agents do.
-    pub(crate) fn lists(
+    pub(crate) fn baseline_lists(
         &self,
         state: &State,
         rollout: &Rollout,
@@ -223,7 +223,7 @@ impl View {
 
     /// Chooses who probes a cluster: a connected host agent whose ledger is not stale and whose host is not locked. One
     /// that falls silent is replaced by the next, so that a host with a wrong password does not blind us.
-    pub(super) fn designate(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
+    pub(super) fn designate_observer(&mut self, state: &State, cluster: &ClusterId, now_ms: u64) {
         let locks = state.locks.values().filter(|lock| lock.stage != LockStage::Asking);
         let held: BTreeSet<&HostId> = locks.map(|lock| &lock.host).collect();
         let held = |host: &HostId| held.contains(host) && !mutant_active("observer-not-held");
@@ -233,12 +233,12 @@ impl View {
             .map(|e| e.host.clone())
             .collect();
         let entry = self.clusters.entry(cluster.clone()).or_default();
-        let rollout = state.active(cluster);
-        let keepers = rollout.map(|rollout| entry.keepers(rollout, &fit)).unwrap_or_default();
+        let rollout = state.active_rollout(cluster);
+        let keepers = rollout.map(|rollout| entry.list_keepers(rollout, &fit)).unwrap_or_default();
         let suits = |host: &HostId| match keepers.as_slice() {
             [] => true,
             [one] => one == host,
-            more => more.contains(host) && !entry.looked_without_list(host),
+            more => more.contains(host) && !entry.has_scanned_without_list(host),
         };
         if let Some(observer) = &entry.observer
             && fit.contains(&observer.host)
@@ -259,7 +259,7 @@ impl View {
 }
 
 /// Returns how the chunks compare with a list from before a rollout, if a host agent reports that.
-fn compared(chunks: &ChunkFacts) -> Option<&BaselineComparison> {
+fn baseline_comparison(chunks: &ChunkFacts) -> Option<&BaselineComparison> {
     chunks.short.as_ref()?.list.as_ref()?.known()
 }
 
@@ -280,7 +280,7 @@ pub(crate) fn is_majority(votes: usize, of: usize) -> bool {
 }
 
 /// Returns whether a majority of the live configuration's controllers names this probe's leader.
-fn is_led(facts: &ClusterFacts) -> bool {
+fn has_majority_leader(facts: &ClusterFacts) -> bool {
     let (Some(leader), Some(nodes)) = (facts.leader.known(), facts.nodes.known()) else {
         return false;
     };
@@ -310,7 +310,7 @@ pub(crate) fn reads_cluster_nodes(facts: &HostFacts) -> bool {
 
 impl Topology {
     /// Builds the topology from the latest facts of a cluster's host agents.
-    pub fn read(state: &State, view: &View, cluster: &ClusterId) -> Self {
+    pub fn from_view(state: &State, view: &View, cluster: &ClusterId) -> Self {
         let mut topology = Self::default();
         for enrolment in state.hosts_of(cluster) {
             let Some(seen) = view.facts(&enrolment.host, cluster) else {
@@ -341,7 +341,7 @@ impl Topology {
 
     /// Returns the addresses of the cluster's machines on which no host agent has joined: nodes are there, and none of
     /// them is in anybody's installation.
-    pub fn without_agent(&self) -> BTreeSet<&str> {
+    pub fn agentless_addresses(&self) -> BTreeSet<&str> {
         let (own, others): (Vec<_>, Vec<_>) =
             self.configured.iter().partition(|(alias, _)| self.owners.contains_key(*alias));
         let own: BTreeSet<&str> = own.into_iter().map(|(_, spec)| spec.address.as_str()).collect();
@@ -351,11 +351,11 @@ impl Topology {
 
     /// Reports the nodes that no host agent claims, or that several do. `live` are the nodes that the cluster counts as
     /// alive: their processes must be seen by exactly one host agent.
-    pub fn unclaimed(&self, live: &BTreeSet<NodeAlias>) -> Vec<Reason> {
+    pub fn ownership_problems(&self, live: &BTreeSet<NodeAlias>) -> Vec<Reason> {
         let mut reasons = Vec::new();
         let none = BTreeSet::new();
-        let without = self.without_agent();
-        let join = join_there(&without);
+        let without = self.agentless_addresses();
+        let join = join_remedy(&without);
         let all: BTreeSet<&NodeAlias> = self.configured.keys().chain(live).collect();
         for alias in all {
             let owners = self.owners.get(alias).unwrap_or(&none);
@@ -386,7 +386,7 @@ impl Topology {
 const NAMED_MAX: usize = 8;
 
 /// Describes what to run on machines on which no host agent has joined.
-pub(crate) fn join_there(addresses: &BTreeSet<&str>) -> String {
+pub(crate) fn join_remedy(addresses: &BTreeSet<&str>) -> String {
     let named: Vec<&str> = addresses.iter().copied().take(NAMED_MAX).collect();
     let more = addresses.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -397,7 +397,7 @@ pub(crate) fn join_there(addresses: &BTreeSet<&str>) -> String {
 }
 
 /// Lists the chunks that have fewer replicas than the factor.
-pub(crate) fn short_of_replicas(chunks: &ChunkFacts, factor: u32) -> Vec<&UnsettledChunk> {
+pub(crate) fn under_replicated(chunks: &ChunkFacts, factor: u32) -> Vec<&UnsettledChunk> {
     chunks
         .unsettled
         .iter()
@@ -406,8 +406,8 @@ pub(crate) fn short_of_replicas(chunks: &ChunkFacts, factor: u32) -> Vec<&Unsett
 }
 
 /// Returns whether more chunks are under-replicated than the coordinators list themselves.
-pub(crate) fn are_too_many(chunks: &ChunkFacts, factor: u32, max: u32) -> bool {
-    let listed = short_of_replicas(chunks, factor).len() as u64;
+pub(crate) fn exceeds_baseline_max(chunks: &ChunkFacts, factor: u32, max: u32) -> bool {
+    let listed = under_replicated(chunks, factor).len() as u64;
     // Older host agents do not count those that they do not list.
     let all_listed = chunks
         .short

@@ -4,7 +4,7 @@
 //! All times in here are milliseconds of the coordinator's own monotonic clock, from any origin.
 //!
 //! Ten thousand host agents report every few seconds. Time-dependent state is therefore updated for watched clusters
-//! only ([`View::watched`]), and facts are shared, so that a copy is cheap.
+//! only ([`View::watched_clusters`]), and facts are shared, so that a copy is cheap.
 
 pub mod cluster;
 
@@ -27,7 +27,7 @@ use grayfin_types::{
 use crate::state::{CanaryPhase, HostRun, StagingProgress, State};
 
 pub use cluster::{AdHocProbe, ChunkScan, ClusterView, Observer};
-pub(crate) use cluster::{are_too_many, is_majority, short_of_replicas, votes_for};
+pub(crate) use cluster::{exceeds_baseline_max, is_majority, under_replicated, votes_for};
 
 /// How long an observer may be silent before another host is asked: three probes at the default interval of 5 s, the
 /// default limit for the age of facts.
@@ -145,7 +145,7 @@ pub struct View {
 
 impl View {
     /// Records a host agent's connection. It replaces an older connection of the same host, but never a newer one.
-    pub fn connected(&mut self, host: &HostId, connection: AgentConnection) {
+    pub fn on_connected(&mut self, host: &HostId, connection: AgentConnection) {
         let entry = self.hosts.entry(host.clone()).or_default();
         if entry.connection.as_ref().is_some_and(|newer| newer.session > connection.session) {
             return;
@@ -163,7 +163,7 @@ impl View {
     }
 
     /// Records that a connection ended. Does nothing if the host has another one by now.
-    pub fn disconnected(&mut self, host: &HostId, session: u64, now_ms: u64) {
+    pub fn on_disconnected(&mut self, host: &HostId, session: u64, now_ms: u64) {
         if let Some(entry) = self.hosts.get_mut(host)
             && entry.connection.as_ref().is_some_and(|c| c.session == session)
         {
@@ -178,7 +178,7 @@ impl View {
     }
 
     /// Stores a host agent's facts about its own host, unless it is not connected or newer facts are stored.
-    pub(crate) fn keep_host(&mut self, facts: HostFacts, now_ms: u64) -> bool {
+    pub(crate) fn store_host_facts(&mut self, facts: HostFacts, now_ms: u64) -> bool {
         let Some(entry) = self.hosts.get_mut(&facts.host).filter(|h| h.connection.is_some()) else {
             return false;
         };
@@ -207,14 +207,20 @@ impl View {
     }
 
     /// Stores an observer's facts about a cluster, unless it is not the designated observer (S9).
-    pub(crate) fn keep_cluster(&mut self, state: &State, facts: ClusterFacts, now_ms: u64) -> bool {
+    pub(crate) fn store_cluster_facts(
+        &mut self,
+        state: &State,
+        facts: ClusterFacts,
+        now_ms: u64,
+    ) -> bool {
         let Some(entry) = self.clusters.get_mut(&facts.cluster) else { return false };
         if entry.observer.as_ref().is_none_or(|o| o.host != facts.seen_from) {
             return false;
         }
-        let policy_look_ms =
-            state.active(&facts.cluster).map_or(u64::MAX, |r| r.plan.policy.constructing_look_ms);
-        entry.take(facts, now_ms, policy_look_ms)
+        let policy_look_ms = state
+            .active_rollout(&facts.cluster)
+            .map_or(u64::MAX, |r| r.plan.policy.constructing_look_ms);
+        entry.record_probe(facts, now_ms, policy_look_ms)
     }
 
     /// Returns the number of the last scan of a cluster's chunks that is known here; 0 where none is.
@@ -225,7 +231,7 @@ impl View {
 
     /// Records a canary's transient report (order number 0). A response to an order is proposed as
     /// [`crate::Cmd::CanaryReported`] instead. Only reports from the host that runs the writer count.
-    pub fn canary_report(
+    pub fn record_canary_report(
         &mut self,
         state: &State,
         rollout: &RolloutId,
@@ -245,13 +251,13 @@ impl View {
 
     /// Records a transient progress report (position 0, [`ReportKind::Progress`]); `decide` has one committed
     /// periodically. Other reports are proposed as they arrive.
-    pub fn progress(&mut self, report: Report) {
-        self.last_report(&report);
+    pub fn record_progress(&mut self, report: Report) {
+        self.record_last_report(&report);
         self.progress.insert(report.host.clone(), report);
     }
 
     /// Records a host agent's transient report, for status displays.
-    pub fn last_report(&mut self, report: &Report) {
+    pub fn record_last_report(&mut self, report: &Report) {
         if matches!(report.happened, ReportKind::Progress { .. } | ReportKind::Node { .. }) {
             self.said.insert(report.host.clone(), report.clone());
         }
@@ -282,7 +288,12 @@ impl View {
 
     /// Requests probes of a cluster until `until_ms`, for a query about a plan or hosts. With a version, its packages
     /// are checked and backups are measured as well.
-    pub fn demand(&mut self, cluster: &ClusterId, package: Option<DdbVersion>, until_ms: u64) {
+    pub fn request_probes(
+        &mut self,
+        cluster: &ClusterId,
+        package: Option<DdbVersion>,
+        until_ms: u64,
+    ) {
         let entry = self.clusters.entry(cluster.clone()).or_default();
         let package =
             package.or_else(|| entry.demand.as_ref().and_then(|demand| demand.package.clone()));
@@ -293,7 +304,7 @@ impl View {
 
     /// A caller that requested probes has them, or no longer waits. The cluster is still probed, but after the last
     /// query no longer deeply: that costs a hundred times as much.
-    pub fn answered(&mut self, cluster: &ClusterId) {
+    pub fn finish_probe_request(&mut self, cluster: &ClusterId) {
         let demand = self.clusters.get_mut(cluster).and_then(|entry| entry.demand.as_mut());
         if let Some(demand) = demand {
             demand.questions = demand.questions.saturating_sub(1);
@@ -304,20 +315,20 @@ impl View {
     }
 
     /// Returns the clusters that have to be probed: somebody queries them, or a rollout is in progress.
-    pub fn watched(&self, state: &State) -> BTreeSet<ClusterId> {
-        let active = state
-            .unfinished()
-            .flat_map(|r| state.beside(&r.cluster, r.plan.turn.as_ref()).chain([&r.cluster]));
+    pub fn watched_clusters(&self, state: &State) -> BTreeSet<ClusterId> {
+        let active = state.unfinished_rollouts().flat_map(|r| {
+            state.colocated_clusters(&r.cluster, r.plan.turn.as_ref()).chain([&r.cluster])
+        });
         let asked =
             self.clusters.iter().filter(|(_, seen)| seen.demand.is_some()).map(|(id, _)| id);
         active.chain(asked).cloned().collect()
     }
 
-    /// Returns whether a cluster is one of [`Self::watched`].
+    /// Returns whether a cluster is one of [`Self::watched_clusters`].
     pub(crate) fn is_watched(&self, state: &State, cluster: &ClusterId) -> bool {
         self.clusters.get(cluster).is_some_and(|seen| seen.demand.is_some())
-            || state.active(cluster).is_some()
-            || state.turns_beside(cluster).next().is_some()
+            || state.active_rollout(cluster).is_some()
+            || state.colocated_turns(cluster).next().is_some()
     }
 
     /// Copies the part of the view that a cluster's plan depends on, because the plan is built outside the shared lock.
@@ -344,20 +355,20 @@ impl View {
         for seen in self.clusters.values_mut() {
             seen.demand.take_if(|demand| demand.until_ms < now_ms);
         }
-        let watched = self.watched(state);
+        let watched = self.watched_clusters(state);
         for (cluster, seen) in &mut self.clusters {
             if !watched.contains(cluster) {
                 seen.observer = None;
             }
         }
         for cluster in &watched {
-            self.designate(state, cluster, now_ms);
+            self.designate_observer(state, cluster, now_ms);
         }
-        self.forget(state);
-        self.note_stages(state, now_ms);
-        self.note_checks(state, now_ms);
-        self.note_locks(state, now_ms);
-        self.note_trials(state, now_ms);
+        self.evict_finished(state);
+        self.track_stages(state, now_ms);
+        self.track_checks(state, now_ms);
+        self.track_locks(state, now_ms);
+        self.track_trials(state, now_ms);
     }
 
     /// Returns a host's facts about a cluster.
@@ -377,7 +388,7 @@ impl View {
     }
 
     /// Builds an identifier that no other process has, at any time.
-    pub(crate) fn process(boot_id: &str, id: &ProcessIdentity) -> String {
+    pub(crate) fn process_key(boot_id: &str, id: &ProcessIdentity) -> String {
         format!("{boot_id} {} {}", id.pid, id.start_ticks)
     }
 
@@ -390,7 +401,7 @@ impl View {
         entry.connection.as_ref()?.fences.get(cluster)?.open_lock
     }
 
-    fn forget(&mut self, state: &State) {
+    fn evict_finished(&mut self, state: &State) {
         let active = |id: &RolloutId| state.rollouts.get(id).is_some_and(|r| !r.state.is_final());
         self.canaries.retain(|id, _| active(id));
         self.soaks.retain(|id, _| active(id));
@@ -402,11 +413,11 @@ impl View {
     }
 
     /// Tracks since when rollouts and canaries have been in their current states.
-    fn note_stages(&mut self, state: &State, now_ms: u64) {
-        for rollout in state.unfinished() {
+    fn track_stages(&mut self, state: &State, now_ms: u64) {
+        for rollout in state.unfinished_rollouts() {
             let id = &rollout.id;
-            note(&mut self.stages, id, rollout.state, now_ms);
-            let phase = rollout.host_in_turn().map(|run| (run.host.clone(), run.phase()));
+            track_change(&mut self.stages, id, rollout.state, now_ms);
+            let phase = rollout.current_host().map(|run| (run.host.clone(), run.phase()));
             let before = self.turns.get(id);
             if before.is_none_or(|turn| turn.phase != phase) {
                 let since_ms = before.map(|_| now_ms);
@@ -414,13 +425,13 @@ impl View {
             }
             let done =
                 rollout.hosts.iter().filter(|run| run.staging == StagingProgress::Done).count();
-            note(&mut self.staged, id, (rollout.state, done), now_ms);
+            track_change(&mut self.staged, id, (rollout.state, done), now_ms);
             let canary = (rollout.canary.phase.clone(), rollout.canary.epoch);
-            note(&mut self.canary_phases, id, canary, now_ms);
+            track_change(&mut self.canary_phases, id, canary, now_ms);
         }
     }
 
-    fn note_locks(&mut self, state: &State, now_ms: u64) {
+    fn track_locks(&mut self, state: &State, now_ms: u64) {
         let mut held = BTreeMap::new();
         for lock in state.locks.values() {
             let Some(rollout) = state.rollouts.get(&lock.rollout) else { continue };
@@ -431,10 +442,10 @@ impl View {
         self.held = held;
     }
 
-    fn note_checks(&mut self, state: &State, now_ms: u64) {
+    fn track_checks(&mut self, state: &State, now_ms: u64) {
         let mut awaited = BTreeMap::new();
-        for rollout in state.unfinished() {
-            for (host, check) in rollout.canary.checks.iter().filter(|(_, c)| !c.complete()) {
+        for rollout in state.unfinished_rollouts() {
+            for (host, check) in rollout.canary.checks.iter().filter(|(_, c)| !c.is_complete()) {
                 let key = (rollout.id.clone(), host.clone(), check.number);
                 let since = self.checks_since.get(&key).copied().unwrap_or(now_ms);
                 awaited.insert(key, since);
@@ -445,7 +456,7 @@ impl View {
 }
 
 /// Records a rollout's value with the current time, if the value has changed.
-fn note<T: PartialEq>(
+fn track_change<T: PartialEq>(
     known: &mut BTreeMap<RolloutId, Timestamped<T>>,
     id: &RolloutId,
     value: T,
@@ -464,21 +475,26 @@ pub struct PackageTransfers {
 
 impl PackageTransfers {
     /// Records the latest report on a host agent's stream with this number. Reports on an older stream are ignored.
-    pub fn last_report(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
+    pub fn record_report(&mut self, host: &HostId, stream: u64, all: Vec<PackageTransfer>) {
         if self.by_host.get(host).is_none_or(|(known, _)| *known <= stream) {
             self.by_host.insert(host.clone(), (stream, all));
         }
     }
 
     /// A stream has ended; nothing happens if the host has another one by now.
-    pub fn ended(&mut self, host: &HostId, stream: u64) {
+    pub fn on_stream_ended(&mut self, host: &HostId, stream: u64) {
         if self.by_host.get(host).is_some_and(|(known, _)| *known == stream) {
             self.by_host.remove(host);
         }
     }
 
     /// Returns a package's transfer state at a host. `None` if its agent has no stream, as with an older agent.
-    pub fn of(&self, host: &HostId, cluster: &ClusterId, file: &str) -> Option<&TransferState> {
+    pub fn transfer_state(
+        &self,
+        host: &HostId,
+        cluster: &ClusterId,
+        file: &str,
+    ) -> Option<&TransferState> {
         let (_, all) = self.by_host.get(host)?;
         let found = all.iter().find(|one| &one.cluster == cluster && one.file == file);
         Some(found.map_or(&TransferState::Unknown, |one| &one.arrival))

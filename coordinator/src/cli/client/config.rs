@@ -49,11 +49,11 @@ struct ClientConfigFile {
 
 impl ClientConfig {
     /// Merges the arguments with the stored configuration; the arguments take precedence.
-    pub(crate) fn of(common: &ConnectionArgs) -> Result<Self, Error> {
-        let kept = Self::kept(common)?;
+    pub(crate) fn from_args(common: &ConnectionArgs) -> Result<Self, Error> {
+        let kept = Self::load_stored(common)?;
         let given: Vec<&str> =
             common.coordinators.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect();
-        let named = given.into_iter().map(client::read_address).collect::<Result<Vec<_>, _>>();
+        let named = given.into_iter().map(client::parse_address).collect::<Result<Vec<_>, _>>();
         let named = named.map_err(|e| Error::usage(e.to_string()))?;
         let addresses = if named.is_empty() {
             kept.as_ref().map(|it| it.addresses.clone()).unwrap_or_default()
@@ -64,7 +64,7 @@ impl ClientConfig {
         if addresses.is_empty() {
             missing.push("GRAYFIN_COORDINATORS");
         }
-        let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+        let files = resolve_files(common, kept.as_ref().map(|it| &it.files), &mut missing);
         match files.filter(|_| missing.is_empty()) {
             Some(files) => Ok(Self { addresses, files }),
             None => Err(not_set_up(&missing)),
@@ -73,7 +73,7 @@ impl ClientConfig {
 
     /// Loads the configuration from the named directory, or else from the caller's own or that of the user behind
     /// `sudo`; `None` if there is none.
-    fn kept(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
+    fn load_stored(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
         if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
             let none = || {
                 Error::usage(format!("there is no access in `{}`", folder.display()))
@@ -81,8 +81,8 @@ impl ClientConfig {
             };
             return Self::read(folder)?.map(Some).ok_or_else(none);
         }
-        for person in [UnixAccount::who_asks(), UnixAccount::current()] {
-            if let Some(kept) = Self::read(&person.folder())? {
+        for person in [UnixAccount::invoking_user(), UnixAccount::current()] {
+            if let Some(kept) = Self::read(&person.config_dir())? {
                 return Ok(Some(kept));
             }
         }
@@ -120,19 +120,19 @@ impl ClientConfig {
         if known == ca {
             return Ok(None);
         }
-        let free = Self::free_beside(folder);
+        let free = Self::unused_sibling(folder);
         fs::rename(folder, &free)?;
         Ok(Some(free))
     }
 
     /// Returns an unused name next to a directory.
-    pub(crate) fn free_beside(folder: &Path) -> PathBuf {
+    pub(crate) fn unused_sibling(folder: &Path) -> PathBuf {
         let beside = |number: u32| folder.with_file_name(format!("grayfin-{number}"));
         (1..).map(beside).find(|it| !it.exists()).unwrap_or_else(|| beside(0))
     }
 
     /// Writes the certificate, key and addresses into a directory, owned by this user.
-    pub(crate) fn keep(
+    pub(crate) fn store(
         person: &UnixAccount,
         folder: &Path,
         coordinators: &[String],
@@ -141,7 +141,7 @@ impl ClientConfig {
         let missing: Vec<&Path> = folder.ancestors().take_while(|it| !it.exists()).collect();
         for made in missing.into_iter().rev() {
             fs::DirBuilder::new().mode(0o700).create(made)?;
-            person.own(made)?;
+            person.take_ownership(made)?;
         }
         let kept = ClientConfigFile {
             coordinators: coordinators.to_vec(),
@@ -157,7 +157,7 @@ impl ClientConfig {
         {
             let file = folder.join(name);
             grayfin_proto::atomic_file::write(&file, text.as_bytes(), 0o600)?;
-            person.own(&file)?;
+            person.take_ownership(&file)?;
         }
         let file = |name: &str| folder.join(name);
         let files = certificate_files::TlsFiles {
@@ -170,13 +170,15 @@ impl ClientConfig {
 }
 
 /// The TLS files alone, for commands that work on a coordinator's files.
-pub(crate) fn certificates(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
-    let (kept, mut missing) = (ClientConfig::kept(common)?, Vec::new());
-    let files = files(common, kept.as_ref().map(|it| &it.files), &mut missing);
+pub(crate) fn load_tls_files(
+    common: &ConnectionArgs,
+) -> Result<certificate_files::TlsFiles, Error> {
+    let (kept, mut missing) = (ClientConfig::load_stored(common)?, Vec::new());
+    let files = resolve_files(common, kept.as_ref().map(|it| &it.files), &mut missing);
     files.ok_or_else(|| not_set_up(&missing))
 }
 
-pub(super) fn files(
+pub(super) fn resolve_files(
     common: &ConnectionArgs,
     kept: Option<&certificate_files::TlsFiles>,
     missing: &mut Vec<&'static str>,
@@ -213,7 +215,7 @@ const GOOD_FOR: Duration = Duration::from_secs(86_400);
 const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// Finds the revocation cache of the group with this CA; `None` for an account without a home.
-pub(super) fn load(ca: &Path) -> Option<RevocationFile> {
+pub(super) fn load_revocations(ca: &Path) -> Option<RevocationFile> {
     let home = || own_home().map(|home| home.join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
     let group = sha256_hex(&fs::read(ca).ok()?);
@@ -232,25 +234,27 @@ fn own_home() -> Option<PathBuf> {
 }
 
 /// Refreshes the cache once a day. A failure is retried after the next command.
-pub(super) async fn refresh(client: &Client, revoked: &RevocationFile) {
+pub(super) async fn refresh_revocations(client: &Client, revoked: &RevocationFile) {
     let asked = fs::metadata(revoked.file()).and_then(|it| it.modified());
     if asked.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < GOOD_FOR)) {
         return;
     }
-    let Some(Ok(mut operator)) = client.in_order().first().map(|address| client.to(address)) else {
+    let Some(Ok(mut operator)) =
+        client.candidates().first().map(|address| client.operator_at(address))
+    else {
         return;
     };
     // An older coordinator does not support this call.
     if let Ok(Ok(answer)) = timeout(ASK_MAX, operator.revoked(Empty {})).await {
-        drop(remember(revoked, &answer.into_inner().revoked));
+        drop(store_revocations(revoked, &answer.into_inner().revoked));
     }
 }
 
-fn remember(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
+fn store_revocations(revoked: &RevocationFile, told: &[String]) -> io::Result<()> {
     if let Some(folder) = revoked.file().parent() {
         fs::create_dir_all(folder)?;
     }
-    revoked.learn(told)?;
+    revoked.merge(told)?;
     let file = File::options().append(true).create(true).open(revoked.file())?;
     file.set_modified(SystemTime::now())
 }
@@ -273,10 +277,12 @@ impl UnixAccount {
             Some(done) => String::from_utf8_lossy(&done.stdout).into_owned(),
             None => fs::read_to_string("/etc/passwd").unwrap_or_default(),
         };
-        text.lines().filter_map(Self::read).find(|it| it.name == name || it.uid.to_string() == name)
+        text.lines()
+            .filter_map(Self::parse_passwd)
+            .find(|it| it.name == name || it.uid.to_string() == name)
     }
 
-    pub(super) fn read(line: &str) -> Option<Self> {
+    pub(super) fn parse_passwd(line: &str) -> Option<Self> {
         let fields: Vec<&str> = line.split(':').collect();
         let [name, _, uid, gid, _, home, ..] = fields.as_slice() else { return None };
         let (uid, gid) = (uid.parse().ok()?, gid.parse().ok()?);
@@ -284,9 +290,9 @@ impl UnixAccount {
     }
 
     /// The user who typed the command: under `sudo` that is not root, unless root may not write into their home.
-    pub(crate) fn who_asks() -> Self {
-        match Self::behind_sudo() {
-            Some(person) if is_closed(&person.home) => {
+    pub(crate) fn invoking_user() -> Self {
+        match Self::sudo_user() {
+            Some(person) if is_unwritable(&person.home) => {
                 Self::find("0").unwrap_or_else(Self::current)
             }
             Some(person) => person,
@@ -295,11 +301,11 @@ impl UnixAccount {
     }
 
     /// Returns the home of the user behind `sudo`, if root may not write there.
-    pub(crate) fn closed_home() -> Option<PathBuf> {
-        Self::behind_sudo().map(|person| person.home).filter(|home| is_closed(home))
+    pub(crate) fn unwritable_home() -> Option<PathBuf> {
+        Self::sudo_user().map(|person| person.home).filter(|home| is_unwritable(home))
     }
 
-    fn behind_sudo() -> Option<Self> {
+    fn sudo_user() -> Option<Self> {
         let is_root = rustix::process::geteuid().is_root();
         let name = env::var("SUDO_USER").ok().filter(|name| is_root && name != "root")?;
         Self::find(&name)
@@ -317,7 +323,7 @@ impl UnixAccount {
     }
 
     /// This user's configuration directory for `grayfin`.
-    pub(crate) fn folder(&self) -> PathBuf {
+    pub(crate) fn config_dir(&self) -> PathBuf {
         let own = self.uid == rustix::process::geteuid().as_raw();
         let named = env::var_os("XDG_CONFIG_HOME").filter(|_| own).map(PathBuf::from);
         let named = named.filter(|folder| folder.is_absolute());
@@ -325,7 +331,7 @@ impl UnixAccount {
     }
 
     /// Makes this account the owner of a file or directory; only root can change owners.
-    pub(crate) fn own(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn take_ownership(&self, path: &Path) -> io::Result<()> {
         if !rustix::process::geteuid().is_root() {
             return Ok(());
         }
@@ -335,6 +341,6 @@ impl UnixAccount {
 
 /// Returns whether this process is denied write access to a directory. An NFS server maps root to nobody
 /// (`root_squash`).
-pub(super) fn is_closed(folder: &Path) -> bool {
+pub(super) fn is_unwritable(folder: &Path) -> bool {
     access(folder, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK) == Err(Errno::ACCESS)
 }

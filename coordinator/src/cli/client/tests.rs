@@ -5,7 +5,7 @@ use std::fs;
 use tonic::metadata::MetadataValue;
 
 use super::{
-    config::{files, is_closed, not_set_up},
+    config::{is_unwritable, not_set_up, resolve_files},
     *,
 };
 
@@ -20,30 +20,30 @@ fn a_follower_sends_us_to_the_leader() {
     let mut status = with_code(Code::NotLeader, tonic::Code::FailedPrecondition);
     status.metadata_mut().insert(LEADER, MetadataValue::from_static("h:1"));
     assert!(
-        matches!(evaluate::<()>("h:1", &status), Attempt::Elsewhere(Some(leader)) if leader == "h:1")
+        matches!(classify_status::<()>("h:1", &status), Attempt::Elsewhere(Some(leader)) if leader == "h:1")
     );
 }
 
 #[test]
 fn whoever_reaches_no_coordinator_is_told_how_one_is_started() {
-    let lost = [("h:1".to_owned(), NoResponse::passing("h:1", "no answer in 2 s"))];
-    let hints = unreachable(&lost).hints.concat();
+    let lost = [("h:1".to_owned(), NoResponse::transient("h:1", "no answer in 2 s"))];
+    let hints = unreachable_error(&lost).hints.concat();
     assert!(hints.contains(" start grayfin-coordinator`"), "{hints}");
 }
 
 #[test]
 fn an_outcome_that_is_unknown_is_asked_for_again_and_a_refusal_is_not() {
     let lost = with_code(Code::NoQuorum, tonic::Code::DeadlineExceeded);
-    assert!(matches!(evaluate::<()>("h:1", &lost), Attempt::Lost(_)));
-    assert!(matches!(evaluate::<()>("h:1", &Status::unavailable("x")), Attempt::Lost(_)));
+    assert!(matches!(classify_status::<()>("h:1", &lost), Attempt::Lost(_)));
+    assert!(matches!(classify_status::<()>("h:1", &Status::unavailable("x")), Attempt::Lost(_)));
     let refused = with_code(Code::NoSuchObject, tonic::Code::NotFound);
     assert!(matches!(
-        evaluate::<()>("h:1", &refused),
+        classify_status::<()>("h:1", &refused),
         Attempt::Refused(e) if e.code == Some(Code::NoSuchObject) && e.message == "words"
     ));
     let internal = Status::internal("x");
     assert!(
-        matches!(evaluate::<()>("h:1", &internal), Attempt::Refused(e) if e.exit == Exit::Internal)
+        matches!(classify_status::<()>("h:1", &internal), Attempt::Refused(e) if e.exit == Exit::Internal)
     );
 }
 
@@ -65,28 +65,30 @@ fn what_is_kept_is_read_again_and_what_is_given_wins() {
     let person = UnixAccount { home: home.path().to_owned(), ..UnixAccount::current() };
     let folder = home.path().join("own/grayfin");
     let coordinators = ["db1:7430".to_owned()];
-    let made = ClientConfig::keep(&person, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
+    let made = ClientConfig::store(&person, &folder, &coordinators, ("CA", "CERT", "KEY")).unwrap();
     let kept = ClientConfig::read(&folder).unwrap().unwrap();
     let named = ConnectionArgs { access: Some(folder), ..common() };
-    assert_eq!(ClientConfig::of(&named).unwrap().addresses, coordinators);
+    assert_eq!(ClientConfig::from_args(&named).unwrap().addresses, coordinators);
     let empty = ConnectionArgs { access: Some(home.path().to_owned()), ..common() };
-    assert!(ClientConfig::of(&empty).unwrap_err().message.starts_with("there is no access in `"));
+    assert!(
+        ClientConfig::from_args(&empty).unwrap_err().message.starts_with("there is no access in `")
+    );
     assert_eq!((&kept.addresses, &kept.files.key), (&made.addresses, &made.files.key));
     assert_eq!(fs::read_to_string(&kept.files.key).unwrap(), "KEY");
     let mut missing = Vec::new();
     let given = ConnectionArgs { ca: Some("/other.pem".into()), ..common() };
-    let both = files(&given, Some(&kept.files), &mut missing).unwrap();
+    let both = resolve_files(&given, Some(&kept.files), &mut missing).unwrap();
     assert_eq!((both.ca, both.cert), (PathBuf::from("/other.pem"), kept.files.cert.clone()));
     // A certificate without its key is not completed by the key of another one.
     let half = ConnectionArgs { cert: Some("/bob.pem".into()), ..common() };
-    assert!(files(&half, Some(&kept.files), &mut missing).is_none());
+    assert!(resolve_files(&half, Some(&kept.files), &mut missing).is_none());
     assert_eq!(missing, ["GRAYFIN_KEY"]);
 }
 
 #[test]
 fn everything_that_is_missing_is_named_at_once() {
     let mut missing = Vec::new();
-    assert!(files(&common(), None, &mut missing).is_none());
+    assert!(resolve_files(&common(), None, &mut missing).is_none());
     let error = not_set_up(&missing);
     assert!(error.message.ends_with("missing: GRAYFIN_CA, GRAYFIN_CERT, GRAYFIN_KEY"));
     assert_eq!(error.exit, Exit::Usage);
@@ -98,8 +100,8 @@ fn accounts_are_found_by_name_and_by_number() {
     assert_eq!((root.uid, root.gid), (0, 0));
     assert_eq!(UnixAccount::find("0"), Some(root));
     assert_eq!(UnixAccount::find("nobody-has-this-name"), None);
-    assert_eq!(UnixAccount::read("broken"), None);
-    let own = UnixAccount::who_asks();
-    assert!(own.folder().ends_with("grayfin") && own.folder().is_absolute(), "{own:?}");
-    assert!(!is_closed(Path::new("/no-such-home")), "it can be made");
+    assert_eq!(UnixAccount::parse_passwd("broken"), None);
+    let own = UnixAccount::invoking_user();
+    assert!(own.config_dir().ends_with("grayfin") && own.config_dir().is_absolute(), "{own:?}");
+    assert!(!is_unwritable(Path::new("/no-such-home")), "it can be made");
 }

@@ -20,11 +20,11 @@ use grayfin_types::{
 };
 use jiff::tz::TimeZone;
 
-use super::{FleetLayout, ROWS_EACH, campaign};
+use super::{FleetLayout, ROWS_EACH, render_status};
 use crate::{
     cli::{output::WIDTH, tests::fleets::halted, text::Text, windows},
     fleet::file,
-    windows::{ms_of, openings},
+    windows::{all_open_windows, to_epoch_ms},
 };
 
 const MANUAL: &str = include_str!("../../../../docs/operate/fleets.md");
@@ -35,7 +35,7 @@ const CLUSTERS: [(&str, usize); 3] = [("research", 3), ("trade", 5), ("trade-dr"
 const NOW: &str = "2026-12-21T02:00:00Z";
 
 fn ms(text: &str) -> u64 {
-    ms_of(text.parse().unwrap())
+    to_epoch_ms(text.parse().unwrap())
 }
 
 fn zone() -> TimeZone {
@@ -44,7 +44,7 @@ fn zone() -> TimeZone {
 
 /// Checks that the manual shows a command with just this output.
 fn shows(command: &str, text: &Text) {
-    let shown = format!("```\n$ grayfin {command}\n{}```\n", text.paint(false));
+    let shown = format!("```\n$ grayfin {command}\n{}```\n", text.render(false));
     assert!(MANUAL.contains(&shown), "the manual does not show this:\n{shown}");
 }
 
@@ -59,7 +59,7 @@ fn site() -> (State, View) {
             let fences = BTreeMap::new();
             let connection =
                 AgentConnection { session: 1, since_ms: 0, ledger_id: ledger_id.clone(), fences };
-            view.connected(&host, connection);
+            view.on_connected(&host, connection);
             commands.push(Cmd::Enrol(Enrol {
                 host,
                 clusters: BTreeSet::from([ClusterId::new(cluster).unwrap()]),
@@ -93,28 +93,28 @@ fn site() -> (State, View) {
         assert!(!is_refused && applied.violations.is_empty(), "{applied:?}");
     }
     view.fleet.wall_ms = ms(NOW);
-    view.fleet.openings = openings(&state, NOW.parse().unwrap());
+    view.fleet.openings = all_open_windows(&state, NOW.parse().unwrap());
     (state, view)
 }
 
 #[test]
 fn what_is_declared_and_what_follows_from_it() {
     let (state, view) = site();
-    let mut shown = fleet::shown(&state, &view);
-    shows("fleet show", &windows::shown(&shown, &zone(), WIDTH));
+    let mut shown = fleet::fleet_overview(&state, &view);
+    shows("fleet show", &windows::draw_overview(&shown, &zone(), WIDTH));
     let trade: Vec<&ClusterLine> =
         shown.clusters.iter().filter(|line| line.cluster.as_str() == "trade").collect();
     shows("window next trade", &windows::draw_windows(&trade, shown.at_ms, &zone(), WIDTH));
     // One that was misspelt has no host.
     (shown.clusters[2].hosts, shown.clusters[2].connected) = (0, 0);
-    let text = windows::shown(&shown, &zone(), WIDTH).paint(false);
+    let text = windows::draw_overview(&shown, &zone(), WIDTH).render(false);
     assert!(text.contains("\ntrade-dr  none yet  env=prod,region=sz  "), "{text}");
 }
 
 #[test]
 fn a_narrow_terminal_has_every_window() {
     let (state, view) = site();
-    let shown = fleet::shown(&state, &view);
+    let shown = fleet::fleet_overview(&state, &view);
     let all: Vec<&ClusterLine> = shown.clusters.iter().collect();
     let expected = "\
 CLUSTER   WINDOW
@@ -125,28 +125,28 @@ trade-dr  no maintenance window is open; the next one that
           fits opens Sat 2026-12-26 08:00 (Asia/Shanghai)
 ";
     let text = windows::draw_windows(&all, shown.at_ms, &zone(), 60);
-    assert_eq!(text.paint(false), expected);
+    assert_eq!(text.render(false), expected);
 }
 
 #[test]
 fn without_settings_the_command_is_named_that_brings_some() {
-    let shown = fleet::shown(&State::default(), &View::default());
+    let shown = fleet::fleet_overview(&State::default(), &View::default());
     let expected = "\
 Nothing was declared yet: hosts may be taken down at any time. `grayfin fleet apply FILE` declares
 labels, windows and strategies.
 
 CLUSTER  HOSTS  LABELS  WINDOW
 ";
-    assert_eq!(windows::shown(&shown, &zone(), WIDTH).paint(false), expected);
+    assert_eq!(windows::draw_overview(&shown, &zone(), WIDTH).render(false), expected);
     let mut freezes = Text::default();
-    windows::freezes(&mut freezes, &shown.freezes, shown.at_ms, &zone(), WIDTH);
-    assert_eq!(freezes.paint(false), "There is no freeze.\n");
+    windows::draw_freezes(&mut freezes, &shown.freezes, shown.at_ms, &zone(), WIDTH);
+    assert_eq!(freezes.render(false), "There is no freeze.\n");
 }
 
 #[test]
 fn what_a_campaign_would_do() {
     let (state, view) = site();
-    let strategy = fleet::strategy(state.fleet.settings(), "careful").unwrap();
+    let strategy = fleet::find_strategy(state.fleet.settings(), "careful").unwrap();
     let candidates = CLUSTERS.map(|(cluster, hosts)| {
         let hosts_ms = vec![20 * 60_000; hosts];
         let found = CheckOutcome { supplied: true, hosts_ms, ..CheckOutcome::default() };
@@ -156,12 +156,12 @@ fn what_a_campaign_would_do() {
     let named = ("careful", &strategy);
     let wished = (&target, &RolloutOptions::default());
     let planned = fleet::plan(&state, &view, named, wished, &BTreeMap::from(candidates));
-    let text = super::plan(&planned, &zone(), WIDTH);
+    let text = super::render_plan(&planned, &zone(), WIDTH);
     shows("fleet plan --to 2.00.8.12 --strategy careful", &text);
 }
 
 #[test]
 fn a_campaign_that_a_new_version_has_halted() {
     let frame = FleetLayout { width: WIDTH, rows_each: ROWS_EACH, later_ms: 0, zone: zone() };
-    shows("fleet status", &campaign(&halted(), &frame));
+    shows("fleet status", &render_status(&halted(), &frame));
 }

@@ -2,20 +2,20 @@
 
 use crate::cli::text::{TableRow, Text, Tone};
 
-pub(super) fn page(markdown: &str, width: usize) -> Text {
+pub(super) fn render_page(markdown: &str, width: usize) -> Text {
     let mut page = MarkdownRenderer { out: Text::default(), width, block: MarkdownBlock::None };
     let mut fenced = false;
     for line in markdown.lines() {
         if line.trim_start().starts_with("```") {
-            page.end();
+            page.flush_block();
             fenced = !fenced;
         } else if fenced {
             page.out.line(Tone::Plain, format!("    {line}"));
         } else {
-            page.take(line);
+            page.push_line(line);
         }
     }
-    page.end();
+    page.flush_block();
     page.out
 }
 
@@ -36,56 +36,61 @@ struct MarkdownRenderer {
 }
 
 impl MarkdownRenderer {
-    fn take(&mut self, line: &str) {
+    fn push_line(&mut self, line: &str) {
         let text = line.trim_start();
         let indent = line.len() - text.len();
         if text.is_empty() {
-            self.end();
-            self.out.gap();
+            self.flush_block();
+            self.out.blank_line();
         } else if let Some(title) = text.strip_prefix('#') {
-            self.end();
-            self.out.paragraph(Tone::Title, "", &plain(title.trim_start_matches('#')), self.width);
+            self.flush_block();
+            self.out.paragraph(
+                Tone::Title,
+                "",
+                &strip_markup(title.trim_start_matches('#')),
+                self.width,
+            );
         } else if let Some(cells) = text.strip_prefix('|') {
-            self.row(cells.trim_end().trim_end_matches('|'));
+            self.push_row(cells.trim_end().trim_end_matches('|'));
         } else if indent >= 4 && matches!(self.block, MarkdownBlock::None | MarkdownBlock::Code) {
             self.block = MarkdownBlock::Code;
             self.out.line(Tone::Plain, line);
-        } else if let Some((label, text)) = item(text) {
-            self.end();
+        } else if let Some((label, text)) = split_list_item(text) {
+            self.flush_block();
             let label = format!("{:indent$}{label}", "");
             self.block = MarkdownBlock::Words(label, text.to_owned());
         } else if let MarkdownBlock::Words(_, words) = &mut self.block {
             words.push(' ');
             words.push_str(text);
         } else {
-            self.end();
+            self.flush_block();
             self.block = MarkdownBlock::Words(" ".repeat(indent), text.to_owned());
         }
     }
 
-    fn row(&mut self, line: &str) {
+    fn push_row(&mut self, line: &str) {
         // The separator between a table's header and body.
         if line.chars().all(|letter| "-|: ".contains(letter)) {
             return;
         }
-        let cells: Vec<String> = line.split('|').map(|cell| plain(cell.trim())).collect();
+        let cells: Vec<String> = line.split('|').map(|cell| strip_markup(cell.trim())).collect();
         let tone =
             if matches!(self.block, MarkdownBlock::Rows(_)) { Tone::Plain } else { Tone::Title };
         if tone == Tone::Title {
-            self.end();
+            self.flush_block();
             self.block = MarkdownBlock::Rows(Vec::new());
         }
         if let MarkdownBlock::Rows(rows) = &mut self.block {
-            rows.push(TableRow::of(tone, cells));
+            rows.push(TableRow::from_cells(tone, cells));
         }
     }
 
     /// Renders the pending block.
-    fn end(&mut self) {
+    fn flush_block(&mut self) {
         match std::mem::replace(&mut self.block, MarkdownBlock::None) {
             MarkdownBlock::None | MarkdownBlock::Code => {}
             MarkdownBlock::Words(label, words) => {
-                self.out.paragraph(Tone::Plain, &label, &plain(&words), self.width);
+                self.out.paragraph(Tone::Plain, &label, &strip_markup(&words), self.width);
             }
             MarkdownBlock::Rows(rows) => {
                 let size = |at: usize| -> usize {
@@ -100,7 +105,7 @@ impl MarkdownRenderer {
 }
 
 /// Splits a list item's marker from its text.
-fn item(text: &str) -> Option<(&str, &str)> {
+fn split_list_item(text: &str) -> Option<(&str, &str)> {
     let end = text.find(' ')? + 1;
     let (mark, rest) = text.split_at_checked(end)?;
     let number = mark.trim_end().strip_suffix('.');
@@ -109,7 +114,7 @@ fn item(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Removes markup that only a browser renders. A link to another page becomes the command that prints it.
-fn plain(text: &str) -> String {
+fn strip_markup(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text.trim();
     while let Some((before, link)) = rest.split_once('[') {

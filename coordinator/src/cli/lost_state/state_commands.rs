@@ -54,11 +54,11 @@ pub(crate) struct RecoveryArgs {
     pub(crate) yes: bool,
 }
 
-fn failed(error: &dyn std::error::Error) -> Error {
+fn refusal_error(error: &dyn std::error::Error) -> Error {
     Error::from_chain(Exit::Refused, error)
 }
 
-pub(super) fn config(file: &Path) -> Result<Config, Error> {
+pub(super) fn load_config(file: &Path) -> Result<Config, Error> {
     let usage = |e: &crate::config::Error| Error::from_chain(Exit::Usage, e);
     let config = Config::read(file).map_err(|e| usage(&e))?;
     config.own_identity().map_err(|e| usage(&e))?;
@@ -73,12 +73,12 @@ pub(crate) fn run(
 ) -> Result<Exit, Error> {
     match verb {
         StateCommand::Backup { file, config: from } => {
-            let config = config(from)?;
-            let made = recover::backup(&config.state_dir, file).map_err(|e| failed(&e))?;
+            let config = load_config(from)?;
+            let made = recover::backup(&config.state_dir, file).map_err(|e| refusal_error(&e))?;
             let document = json!({
                 "file": file, "group": made.group, "incarnation": made.incarnation,
             });
-            output.either(&document, || {
+            output.print_json_or_text(&document, || {
                 format!(
                     "`{}` has the state of group {}, incarnation {}. Keep it as safe as the state itself.\n",
                     file.display(),
@@ -89,20 +89,20 @@ pub(crate) fn run(
             Ok(Exit::Done)
         }
         StateCommand::Restore { file, recover } => {
-            let config = config(&recover.config)?;
-            let operator = operator(common)?;
+            let config = load_config(&recover.config)?;
+            let operator = operator_files(common)?;
             let warning = format!(
                 "This restores `{}`: coordinator {} starts a new group, alone. It does not know what happened after the backup. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
                 file.display(),
                 config.id
             );
             confirm(recover, "restore", &warning, output)?;
-            recover::restore(file, &config.state_dir).map_err(|e| failed(&e))?;
+            recover::restore(file, &config.state_dir).map_err(|e| refusal_error(&e))?;
             // Older builds also made backups of diverged coordinators.
             warn_if_diverged(&config, output);
-            let raised = recovery_act(&config, &operator, GroupAction::Restore, recover);
+            let raised = raise_incarnation(&config, &operator, GroupAction::Restore, recover);
             if raised.is_err() {
-                take_away(&config.state_dir);
+                remove_state_files(&config.state_dir);
             }
             print_result(GroupAction::Restore, &config, &raised?, output)
         }
@@ -115,22 +115,22 @@ pub(crate) fn force_recover(
     recover: &RecoveryArgs,
     output: Output,
 ) -> Result<Exit, Error> {
-    let config = config(&recover.config)?;
-    let operator = operator(common)?;
+    let config = load_config(&recover.config)?;
+    let operator = operator_files(common)?;
     let warning = format!(
         "Coordinator {} starts a new group, alone, with the state that it has. Do this only if a majority of the coordinators does not come back: what this one has not received is lost. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
         config.id
     );
     warn_if_diverged(&config, output);
     confirm(recover, "force-recover", &warning, output)?;
-    let raised = recovery_act(&config, &operator, GroupAction::ForceRecover, recover)?;
+    let raised = raise_incarnation(&config, &operator, GroupAction::ForceRecover, recover)?;
     print_result(GroupAction::ForceRecover, &config, &raised, output)
 }
 
 /// If the state cannot be opened, the recovery itself reports why.
 fn warn_if_diverged(config: &Config, output: Output) {
     if OfflineStore::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
-        output.note(&format!(
+        output.print_note(&format!(
             "WARNING: coordinator {} lacks the state that was restored before it was added. If it goes on alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
             config.id
         ));
@@ -138,8 +138,8 @@ fn warn_if_diverged(config: &Config, output: Output) {
 }
 
 /// Loads the operator's TLS files: host agents verify who did this.
-fn operator(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
-    let files = client::certificates(common)?;
+fn operator_files(common: &ConnectionArgs) -> Result<certificate_files::TlsFiles, Error> {
+    let files = client::load_tls_files(common)?;
     match files.own_identity() {
         Ok(Identity::Operator(_)) => Ok(files),
         Ok(other) => Err(Error::usage(format!(
@@ -153,27 +153,27 @@ fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) ->
     if recover.reason.trim().is_empty() {
         return Err(Error::usage("this needs a `--reason`"));
     }
-    output.note(warning);
+    output.print_note(warning);
     if recover.yes {
         return Ok(());
     }
     if !output.is_interactive() {
         return Err(Error::no_terminal("add `--yes` to do it without a question"));
     }
-    if output.ask(&format!("Type `{word}` to do this: "))? == word {
+    if output.prompt(&format!("Type `{word}` to do this: "))? == word {
         Ok(())
     } else {
         Err(Error::refused(Code::Aborted, "nothing was changed"))
     }
 }
 
-fn recovery_act(
+fn raise_incarnation(
     config: &Config,
     operator: &certificate_files::TlsFiles,
     act: GroupAction,
     recover: &RecoveryArgs,
 ) -> Result<(RecoveryAct, String), Error> {
-    let stopped = OfflineStore::open(&config.state_dir).map_err(|e| failed(&e))?;
+    let stopped = OfflineStore::open(&config.state_dir).map_err(|e| refusal_error(&e))?;
     let (from, at_ms) = (stopped.incarnation(), system_ms());
     let recovery_act = RecoveryAct {
         group: stopped.group(),
@@ -189,13 +189,13 @@ fn recovery_act(
             config.state_dir.display()
         )));
     }
-    let (signed, by) =
-        grayfin_proto::recovery_act::sign(operator, &recovery_act).map_err(|e| failed(&e))?;
+    let (signed, by) = grayfin_proto::recovery_act::sign(operator, &recovery_act)
+        .map_err(|e| refusal_error(&e))?;
     // A signature that host agents would not accept must not end the old incarnation.
-    grayfin_proto::recovery_act::verify(&config.tls.ca, &signed).map_err(|e| failed(&e))?;
+    grayfin_proto::recovery_act::verify(&config.tls.ca, &signed).map_err(|e| refusal_error(&e))?;
     stopped
         .force_single_member(config.id, act, &recovery_act, signed, &by)
-        .map_err(|e| failed(&e))?;
+        .map_err(|e| refusal_error(&e))?;
     Ok((recovery_act, by))
 }
 
@@ -208,7 +208,7 @@ pub(super) fn next_incarnation(from: Incarnation, at_ms: u64) -> Incarnation {
 }
 
 /// Transfers ownership of what root has written to the account that the coordinator runs as: the owner of its key.
-pub(super) fn hand_over(state_dir: &Path, key: &Path) -> io::Result<()> {
+pub(super) fn chown_state(state_dir: &Path, key: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
@@ -228,7 +228,7 @@ pub(super) fn hand_over(state_dir: &Path, key: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn take_away(state_dir: &Path) {
+fn remove_state_files(state_dir: &Path) {
     for ending in ["", "-wal", "-shm"] {
         let file = state_dir.join(format!("{}{ending}", crate::raft::FILE_NAME));
         if let Err(error) = fs::remove_file(&file)
@@ -245,8 +245,8 @@ fn print_result(
     (recovery_act, by): &(RecoveryAct, String),
     output: Output,
 ) -> Result<Exit, Error> {
-    if let Err(error) = hand_over(&config.state_dir, &config.tls.key) {
-        output.note(&format!(
+    if let Err(error) = chown_state(&config.state_dir, &config.tls.key) {
+        output.print_note(&format!(
             "Before you start the coordinator, give `{}` to its account: {error}",
             config.state_dir.display()
         ));
@@ -255,7 +255,7 @@ fn print_result(
         "act": act.label(), "coordinator": config.id, "group": recovery_act.group,
         "from": recovery_act.from, "to": recovery_act.to, "by": by,
     });
-    output.either(&document, || {
+    output.print_json_or_text(&document, || {
         format!(
             "Coordinator {} now goes on alone with group {}, incarnation {}. Start it, then add new coordinators.\n",
             config.id, recovery_act.group, recovery_act.to

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use grayfin_types::{ClusterId, HostId};
 
 /// Parses a version, with or without the leading V of the vendor's package names.
-pub(crate) fn version(text: &str) -> Result<String, String> {
+pub(crate) fn parse_version(text: &str) -> Result<String, String> {
     let text = text.trim();
     let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
     Ok(number.unwrap_or(text).to_owned())

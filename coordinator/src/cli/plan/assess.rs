@@ -5,13 +5,13 @@ use grayfin_types::{
     ClusterId, Code, DdbVersion,
     known_problems::{self, Assessment, Risk, Severity},
     plan::PlanRequest,
-    text::some,
+    text::pluralize,
 };
 
-use super::{compatibility, fetch_plan};
+use super::{describe_compatibility, fetch_plan};
 use crate::cli::{
     client::Client,
-    output::{Error, Exit, Output, version},
+    output::{Error, Exit, Output, parse_version},
     show,
     text::{Text, Tone},
 };
@@ -23,7 +23,7 @@ pub(crate) struct AssessArgs {
     #[arg(env = "GRAYFIN_CLUSTER")]
     pub(crate) cluster: Option<ClusterId>,
     /// The new version, e.g. `3.00.5`
-    #[arg(long, value_name = "VERSION", value_parser = version)]
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     pub(crate) to: String,
 }
 
@@ -39,7 +39,7 @@ pub(crate) async fn run(
         .parse::<DdbVersion>()
         .map_err(|bad| Error::refused(Code::UnknownVersion, bad.to_string()))?;
     let again = |cluster: &ClusterId| format!("grayfin assess {cluster} --to {}", asked.to);
-    let cluster = show::cluster(client, asked.cluster.as_ref(), again).await?;
+    let cluster = show::resolve_cluster(client, asked.cluster.as_ref(), again).await?;
     let answer = fetch_plan(client, &PlanRequest::new(cluster, asked.to.clone()), output).await?;
     let Some(assessment) = answer.assessment else {
         let reasons: Vec<_> =
@@ -53,12 +53,12 @@ pub(crate) async fn run(
         }
         return Err(Error::from_reasons("cannot assess this upgrade", &reasons));
     };
-    output.view(&assessment, |width| draw_assessment(&assessment, width))?;
-    Ok(assessment_verdict(&assessment))
+    output.print_view(&assessment, |width| draw_assessment(&assessment, width))?;
+    Ok(assessment_exit_code(&assessment))
 }
 
 /// 1 if something must be fixed first, 3 if some facts are unknown, otherwise 0.
-fn assessment_verdict(assessment: &Assessment) -> Exit {
+fn assessment_exit_code(assessment: &Assessment) -> Exit {
     if assessment.risks.iter().any(|risk| risk.severity == Severity::Blocks) {
         Exit::Refused
     } else if assessment.complete {
@@ -77,31 +77,39 @@ const INDENT: usize = 10;
 /// Draws an assessment in full.
 pub(super) fn draw_assessment(assessment: &Assessment, width: usize) -> Text {
     let mut out = Text::default();
-    out.paragraph(Tone::Plain, "", &format!("{}: {}", assessment.cluster, path(assessment)), width);
-    let level = format!("compatibility: {}", compatibility(&assessment.compatibility));
-    labelled(&mut out, "", &level, width);
+    out.paragraph(
+        Tone::Plain,
+        "",
+        &format!("{}: {}", assessment.cluster, upgrade_path(assessment)),
+        width,
+    );
+    let level = format!("compatibility: {}", describe_compatibility(&assessment.compatibility));
+    draw_labelled(&mut out, "", &level, width);
     for risk in &assessment.risks {
-        out.gap();
-        one(&mut out, risk, width);
+        out.blank_line();
+        draw_risk(&mut out, risk, width);
     }
-    out.gap();
+    out.blank_line();
     out.paragraph(Tone::Plain, "", &conclusion(assessment), width);
     out
 }
 
 /// Draws the summary of an assessment, shown below a plan or preflight.
-pub(super) fn short(assessment: &Assessment, width: usize) -> Text {
+pub(super) fn draw_assessment_summary(assessment: &Assessment, width: usize) -> Text {
     let mut out = Text::default();
     let notes = assessment.risks.iter().filter(|risk| risk.severity == Severity::Note).count();
     let grave = assessment.risks.iter().filter(|risk| risk.severity != Severity::Note);
-    let sum = format!("{}: {}", path(assessment), conclusion(assessment));
+    let sum = format!("{}: {}", upgrade_path(assessment), conclusion(assessment));
     out.paragraph(Tone::Plain, "", &sum, width);
     for risk in grave {
-        labelled(&mut out, word(risk.severity), &risk.what, width);
+        draw_labelled(&mut out, severity_label(risk.severity), &risk.what, width);
     }
     if !assessment.risks.is_empty() {
-        let more =
-            if notes > 0 { format!(", and has {}", some(notes, "note")) } else { String::new() };
+        let more = if notes > 0 {
+            format!(", and has {}", pluralize(notes, "note"))
+        } else {
+            String::new()
+        };
         let command = format!("grayfin assess {} --to {}", assessment.cluster, assessment.to);
         let hint = format!("`{command}` says what to do about each{more}");
         out.paragraph(Tone::Plain, "", &hint, width);
@@ -109,7 +117,7 @@ pub(super) fn short(assessment: &Assessment, width: usize) -> Text {
     out
 }
 
-fn path(assessment: &Assessment) -> String {
+fn upgrade_path(assessment: &Assessment) -> String {
     let from: Vec<String> = assessment.from.iter().map(ToString::to_string).collect();
     let from = if from.is_empty() { "no other version".to_owned() } else { from.join(" and ") };
     format!("{from} to {}", assessment.to)
@@ -122,7 +130,7 @@ fn conclusion(assessment: &Assessment) -> String {
         (count(Severity::Blocks), count(Severity::Unknown), count(Severity::Risk));
     let mut words = Vec::new();
     if blocks > 0 {
-        words.push(format!("{} to fix first", some(blocks, "problem")));
+        words.push(format!("{} to fix first", pluralize(blocks, "problem")));
     }
     if unknown > 0 {
         words.push(format!("{unknown} unknown"));
@@ -130,25 +138,25 @@ fn conclusion(assessment: &Assessment) -> String {
         words.push("not every fact is known".to_owned());
     }
     if risks > 0 {
-        words.push(format!("{} to prepare for", some(risks, "risk")));
+        words.push(format!("{} to prepare for", pluralize(risks, "risk")));
     }
     if words.is_empty() { "no known problem".to_owned() } else { words.join(", ") }
 }
 
-fn one(out: &mut Text, risk: &Risk, width: usize) {
-    labelled(out, word(risk.severity), &risk.what, width);
-    labelled(out, "  effect", &risk.effect, width);
-    for (at, seen) in here(&risk.evidence).iter().enumerate() {
-        labelled(out, if at == 0 { "  here" } else { "" }, seen, width);
+fn draw_risk(out: &mut Text, risk: &Risk, width: usize) {
+    draw_labelled(out, severity_label(risk.severity), &risk.what, width);
+    draw_labelled(out, "  effect", &risk.effect, width);
+    for (at, seen) in evidence_lines(&risk.evidence).iter().enumerate() {
+        draw_labelled(out, if at == 0 { "  here" } else { "" }, seen, width);
     }
-    labelled(out, "  do", &risk.remedy, width);
+    draw_labelled(out, "  do", &risk.remedy, width);
     if !risk.source.is_empty() {
-        labelled(out, "  page", &risk.source, width);
+        draw_labelled(out, "  page", &risk.source, width);
     }
 }
 
 /// Formats the evidence, grouping locations with the same value.
-fn here(evidence: &[known_problems::Evidence]) -> Vec<String> {
+fn evidence_lines(evidence: &[known_problems::Evidence]) -> Vec<String> {
     let mut groups: Vec<(&str, Vec<String>)> = Vec::new();
     for seen in evidence {
         let host = seen.host.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -162,7 +170,7 @@ fn here(evidence: &[known_problems::Evidence]) -> Vec<String> {
     let mut lines: Vec<String> = groups
         .iter()
         .take(SHOWN)
-        .map(|(value, places)| format!("{}: {value}", few(places)))
+        .map(|(value, places)| format!("{}: {value}", join_truncated(places)))
         .collect();
     if more > 0 {
         lines.push(format!("and {more} more"));
@@ -170,13 +178,13 @@ fn here(evidence: &[known_problems::Evidence]) -> Vec<String> {
     lines
 }
 
-fn few(places: &[String]) -> String {
+fn join_truncated(places: &[String]) -> String {
     let more = places.len().saturating_sub(SHOWN);
     let first = places.get(..SHOWN).unwrap_or(places).join(", ");
     if more == 0 { first } else { format!("{first} and {more} more") }
 }
 
-const fn word(severity: Severity) -> &'static str {
+const fn severity_label(severity: Severity) -> &'static str {
     match severity {
         Severity::Blocks => "BLOCKS",
         Severity::Unknown => "UNKNOWN",
@@ -185,6 +193,6 @@ const fn word(severity: Severity) -> &'static str {
     }
 }
 
-fn labelled(out: &mut Text, label: &str, text: &str, width: usize) {
+fn draw_labelled(out: &mut Text, label: &str, text: &str, width: usize) {
     out.paragraph(Tone::Plain, &format!("{label:<INDENT$}"), text, width);
 }

@@ -22,9 +22,9 @@ fn finding(stop: bool, code: Code) -> Finding {
 fn what_a_person_must_fix_goes_before_what_clears_by_itself() {
     let asked = PlanRequest::new("trade".parse().unwrap(), "2.00.8.12".to_owned());
     let findings = [finding(false, Code::FactStale), finding(true, Code::NodeDown)];
-    let error = not_started(&asked, &findings);
+    let error = not_started_error(&asked, &findings);
     assert_eq!((error.code, error.exit), (Some(Code::NodeDown), Exit::Refused));
-    let error = not_started(&asked, &findings[..1]);
+    let error = not_started_error(&asked, &findings[..1]);
     assert_eq!((error.code, error.exit), (Some(Code::FactStale), Exit::Held));
 }
 
@@ -33,7 +33,7 @@ fn the_question_names_cluster_version_and_hosts() {
     let mut plan = sample_plan();
     plan.hosts[0].already_done = true;
     let expected = "Upgrade trade to 2.00.8.12 now, 2 hosts, one at a time?";
-    assert_eq!(question(&plan), expected);
+    assert_eq!(start_prompt(&plan), expected);
 }
 
 #[test]
@@ -45,14 +45,14 @@ fn a_verdict_is_done_refused_or_held() {
         assessment: None,
         preflight: None,
     };
-    assert_eq!(verdict(&answer(true, vec![finding(false, Code::FactStale)])), Exit::Done);
-    assert_eq!(verdict(&answer(false, vec![finding(true, Code::NodeDown)])), Exit::Refused);
-    assert_eq!(verdict(&answer(false, vec![finding(false, Code::NodeDown)])), Exit::Held);
+    assert_eq!(plan_exit_code(&answer(true, vec![finding(false, Code::FactStale)])), Exit::Done);
+    assert_eq!(plan_exit_code(&answer(false, vec![finding(true, Code::NodeDown)])), Exit::Refused);
+    assert_eq!(plan_exit_code(&answer(false, vec![finding(false, Code::NodeDown)])), Exit::Held);
     let mut plan = sample_plan();
     plan.hosts.iter_mut().for_each(|host| host.already_done = true);
     let refused = answer(false, vec![finding(true, Code::PackageMissing)]);
     let done = PlanResponse { plan: Some(plan), ..refused };
-    assert_eq!(verdict(&done), Exit::Done, "there is nothing to do");
+    assert_eq!(plan_exit_code(&done), Exit::Done, "there is nothing to do");
 }
 
 fn asked() -> PlanArgs {
@@ -68,7 +68,7 @@ fn asked() -> PlanArgs {
 
 #[test]
 fn the_command_line_becomes_a_request() {
-    let request = request(&asked(), "trade".parse().unwrap());
+    let request = build_request(&asked(), "trade".parse().unwrap());
     assert_eq!(request.soak_ms, Some(2_000));
     assert_eq!(request.canary, CanarySpec::New { rows_per_second: 100 });
     assert_eq!((request.mode, request.mode_of_hosts), (UpgradeMode::Native, true));
@@ -107,7 +107,7 @@ fn risk(severity: Severity) -> Risk {
 }
 
 fn drawn(risks: Vec<Risk>, width: usize) -> String {
-    draw_assessment(&assessment(risks), width).paint(false)
+    draw_assessment(&assessment(risks), width).render(false)
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn nothing_speaks_against_it_only_if_all_is_known() {
         assert!(!drawn(vec![risk(severity)], 80).contains(fine), "{severity:?}");
     }
     let both = assessment(vec![risk(Severity::Unknown), risk(Severity::Note)]);
-    let short = short(&both, 80).paint(false);
+    let short = draw_assessment_summary(&both, 80).render(false);
     assert!(short.contains("UNKNOWN   the cache") && short.contains("and has 1 note\n"), "{short}");
 }
 
@@ -148,8 +148,8 @@ fn nothing_speaks_against_it_only_if_all_is_known() {
 fn a_plan_and_a_preflight_fit_in_chinese() {
     let assessed = assessment(vec![risk(Severity::Unknown), risk(Severity::Note)]);
     let answer = PlanResponse { assessment: Some(assessed.clone()), ..answer(sample_plan()) };
-    ensure_fits_in_chinese(|width| shown(&answer, false, width));
-    ensure_fits_in_chinese(|width| shown(&answer, true, width));
+    ensure_fits_in_chinese(|width| draw_plan_response(&answer, false, width));
+    ensure_fits_in_chinese(|width| draw_plan_response(&answer, true, width));
     ensure_fits_in_chinese(|width| draw_assessment(&assessed, width));
     let findings = vec![finding(true, Code::NodeDown), finding(false, Code::FactStale)];
     let refused = PlanResponse { findings, ready: false, preflight: None, ..answer };

@@ -14,7 +14,7 @@ use std::{
 use clap::Args;
 use grayfin_proto::{
     WIRE,
-    certificate_files::{Validity, day},
+    certificate_files::{Validity, format_day},
     certificates::{self, Identity},
     client,
     clock::system_ms,
@@ -26,21 +26,21 @@ use grayfin_proto::{
         JoinRequest, join_request::Who,
     },
 };
-use grayfin_types::{Code, ids::MAX_ID_BYTES, text::typed};
+use grayfin_types::{Code, ids::MAX_ID_BYTES, text::shell_quote};
 use serde_json::json;
 
-use self::paths::{SetupPaths, program};
+use self::paths::{SetupPaths, service_executable};
 use crate::{
     cli::{
+        build_runtime,
         client::{Client, ClientConfig, UnixAccount},
         coordinators,
         output::{Error, Exit, Output},
-        runtime,
     },
     config::{Config, read_text},
 };
 
-pub(crate) use paths::relied;
+pub(crate) use paths::print_dependents;
 
 /// A freshly started coordinator responds within a second or two.
 const STARTS_WITHIN: Duration = Duration::from_secs(20);
@@ -73,45 +73,45 @@ struct SetupResult {
 }
 
 pub(crate) fn run(asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
-    let place = SetupPaths::of(asked.dir.as_deref())?;
-    if let Some(home) = UnixAccount::closed_home() {
-        output.note(&format!(
+    let place = SetupPaths::new(asked.dir.as_deref())?;
+    if let Some(home) = UnixAccount::unwritable_home() {
+        output.print_note(&format!(
             "Root may not write into `{}`, so your access is kept in root's home: type `sudo grayfin` where the manual says `grayfin`.",
             home.display()
         ));
     }
     if place.config.exists() {
-        return report(&place, asked, output);
+        return report_existing(&place, asked, output);
     }
-    let program = program(&place)?;
+    let program = service_executable(&place)?;
     let made = match &asked.join {
         None => {
-            ensure_meant(&place.config.with_file_name("agent.toml"))?;
-            begin(&place, asked, output)?
+            confirm_new_group(&place.config.with_file_name("agent.toml"))?;
+            bootstrap_group(&place, asked, output)?
         }
-        Some(first) => join(&place, asked, first, output)?,
+        Some(first) => join_group(&place, asked, first, output)?,
     };
     if let Some(service) = place.service {
-        service.install(&program).map_err(|e| not_served(&e))?;
-        service.start().map_err(|e| not_served(&e))?;
+        service.install(&program).map_err(|e| service_error(&e))?;
+        service.start().map_err(|e| service_error(&e))?;
     }
     finish(&place, asked, &made, output)
 }
 
-fn not_served(error: &service::Error) -> Error {
+fn service_error(error: &service::Error) -> Error {
     Error::from_chain(Exit::Refused, error).hint("fix that, then run `grayfin setup` again")
 }
 
 /// Asks for confirmation if this server's host agent uses other coordinators. Running `setup` on every server would
 /// create as many groups, none of which knows the others' hosts.
-fn ensure_meant(agent: &Path) -> Result<(), Error> {
-    let Some(others) = followed(agent).filter(|_| command_line::is_somebody_there()) else {
+fn confirm_new_group(agent: &Path) -> Result<(), Error> {
+    let Some(others) = agent_coordinators(agent).filter(|_| command_line::is_interactive()) else {
         return Ok(());
     };
     let question = format!(
         "This server has joined the coordinators at {others}. Make a new group here, which does not know them?"
     );
-    let answer = command_line::ask_openly(&question, "no");
+    let answer = command_line::prompt_with_default(&question, "no");
     let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
     if ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes)) {
         return Ok(());
@@ -129,48 +129,52 @@ struct LocalAgentConfig {
     coordinators: Vec<String>,
 }
 
-fn own_agent(file: &Path) -> Option<LocalAgentConfig> {
+fn read_agent_config(file: &Path) -> Option<LocalAgentConfig> {
     toml::from_str(&read_text(file).ok()?).ok()
 }
 
 /// Returns the coordinator addresses in a host agent's configuration, if there is one.
-fn followed(agent: &Path) -> Option<String> {
-    Some(own_agent(agent)?.coordinators.join(", ")).filter(|all| !all.is_empty())
+fn agent_coordinators(agent: &Path) -> Option<String> {
+    Some(read_agent_config(agent)?.coordinators.join(", ")).filter(|all| !all.is_empty())
 }
 
 /// Creates a CA and a single-coordinator group.
-fn begin(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<SetupResult, Error> {
-    let address = paths::choose(asked.address.as_deref(), place.access.is_some(), output)?;
-    let account = place.account()?;
+fn bootstrap_group(
+    place: &SetupPaths,
+    asked: &SetupArgs,
+    output: Output,
+) -> Result<SetupResult, Error> {
+    let address = paths::choose_address(asked.address.as_deref(), place.access.is_some(), output)?;
+    let account = place.ensure_account()?;
     let owner = account.as_ref();
     place.ensure_ca(owner)?;
-    let (certificate, key) = issue(place, &Identity::Coordinator(1))?;
-    let access = give_access(place, std::slice::from_ref(&address), output)?;
-    lay_out(place, owner, &certificate, &key)?;
-    place.configure(1, false, &address)?;
+    let (certificate, key) = issue_certificate(place, &Identity::Coordinator(1))?;
+    let access = issue_credentials(place, std::slice::from_ref(&address), output)?;
+    install_files(place, owner, &certificate, &key)?;
+    place.write_config(1, false, &address)?;
     Ok(SetupResult { access, address, id: 1 })
 }
 
 /// Issues a certificate for a new key, and returns `(certificate, key)`. The CA must be on this machine.
-fn issue(place: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
+fn issue_certificate(place: &SetupPaths, identity: &Identity) -> Result<(String, String), Error> {
     let failed = |e: certificates::Error| Error::from_chain(Exit::Refused, &e);
-    let asking = certificates::ask().map_err(failed)?;
+    let asking = certificates::generate_csr().map_err(failed)?;
     let terms = certificates::CertParams { identity, clusters: &[], life: certificates::YEAR };
-    Ok((certificates::grant(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
+    Ok((certificates::sign_csr(&place.ca, &terms, &asking.request).map_err(failed)?, asking.key))
 }
 
 /// Obtains certificates from an existing group, and configures this machine as a new member.
-fn join(
+fn join_group(
     place: &SetupPaths,
     asked: &SetupArgs,
     first: &str,
     output: Output,
 ) -> Result<SetupResult, Error> {
-    let first = others(first)?;
+    let first = parse_join_address(first)?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
     let token = command_line::read_token(token_file).map_err(|e| Error::usage(e.to_string()))?;
-    let runtime = runtime()?;
+    let runtime = build_runtime()?;
     let send = |trial: bool, one: CoordinatorJoins| -> Result<JoinAnswer, Error> {
         let request = JoinRequest {
             wire: WIRE,
@@ -179,7 +183,7 @@ fn join(
             trial,
             who: Some(Who::Coordinator(one)),
         };
-        let answer = runtime.block_on(joining::ask(&token, Some(&first), &request));
+        let answer = runtime.block_on(joining::request_join(&token, Some(&first), &request));
         let answer = answer.map_err(|e| Error::refused(Code::Unreachable, e.to_string()))?;
         if answer.accepted {
             return Ok(answer);
@@ -189,12 +193,14 @@ fn join(
     };
     // Dry run, before the user is prompted for anything more.
     send(true, CoordinatorJoins::default())?;
-    let address = paths::choose(asked.address.as_deref(), place.access.is_some(), output)?;
-    let account = place.account()?;
-    let person = UnixAccount::who_asks();
+    let address = paths::choose_address(asked.address.as_deref(), place.access.is_some(), output)?;
+    let account = place.ensure_account()?;
+    let person = UnixAccount::invoking_user();
     let internal = |e: certificates::Error| Error::from_chain(Exit::Internal, &e);
-    let (own, operator) =
-        (certificates::ask().map_err(internal)?, certificates::ask().map_err(internal)?);
+    let (own, operator) = (
+        certificates::generate_csr().map_err(internal)?,
+        certificates::generate_csr().map_err(internal)?,
+    );
     let one = CoordinatorJoins {
         address: address.clone(),
         request: own.request.clone(),
@@ -202,23 +208,23 @@ fn join(
         operator_request: operator.request.clone(),
     };
     let answer = send(false, one)?;
-    place.folder(&place.ca, account.as_ref())?;
+    place.create_private_dir(&place.ca, account.as_ref())?;
     for (name, text) in [("ca.pem", &answer.issuer_certificate), ("ca.key", &answer.issuer_key)] {
-        place.file(&place.ca.join(name), text, account.as_ref())?;
+        place.write_private_file(&place.ca.join(name), text, account.as_ref())?;
     }
     let mut coordinators = answer.coordinators.clone();
     coordinators.push(address.clone());
     let given = (answer.ca.as_str(), answer.operator_certificate.as_str(), operator.key.as_str());
-    let access = keep(place, &person, &coordinators, given, output)?;
-    lay_out(place, account.as_ref(), &answer.certificate, &own.key)?;
-    place.configure(answer.id, true, &address)?;
+    let access = store_credentials(place, &person, &coordinators, given, output)?;
+    install_files(place, account.as_ref(), &answer.certificate, &own.key)?;
+    place.write_config(answer.id, true, &address)?;
     Ok(SetupResult { access, address, id: answer.id })
 }
 
 /// Parses the address given with `--join`.
-fn others(typed: &str) -> Result<String, Error> {
+fn parse_join_address(typed: &str) -> Result<String, Error> {
     ensure_no_token(typed)?;
-    client::read_address(typed).map_err(|e| Error::usage(e.to_string()))
+    client::parse_address(typed).map_err(|e| Error::usage(e.to_string()))
 }
 
 /// Rejects a join token on the command line, where it is no longer secret.
@@ -233,17 +239,17 @@ fn ensure_no_token(typed: &str) -> Result<(), Error> {
 }
 
 /// Writes certificate and key, and creates the coordinator's data directories.
-fn lay_out(
+fn install_files(
     place: &SetupPaths,
     owner: Option<&UnixAccount>,
     certificate: &str,
     key: &str,
 ) -> Result<(), Error> {
-    place.folder(&place.own, owner)?;
-    place.file(&place.cert(), certificate, owner)?;
-    place.file(&place.key(), key, owner)?;
-    place.folder(&place.data, owner)?;
-    place.folder(&place.data.join("packages"), owner)
+    place.create_private_dir(&place.own, owner)?;
+    place.write_private_file(&place.cert(), certificate, owner)?;
+    place.write_private_file(&place.key(), key, owner)?;
+    place.create_private_dir(&place.data, owner)?;
+    place.create_private_dir(&place.data.join("packages"), owner)
 }
 
 fn read(file: &Path) -> Result<String, Error> {
@@ -253,42 +259,42 @@ fn read(file: &Path) -> Result<String, Error> {
 }
 
 /// Issues an operator certificate to the invoking user. The CA must be on this machine.
-fn give_access(
+fn issue_credentials(
     place: &SetupPaths,
     coordinators: &[String],
     output: Output,
 ) -> Result<ClientConfig, Error> {
-    let person = UnixAccount::who_asks();
-    let (certificate, key) = issue(place, &Identity::Operator(operator_name(&person)))?;
+    let person = UnixAccount::invoking_user();
+    let (certificate, key) = issue_certificate(place, &Identity::Operator(operator_name(&person)))?;
     let ca = read(&place.ca.join("ca.pem"))?;
-    keep(place, &person, coordinators, (&ca, &certificate, &key), output)
+    store_credentials(place, &person, coordinators, (&ca, &certificate, &key), output)
 }
 
 /// Stores a user's credentials. Existing ones for other coordinators are moved aside.
-fn keep(
+fn store_credentials(
     place: &SetupPaths,
     person: &UnixAccount,
     coordinators: &[String],
     given: (&str, &str, &str),
     output: Output,
 ) -> Result<ClientConfig, Error> {
-    let folder = place.access_of(person);
+    let folder = place.credentials_dir(person);
     let failed = |e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("write into `{}`", folder.display()))
     };
     if let Some(aside) = ClientConfig::set_aside(&folder, given.0).map_err(failed)? {
-        output.note(&format!(
+        output.print_note(&format!(
             "Your access to the other coordinators is now in `{}`. To use it in a shell: `{}`",
             aside.display(),
-            uses(&aside)
+            export_command(&aside)
         ));
     }
-    ClientConfig::keep(person, &folder, coordinators, given).map_err(failed)
+    ClientConfig::store(person, &folder, coordinators, given).map_err(failed)
 }
 
 /// The shell command that makes `grayfin` use the credentials in a directory.
-fn uses(folder: &Path) -> String {
-    format!("export GRAYFIN_ACCESS={}", typed(&folder.display().to_string()))
+fn export_command(folder: &Path) -> String {
+    format!("export GRAYFIN_ACCESS={}", shell_quote(&folder.display().to_string()))
 }
 
 /// An account's name, sanitized for use in a certificate.
@@ -306,7 +312,7 @@ fn finish(
 ) -> Result<Exit, Error> {
     let (address, config) = (&made.address, place.config.display());
     if place.service.is_none() {
-        let (then, start) = (next(asked, made), place.by_hand());
+        let (then, start) = (next_step(asked, made), place.manual_start_command());
         let document = json!({
             "config": place.config, "address": address, "id": made.id, "started": false, "start": start,
             "access": place.access,
@@ -314,34 +320,34 @@ fn finish(
         let access = place.access.as_deref().map(|folder| {
             format!(
                 "Your other access stays as it is. To use this one, type in each shell:\n\n    {}\n\n",
-                uses(folder)
+                export_command(folder)
             )
         });
         let access = access.unwrap_or_default();
-        output.either(&document, || {
+        output.print_json_or_text(&document, || {
             format!("The coordinator is set up: {config}\nStart it yourself, there is no service:\n\n    {start}\n\n{access}Then: {then}\n")
         })?;
         return Ok(Exit::Done);
     }
-    let client = Client::with(made.access.clone(), output)?;
-    let runtime = runtime()?;
+    let client = Client::from_config(made.access.clone(), output)?;
+    let runtime = build_runtime()?;
     runtime.block_on(async {
-        let log = place.service.map(|service| service.log()).unwrap_or_default();
-        answers(&client, address, &log).await?;
-        if let Some(shut) = paths::firewall(address) {
-            output.note(&shut);
+        let log = place.service.map(|service| service.log_location()).unwrap_or_default();
+        wait_until_reachable(&client, address, &log).await?;
+        if let Some(shut) = paths::firewall_hint(address) {
+            output.print_note(&shut);
         }
         if asked.join.is_some() {
-            return take_in(&client, place, made, output).await;
+            return add_to_group(&client, place, made, output).await;
         }
-        let token = crate::cli::joining::create(&client, "", false, VALID_MS).await?;
+        let token = crate::cli::joining::create_token(&client, "", false, VALID_MS).await?;
         let document = json!({
             "config": place.config, "address": address, "id": made.id, "started": true,
             "token": token.token, "until_ms": token.until_ms,
         });
-        let line = crate::cli::joining::line(&token, false);
-        let grayfin = if UnixAccount::closed_home().is_some() { "sudo grayfin" } else { "grayfin" };
-        output.either(&document, || {
+        let line = crate::cli::joining::join_command(&token, false);
+        let grayfin = if UnixAccount::unwritable_home().is_some() { "sudo grayfin" } else { "grayfin" };
+        output.print_json_or_text(&document, || {
             format!(
                 "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} hosts`.\n\n\
                  Type this on each server with DolphinDB. It restarts nothing there:\n\n    {line}\n\n\
@@ -354,7 +360,7 @@ fn finish(
     })
 }
 
-fn next(asked: &SetupArgs, made: &SetupResult) -> String {
+fn next_step(asked: &SetupArgs, made: &SetupResult) -> String {
     if asked.join.is_some() {
         return format!("grayfin coordinator add {} {}", made.id, made.address);
     }
@@ -362,7 +368,7 @@ fn next(asked: &SetupArgs, made: &SetupResult) -> String {
 }
 
 /// Waits until the new coordinator responds at its advertised address.
-async fn answers(client: &Client, address: &str, log: &str) -> Result<(), Error> {
+async fn wait_until_reachable(client: &Client, address: &str, log: &str) -> Result<(), Error> {
     let end = tokio::time::Instant::now() + STARTS_WITHIN;
     let why = loop {
         match client.handshake(address).await {
@@ -384,7 +390,7 @@ async fn answers(client: &Client, address: &str, log: &str) -> Result<(), Error>
 }
 
 /// Adds the new coordinator to the group, and prints the result.
-async fn take_in(
+async fn add_to_group(
     client: &Client,
     place: &SetupPaths,
     made: &SetupResult,
@@ -399,13 +405,13 @@ async fn take_in(
         reason: "`grayfin setup` with `--join`".to_owned(),
         ..CoordinatorsRequest::default()
     };
-    coordinators::change(client, &request).await.map_err(|error| {
+    coordinators::change_group(client, &request).await.map_err(|error| {
         error.hint(format!(
             "the new one runs; fix that, then `grayfin coordinator add {id} {address}`"
         ))
     })?;
     let document = json!({ "config": place.config, "address": address, "id": id, "started": true });
-    output.either(&document, || {
+    output.print_json_or_text(&document, || {
         format!(
             "Coordinator {id} at {address} has joined the group. `grayfin coordinators` shows it.\n"
         )
@@ -415,47 +421,49 @@ async fn take_in(
 
 /// Reports on an existing setup. Creates only what may be missing: the caller's credentials, and the service if an
 /// earlier run was interrupted before installing it.
-fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
+fn report_existing(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
     let config = Config::read(&place.config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-    let person = UnixAccount::who_asks();
-    let folder = place.access_of(&person);
-    let (access, new, none) = match own_access(place, &config, &person, output)? {
+    let person = UnixAccount::invoking_user();
+    let folder = place.credentials_dir(&person);
+    let (access, new, none) = match ensure_credentials(place, &config, &person, output)? {
         CallerCredentials::Kept(access) => (Some(access), false, None),
         CallerCredentials::Made(access) => (Some(access), true, None),
         CallerCredentials::None(why) => (None, false, Some(why)),
     };
     let active = place.service.map(|service| service.is_active());
-    let served = active == Some(false) && make_service(place)?;
-    let greeting = access.as_ref().map(|access| greet(access, &config, output)).transpose()?;
+    let served = active == Some(false) && ensure_service(place)?;
+    let greeting =
+        access.as_ref().map(|access| try_handshake(access, &config, output)).transpose()?;
     let answers = matches!(greeting, Some(Ok(_)));
     let (access, new) = match access {
         Some(access) if answers => {
-            let (access, moved) = follow(place, access, &config, &person, output)?;
+            let (access, moved) = update_addresses(place, access, &config, &person, output)?;
             (Some(access), new || moved)
         }
         other => (other, new),
     };
-    let waits = waits(&config, greeting.as_ref());
+    let waits = pending_join_hint(&config, greeting.as_ref());
     if let Some(access) = access.clone().filter(|_| waits.is_some() && asked.join.is_some()) {
         // The first run was interrupted, or the other coordinators could not reach this machine then.
-        let client = Client::with(access.clone(), output)?;
+        let client = Client::from_config(access.clone(), output)?;
         let made = SetupResult { access, address: config.advertise.clone(), id: config.id };
-        return runtime()?.block_on(take_in(&client, place, &made, output));
+        return build_runtime()?.block_on(add_to_group(&client, place, &made, output));
     }
     let shown = folder.display();
-    let own = |access: &ClientConfig| good_until(access.files.lifetime().ok());
+    let own = |access: &ClientConfig| describe_validity(access.files.validity().ok());
     let mut lines = vec![
         format!("Coordinator {} at {}: {}", config.id, config.advertise, place.config.display()),
-        format!("Its certificate is {}.", good_until(config.tls.lifetime().ok())),
+        format!("Its certificate is {}.", describe_validity(config.tls.validity().ok())),
         match (&greeting, active) {
             (Some(Ok(_)), _) => "It runs and answers.".to_owned(),
             (_, Some(false)) => {
-                let start = place.service.map(|service| service.how_to_start()).unwrap_or_default();
+                let start =
+                    place.service.map(|service| service.start_command()).unwrap_or_default();
                 format!("It does not run: `{start}`.")
             }
             (Some(Err(why)), _) => format!("It does not answer: {why}"),
             (None, Some(true)) => "It runs.".to_owned(),
-            (None, None) => format!("You start it yourself: {}", place.by_hand()),
+            (None, None) => format!("You start it yourself: {}", place.manual_start_command()),
         },
         match &access {
             Some(access) if new => {
@@ -471,10 +479,10 @@ fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit,
         },
     ];
     if place.access.is_some() {
-        lines.push(format!("To use it in a shell: `{}`", uses(&folder)));
+        lines.push(format!("To use it in a shell: `{}`", export_command(&folder)));
     }
     lines.extend(waits);
-    lines.extend(not_done(asked, &config, answers));
+    lines.extend(ignored_option_note(asked, &config, answers));
     if served {
         lines.push("Its service was missing, and was made.".to_owned());
     } else if !new {
@@ -484,20 +492,23 @@ fn report(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Result<Exit,
         "config": place.config, "address": config.advertise, "id": config.id, "active": active,
         "answers": answers, "changed": new || served,
     });
-    output.either(&document, || lines.join("\n") + "\n")?;
+    output.print_json_or_text(&document, || lines.join("\n") + "\n")?;
     Ok(Exit::Done)
 }
 
 /// Installs the service unless it exists. Returns whether it was installed.
-fn make_service(place: &SetupPaths) -> Result<bool, Error> {
-    let missing = place.service.filter(|service| service.file().is_none());
+fn ensure_service(place: &SetupPaths) -> Result<bool, Error> {
+    let missing = place.service.filter(|service| service.unit_file().is_none());
     let Some(service) = missing else { return Ok(false) };
-    service.install(&program(place)?).map_err(|e| not_served(&e))?;
-    Ok(service.file().is_some())
+    service.install(&service_executable(place)?).map_err(|e| service_error(&e))?;
+    Ok(service.unit_file().is_some())
 }
 
 /// The hint on how to add a new coordinator to its group, if it responds but is not yet a member.
-fn waits(config: &Config, greeting: Option<&Result<Greeting, String>>) -> Option<String> {
+fn pending_join_hint(
+    config: &Config,
+    greeting: Option<&Result<Greeting, String>>,
+) -> Option<String> {
     let greeting = greeting?.as_ref().ok()?;
     (config.join && greeting.group.is_empty()).then(|| {
         format!(
@@ -508,7 +519,7 @@ fn waits(config: &Config, greeting: Option<&Result<Greeting, String>>) -> Option
 }
 
 /// Describes a requested option that was not applied because a coordinator already exists.
-fn not_done(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
+fn ignored_option_note(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String> {
     if let Some(others) = asked.join.as_ref().filter(|_| !config.join) {
         return Some(format!(
             "It did not join the coordinators at {others}: it is a group of its own. `grayfin help coordinators.md` says more."
@@ -520,7 +531,7 @@ fn not_done(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String>
                 .to_owned(),
         );
     }
-    let wanted = client::read_address(asked.address.as_deref()?).ok()?;
+    let wanted = client::parse_address(asked.address.as_deref()?).ok()?;
     (wanted != config.advertise).then(|| {
         format!(
             "Its address is not {wanted}. To change that, correct `advertise` in {}, restart the coordinator, then type `grayfin setup` again.",
@@ -529,18 +540,18 @@ fn not_done(asked: &SetupArgs, config: &Config, answers: bool) -> Option<String>
     })
 }
 
-fn greet(
+fn try_handshake(
     access: &ClientConfig,
     config: &Config,
     output: Output,
 ) -> Result<Result<Greeting, String>, Error> {
-    let client = Client::with(access.clone(), output)?;
-    Ok(runtime()?.block_on(client.handshake(&config.advertise)))
+    let client = Client::from_config(access.clone(), output)?;
+    Ok(build_runtime()?.block_on(client.handshake(&config.advertise)))
 }
 
 /// Adds the coordinator's address to credentials that lack it, if none of their addresses responds: `advertise` was
 /// changed.
-fn follow(
+fn update_addresses(
     place: &SetupPaths,
     access: ClientConfig,
     config: &Config,
@@ -550,27 +561,27 @@ fn follow(
     if access.addresses.contains(&config.advertise) {
         return Ok((access, false));
     }
-    if somebody_answers(&access, output)? {
+    if is_any_reachable(&access, output)? {
         return Ok((access, false));
     }
     let files = &access.files;
     let (ca, cert, key) = (read(&files.ca)?, read(&files.cert)?, read(&files.key)?);
     let mut coordinators = vec![config.advertise.clone()];
     coordinators.extend(access.addresses);
-    Ok((keep(place, person, &coordinators, (&ca, &cert, &key), output)?, true))
+    Ok((store_credentials(place, person, &coordinators, (&ca, &cert, &key), output)?, true))
 }
 
-fn somebody_answers(access: &ClientConfig, output: Output) -> Result<bool, Error> {
-    let (client, runtime) = (Client::with(access.clone(), output)?, runtime()?);
+fn is_any_reachable(access: &ClientConfig, output: Output) -> Result<bool, Error> {
+    let (client, runtime) = (Client::from_config(access.clone(), output)?, build_runtime()?);
     Ok(access.addresses.iter().any(|known| runtime.block_on(client.handshake(known)).is_ok()))
 }
 
-fn good_until(life: Option<Validity>) -> String {
+fn describe_validity(life: Option<Validity>) -> String {
     match life {
         Some(life) if life.until_ms <= system_ms() => {
-            format!("expired on {}", day(life.until_ms))
+            format!("expired on {}", format_day(life.until_ms))
         }
-        Some(life) => format!("valid until {}", day(life.until_ms)),
+        Some(life) => format!("valid until {}", format_day(life.until_ms)),
         None => "not readable".to_owned(),
     }
 }
@@ -586,22 +597,23 @@ enum CallerCredentials {
 
 /// Finds the caller's credentials, and reissues them if they were lost. Credentials for other coordinators are replaced
 /// only if unusable: they are damaged, or none of those coordinators responds.
-fn own_access(
+fn ensure_credentials(
     place: &SetupPaths,
     config: &Config,
     person: &UnixAccount,
     output: Output,
 ) -> Result<CallerCredentials, Error> {
-    let (ca, folder) = (read(&config.tls.ca)?, place.access_of(person));
+    let (ca, folder) = (read(&config.tls.ca)?, place.credentials_dir(person));
     let kept = ClientConfig::read(&folder).ok().flatten().filter(|kept| kept.files.check().is_ok());
     let is_ours = |kept: &ClientConfig| read(&kept.files.ca).is_ok_and(|known| known == ca);
-    let lasts =
-        |access: &ClientConfig| access.files.lifetime().is_ok_and(|it| !it.is_late(system_ms()));
+    let lasts = |access: &ClientConfig| {
+        access.files.validity().is_ok_and(|it| !it.is_renewal_due(system_ms()))
+    };
     let made_here = config.issuer_dir.as_deref() == Some(&*place.ca);
     let is_revoked = |access: &ClientConfig| {
-        let client = Client::with(access.clone(), output);
-        let asked =
-            client.and_then(|client| Ok(runtime()?.block_on(client.is_revoked(&config.advertise))));
+        let client = Client::from_config(access.clone(), output);
+        let asked = client
+            .and_then(|client| Ok(build_runtime()?.block_on(client.is_revoked(&config.advertise))));
         asked.unwrap_or(false)
     };
     let known = match kept {
@@ -610,8 +622,8 @@ fn own_access(
         }
         // A renewed certificate keeps the known coordinator addresses.
         Some(ours) if is_ours(&ours) => ours.addresses,
-        Some(others) if made_here && somebody_answers(&others, output).unwrap_or(false) => {
-            return Ok(CallerCredentials::None(in_use(&others, &folder)));
+        Some(others) if made_here && is_any_reachable(&others, output).unwrap_or(false) => {
+            return Ok(CallerCredentials::None(switch_hint(&others, &folder)));
         }
         Some(_) | None => Vec::new(),
     };
@@ -623,13 +635,13 @@ fn own_access(
         ));
     }
     let coordinators = if known.is_empty() { vec![config.advertise.clone()] } else { known };
-    give_access(place, &coordinators, output).map(CallerCredentials::Made)
+    issue_credentials(place, &coordinators, output).map(CallerCredentials::Made)
 }
 
 /// Explains how a user of other coordinators switches to this one.
-fn in_use(others: &ClientConfig, folder: &Path) -> String {
-    let word = |folder: &Path| typed(&folder.display().to_string());
-    let beside = ClientConfig::free_beside(folder);
+fn switch_hint(others: &ClientConfig, folder: &Path) -> String {
+    let word = |folder: &Path| shell_quote(&folder.display().to_string());
+    let beside = ClientConfig::unused_sibling(folder);
     format!(
         "Your access is for other coordinators, at {}, and stays as it is. To work with this one instead: \
          `mv {} {}`, then `sudo grayfin setup`.",

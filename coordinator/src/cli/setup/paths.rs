@@ -13,14 +13,14 @@ use grayfin_coordinator_core::State;
 use grayfin_proto::{certificates, client, command_line, service::Service};
 use grayfin_types::{
     HostId,
-    text::{some, typed},
+    text::{pluralize, shell_quote},
 };
 
 use crate::{
     cli::{
         client::{SERVICE, UnixAccount},
         output::{Error, Exit, Output},
-        setup::own_agent,
+        setup::read_agent_config,
     },
     config::Config,
     raft::{FILE_NAME, recover},
@@ -50,11 +50,11 @@ pub(super) struct SetupPaths {
 
 impl SetupPaths {
     /// Uses the system directories or, given `dir`, that one directory and no service.
-    pub(super) fn of(dir: Option<&Path>) -> Result<Self, Error> {
+    pub(super) fn new(dir: Option<&Path>) -> Result<Self, Error> {
         if let Some(dir) = dir {
             let dir = std::path::absolute(dir).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
             let access = Some(dir.join("access"));
-            return Ok(Self { access, ..Self::within(&dir, &dir, None) });
+            return Ok(Self { access, ..Self::from_dirs(&dir, &dir, None) });
         }
         if !rustix::process::geteuid().is_root() {
             return Err(Error::usage("this needs root: it makes files in /etc and a service")
@@ -62,11 +62,11 @@ impl SetupPaths {
                     "run `sudo grayfin setup`; or try it without root and service: `--dir FOLDER`",
                 ));
         }
-        let service = SERVICE.here();
-        Ok(Self::within(Path::new("/etc/grayfin"), Path::new("/var/lib/grayfin"), service))
+        let service = SERVICE.if_supported();
+        Ok(Self::from_dirs(Path::new("/etc/grayfin"), Path::new("/var/lib/grayfin"), service))
     }
 
-    fn within(etc: &Path, data: &Path, service: Option<Service>) -> Self {
+    fn from_dirs(etc: &Path, data: &Path, service: Option<Service>) -> Self {
         Self {
             config: etc.join("coordinator.toml"),
             ca: etc.join("ca"),
@@ -78,8 +78,8 @@ impl SetupPaths {
     }
 
     /// The directory of a user's credentials for this coordinator.
-    pub(super) fn access_of(&self, person: &UnixAccount) -> PathBuf {
-        self.access.clone().unwrap_or_else(|| person.folder())
+    pub(super) fn credentials_dir(&self, person: &UnixAccount) -> PathBuf {
+        self.access.clone().unwrap_or_else(|| person.config_dir())
     }
 
     pub(super) fn cert(&self) -> PathBuf {
@@ -92,9 +92,9 @@ impl SetupPaths {
 
     /// The account that the service runs as, created if missing. `None` if the coordinator is started manually, as the
     /// user who sets it up.
-    pub(super) fn account(&self) -> Result<Option<UnixAccount>, Error> {
+    pub(super) fn ensure_account(&self) -> Result<Option<UnixAccount>, Error> {
         let Some(service) = self.service else { return Ok(None) };
-        let unit = service.file().and_then(|file| fs::read_to_string(file).ok());
+        let unit = service.unit_file().and_then(|file| fs::read_to_string(file).ok());
         let unit = unit.as_deref().unwrap_or(service.shipped);
         let Some(name) = unit.lines().find_map(|line| line.strip_prefix("User=")) else {
             return Ok(None);
@@ -130,49 +130,55 @@ impl SetupPaths {
     }
 
     /// Creates a directory that only its owner may enter.
-    pub(super) fn folder(&self, path: &Path, owner: Option<&UnixAccount>) -> Result<(), Error> {
+    pub(super) fn create_private_dir(
+        &self,
+        path: &Path,
+        owner: Option<&UnixAccount>,
+    ) -> Result<(), Error> {
         let make = || {
-            make_above(path)?;
+            create_parent_dirs(path)?;
             match fs::DirBuilder::new().mode(0o700).create(path) {
                 Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
                 Ok(()) | Err(_) => {}
             }
-            owner.map_or(Ok(()), |owner| owner.own(path))
+            owner.map_or(Ok(()), |owner| owner.take_ownership(path))
         };
-        make().map_err(|e| at(path, &e))
+        make().map_err(|e| write_error(path, &e))
     }
 
     /// Writes a file that only the coordinator may read.
-    pub(super) fn file(
+    pub(super) fn write_private_file(
         &self,
         path: &Path,
         text: &str,
         owner: Option<&UnixAccount>,
     ) -> Result<(), Error> {
         let made = grayfin_proto::atomic_file::write(path, text.as_bytes(), 0o600);
-        let made = made.and_then(|()| owner.map_or(Ok(()), |owner| owner.own(path)));
-        made.map_err(|e| at(path, &e))
+        let made = made.and_then(|()| owner.map_or(Ok(()), |owner| owner.take_ownership(path)));
+        made.map_err(|e| write_error(path, &e))
     }
 
     /// Creates the CA unless it exists.
     pub(super) fn ensure_ca(&self, owner: Option<&UnixAccount>) -> Result<(), Error> {
-        self.folder(&self.ca, owner)?;
+        self.create_private_dir(&self.ca, owner)?;
         let files = ["ca.pem", "ca.key"].map(|name| self.ca.join(name));
         if !files.iter().all(|file| file.exists()) {
-            certificates::make_ca(&self.ca).map_err(|e| Error::from_chain(Exit::Refused, &e))?;
+            certificates::create_ca(&self.ca).map_err(|e| Error::from_chain(Exit::Refused, &e))?;
         }
         for file in &files {
-            owner.map_or(Ok(()), |owner| owner.own(file)).map_err(|e| at(file, &e))?;
+            owner
+                .map_or(Ok(()), |owner| owner.take_ownership(file))
+                .map_err(|e| write_error(file, &e))?;
         }
         Ok(())
     }
 
     /// Writes the configuration. This is the last step, so its presence implies that everything else exists.
-    pub(super) fn configure(&self, id: u64, join: bool, advertise: &str) -> Result<(), Error> {
+    pub(super) fn write_config(&self, id: u64, join: bool, advertise: &str) -> Result<(), Error> {
         let text = |path: &Path| toml::Value::from(path.display().to_string()).to_string();
         let said = [
             ("state_dir", text(&self.data.join("state"))),
-            ("listen", toml::Value::from(listen(advertise)).to_string()),
+            ("listen", toml::Value::from(listen_address(advertise)).to_string()),
             ("advertise", toml::Value::from(advertise).to_string()),
             ("join", join.to_string()),
             ("package_dir", text(&self.data.join("packages"))),
@@ -191,17 +197,17 @@ impl SetupPaths {
             lines.push_str(&format!("{key} = {}\n", text(&path)));
         }
         let written = grayfin_proto::atomic_file::write(&self.config, lines.as_bytes(), 0o644);
-        written.map_err(|e| at(&self.config, &e))
+        written.map_err(|e| write_error(&self.config, &e))
     }
 
     /// The command that starts the coordinator without a service manager.
-    pub(super) fn by_hand(&self) -> String {
-        format!("grayfin serve --config {}", typed(&self.config.display().to_string()))
+    pub(super) fn manual_start_command(&self) -> String {
+        format!("grayfin serve --config {}", shell_quote(&self.config.display().to_string()))
     }
 }
 
 /// Creates missing parent directories. The coordinator's account must be able to traverse them, regardless of `umask`.
-fn make_above(path: &Path) -> io::Result<()> {
+fn create_parent_dirs(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|it| !it.exists()).collect();
     for folder in missing.into_iter().rev() {
         fs::create_dir(folder)?;
@@ -210,12 +216,12 @@ fn make_above(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn at(path: &Path, error: &io::Error) -> Error {
+fn write_error(path: &Path, error: &io::Error) -> Error {
     Error::usage(format!("write `{}`", path.display())).cause(error.to_string())
 }
 
 /// The listen address for an advertised one: all interfaces, unless it is a loopback address.
-fn listen(advertise: &str) -> String {
+fn listen_address(advertise: &str) -> String {
     let port = advertise.rsplit_once(':').map_or("", |(_, port)| port);
     if client::host_of(advertise).eq_ignore_ascii_case("localhost") {
         return format!("127.0.0.1:{port}");
@@ -228,7 +234,7 @@ fn listen(advertise: &str) -> String {
 }
 
 /// Returns the path of this executable, if a service can start it from there.
-pub(super) fn program(place: &SetupPaths) -> Result<PathBuf, Error> {
+pub(super) fn service_executable(place: &SetupPaths) -> Result<PathBuf, Error> {
     let program = env::current_exe().map_err(|e| Error::from_chain(Exit::Internal, &e))?;
     let shown = program.display().to_string();
     if shown.to_ascii_lowercase().contains(FORBIDDEN) {
@@ -258,43 +264,49 @@ const NAME: &str = "/proc/sys/kernel/hostname";
 
 /// Determines the address to advertise: the given one, or one chosen at a prompt. A trial setup (`tries`) need not be
 /// reachable from other servers.
-pub(super) fn choose(given: Option<&str>, tries: bool, output: Output) -> Result<String, Error> {
+pub(super) fn choose_address(
+    given: Option<&str>,
+    tries: bool,
+    output: Output,
+) -> Result<String, Error> {
     let take = |text: &str| {
         if !tries {
-            ensure_for_others(text)?;
+            reject_localhost(text)?;
         }
-        checked(text)
+        validate_address(text)
     };
     let address = match given {
         Some(given) => take(given)?,
-        None => ask(take)?,
+        None => prompt_for_address(take)?,
     };
     let number = client::host_of(&address).parse::<IpAddr>().ok();
     let own = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
     if !tries && number.is_some_and(|it| own.contains(&it)) {
-        output.note(&format!("Only this machine can reach {address}; no other server can join."));
+        output.print_note(&format!(
+            "Only this machine can reach {address}; no other server can join."
+        ));
     }
     Ok(address)
 }
 
-fn ask(take: impl Fn(&str) -> Result<String, Error>) -> Result<String, Error> {
-    let offers = offers();
-    if !command_line::is_somebody_there() {
-        return Err(unknown(&offers));
+fn prompt_for_address(take: impl Fn(&str) -> Result<String, Error>) -> Result<String, Error> {
+    let offers = candidate_addresses();
+    if !command_line::is_interactive() {
+        return Err(missing_address_error(&offers));
     }
     // A machine without a network has none.
     let first = offers.first().map(String::as_str).unwrap_or_default();
     loop {
-        let answer = command_line::ask_openly(&question(&offers), first);
+        let answer = command_line::prompt_with_default(&address_prompt(&offers), first);
         let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
         match take(&answer) {
             Ok(address) => return Ok(address),
-            Err(error) => crate::cli::output::error(&error, false),
+            Err(error) => crate::cli::output::print_error(&error, false),
         }
     }
 }
 
-fn question(offers: &[String]) -> String {
+fn address_prompt(offers: &[String]) -> String {
     let choice = match offers {
         [rest @ .., last] if !rest.is_empty() => format!(" {} or {last}", rest.join(", ")),
         _ => String::new(),
@@ -303,7 +315,7 @@ fn question(offers: &[String]) -> String {
 }
 
 /// Rejects `localhost` names, which resolve to a different machine on each server.
-fn ensure_for_others(address: &str) -> Result<(), Error> {
+fn reject_localhost(address: &str) -> Result<(), Error> {
     let host = client::host_of(address).trim_end_matches('.').to_ascii_lowercase();
     let own = |name: &str| host == name || host.starts_with(&format!("{name}."));
     if own("localhost") || own("localhost6") || host.ends_with(".localhost") {
@@ -316,7 +328,7 @@ fn ensure_for_others(address: &str) -> Result<(), Error> {
 }
 
 /// The error that names the missing option in a non-interactive run.
-fn unknown(offers: &[String]) -> Error {
+fn missing_address_error(offers: &[String]) -> Error {
     let mut hint = "add `--address HOST:PORT`".to_owned();
     if !offers.is_empty() {
         hint.push_str(&format!(", for example one of: {}", offers.join(", ")));
@@ -325,8 +337,8 @@ fn unknown(offers: &[String]) -> Error {
 }
 
 /// Rejects an address that is malformed, unresolvable or unspecified.
-fn checked(text: &str) -> Result<String, Error> {
-    let address = client::read_address(text).map_err(|e| Error::usage(e.to_string()))?;
+fn validate_address(text: &str) -> Result<String, Error> {
+    let address = client::parse_address(text).map_err(|e| Error::usage(e.to_string()))?;
     let found = address.to_socket_addrs().map_err(|e| {
         Error::usage(format!("this machine does not know the name `{}`", client::host_of(&address)))
             .cause(e.to_string())
@@ -340,7 +352,7 @@ fn checked(text: &str) -> Result<String, Error> {
 
 /// Returns the commands that open the port if firewalld blocks it. Local connections work regardless, so only the next
 /// server would notice.
-pub(super) fn firewall(address: &str) -> Option<String> {
+pub(super) fn firewall_hint(address: &str) -> Option<String> {
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
     let query = format!("--query-port={port}/tcp");
     let asked = Command::new("firewall-cmd").arg(query).stdin(Stdio::null()).output();
@@ -356,10 +368,10 @@ pub(super) fn firewall(address: &str) -> Option<String> {
 
 /// Addresses that other servers may know, the likeliest first. The hostname comes last: with `nss-myhostname`, as on
 /// CentOS, a machine resolves its own name even if no other does.
-fn offers() -> Vec<String> {
+fn candidate_addresses() -> Vec<String> {
     let read = |file: &str| fs::read_to_string(Path::new(file)).unwrap_or_default();
     let name = read(NAME).trim().to_owned();
-    let own = likeliest_first(own_addresses(&read(TRIE)), &read(ROUTES));
+    let own = rank_addresses(parse_local_addresses(&read(TRIE)), &read(ROUTES));
     // Many distributions map the hostname to a loopback address.
     let port = client::PORT;
     let known = (name.as_str(), port).to_socket_addrs().into_iter().flatten();
@@ -371,7 +383,7 @@ fn offers() -> Vec<String> {
 
 /// Sorts the addresses of the default route's interface first. Bridges of containers and virtual machines have
 /// addresses too, which no other server reaches.
-fn likeliest_first(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
+fn rank_addresses(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
     let rows = routes.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [interface, network, _, _, _, _, _, mask, ..] = fields.as_slice() else { return None };
@@ -393,7 +405,7 @@ fn likeliest_first(mut own: Vec<IpAddr>, routes: &str) -> Vec<IpAddr> {
 }
 
 /// Parses this machine's addresses: each is followed by `/32 host LOCAL`.
-fn own_addresses(trie: &str) -> Vec<IpAddr> {
+fn parse_local_addresses(trie: &str) -> Vec<IpAddr> {
     let mut found: Vec<IpAddr> = Vec::new();
     let mut last: Option<Ipv4Addr> = None;
     for line in trie.lines().map(str::trim) {
@@ -413,21 +425,21 @@ fn own_addresses(trie: &str) -> Vec<IpAddr> {
 const NAMES_MAX: usize = 8;
 
 /// Prints one word, `alone` or `group`, followed by whatever depends on this coordinator.
-pub(crate) fn relied(config: &Path, output: Output) -> Result<Exit, Error> {
+pub(crate) fn print_dependents(config: &Path, output: Output) -> Result<Exit, Error> {
     let config = Config::read(config).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
     if !config.state_dir.join(FILE_NAME).exists() {
-        return output.result("alone\n").map(|()| Exit::Done);
+        return output.print_result("alone\n").map(|()| Exit::Done);
     }
     let looked = recover::read_offline_state(&config.state_dir);
     let (state, members) = looked.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
-    let own = own_agent(&config.file.with_file_name("agent.toml")).and_then(|it| it.host);
+    let own = read_agent_config(&config.file.with_file_name("agent.toml")).and_then(|it| it.host);
     let word = if members.len() > 1 { "group" } else { "alone" };
-    let lines = who_relies(&state, &members, config.id, own.as_deref());
-    output.result(&format!("{word}\n{}", lines.concat())).map(|()| Exit::Done)
+    let lines = describe_dependents(&state, &members, config.id, own.as_deref());
+    output.print_result(&format!("{word}\n{}", lines.concat())).map(|()| Exit::Done)
 }
 
 /// Describes what depends on coordinator `id`. The host agent on its own server does not count: it is removed with it.
-fn who_relies(state: &State, members: &[u64], id: u64, own: Option<&str>) -> Vec<String> {
+fn describe_dependents(state: &State, members: &[u64], id: u64, own: Option<&str>) -> Vec<String> {
     if members.len() > 1 {
         return vec![format!(
             "Coordinator {id} is one of {}, and the others count on it.\nRemove it from their group first: grayfin coordinator remove {id}\n",
@@ -445,11 +457,11 @@ fn who_relies(state: &State, members: &[u64], id: u64, own: Option<&str>) -> Vec
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         lines.push(format!(
             "This server has the only coordinator of {}: {}{more}.\nWithout it nobody can upgrade their DolphinDB.\n",
-            some(all.len(), "other host"),
+            pluralize(all.len(), "other host"),
             named.join(", ")
         ));
     }
-    lines.extend(state.unfinished().map(|rollout| {
+    lines.extend(state.unfinished_rollouts().map(|rollout| {
         format!(
             "Rollout {} of {} has not ended, and stands still without it.\n",
             rollout.id, rollout.cluster
@@ -471,7 +483,7 @@ mod tests {
     #[test]
     fn what_is_written_is_a_configuration_that_works() {
         let dir = tempfile::tempdir().unwrap();
-        let place = SetupPaths::of(Some(dir.path())).unwrap();
+        let place = SetupPaths::new(Some(dir.path())).unwrap();
         place.ensure_ca(None).unwrap();
         let before = fs::read(place.ca.join("ca.key")).unwrap();
         place.ensure_ca(None).unwrap();
@@ -480,7 +492,7 @@ mod tests {
         place.ensure_ca(None).unwrap();
         assert_eq!(fs::read(place.ca.join("ca.key")).unwrap(), before, "it was only cut off");
         assert!(!is_open(&place.ca.join("ca.key")) && !is_open(&place.ca));
-        place.configure(2, true, "db1.example:7430").unwrap();
+        place.write_config(2, true, "db1.example:7430").unwrap();
         let config = Config::read(&place.config).unwrap();
         assert_eq!((config.id, config.join), (2, true));
         assert_eq!(
@@ -500,7 +512,7 @@ mod tests {
             ("localhost:9", "127.0.0.1:9"),
             ("[fd00::1]:9", "[::]:9"),
         ] {
-            assert_eq!(listen(advertise), expected);
+            assert_eq!(listen_address(advertise), expected);
         }
     }
 
@@ -524,8 +536,8 @@ Local:
 
     #[test]
     fn own_addresses_are_those_that_others_could_use() {
-        assert_eq!(own_addresses(LOOKS), [IpAddr::from([10, 0, 0, 7])]);
-        assert!(own_addresses("").is_empty());
+        assert_eq!(parse_local_addresses(LOOKS), [IpAddr::from([10, 0, 0, 7])]);
+        assert!(parse_local_addresses("").is_empty());
     }
 
     #[test]
@@ -549,41 +561,46 @@ Local:
             &row("eth0", "192.168.7.0", "255.255.255.0"),
         ];
         let own = vec![of("172.17.0.1"), of("192.168.7.5")];
-        let first = likeliest_first(own.clone(), &routes.concat());
+        let first = rank_addresses(own.clone(), &routes.concat());
         assert_eq!(first, [of("192.168.7.5"), of("172.17.0.1")]);
-        assert_eq!(likeliest_first(own.clone(), ""), own, "without a default route");
+        assert_eq!(rank_addresses(own.clone(), ""), own, "without a default route");
     }
 
     #[test]
     fn the_missing_option_is_named_also_without_a_network() {
-        assert_eq!(unknown(&[]).hints, ["add `--address HOST:PORT`"]);
+        assert_eq!(missing_address_error(&[]).hints, ["add `--address HOST:PORT`"]);
         let offers = ["db1:7430".to_owned(), "10.0.0.7:7430".to_owned()];
-        assert!(unknown(&offers).hints.concat().ends_with("one of: db1:7430, 10.0.0.7:7430"));
+        assert!(
+            missing_address_error(&offers)
+                .hints
+                .concat()
+                .ends_with("one of: db1:7430, 10.0.0.7:7430")
+        );
     }
 
     #[test]
     fn a_name_that_means_each_machine_itself_is_refused_unless_somebody_only_tries() {
         let output = Output::new(false, true);
         for own in ["localhost", "LOCALHOST:7430", "localhost.localdomain:9"] {
-            let refused = choose(Some(own), false, output).unwrap_err();
+            let refused = choose_address(Some(own), false, output).unwrap_err();
             assert!(refused.message.contains("is that server itself"), "{refused:?}");
         }
-        assert_eq!(choose(Some("localhost"), true, output).unwrap(), "localhost:7430");
-        assert_eq!(choose(Some("127.0.0.1"), false, output).unwrap(), "127.0.0.1:7430");
+        assert_eq!(choose_address(Some("localhost"), true, output).unwrap(), "localhost:7430");
+        assert_eq!(choose_address(Some("127.0.0.1"), false, output).unwrap(), "127.0.0.1:7430");
     }
 
     #[test]
     fn the_question_lists_what_can_be_chosen() {
         let offers = ["10.0.0.7:7430".to_owned(), "db1:7430".to_owned()];
-        assert!(question(&offers).ends_with("servers use? 10.0.0.7:7430 or db1:7430"));
-        assert!(question(&offers[..1]).ends_with("servers use?"));
+        assert!(address_prompt(&offers).ends_with("servers use? 10.0.0.7:7430 or db1:7430"));
+        assert!(address_prompt(&offers[..1]).ends_with("servers use?"));
     }
 
     #[test]
     fn an_address_must_be_one() {
-        assert_eq!(checked("127.0.0.1").unwrap(), "127.0.0.1:7430");
+        assert_eq!(validate_address("127.0.0.1").unwrap(), "127.0.0.1:7430");
         for bad in ["0.0.0.0:7430", "https://db1", "db1:x"] {
-            assert_eq!(checked(bad).unwrap_err().exit, Exit::Usage, "{bad}");
+            assert_eq!(validate_address(bad).unwrap_err().exit, Exit::Usage, "{bad}");
         }
     }
 
@@ -593,7 +610,7 @@ Local:
         let mut said = |host: &str, left: bool, members: &[u64]| {
             let joined = JoinRecord { left, ..JoinRecord::default() };
             state.joining.hosts.insert(host.parse().unwrap(), joined);
-            who_relies(&state, members, 1, Some("db1")).concat()
+            describe_dependents(&state, members, 1, Some("db1")).concat()
         };
         assert_eq!(said("db1", false, &[1]), "", "its own host agent goes with it");
         assert_eq!(said("db2", true, &[1]), "", "it has left");

@@ -81,14 +81,14 @@ fn cargo_installs_both_programs_by_the_names_that_the_manual_has() {
 
 #[test]
 fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
-    let ca = Fingerprint::of(&vec![1_u8, 2, 3].into());
-    let token = JoinToken::make(ca, vec!["db1:7430".to_owned()], None).unwrap();
-    let refused = others(&token.text()).unwrap_err().render();
+    let ca = Fingerprint::from_certificate(&vec![1_u8, 2, 3].into());
+    let token = JoinToken::generate(ca, vec!["db1:7430".to_owned()], None).unwrap();
+    let refused = parse_join_address(&token.encode()).unwrap_err().render();
     assert!(refused.contains(&format!("`grayfin token revoke {}`", token.id)), "{refused}");
-    assert!(!refused.contains(&token.text()), "{refused}");
-    assert_eq!(others("db1").as_deref(), Ok("db1:7430"));
+    assert!(!refused.contains(&token.encode()), "{refused}");
+    assert_eq!(parse_join_address("db1").as_deref(), Ok("db1:7430"));
     // The same behind `--token-file`.
-    assert!(!ensure_no_token(&token.text()).unwrap_err().render().contains(&token.text()));
+    assert!(!ensure_no_token(&token.encode()).unwrap_err().render().contains(&token.encode()));
     ensure_no_token("/root/token").unwrap();
 }
 
@@ -96,20 +96,20 @@ fn a_token_that_was_typed_as_an_address_is_refused_and_not_shown() {
 fn a_server_that_has_joined_is_known_by_its_host_agents_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let agent = folder.path().join("agent.toml");
-    assert_eq!(followed(&agent), None);
+    assert_eq!(agent_coordinators(&agent), None);
     fs::write(&agent, "host = \"db2\"\ncoordinators = [\"db1:7430\", \"db3:7430\"]\n").unwrap();
-    assert_eq!(followed(&agent).as_deref(), Some("db1:7430, db3:7430"));
+    assert_eq!(agent_coordinators(&agent).as_deref(), Some("db1:7430, db3:7430"));
 }
 
 #[test]
 fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
     let dir = tempfile::tempdir().unwrap();
-    let place = SetupPaths::of(Some(dir.path())).unwrap();
+    let place = SetupPaths::new(Some(dir.path())).unwrap();
     let said = |join: bool, group: &str| {
-        place.configure(2, join, "db2:7430").unwrap();
+        place.write_config(2, join, "db2:7430").unwrap();
         let config = Config::read(&place.config).unwrap();
         let greeting = Greeting { group: group.to_owned(), ..Greeting::default() };
-        waits(&config, Some(&Ok(greeting)))
+        pending_join_hint(&config, Some(&Ok(greeting)))
     };
     let waits = said(true, "").unwrap();
     assert!(waits.contains("`grayfin coordinator add 2 db2:7430`"), "{waits}");
@@ -120,12 +120,16 @@ fn a_coordinator_that_its_group_does_not_know_yet_is_not_called_ready() {
 #[test]
 fn what_is_asked_for_and_not_done_is_told() {
     let dir = tempfile::tempdir().unwrap();
-    let place = SetupPaths::of(Some(dir.path())).unwrap();
-    place.configure(1, false, "db1:7430").unwrap();
+    let place = SetupPaths::new(Some(dir.path())).unwrap();
+    place.write_config(1, false, "db1:7430").unwrap();
     let config = Config::read(&place.config).unwrap();
     let said = |address: Option<&str>, join: Option<&str>| {
         let (address, join) = (address.map(str::to_owned), join.map(str::to_owned));
-        not_done(&SetupArgs { address, join, token_file: None, dir: None }, &config, false)
+        ignored_option_note(
+            &SetupArgs { address, join, token_file: None, dir: None },
+            &config,
+            false,
+        )
     };
     assert_eq!(said(None, None), None);
     assert_eq!(said(Some("db1"), None), None);
@@ -133,10 +137,10 @@ fn what_is_asked_for_and_not_done_is_told() {
     assert!(moved.contains("correct `advertise` in "), "{moved}");
     let joined = said(Some("db1"), Some("db3:7430")).unwrap();
     assert!(joined.contains("did not join the coordinators at db3:7430"), "{joined}");
-    place.configure(2, true, "db2:7430").unwrap();
+    place.write_config(2, true, "db2:7430").unwrap();
     let config = Config::read(&place.config).unwrap();
     let again =
         SetupArgs { address: None, join: Some("db1".to_owned()), token_file: None, dir: None };
-    assert!(not_done(&again, &config, false).unwrap().contains("joins again"));
-    assert_eq!(not_done(&again, &config, true), None);
+    assert!(ignored_option_note(&again, &config, false).unwrap().contains("joins again"));
+    assert_eq!(ignored_option_note(&again, &config, true), None);
 }

@@ -20,7 +20,7 @@ use super::{
 use crate::cli::{
     show, status_view,
     tests::plans::sample_plan,
-    text::{clock, day},
+    text::{format_day_time, format_time},
     watch,
 };
 
@@ -119,7 +119,7 @@ fn events_as_plain_lines() {
 fn a_wait_is_told_again_in_the_same_words() {
     let still = |status: RolloutStatus, since_ms| {
         let status = RolloutStatus { waiting_since_ms: since_ms, ..status };
-        watch::still(&status, &status_view::of(&status), &TimeZone::UTC)
+        watch::reminder_line(&status, &status_view::from_status(&status), &TimeZone::UTC)
     };
     let wait = "Waiting for a stable DolphinDB leader: 6 of 16 s (GF0409)";
     // The step has lasted for longer.
@@ -135,12 +135,12 @@ fn a_wait_is_told_again_in_the_same_words() {
 fn rollouts_in_a_list() {
     // The first one says itself how late it is.
     let list = show::draw_list(&[running(), halted()], START_MS + 540_000, &TimeZone::UTC, 80);
-    assert_screen("events-rollouts_in_a_list", &list.paint(false));
+    assert_screen("events-rollouts_in_a_list", &list.render(false));
     // Started again, it found two hosts on the new version.
     let mut ended = running();
     ended.state = RolloutState::Succeeded;
     ended.hosts.iter_mut().skip(1).for_each(|host| host.phase = HostPhase::Skipped);
-    let text = show::draw_list(&[ended], START_MS + 540_000, &TimeZone::UTC, 80).paint(false);
+    let text = show::draw_list(&[ended], START_MS + 540_000, &TimeZone::UTC, 80).render(false);
     assert!(text.contains("  succeeded  3 of 3  "), "{text}");
 }
 
@@ -156,7 +156,7 @@ fn locks_and_explanations() {
         awaited: vec!["db3".parse().unwrap()],
         debts: vec!["debt 1: recovery is suspended".to_owned()],
     }];
-    assert_screen("events-locks_and_explanations", &show::draw_locks(&locks, 80).paint(false));
+    assert_screen("events-locks_and_explanations", &show::draw_locks(&locks, 80).render(false));
     let mut explained = Explanation {
         rollout: RolloutId::new("4f1c").unwrap(),
         state: RolloutState::Paused,
@@ -170,10 +170,10 @@ fn locks_and_explanations() {
     };
     assert_screen(
         "events-locks_and_explanations-2",
-        &show::draw_explanation(&explained, 80).paint(false),
+        &show::draw_explanation(&explained, 80).render(false),
     );
     explained.situation = waiting().situation;
-    let text = show::draw_explanation(&explained, 80).paint(false);
+    let text = show::draw_explanation(&explained, 80).render(false);
     assert_screen("events-explained_wait", &text);
     for status in [waiting(), halted_in_words()] {
         explained.situation = status.situation;
@@ -208,7 +208,7 @@ fn hosts_fit_in_chinese() {
 
 #[test]
 fn moments_are_told_in_the_readers_zone() {
-    assert_eq!(clock(START_MS, &TimeZone::UTC), "22:13:20");
-    assert_eq!(clock(u64::MAX, &TimeZone::UTC), "--:--:--");
-    assert_eq!(day(START_MS, &TimeZone::UTC), "11-14 22:13");
+    assert_eq!(format_time(START_MS, &TimeZone::UTC), "22:13:20");
+    assert_eq!(format_time(u64::MAX, &TimeZone::UTC), "--:--:--");
+    assert_eq!(format_day_time(START_MS, &TimeZone::UTC), "11-14 22:13");
 }

@@ -11,7 +11,7 @@ use grayfin_types::{
 use jiff::tz::TimeZone;
 
 use super::{START_MS, assert_screen, ensure_colours_say_nothing, ensure_fits};
-use crate::cli::fleet_view::{self, FleetLayout, ROWS_EACH, campaign};
+use crate::cli::fleet_view::{self, FleetLayout, ROWS_EACH, render_status};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -20,7 +20,7 @@ fn frame(width: usize) -> FleetLayout {
 }
 
 fn drawn(status: &CampaignStatus, width: usize) -> String {
-    campaign(status, &frame(width)).paint(false)
+    render_status(status, &frame(width)).render(false)
 }
 
 fn cluster(name: &str, state: ClusterState, text: &str) -> ClusterStatus {
@@ -204,7 +204,7 @@ fn five_hundred_clusters_fit_a_screen() {
     assert_screen("fleets-five_hundred_clusters_fit_a_screen", &drawn(&large(), 80));
     assert_screen(
         "fleets-short",
-        &campaign(&large(), &FleetLayout { rows_each: 1, ..frame(80) }).paint(false),
+        &render_status(&large(), &FleetLayout { rows_each: 1, ..frame(80) }).render(false),
     );
 }
 
@@ -212,7 +212,7 @@ fn five_hundred_clusters_fit_a_screen() {
 fn a_report_holds_predictions_against_what_came() {
     assert_screen(
         "fleets-a_report_holds_predictions_against_what_came",
-        &fleet_view::report(&fleet(), &TimeZone::UTC, 80).paint(false),
+        &fleet_view::render_report(&fleet(), &TimeZone::UTC, 80).render(false),
     );
 }
 
@@ -284,7 +284,7 @@ fn three() -> FleetPlan {
 
 #[test]
 fn a_plan_names_windows_freezes_and_who_has_to_mend_what() {
-    let drawn = |width| fleet_view::plan(&three(), &TimeZone::UTC, width).paint(false);
+    let drawn = |width| fleet_view::render_plan(&three(), &TimeZone::UTC, width).render(false);
     assert_screen("fleets-a_plan_names_windows_freezes_and_who_has_to_mend_what", &drawn(80));
     ensure_fits(drawn);
 }
@@ -292,6 +292,6 @@ fn a_plan_names_windows_freezes_and_who_has_to_mend_what() {
 #[test]
 fn colours_only_repeat_what_the_words_say() {
     for status in [fleet(), halted(), large()] {
-        ensure_colours_say_nothing(&campaign(&status, &frame(80)));
+        ensure_colours_say_nothing(&render_status(&status, &frame(80)));
     }
 }

@@ -40,7 +40,7 @@ fn ensure_fits(drawn: impl Fn(usize) -> String) {
 /// Checks that a screen is Chinese for its reader, in lines that fit.
 pub(crate) fn ensure_fits_in_chinese(draw: impl Fn(usize) -> Text) {
     for width in [60, 80, 200] {
-        let text = Language::Chinese.with_language(|| draw(width)).paint(false);
+        let text = Language::Chinese.with_language(|| draw(width)).render(false);
         assert!(!text.is_ascii(), "{text}");
         // A digest is never broken.
         let has_digest =
@@ -52,12 +52,12 @@ pub(crate) fn ensure_fits_in_chinese(draw: impl Fn(usize) -> Text) {
 
 /// Checks that whoever sees no colours misses nothing.
 fn ensure_colours_say_nothing(text: &Text) {
-    let mut painted = text.paint(true);
+    let mut painted = text.render(true);
     assert!(painted.contains("\x1b["), "{painted}");
     for code in ["0", "1", "2", "31", "32", "33"] {
         painted = painted.replace(&format!("\x1b[{code}m"), "");
     }
-    assert_eq!(painted, text.paint(false));
+    assert_eq!(painted, text.render(false));
 }
 
 const START_MS: u64 = 1_700_000_000_000;
@@ -245,7 +245,7 @@ pub(crate) fn hundred() -> RolloutStatus {
 
 fn refused(line: &str) -> clap::Error {
     let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-    in_our_words(Cli::try_parse_from(&args).unwrap_err(), &args)
+    improve_clap_error(Cli::try_parse_from(&args).unwrap_err(), &args)
 }
 
 #[test]
@@ -265,13 +265,13 @@ fn a_command_of_the_other_program_is_named_with_it() {
 
 #[test]
 fn a_bad_command_line_is_a_document_for_programs() {
-    let error = for_programs(&refused("grayfin --json join"));
+    let error = to_usage_error(&refused("grayfin --json join"));
     assert_eq!(error.message, "unrecognized subcommand 'join'");
     assert!(error.hints.concat().contains("'grayfin-agent join'"), "{error:?}");
-    let error = for_programs(&refused("grayfin --json preflight trade"));
+    let error = to_usage_error(&refused("grayfin --json preflight trade"));
     assert!(error.message.contains("--to <VERSION>"), "{error:?}");
     assert_eq!((error.exit, error.code), (Exit::Usage, None));
-    let error = for_programs(&refused("grayfin --json rollout"));
+    let error = to_usage_error(&refused("grayfin --json rollout"));
     assert!(error.message.contains("command"), "{error:?}");
 }
 

@@ -106,7 +106,7 @@ pub(crate) fn answer(plan: Plan) -> PlanResponse {
     let findings = vec![finding("agents-connected", Decision::Pass)];
     let answer =
         PlanResponse { plan: Some(plan), findings, ready: true, assessment: None, preflight: None };
-    let mut said = status_view::preflight_of(&answer);
+    let mut said = status_view::preflight_result(&answer);
     let basis = "estimated from the size of the backups and the waits in between".to_owned();
     said.time = Some(Estimate { ms: 510_000, basis });
     let hosts = answer.plan.iter().flat_map(|plan| &plan.hosts);
@@ -119,7 +119,7 @@ fn a_plan_names_what_people_notice_meanwhile() {
     let mut answer = answer(sample_plan());
     let notes = ["programs that know only one node fail", "compute group `g1` is away"];
     answer.preflight.as_mut().unwrap().notes = notes.map(str::to_owned).to_vec();
-    let text = plan::draw_plan(&answer, false, 80).paint(false);
+    let text = plan::draw_plan(&answer, false, 80).render(false);
     assert_screen("plans-notes", &text);
 }
 
@@ -128,14 +128,14 @@ fn a_plan_fits_on_one_screen() {
     let mut sample = sample_plan();
     sample.point_of_no_return.push_str(". Before it every step is undone by itself");
     let drawn = plan::draw_plan(&answer(sample.clone()), false, 80);
-    assert_screen("plans-a_plan_fits_on_one_screen", &drawn.paint(false));
+    assert_screen("plans-a_plan_fits_on_one_screen", &drawn.render(false));
     assert!(drawn.height() < 20, "what is known about the versions stands below");
     // Names of hosts are longer than here.
     sample
         .hosts
         .iter_mut()
         .for_each(|it| it.host = format!("dolphindb-{}", it.host).parse().unwrap());
-    let narrow = plan::draw_plan(&answer(sample), false, 60).paint(false);
+    let narrow = plan::draw_plan(&answer(sample), false, 60).render(false);
     assert_screen("plans-narrow", &narrow);
 }
 
@@ -150,8 +150,8 @@ fn a_plan_names_every_folder_if_asked() {
         bytes: Observed::Unknown("it is not backed up".to_owned()),
     });
     let answer = answer(sample);
-    assert!(!plan::draw_plan(&answer, false, 80).paint(false).contains("/d/"));
-    let text = plan::draw_plan(&answer, true, 100).paint(false);
+    assert!(!plan::draw_plan(&answer, false, 80).render(false).contains("/d/"));
+    let text = plan::draw_plan(&answer, true, 100).render(false);
     assert_screen("plans-in_full", &text);
 }
 
@@ -172,7 +172,7 @@ fn what_an_operator_accepted_is_never_left_out() {
         name: "quotes".to_owned(),
         provided_for: false,
     });
-    let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
+    let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_screen("plans-accepted_risks", &text);
 }
 
@@ -180,7 +180,7 @@ fn what_an_operator_accepted_is_never_left_out() {
 fn where_every_node_runs_the_target_there_is_nothing_to_do() {
     let mut sample = sample_plan();
     sample.hosts.iter_mut().for_each(|host| host.already_done = true);
-    let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
+    let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_eq!(text, "Nothing to do: all 6 nodes run 2.00.8.12\n");
 }
 
@@ -195,7 +195,7 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
             host
         })
         .collect();
-    let text = plan::draw_plan(&answer(sample), false, 80).paint(false);
+    let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_screen("plans-large_cluster", &text);
     assert!(text.lines().count() < 24, "{text}");
 }
@@ -203,7 +203,7 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
 fn preflight_of(findings: Vec<Finding>) -> String {
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
-    status_view::draw_preflight(&answer, 80).paint(false)
+    status_view::draw_preflight(&answer, 80).render(false)
 }
 
 #[test]

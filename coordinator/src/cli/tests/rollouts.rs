@@ -11,14 +11,14 @@ use super::{
     START_MS, assert_screen, ensure_colours_say_nothing, ensure_fits, halted, hundred, running,
     status, waiting,
 };
-use crate::cli::status_view::{StatusLayout, rollout};
+use crate::cli::status_view::{StatusLayout, draw_rollout};
 
 fn live(width: usize) -> StatusLayout {
     StatusLayout { full: false, ..StatusLayout::full(width) }
 }
 
 fn drawn(status: &RolloutStatus, width: usize) -> String {
-    rollout(status, live(width)).paint(false)
+    draw_rollout(status, live(width)).render(false)
 }
 
 #[test]
@@ -45,8 +45,11 @@ fn one_that_halted() {
 fn a_hundred_hosts_fit_a_terminal() {
     let many = hundred();
     let frame = StatusLayout { hosts_max: 5, ..live(60) };
-    assert_screen("rollouts-a_hundred_hosts_fit_a_terminal", &rollout(&many, frame).paint(false));
-    assert_eq!(rollout(&many, live(60)).height(), 107);
+    assert_screen(
+        "rollouts-a_hundred_hosts_fit_a_terminal",
+        &draw_rollout(&many, frame).render(false),
+    );
+    assert_eq!(draw_rollout(&many, live(60)).height(), 107);
 }
 
 /// Whoever waits between two hosts is at no step, and knows how it ends when it takes long.
@@ -73,7 +76,7 @@ fn a_leader_without_a_row_is_named_and_nobody_is_told_to_watch_who_watches() {
         effect: "do it".to_owned(),
     };
     now.actions = vec![action("watch"), action("pause")];
-    let text = rollout(&many, StatusLayout { hosts_max: 5, ..live(60) }).paint(false);
+    let text = draw_rollout(&many, StatusLayout { hosts_max: 5, ..live(60) }).render(false);
     assert_screen("rollouts-leader_without_a_row", &text);
     assert!(text.contains("rollout pause") && !text.contains("rollout watch"), "{text}");
 }
@@ -81,14 +84,14 @@ fn a_leader_without_a_row_is_named_and_nobody_is_told_to_watch_who_watches() {
 #[test]
 fn times_go_on_between_two_answers() {
     let later = StatusLayout { later_ms: 65_000, ..live(80) };
-    let text = rollout(&running(), later).paint(false);
+    let text = draw_rollout(&running(), later).render(false);
     assert_screen("rollouts-later", &text);
 }
 
 #[test]
 fn colours_only_repeat_what_the_words_say() {
     for status in [running(), waiting(), halted()] {
-        ensure_colours_say_nothing(&rollout(&status, live(80)));
+        ensure_colours_say_nothing(&draw_rollout(&status, live(80)));
     }
 }
 

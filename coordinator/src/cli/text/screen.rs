@@ -30,12 +30,12 @@ impl Screen {
 
     /// Returns the output that replaces the previous block with `text`. Long lines are truncated, since wrapping would
     /// break the line count.
-    pub(crate) fn frame(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
+    pub(crate) fn render_frame(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, size.columns.saturating_sub(1), colour)
     }
 
     /// Renders the final frame, which stays on screen and is not truncated.
-    pub(crate) fn last(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
+    pub(crate) fn render_final(&mut self, text: &Text, size: TerminalSize, colour: bool) -> String {
         self.draw(text, size, usize::MAX, colour)
     }
 
@@ -53,7 +53,7 @@ impl Screen {
         out.push('\r');
         self.lines = 0;
         self.columns = text.width().min(columns);
-        for line in text.cut(columns, colour) {
+        for line in text.render_lines(columns, colour) {
             out.push_str("\x1b[2K");
             out.push_str(&line);
             out.push('\n');

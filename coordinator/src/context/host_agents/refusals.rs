@@ -17,7 +17,7 @@ use grayfin_types::{Code, HostId, host::Problem, rollout::HostLine};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::{config::Config, raft::running_ms};
+use crate::{config::Config, raft::uptime_ms};
 
 /// A refused host agent retries at least every half minute.
 const REMEMBERED: Duration = Duration::from_secs(150);
@@ -55,20 +55,20 @@ pub struct Refusals {
 
 impl Refusals {
     /// Attaches the TLS server, which knows the clients that it rejected.
-    pub(crate) fn watch(&self, door: server::TlsServer) {
+    pub(crate) fn attach_server(&self, door: server::TlsServer) {
         // There is one for each coordinator.
         self.door.set(door).ok();
     }
 
     /// Records why a host's agent has no session.
-    pub(crate) fn note(&self, host: &HostId, code: Code, why: impl Into<String>) {
+    pub(crate) fn record(&self, host: &HostId, code: Code, why: impl Into<String>) {
         let mut said = self.said.lock();
         said.retain(|_, it| it.at.elapsed() < REMEMBERED);
         said.insert(host.clone(), LoggedRefusal { code, why: why.into(), at: Instant::now() });
     }
 
     /// Records why a session did not start, if the host's agent was refused.
-    pub(crate) fn note_status(&self, host: &HostId, status: &Status) {
+    pub(crate) fn record_status(&self, host: &HostId, status: &Status) {
         let refused = [
             tonic::Code::PermissionDenied,
             tonic::Code::Unauthenticated,
@@ -83,21 +83,27 @@ impl Refusals {
         let coded =
             text.split_once(": ").and_then(|(code, why)| Some((Code::from_text(code)?, why)));
         let (code, why) = coded.unwrap_or((Code::BadIdentity, text));
-        self.note(host, code, format!("its agent runs and is refused: {why}"));
+        self.record(host, code, format!("its agent runs and is refused: {why}"));
     }
 
     /// Records that a host's agent refuses these coordinators.
-    pub(crate) fn note_theirs(&self, host: &HostId, refusal: &v1::Refusal, config: &Config) {
+    pub(crate) fn record_agent_refusal(
+        &self,
+        host: &HostId,
+        refusal: &v1::Refusal,
+        config: &Config,
+    ) {
         let code = Code::from_text(&refusal.code).unwrap_or(Code::CoordinatorRefused);
-        let (why, remedy) = (grayfin_types::text::cut(&refusal.why), remedy(host, config));
+        let (why, remedy) =
+            (grayfin_types::text::truncate_foreign(&refusal.why), certificate_remedy(host, config));
         let why = format!(
             "its agent runs, but does not follow these coordinators: {why}. If they were set up anew, {remedy}"
         );
-        self.note(host, code, why);
+        self.record(host, code, why);
     }
 
     /// Records that a second host agent connects under the name of a connected host.
-    pub(crate) fn note_double(&self, host: &HostId, why: impl Into<String>) {
+    pub(crate) fn record_duplicate(&self, host: &HostId, why: impl Into<String>) {
         let (now, why) = (Instant::now(), why.into());
         let mut doubles = self.doubles.lock();
         doubles.retain(|_, it| it.at.elapsed() < REMEMBERED);
@@ -106,22 +112,22 @@ impl Refusals {
     }
 
     /// Returns why a host's agent has no session.
-    pub(crate) fn of(&self, host: &HostId) -> Option<(Code, String)> {
+    pub(crate) fn reason_for(&self, host: &HostId) -> Option<(Code, String)> {
         let said = self.said.lock();
         let lately = said.get(host).filter(|it| it.at.elapsed() < REMEMBERED);
         lately.map(|it| (it.code, it.why.clone()))
     }
 
     /// Adds the known refusals to the host list, including hosts that were never admitted.
-    pub(crate) fn add_to(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
+    pub(crate) fn annotate_hosts(&self, lines: &mut Vec<HostLine>, state: &State, config: &Config) {
         let mut found: Vec<(HostId, Code, String)> = Vec::new();
         {
             let said = self.said.lock();
             let lately = said.iter().filter(|(_, it)| it.at.elapsed() < REMEMBERED);
             found.extend(lately.map(|(host, it)| (host.clone(), it.code, it.why.clone())));
         }
-        let turned = self.door.get().map(server::TlsServer::rejected).unwrap_or_default();
-        found.extend(turned.iter().filter_map(|it| by_tls(it, state, config)));
+        let turned = self.door.get().map(server::TlsServer::rejected_clients).unwrap_or_default();
+        found.extend(turned.iter().filter_map(|it| describe_tls_rejection(it, state, config)));
         for (host, code, detail) in found {
             let known = lines.iter_mut().find(|line| line.host == host);
             // It has connected since.
@@ -131,16 +137,16 @@ impl Refusals {
             let problem = Problem { code, subject: host.to_string(), detail };
             match known {
                 Some(line) => line.problems.push(problem),
-                None => lines.push(stranger(host, problem)),
+                None => lines.push(unknown_host_line(host, problem)),
             }
         }
-        self.add_doubles(lines);
-        add_silent(lines, state);
-        add_awaited(lines, running_ms());
+        self.annotate_duplicates(lines);
+        add_never_connected(lines, state);
+        annotate_reconnecting(lines, uptime_ms());
     }
 
     /// Flags connected hosts whose name a second host agent also uses.
-    pub(super) fn add_doubles(&self, lines: &mut [HostLine]) {
+    pub(super) fn annotate_duplicates(&self, lines: &mut [HostLine]) {
         let doubles = self.doubles.lock();
         for line in lines.iter_mut().filter(|line| line.connected) {
             let lately = doubles.get(&line.host).filter(|it| it.at.elapsed() < REMEMBERED);
@@ -156,7 +162,7 @@ impl Refusals {
 pub(super) const BACK_WITHIN_MS: u64 = 30_000;
 
 /// Notes that disconnected hosts may still be reconnecting, if this coordinator has just started.
-pub(super) fn add_awaited(lines: &mut [HostLine], running_ms: u64) {
+pub(super) fn annotate_reconnecting(lines: &mut [HostLine], running_ms: u64) {
     let away = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
     for line in lines.iter_mut().filter(away).filter(|_| running_ms < BACK_WITHIN_MS) {
         let detail = "its agent is awaited: this coordinator has just been started. Look again in half a minute";
@@ -166,19 +172,19 @@ pub(super) fn add_awaited(lines: &mut [HostLine], running_ms: u64) {
 }
 
 /// Adds hosts that have joined, but whose agents never connected.
-pub(super) fn add_silent(lines: &mut Vec<HostLine>, state: &State) {
+pub(super) fn add_never_connected(lines: &mut Vec<HostLine>, state: &State) {
     let joined = state.joining.hosts.iter().filter(|(_, joined)| !joined.left);
     for (host, _) in joined.filter(|(host, _)| state.hosts.get(host).is_none()) {
         if lines.iter().all(|line| line.host != *host) {
             let detail = "it has joined, and its agent has not called yet. Where there is no service, start it there: `grayfin-agent join` says how";
             let (code, subject) = (Code::AgentMissing, host.to_string());
             let problem = Problem { code, subject, detail: detail.to_owned() };
-            lines.push(stranger(host.clone(), problem));
+            lines.push(unknown_host_line(host.clone(), problem));
         }
     }
 }
 
-pub(super) fn stranger(host: HostId, problem: Problem) -> HostLine {
+pub(super) fn unknown_host_line(host: HostId, problem: Problem) -> HostLine {
     HostLine {
         host,
         clusters: Vec::new(),
@@ -193,7 +199,7 @@ pub(super) fn stranger(host: HostId, problem: Problem) -> HostLine {
 }
 
 /// Describes a client that TLS rejected, if it is a host agent.
-fn by_tls(
+fn describe_tls_rejection(
     turned: &RejectedClient,
     state: &State,
     config: &Config,
@@ -208,10 +214,11 @@ fn by_tls(
         None if turned.reason != RejectionReason::RefusesUs || turned.times < TRIES_MIN => {
             return None;
         }
-        None => at(&address, state).or_else(|| HostId::new(address.replace(':', "-")).ok())?,
+        None => host_by_address(&address, state)
+            .or_else(|| HostId::new(address.replace(':', "-")).ok())?,
     };
     // The name is unverified: anybody can create a certificate with it.
-    let (remedy, reason) = (remedy(&host, config), &turned.reason);
+    let (remedy, reason) = (certificate_remedy(&host, config), &turned.reason);
     let somebody = if turned.who.is_some() {
         format!("somebody at {address} calls itself {host}, but {reason}")
     } else {
@@ -222,13 +229,13 @@ fn by_tls(
 }
 
 /// Finds the host whose nodes have an address.
-pub(super) fn at(address: &str, state: &State) -> Option<HostId> {
+pub(super) fn host_by_address(address: &str, state: &State) -> Option<HostId> {
     let joined = state.joining.hosts.iter();
     joined.filter(|(_, it)| it.addresses.contains(address)).map(|(host, _)| host.clone()).next()
 }
 
 /// Explains how a host gets a certificate that is accepted.
-fn remedy(host: &HostId, config: &Config) -> String {
+fn certificate_remedy(host: &HostId, config: &Config) -> String {
     if config.issuer_dir.is_some() {
         return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);
     }

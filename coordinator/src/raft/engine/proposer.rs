@@ -39,9 +39,9 @@ impl Proposer {
             let mut taken = Vec::with_capacity(BATCH_MAX);
             while waiting.recv_many(&mut taken, BATCH_MAX).await > 0 {
                 while !taken.is_empty() {
-                    let (commands, askers) = next_entry(&mut taken);
+                    let (commands, askers) = take_batch(&mut taken);
                     if !askers.is_empty() {
-                        answer_all(write(&raft, commands).await, askers);
+                        send_responses(write(&raft, commands).await, askers);
                     }
                 }
             }
@@ -62,7 +62,7 @@ impl Proposer {
 }
 
 /// Takes the commands for one entry. Many queue up when host agents reconnect after a while and send their reports.
-pub(super) fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
+pub(super) fn take_batch(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, Vec<Responder>) {
     let mut count = 0;
     let fit = taken.iter().take_while(|(some, _)| {
         count += some.len();
@@ -83,10 +83,10 @@ pub(super) fn next_entry(taken: &mut Vec<QueuedProposal>) -> (Vec<StampedCmd>, V
 /// Writes one entry. Fail points let a test kill the process before and after the write.
 async fn write(raft: &Raft, commands: Vec<StampedCmd>) -> WriteResponse {
     let kinds: Vec<&str> = commands.iter().map(|it| it.cmd.kind()).collect();
-    raft::pass_commit_points(&kinds, "before");
+    raft::hit_commit_points(&kinds, "before");
     let written = raft.client_write(Batch { commands }).await;
     if written.is_ok() {
-        raft::pass_commit_points(&kinds, "after");
+        raft::hit_commit_points(&kinds, "after");
     }
     written
 }
@@ -97,7 +97,7 @@ pub(super) type WriteResponse = Result<
     RaftError<u64, ClientWriteError<u64, NodeInfo>>,
 >;
 
-fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
+fn send_responses(written: WriteResponse, askers: Vec<Responder>) {
     match written {
         Ok(written) => {
             let mut responses = written.data.responses.into_iter();
@@ -107,7 +107,7 @@ fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
             }
         }
         Err(error) => {
-            let refused = refused(error);
+            let refused = write_refusal(error);
             for (_, answer) in askers {
                 drop(answer.send(Err(refused.clone())));
             }
@@ -116,9 +116,13 @@ fn answer_all(written: WriteResponse, askers: Vec<Responder>) {
 }
 
 /// Converts openraft's write error into a refusal.
-pub(super) fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) -> StoreRefusal {
+pub(super) fn write_refusal(
+    error: RaftError<u64, ClientWriteError<u64, NodeInfo>>,
+) -> StoreRefusal {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => elsewhere(forward),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            not_leader_refusal(forward)
+        }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             StoreRefusal::Group(error.to_string())
         }
@@ -127,7 +131,7 @@ pub(super) fn refused(error: RaftError<u64, ClientWriteError<u64, NodeInfo>>) ->
 }
 
 /// The refusal that names the current leader, if known.
-pub(super) fn elsewhere(forward: ForwardToLeader<u64, NodeInfo>) -> StoreRefusal {
+pub(super) fn not_leader_refusal(forward: ForwardToLeader<u64, NodeInfo>) -> StoreRefusal {
     let address = forward.leader_node.map(|node| node.address);
     StoreRefusal::NotLeader { leader: forward.leader_id.zip(address) }
 }

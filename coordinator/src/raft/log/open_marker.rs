@@ -74,12 +74,12 @@ impl OpenMarker {
             Err(e) => return Err(folder(e)),
         };
         let instance = crc32fast::hash(instance.as_bytes());
-        let before = read(&bytes, instance).map_err(|what| Error::Damaged {
+        let before = decode_mark(&bytes, instance).map_err(|what| Error::Damaged {
             file: path.clone(),
             place: "the mark of how far the log reaches".to_owned(),
             what: format!("{what}; if the database is known to be whole, move the mark away"),
         })?;
-        compare(dir, before, DurableLogState { term, end })?;
+        check_against_mark(dir, before, DurableLogState { term, end })?;
         let file = fs::OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -89,14 +89,14 @@ impl OpenMarker {
             .map_err(folder)?;
         let known = Mutex::new(DurableLogState::default());
         let mark = Self { path, file, instance, known };
-        mark.change(|known| *known = DurableLogState { term, end }).map_err(folder)?;
+        mark.update(|known| *known = DurableLogState { term, end }).map_err(folder)?;
         mark.file.sync_data().map_err(folder)?;
         Ok(mark)
     }
 
     /// Records that the entries before `end` are durable.
-    pub(super) fn reaches(&self, end: u64) {
-        self.note(|known| known.end = known.end.max(end));
+    pub(super) fn record_append(&self, end: u64) {
+        self.update_or_warn(|known| known.end = known.end.max(end));
         if end.is_multiple_of(SYNC_EVERY)
             && let Err(error) = self.file.sync_data()
         {
@@ -105,35 +105,35 @@ impl OpenMarker {
     }
 
     /// Records that a vote in this term is durable.
-    pub(super) fn voted(&self, term: u64) {
-        self.note(|known| known.term = known.term.max(term));
+    pub(super) fn record_vote(&self, term: u64) {
+        self.update_or_warn(|known| known.term = known.term.max(term));
     }
 
     /// Records that the entries from `end` on are about to be removed. Call this before removing them.
-    pub(super) fn shrinks(&self, end: u64) -> Result<(), Error> {
+    pub(super) fn record_truncation(&self, end: u64) -> Result<(), Error> {
         let folder = |source| Error::Folder {
             folder: self.path.parent().unwrap_or(&self.path).to_owned(),
             source,
         };
-        self.change(|known| known.end = known.end.min(end)).map_err(folder)?;
+        self.update(|known| known.end = known.end.min(end)).map_err(folder)?;
         self.file.sync_data().map_err(folder)
     }
 
     /// A stale mark only detects less corruption, which is no reason to stop.
-    fn note(&self, change: impl FnOnce(&mut DurableLogState)) {
-        if let Err(error) = self.change(change) {
+    fn update_or_warn(&self, change: impl FnOnce(&mut DurableLogState)) {
+        if let Err(error) = self.update(change) {
             tracing::warn!(file = %self.path.display(), %error, "write the log's mark");
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut DurableLogState)) -> std::io::Result<()> {
+    fn update(&self, change: impl FnOnce(&mut DurableLogState)) -> std::io::Result<()> {
         let mut known = self.known.lock();
         change(&mut known);
-        self.file.write_all_at(&written(*known, self.instance), 0)
+        self.file.write_all_at(&encode_mark(*known, self.instance), 0)
     }
 }
 
-pub(super) fn written(known: DurableLogState, instance: u32) -> Vec<u8> {
+pub(super) fn encode_mark(known: DurableLogState, instance: u32) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(instance.to_le_bytes());
     bytes.extend(known.term.to_le_bytes());
@@ -143,7 +143,7 @@ pub(super) fn written(known: DurableLogState, instance: u32) -> Vec<u8> {
 }
 
 /// A mark that was never written, or whose first write was lost in a power loss, decodes to the default.
-pub(super) fn read(bytes: &[u8], instance: u32) -> Result<DurableLogState, &'static str> {
+pub(super) fn decode_mark(bytes: &[u8], instance: u32) -> Result<DurableLogState, &'static str> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(DurableLogState::default());
     }
@@ -154,7 +154,7 @@ pub(super) fn read(bytes: &[u8], instance: u32) -> Result<DurableLogState, &'sta
         return Err("it is cut short");
     };
     let known = DurableLogState { term, end };
-    if bytes == written(known, instance) {
+    if bytes == encode_mark(known, instance) {
         return Ok(known);
     }
     let own = bytes.get(8..12) == Some(&instance.to_le_bytes()[..]);
@@ -165,7 +165,11 @@ pub(super) fn read(bytes: &[u8], instance: u32) -> Result<DurableLogState, &'sta
     Err("its checksum does not match")
 }
 
-fn compare(dir: &Path, before: DurableLogState, found: DurableLogState) -> Result<(), Error> {
+fn check_against_mark(
+    dir: &Path,
+    before: DurableLogState,
+    found: DurableLogState,
+) -> Result<(), Error> {
     let damaged = |place: String, what: String| Error::Damaged {
         file: dir.join(format!("{FILE_NAME}-wal")),
         place,

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 
 use super::{
     ACKNOWLEDGED, DIVERGED, LiveState, SNAPSHOT_DATA, SNAPSHOT_META, StateMachine, apply_batch,
-    read_snapshot, snapshot_meta, write_snapshot,
+    decode_snapshot, encode_snapshot, snapshot_meta,
 };
 use crate::raft::{Error, LogId, LogStore, NodeInfo, database::Durability, is_restored};
 
@@ -26,17 +26,17 @@ impl StateMachine {
     /// member that has applied nothing: it gets a snapshot.
     pub(crate) fn may_be_diverged(&self) -> bool {
         let marked = self.health.borrow().diverged;
-        let shown = self.look();
+        let shown = self.read_published();
         !marked && shown.applied.is_some() && !is_restored(shown.state.incarnation)
     }
 
     /// Records that the group began with a restore. Unless the state descends from that, it is diverged from now on.
     pub(crate) fn mark_diverged(&self) -> Result<(), Error> {
-        let mut live = self.change();
+        let mut live = self.lock_live();
         if !live.diverged && !is_restored(live.state.incarnation) {
-            self.file.write(Durability::Full, |c| self.file.put(c, DIVERGED, &true))?;
+            self.file.write(Durability::Full, |c| self.file.put_meta(c, DIVERGED, &true))?;
             live.diverged = true;
-            self.show(live);
+            self.publish(live);
         }
         Ok(())
     }
@@ -48,9 +48,9 @@ impl StateMachine {
         meta: &SnapshotMeta<u64, NodeInfo>,
         data: &[u8],
     ) -> Result<(), Error> {
-        let (mut state, events) =
-            read_snapshot(data).map_err(|what| self.file.damaged("a received snapshot", what))?;
-        let mut live = self.change();
+        let (mut state, events) = decode_snapshot(data)
+            .map_err(|what| self.file.damaged_error("a received snapshot", what))?;
+        let mut live = self.lock_live();
         if !live.health().diverged {
             return Ok(());
         }
@@ -82,13 +82,13 @@ impl StateMachine {
             self.replace_events(c, &events)?;
             self.store_effects(c, &effects)?;
             // The stored snapshot is diverged too, and would go to the next newcomer.
-            let data = write_snapshot(&next.state, &self.all_events(c)?)?;
+            let data = encode_snapshot(&next.state, &self.all_events(c)?)?;
             self.store_snapshot(c, &snapshot_meta(next.applied, &next.membership), &data)?;
-            self.file.delete(c, DIVERGED)?;
+            self.file.delete_meta(c, DIVERGED)?;
             self.store_state(c, &mut next)
         })?;
         *live = next;
-        self.show(live);
+        self.publish(live);
         self.report_violations(&effects);
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
         Ok(())
@@ -101,17 +101,17 @@ impl StateMachine {
         last: LogId,
         cut: impl FnOnce(&Connection) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut live = self.change();
+        let mut live = self.lock_live();
         let last = live.acknowledged.map_or(last, |before| before.max(last));
         self.file.write(Durability::Full, |c| {
-            self.file.put(c, ACKNOWLEDGED, &last)?;
+            self.file.put_meta(c, ACKNOWLEDGED, &last)?;
             // The snapshot ends before the start of the truncated log. openraft builds another one.
-            self.file.delete(c, SNAPSHOT_META)?;
-            self.file.delete(c, SNAPSHOT_DATA)?;
+            self.file.delete_meta(c, SNAPSHOT_META)?;
+            self.file.delete_meta(c, SNAPSHOT_DATA)?;
             cut(c)
         })?;
         live.acknowledged = Some(last);
-        self.show(live);
+        self.publish(live);
         Ok(())
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use grayfin_coordinator::windows::{ms_of, of_cluster};
+use grayfin_coordinator::windows::{cluster_windows, to_epoch_ms};
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{Candidate, plan, shown, strategy},
+    fleet::{Candidate, find_strategy, fleet_overview, plan},
     state::fleet::{CheckOutcome, FleetCmd},
 };
 use grayfin_types::{
@@ -58,7 +58,7 @@ fn no_rights() -> Observed<BTreeSet<String>> {
 
 /// The days on which windows begin.
 fn opens(world: &World, now: &str) -> Vec<String> {
-    let all = of_cluster(&world.state.fleet, &cluster("a"), now.parse().unwrap());
+    let all = cluster_windows(&world.state.fleet, &cluster("a"), now.parse().unwrap());
     let day = |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap()).unwrap();
     all.iter().map(|it| day(it.span.from_ms).strftime("%m-%d").to_string()).collect()
 }
@@ -97,7 +97,7 @@ fn dolphindb_is_asked_once_a_day_and_when_the_setting_is_new() {
     let of = cluster("a");
     let now_ms = world.now_ms;
     let wanted = |world: &World, after: u64| {
-        world.state.fleet.market_wanted(&of, now_ms + after * MINUTE).map(str::to_owned)
+        world.state.fleet.market_to_query(&of, now_ms + after * MINUTE).map(str::to_owned)
     };
     let market = Some("XSHG".to_owned());
     assert_eq!(wanted(&world, 0), market);
@@ -130,13 +130,13 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     assert!(a.text.ends_with(why) && a.remedy.contains("list the trading days"), "{a:?}");
     assert!(world.begun.is_empty());
 
-    let line = &shown(&world.state, &world.view).clusters[0];
+    let line = &fleet_overview(&world.state, &world.view).clusters[0];
     assert!(!line.window.open && line.window.text.ends_with(why), "{line:?}");
     assert!(line.calendar.starts_with(why), "{line:?}");
     let found =
         CheckOutcome { supplied: true, hosts_ms: vec![21 * MINUTE; 3], ..CheckOutcome::default() };
     let candidates = [(cluster("a"), Candidate::Checked(found))].into();
-    let usual = strategy(None, "").unwrap();
+    let usual = find_strategy(None, "").unwrap();
     let wished = (&target(), &RolloutOptions::default());
     let planned = plan(&world.state, &world.view, ("", &usual), wished, &candidates);
     let a = &planned.waves[0].clusters[0];
@@ -147,5 +147,5 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     tell(&mut world, Observed::Known(trading_days("2026-12-01", "2026-12-31", &[])));
     world.pass(3 * 24 * 60 * MINUTE);
     world.until("the first host", |it| !it.begun.is_empty());
-    assert_eq!(world.begun[0].0, ms_of("2026-12-26T10:00:00Z".parse().unwrap()));
+    assert_eq!(world.begun[0].0, to_epoch_ms("2026-12-26T10:00:00Z".parse().unwrap()));
 }

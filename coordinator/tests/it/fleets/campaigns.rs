@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{self, Candidate, found},
+    fleet::{self, Candidate, preflight_outcome},
     gates::Gate,
     notices::WaitTracker,
     state::{
@@ -94,7 +94,7 @@ fn a_campaign_that_needs_a_person_is_told_and_every_leader_gives_it_the_same_id(
     world.launch("careful");
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
     let late = |waits: &mut WaitTracker, world: &World| {
-        waits.of_campaign(&world.state, world.now_ms, 15 * MINUTE)
+        waits.overdue_fleet_notice(&world.state, world.now_ms, 15 * MINUTE)
     };
     let (mut first, mut next) = (WaitTracker::default(), WaitTracker::default());
     assert_eq!(late(&mut first, &world), None);
@@ -283,7 +283,7 @@ fn a_plan_says_who_runs_both_versions_between_windows_and_whose_partner_is_unkno
     let found =
         CheckOutcome { supplied: true, hosts_ms: vec![21 * MINUTE; 3], ..CheckOutcome::default() };
     let candidates = [(cluster("a"), Candidate::Checked(found))].into();
-    let usual = fleet::strategy(None, "").unwrap();
+    let usual = fleet::find_strategy(None, "").unwrap();
     let text = |terms: &RolloutOptions| {
         let wished = (&target(), terms);
         let planned = fleet::plan(&world.state, &world.view, ("", &usual), wished, &candidates);
@@ -403,7 +403,7 @@ fn every_cluster_gets_the_same_package() {
     world.launch("all");
     world.until("the first one", |it| running(it) == ["a"]);
     let of_a = world.state.rollouts.values().next().unwrap().plan.clone();
-    let mut plan = Plan::bare(cluster("b"), target(), of_a.hosts);
+    let mut plan = Plan::minimal(cluster("b"), target(), of_a.hosts);
     plan.package.sha256 = "another".to_owned();
     let start = Box::new(RolloutStart {
         request_id: "other package".to_owned(),
@@ -436,8 +436,8 @@ fn a_check_names_what_keeps_a_rollout_from_starting() {
     ];
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let answer = PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer };
-    let found = found(&answer);
+    let answer = PlanResponse { preflight: Some(lists::preflight_summary(&answer)), ..answer };
+    let found = preflight_outcome(&answer);
     assert!(!found.supplied && !found.blocked, "{found:?}");
     assert_eq!(found.reason.map(|why| why.code), Some(Code::PackageTravels));
 }

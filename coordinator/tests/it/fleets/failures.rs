@@ -2,7 +2,7 @@
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{FailureBlame, speaks},
+    fleet::{FailureBlame, assign_blame},
     state::rollout::RolloutStart,
 };
 use grayfin_types::{
@@ -38,12 +38,14 @@ fn only_what_the_new_version_did_stops_every_cluster() {
         Code::PoweredOff,
     ];
     for started in [false, true] {
-        assert!(version.iter().all(|code| speaks(*code, started) == FailureBlame::AgainstVersion));
-        assert!(site.iter().all(|code| speaks(*code, started) == FailureBlame::AgainstSite));
+        assert!(
+            version.iter().all(|code| assign_blame(*code, started) == FailureBlame::AgainstVersion)
+        );
+        assert!(site.iter().all(|code| assign_blame(*code, started) == FailureBlame::AgainstSite));
     }
     // Before the new version has run, something strange is hardly its fault.
-    assert_eq!(speaks(Code::NodeDown, false), FailureBlame::AgainstSite);
-    assert_eq!(speaks(Code::NodeDown, true), FailureBlame::AgainstVersion);
+    assert_eq!(assign_blame(Code::NodeDown, false), FailureBlame::AgainstSite);
+    assert_eq!(assign_blame(Code::NodeDown, true), FailureBlame::AgainstVersion);
 }
 
 #[test]
@@ -54,7 +56,7 @@ fn a_node_that_goes_down_after_the_upgrade_is_named_with_the_end_of_its_log() {
     let mut facts = world.view.facts(&host, &cluster("a")).unwrap().value.clone();
     let ended = facts.nodes.iter_mut().find(|node| node.process == ProcessState::Absent);
     ended.unwrap().last_words = "`/ddb/log/n2.log` says: <ERROR> :Bad alloc".to_owned();
-    world.view.host_facts(&world.state, facts, world.now_ms);
+    world.view.ingest_host_facts(&world.state, facts, world.now_ms);
     for _ in 0..3 {
         world.pass(MINUTE);
     }
@@ -78,16 +80,16 @@ fn a_cluster_that_waits_for_a_rollout_names_the_command_that_shows_it() {
     world.declare(ALL);
     world.launch("all");
     world.until("its partner", |it| b(it).code == Some(Code::PartnerBusy));
-    let id = world.state.active(&cluster("a")).unwrap().id.clone();
+    let id = world.state.active_rollout(&cluster("a")).unwrap().id.clone();
     assert!(b(&world).remedy.ends_with(&format!("`grayfin rollout status {id}`")));
 
     // Somebody upgrades it without the campaign.
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
-    let hosts = world.sites[&cluster("b")].hosts.iter().cloned().map(HostPlan::bare).collect();
+    let hosts = world.sites[&cluster("b")].hosts.iter().cloned().map(HostPlan::minimal).collect();
     let start = RolloutStart {
         request_id: "own".to_owned(),
         rollout: RolloutId::new("own").unwrap(),
-        plan: Plan::bare(cluster("b"), target(), hosts),
+        plan: Plan::minimal(cluster("b"), target(), hosts),
         findings: Vec::new(),
         by: "ann".to_owned(),
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_coordinator_core::{
     state::{AppliedSettings, Fleet},
-    windows::{WindowFit, fit, with_margin},
+    windows::{WindowFit, first_fit, with_margin},
 };
 use grayfin_types::{
     ClusterId,
@@ -12,7 +12,7 @@ use grayfin_types::{
     windows::{Day, Freeze, MaintenanceWindow, Selector, Span},
 };
 
-use grayfin_coordinator::windows::{ms_of, of_cluster};
+use grayfin_coordinator::windows::{cluster_windows, to_epoch_ms};
 use jiff::Timestamp;
 
 fn trade() -> ClusterId {
@@ -49,7 +49,7 @@ fn fleet(zone: &str, days: &[Day], start: &str, hours: u64, trading: &[&str]) ->
 fn shown(fleet: &Fleet, now: &str, take: usize) -> Vec<String> {
     let time =
         |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap()).unwrap().to_string();
-    let all = of_cluster(fleet, &trade(), at(now)).into_iter().take(take);
+    let all = cluster_windows(fleet, &trade(), at(now)).into_iter().take(take);
     all.map(|it| format!("{} {}", time(it.span.from_ms), time(it.span.until_ms))).collect()
 }
 
@@ -58,7 +58,7 @@ fn a_window_over_midnight_is_open_on_the_next_day() {
     let fleet = fleet("Asia/Shanghai", &[Day::Sat], "22:00", 6, &[]);
     let expected = ["2026-12-19T14:00:00Z 2026-12-19T20:00:00Z"];
     assert_eq!(shown(&fleet, "2026-12-19T19:59:59Z", 1), expected);
-    let next = of_cluster(&fleet, &trade(), at("2026-12-19T20:00:00Z"));
+    let next = cluster_windows(&fleet, &trade(), at("2026-12-19T20:00:00Z"));
     assert_eq!(next[0].begins, "Sat 2026-12-26 22:00 (Asia/Shanghai)");
 }
 
@@ -92,8 +92,8 @@ fn a_freeze_cuts_a_window_in_two() {
     let mut fleet = fleet("UTC", &[Day::Mon], "10:00", 10, &[]);
     fleet.freezes.push(Freeze {
         id: 1,
-        from_ms: ms_of(at("2026-12-21T12:00:00Z")),
-        until_ms: ms_of(at("2026-12-21T13:00:00Z")),
+        from_ms: to_epoch_ms(at("2026-12-21T12:00:00Z")),
+        until_ms: to_epoch_ms(at("2026-12-21T13:00:00Z")),
         reason: "year end".to_owned(),
         select: Selector::default(),
         by: "lab".to_owned(),
@@ -103,7 +103,7 @@ fn a_freeze_cuts_a_window_in_two() {
         ["2026-12-21T10:00:00Z 2026-12-21T12:00:00Z", "2026-12-21T13:00:00Z 2026-12-21T20:00:00Z"];
     assert_eq!(shown(&fleet, "2026-12-21T00:00:00Z", 2), expected);
     fleet.declared = None;
-    let open = of_cluster(&fleet, &trade(), at("2026-12-21T00:00:00Z"));
+    let open = cluster_windows(&fleet, &trade(), at("2026-12-21T00:00:00Z"));
     assert_eq!((open.len(), open[1].span.until_ms), (2, u64::MAX));
 }
 
@@ -123,9 +123,9 @@ fn a_host_begins_only_where_it_is_done_before_the_end() {
         (200, 0, WindowFit::From(300)),
         (500, u64::MAX, WindowFit::Now),
     ] {
-        assert_eq!(fit(spans, now_ms, needs_ms), expected, "{now_ms} {needs_ms}");
+        assert_eq!(first_fit(spans, now_ms, needs_ms), expected, "{now_ms} {needs_ms}");
     }
-    assert_eq!(fit(spans.into_iter().take(2), 0, 101), WindowFit::Never);
-    assert_eq!(fit([], 0, 0), WindowFit::Never);
+    assert_eq!(first_fit(spans.into_iter().take(2), 0, 101), WindowFit::Never);
+    assert_eq!(first_fit([], 0, 0), WindowFit::Never);
     assert_eq!(with_margin(100), 125);
 }

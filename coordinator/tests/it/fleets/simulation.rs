@@ -170,7 +170,7 @@ impl Simulation {
         for rollout in active {
             assert!(busy.insert(&rollout.cluster), "two rollouts of {}", rollout.cluster);
             // A machine that serves two clusters counts for both.
-            let down = rollout.hosts.iter().filter(|run| run.in_turn());
+            let down = rollout.hosts.iter().filter(|run| run.is_current());
             for cluster in down.flat_map(|run| &state.hosts[&run.host].clusters) {
                 assert!(disturbed.insert(cluster), "two hosts of {cluster} are down");
             }

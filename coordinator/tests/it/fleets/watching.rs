@@ -29,7 +29,7 @@ pub(super) fn see(world: &mut World, name: &str, down: Option<&str>) {
     });
     let host = world.sites[&cluster(name)].hosts[0].clone();
     let facts = HostFacts { cluster: cluster(name), host, nodes: nodes.to_vec(), ..facts };
-    world.view.host_facts(&world.state, facts, world.now_ms);
+    world.view.ingest_host_facts(&world.state, facts, world.now_ms);
 }
 
 pub(super) fn watched() -> World {
@@ -87,7 +87,7 @@ fn nodes_that_nobody_has_started_since_a_reboot_hold_the_watch_and_speak_against
     let host = world.sites[&cluster("a")].hosts[0].clone();
     let mut facts = world.view.facts(&host, &cluster("a")).unwrap().value.clone();
     facts.boot_id = "the next one".to_owned();
-    world.view.host_facts(&world.state, facts, world.now_ms);
+    world.view.ingest_host_facts(&world.state, facts, world.now_ms);
     for _ in 0..3 {
         world.pass(HOUR);
     }

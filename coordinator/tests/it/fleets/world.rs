@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_coordinator::windows::openings;
+use grayfin_coordinator::windows::all_open_windows;
 use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, View, apply,
-    fleet::{FleetDecision, PendingPlan, decide, status},
-    gates::{Gate, GateInput, GatePhase, ask, failures},
+    fleet::{FleetDecision, PendingPlan, campaign_status, decide},
+    gates::{Gate, GateInput, GatePhase, evaluate_gates, failures},
     state::{
         CloseAs, Rollout, StagingProgress,
         commands::Enrol,
@@ -127,14 +127,14 @@ impl World {
                 ledger_id: LedgerId::new(host.as_str()).unwrap(),
                 fences: BTreeMap::new(),
             };
-            self.view.connected(host, connection);
+            self.view.on_connected(host, connection);
         }
     }
 
     pub(crate) fn disconnect(&mut self, cluster: &ClusterId) {
         let host = &self.sites[cluster].hosts[0];
         let session = self.view.hosts[host].connection.as_ref().map(|it| it.session);
-        self.view.disconnected(host, session.unwrap_or_default(), self.now_ms);
+        self.view.on_disconnected(host, session.unwrap_or_default(), self.now_ms);
     }
 
     /// Another coordinator takes over: it knows what is stored, and has seen nothing.
@@ -192,7 +192,7 @@ impl World {
     }
 
     pub(crate) fn status(&self) -> CampaignStatus {
-        status(&self.state, &self.view, self.state.fleet.newest().unwrap(), self.now_ms)
+        campaign_status(&self.state, &self.view, self.state.fleet.newest().unwrap(), self.now_ms)
     }
 
     pub(crate) fn of(&self, name: &str) -> ClusterState {
@@ -204,11 +204,11 @@ impl World {
         self.now_ms += ms;
         if self.renewed.0 != self.state.fleet.changes || self.renewed.1 <= self.now_ms {
             let now = Timestamp::from_millisecond(i64::try_from(self.now_ms).unwrap()).unwrap();
-            self.view.fleet.openings = openings(&self.state, now);
+            self.view.fleet.openings = all_open_windows(&self.state, now);
             self.renewed = (self.state.fleet.changes, self.now_ms + 24 * HOUR);
         }
         self.view.fleet.wall_ms = self.now_ms;
-        self.view.supervise(&self.state, self.now_ms);
+        self.view.track_down_nodes(&self.state, self.now_ms);
         // The next stage is decided on what has just been applied.
         for _ in 0..3 {
             let decision = decide(&self.state, &self.view, self.now_ms);
@@ -256,8 +256,8 @@ impl World {
             bytes: Observed::Known(Some(BACKUP_BYTES)),
         };
         let hosts = site.hosts.iter().cloned();
-        let hosts = hosts.map(|host| HostPlan { backup: vec![part()], ..HostPlan::bare(host) });
-        let plan = Plan::bare(cluster.clone(), target(), hosts.collect());
+        let hosts = hosts.map(|host| HostPlan { backup: vec![part()], ..HostPlan::minimal(host) });
+        let plan = Plan::minimal(cluster.clone(), target(), hosts.collect());
         let start = Box::new(RolloutStart {
             request_id: self.wishes.to_string(),
             rollout: RolloutId::new(format!("r{}", self.wishes)).unwrap(),
@@ -297,7 +297,7 @@ impl World {
             return;
         }
         let rollout = &self.state.rollouts[id];
-        let Some(next) = rollout.hosts.iter().position(|run| !run.ended()) else {
+        let Some(next) = rollout.hosts.iter().position(|run| !run.has_ended()) else {
             self.apply(Cmd::Verify { rollout: id.clone() });
             self.apply(Cmd::Finish { rollout: id.clone(), versions: Vec::new(), ok: true });
             return;
@@ -314,13 +314,13 @@ impl World {
         let halts = site.halts.take();
         self.state.locks.remove(cluster);
         let rollout = self.state.rollouts.get_mut(id).unwrap();
-        let run = rollout.hosts.iter_mut().find(|run| run.in_turn()).unwrap();
+        let run = rollout.hosts.iter_mut().find(|run| run.is_current()).unwrap();
         if let Some(code) = halts {
-            run.lock_given_up();
+            run.on_lock_given_up();
             self.apply(Cmd::Halt { rollout: id.clone(), reason: reason(code) });
         } else {
-            run.close_ordered(Some(CloseAs::Done));
-            run.released(done_ms);
+            run.on_close_ordered(Some(CloseAs::Done));
+            run.on_released(done_ms);
         }
     }
 
@@ -348,7 +348,7 @@ impl World {
         self.begun.push((now_ms, cluster.clone()));
         // Now and then a driver forgets that a host is in turn.
         let others = &self.state.rollouts[id].hosts;
-        let other = others.iter().find(|run| !run.ended() && !run.in_turn());
+        let other = others.iter().find(|run| !run.has_ended() && !run.is_current());
         if self.begun.len().is_multiple_of(50)
             && let Some(other) = other
         {
@@ -362,8 +362,8 @@ impl World {
         let host = Some(&rollout.hosts[next].host);
         let (state, view) = (&self.state, &self.view);
         let input =
-            GateInput::of_rollout(state, view, rollout, GatePhase::Grant, host, self.now_ms);
+            GateInput::for_rollout(state, view, rollout, GatePhase::Grant, host, self.now_ms);
         let gates = [Gate::Window, Gate::Partners, Gate::Campaign];
-        failures(&ask(gates, &input)).is_empty()
+        failures(&evaluate_gates(gates, &input)).is_empty()
     }
 }

@@ -14,7 +14,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::{Group, until_led};
+use super::{Group, wait_for_leader};
 use integration_tests::Lab;
 
 /// Last bytes of the members' addresses, less one.
@@ -111,21 +111,21 @@ impl Etcd {
         let channels = channels.collect::<Result<_, _>>()?;
         let members = vec![None, None, None];
         let folder = folder.to_owned();
-        certify(&pki, &folder, &addresses)?;
+        issue_peer_certificate(&pki, &folder, &addresses)?;
         let mut etcd = Self { folder, pki, addresses, members, channels, keys: 0 };
         for at in 0..3 {
-            etcd.run(at)?;
+            etcd.spawn_member(at)?;
         }
         etcd.leader().await?;
         // A connection to each: making one is no part of a failover.
         for at in 0..3 {
-            etcd.follows(at).await?;
+            etcd.wait_for_leader(at).await?;
         }
         Ok(etcd)
     }
 
     /// Waits until a member responds and knows the leader.
-    async fn follows(&self, at: usize) -> anyhow::Result<()> {
+    async fn wait_for_leader(&self, at: usize) -> anyhow::Result<()> {
         let channel = self.channels.get(at).context("three members")?.clone();
         integration_tests::wait::until("the member to follow", super::FAILOVER_LIMIT, || async {
             let path = "/etcdserverpb.Maintenance/Status";
@@ -136,7 +136,7 @@ impl Etcd {
         .await
     }
 
-    fn run(&mut self, at: usize) -> anyhow::Result<()> {
+    fn spawn_member(&mut self, at: usize) -> anyhow::Result<()> {
         let address = self.addresses.get(at).context("three members")?;
         let (client, peer) = (format!("https://{address}:2379"), format!("https://{address}:2380"));
         let named = self.addresses.iter().enumerate();
@@ -163,7 +163,7 @@ impl Etcd {
 }
 
 /// Creates the members' peer certificate: etcd requires their addresses in it.
-fn certify(pki: &Path, folder: &Path, addresses: &[String]) -> anyhow::Result<()> {
+fn issue_peer_certificate(pki: &Path, folder: &Path, addresses: &[String]) -> anyhow::Result<()> {
     let ca_key = KeyPair::from_pem(&std::fs::read_to_string(pki.join("ca.key"))?)?;
     let ca = std::fs::read_to_string(pki.join("ca.pem"))?;
     let issuer = Issuer::from_ca_cert_pem(&ca, ca_key)?;
@@ -195,7 +195,7 @@ where
 impl Group for Etcd {
     async fn leader(&mut self) -> anyhow::Result<usize> {
         let channels = &self.channels;
-        until_led("a member of etcd to lead", async |at| {
+        wait_for_leader("a member of etcd to lead", async |at| {
             let path = "/etcdserverpb.Maintenance/Status";
             let asked = call(channels.get(at)?.clone(), path, StatusRequest {}).await;
             let status: StatusResponse = asked.ok()?;
@@ -224,11 +224,11 @@ impl Group for Etcd {
     }
 
     async fn restart(&mut self, at: usize) -> anyhow::Result<()> {
-        self.run(at)?;
-        self.follows(at).await
+        self.spawn_member(at)?;
+        self.wait_for_leader(at).await
     }
 
-    async fn served(&mut self, _by: usize) -> anyhow::Result<bool> {
+    async fn wait_agents_served(&mut self, _by: usize) -> anyhow::Result<bool> {
         Ok(false)
     }
 }

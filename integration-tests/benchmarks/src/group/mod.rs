@@ -18,7 +18,7 @@ use anyhow::Context;
 use self::etcd::Etcd;
 use self::ours::Ours;
 use super::table::{Aim, Figure, Row};
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 use integration_tests::suite;
 use integration_tests::{Lab, Options, wait};
 
@@ -61,7 +61,7 @@ trait Group {
     /// Starts it again and waits until it has everything.
     async fn restart(&mut self, at: usize) -> anyhow::Result<()>;
     /// Waits until host agents can get orders from the new leader; false if the group serves none.
-    async fn served(&mut self, by: usize) -> anyhow::Result<bool>;
+    async fn wait_agents_served(&mut self, by: usize) -> anyhow::Result<bool>;
 }
 
 /// The medians to compare, as far as they are known.
@@ -76,12 +76,12 @@ struct Medians {
 struct Times(Vec<u128>);
 
 impl Times {
-    fn take(&mut self, since: Instant) {
+    fn record(&mut self, since: Instant) {
         self.0.push(since.elapsed().as_micros());
     }
 
     /// Prints the samples and returns the median; none without samples.
-    fn tell(&mut self, name: &str) -> Option<Figure> {
+    fn print_summary(&mut self, name: &str) -> Option<Figure> {
         self.0.sort_unstable();
         let at = |percent: usize| {
             let place = (self.0.len() * percent).div_ceil(100).saturating_sub(1);
@@ -90,7 +90,7 @@ impl Times {
         let ms = |micros: u128| format!("{}.{:02}", micros / 1_000, micros % 1_000 / 10);
         let (median, p99, worst) = (ms(at(50)), ms(at(99)), ms(at(100)));
         let count = self.0.len();
-        say(&format!("  {name:<52} {median:>9} {p99:>9} {worst:>9} ms   ({count})"));
+        print_line(&format!("  {name:<52} {median:>9} {p99:>9} {worst:>9} ms   ({count})"));
         #[expect(clippy::cast_precision_loss, reason = "microseconds of some minutes")]
         let median = at(50) as f64 / 1_000.0;
         (count > 0).then_some(Figure::Ms(median))
@@ -103,44 +103,46 @@ impl Times {
 /// If a lab does not come up or somebody does not come back.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     super::ensure_optimised(arguments.release, "cargo bench-group")?;
-    let temporary = super::folder(arguments.dir.as_deref())?;
+    let temporary = super::scratch_dir(arguments.dir.as_deref())?;
     let folder = temporary.path();
-    say(&format!("build profile: {}; {}", super::profile(), super::machine()));
+    print_line(&format!("build profile: {}; {}", super::profile(), super::machine()));
     let lab = Lab::up(&folder.join("lab"), &options()).await?;
-    say("                                                          median       p99     worst");
-    say("three coordinators, shipped timers (150 ms, 450 to 750 ms):");
+    print_line(
+        "                                                          median       p99     worst",
+    );
+    print_line("three coordinators, shipped timers (150 ms, 450 to 750 ms):");
     let (mut own, mut others) = (Medians::default(), Medians::default());
-    let ours = was_measured(measure_ours(&lab, arguments, &mut own).await);
-    say("three members of etcd, default timers (100 ms, 1 s):");
+    let ours = report_outcome(measure_coordinators(&lab, arguments, &mut own).await);
+    print_line("three members of etcd, default timers (100 ms, 1 s):");
     // It need not be installed.
-    was_measured(measure_etcd(&lab, &folder.join("etcd"), arguments, &mut others).await);
+    report_outcome(measure_etcd(&lab, &folder.join("etcd"), arguments, &mut others).await);
     for (what, ours, theirs) in [
         ("a command that a majority has on its disks", own.write, others.write),
         ("kill -9 of the leader until the next write", own.failover, others.failover),
     ] {
         if let Some(ours) = ours {
-            Row::new(what, ours).beside("etcd", theirs).aim(Aim::NoMore).tell();
+            Row::new(what, ours).with_baseline("etcd", theirs).with_goal(Aim::NoMore).print();
         }
     }
     lab.down()?;
     let mut orders = true;
     if arguments.orders > 0 {
-        say("rollouts that stand between two hosts, resumed while the leader dies:");
-        orders = was_measured(measure_orders(folder, arguments.orders).await);
+        print_line("rollouts that stand between two hosts, resumed while the leader dies:");
+        orders = report_outcome(measure_orders(folder, arguments.orders).await);
     }
     anyhow::ensure!(ours && orders, "not everything was measured");
     Ok(())
 }
 
 /// Prints the error, if any. Returns whether the measurement succeeded.
-fn was_measured(outcome: anyhow::Result<()>) -> bool {
+fn report_outcome(outcome: anyhow::Result<()>) -> bool {
     if let Err(error) = &outcome {
-        say(&format!("  NOT MEASURED: {error:#}"));
+        print_line(&format!("  NOT MEASURED: {error:#}"));
     }
     outcome.is_ok()
 }
 
-async fn measure_ours(
+async fn measure_coordinators(
     lab: &Lab,
     arguments: &Arguments,
     medians: &mut Medians,
@@ -161,7 +163,7 @@ async fn measure_orders(folder: &Path, failovers: usize) -> anyhow::Result<()> {
     let mut times = Times::default();
     let failed = orders::measure(folder, failovers, &mut times).await;
     if !times.0.is_empty() {
-        times.tell("from kill -9 until the next host's agent has begun");
+        times.print_summary("from kill -9 until the next host's agent has begun");
     }
     failed
 }
@@ -186,26 +188,26 @@ async fn measure(
     for _ in 0..arguments.writes {
         let began = Instant::now();
         match group.write(leader).await {
-            Ok(()) => writes.take(began),
+            Ok(()) => writes.record(began),
             // Somebody else was elected, or one answer was late: it is not what is measured here.
             Err(_) => leader = group.leader().await?,
         }
     }
-    medians.write = writes.tell("a command checked and recorded on a majority");
+    medians.write = writes.print_summary("a command checked and recorded on a majority");
     let (mut written, mut served) = (Times::default(), Times::default());
-    let failed = fail_over(group, arguments.failovers, &mut written, &mut served).await;
+    let failed = measure_failovers(group, arguments.failovers, &mut written, &mut served).await;
     // Also those before one that failed.
     if !written.0.is_empty() {
-        medians.failover = written.tell("from kill -9 of the leader to the next write");
+        medians.failover = written.print_summary("from kill -9 of the leader to the next write");
     }
     if !served.0.is_empty() {
-        served.tell("from kill -9 until orders reach every host agent");
+        served.print_summary("from kill -9 until orders reach every host agent");
     }
     failed
 }
 
 /// Kills the leader repeatedly. Measures the time until the next write, and until host agents are served again.
-async fn fail_over(
+async fn measure_failovers(
     group: &mut impl Group,
     times: usize,
     written: &mut Times,
@@ -215,9 +217,9 @@ async fn fail_over(
         let dead = group.leader().await?;
         let killed = group.kill(dead).await?;
         let next = first_write(group, dead).await.with_context(|| format!("failover {number}"))?;
-        written.take(killed);
-        if group.served(next).await? {
-            served.take(killed);
+        written.record(killed);
+        if group.wait_agents_served(next).await? {
+            served.record(killed);
         }
         group.restart(dead).await?;
     }
@@ -226,11 +228,11 @@ async fn fail_over(
 
 /// Writes at one and the other of those that live until one does it.
 async fn first_write(group: &mut impl Group, dead: usize) -> anyhow::Result<usize> {
-    until_taken(dead, async |at| group.write(at).await.ok().map(|()| at)).await
+    retry_on_survivors(dead, async |at| group.write(at).await.ok().map(|()| at)).await
 }
 
 /// Tries the surviving members in turn until one accepts the request.
-async fn until_taken<T>(
+async fn retry_on_survivors<T>(
     dead: usize,
     mut ask: impl AsyncFnMut(usize) -> Option<T>,
 ) -> anyhow::Result<T> {
@@ -247,7 +249,10 @@ async fn until_taken<T>(
 }
 
 /// Waits until one of the three reports that it is the leader.
-async fn until_led<T>(what: &str, ask: impl AsyncFn(usize) -> Option<T>) -> anyhow::Result<T> {
+async fn wait_for_leader<T>(
+    what: &str,
+    ask: impl AsyncFn(usize) -> Option<T>,
+) -> anyhow::Result<T> {
     wait::until(what, FAILOVER_LIMIT, || async {
         for at in 0..3 {
             if let Ok(Some(found)) = tokio::time::timeout(CALL_LIMIT, ask(at)).await {

@@ -19,8 +19,8 @@ use grayfin_types::{
 };
 use tonic::transport::Channel;
 
-use super::{Times, options, until_taken};
-use crate::line;
+use super::{Times, options, retry_on_survivors};
+use crate::first_line_releases;
 use integration_tests::suite::{self, ROLLOUT_LIMIT};
 use integration_tests::{Lab, Options, Target};
 
@@ -44,7 +44,7 @@ pub(super) async fn measure(
     failovers: usize,
     times: &mut Times,
 ) -> anyhow::Result<()> {
-    let targets = line();
+    let targets = first_line_releases();
     for number in 1.. {
         if times.0.len() >= failovers {
             break;
@@ -54,7 +54,7 @@ pub(super) async fn measure(
         let clients = lab.operators()?;
         for target in targets.iter().skip_while(|it| *it != suite::FROM).skip(1) {
             if times.0.len() < failovers {
-                one_rollout(&lab, &clients, target, times).await?;
+                measure_rollout(&lab, &clients, target, times).await?;
             }
         }
         lab.down()?;
@@ -62,7 +62,7 @@ pub(super) async fn measure(
     Ok(())
 }
 
-async fn one_rollout(
+async fn measure_rollout(
     lab: &Lab,
     clients: &[OperatorClient<Channel>],
     target: &str,
@@ -87,10 +87,10 @@ async fn one_rollout(
         })
         .await?;
         lab.restart(&Target::Coordinator(dead)).await?;
-        lab.group_is_whole().await?;
+        lab.wait_group_healthy().await?;
     }
     lab.wait_state(&id, RolloutState::Succeeded).await?;
-    let began = began_ms(lab, &id).await?;
+    let began = start_times_ms(lab, &id).await?;
     for killed in killed_ms {
         let next = began.iter().find(|began| **began >= killed).context("a host after the kill")?;
         times.0.push(u128::from(next - killed) * 1_000);
@@ -112,7 +112,7 @@ async fn resume(
         reason: "a benchmark".to_owned(),
         ..ControlRequest::default()
     };
-    let answer = until_taken(dead, async |at| {
+    let answer = retry_on_survivors(dead, async |at| {
         let mut client = clients.get(at)?.clone();
         client.control(wish.clone()).await.ok()
     })
@@ -123,7 +123,7 @@ async fn resume(
 }
 
 /// When each host agent began with its host, in order, by its own clock, which is this machine's.
-async fn began_ms(lab: &Lab, id: &str) -> anyhow::Result<Vec<u64>> {
+async fn start_times_ms(lab: &Lab, id: &str) -> anyhow::Result<Vec<u64>> {
     let mut lines = Vec::new();
     let watch = ["rollout", "watch", id, "--json"];
     lab.stream(&watch, ROLLOUT_LIMIT, |line| lines.push(line.to_owned())).await?;

@@ -9,7 +9,7 @@ use grayfin_types::rollout::RolloutState;
 use rustix::process::Signal;
 use tonic::transport::Channel;
 
-use super::{FAILOVER_LIMIT, Group, until_led};
+use super::{FAILOVER_LIMIT, Group, wait_for_leader};
 use integration_tests::suite::{self, TO};
 use integration_tests::{Lab, Target, wait};
 
@@ -29,7 +29,7 @@ impl<'lab> Ours<'lab> {
         lab.wait_ready(TO, &more).await?;
         let rollout = lab.start_rollout(TO, &more).await?;
         let done = lab.cli(&["rollout", "pause", &rollout]).await?;
-        ensure!(done.code == Some(0), "{}", suite::words(&done));
+        ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
         lab.wait_state(&rollout, RolloutState::Paused).await?;
         Ok(Self { lab, clients: lab.operators()?, rollout, wishes: 0 })
     }
@@ -42,7 +42,7 @@ impl<'lab> Ours<'lab> {
 impl Group for Ours<'_> {
     async fn leader(&mut self) -> anyhow::Result<usize> {
         let clients = &self.clients;
-        until_led("a coordinator to lead", async |at| {
+        wait_for_leader("a coordinator to lead", async |at| {
             // Only a leader that has confirmed its lead answers this.
             let mut client = clients.get(at)?.clone();
             client.holds(Empty {}).await.is_ok().then_some(at)
@@ -74,11 +74,11 @@ impl Group for Ours<'_> {
 
     async fn restart(&mut self, at: usize) -> anyhow::Result<()> {
         self.lab.restart(&Target::Coordinator(Self::number(at)?)).await?;
-        self.lab.group_is_whole().await?;
+        self.lab.wait_group_healthy().await?;
         self.lab.wait_hosts_connected().await
     }
 
-    async fn served(&mut self, by: usize) -> anyhow::Result<bool> {
+    async fn wait_agents_served(&mut self, by: usize) -> anyhow::Result<bool> {
         let client = self.clients.get(by).context("three coordinators")?;
         wait::until("every host agent to be connected", FAILOVER_LIMIT, || async {
             let answer = client.clone().hosts(Empty {}).await.map_err(|it| it.to_string())?;

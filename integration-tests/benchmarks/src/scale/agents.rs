@@ -108,7 +108,7 @@ impl Fleet {
     }
 
     /// Starts the host agents of a cluster; one of them measures echoes, if wanted.
-    pub(super) fn play(
+    pub(super) fn spawn_cluster(
         self: &Arc<Self>,
         site: &Site,
         cluster: &Arc<RwLock<Cluster>>,
@@ -116,13 +116,13 @@ impl Fleet {
     ) -> anyhow::Result<()> {
         let hosts = read(cluster).hosts.clone();
         for (at, host) in hosts.iter().enumerate() {
-            let played = self.played(site, cluster, (at, host), measures && at == 0)?;
-            self.tasks.lock().spawn(played.live());
+            let played = self.fake_agent(site, cluster, (at, host), measures && at == 0)?;
+            self.tasks.lock().spawn(played.run());
         }
         Ok(())
     }
 
-    fn played(
+    fn fake_agent(
         self: &Arc<Self>,
         site: &Site,
         cluster: &Arc<RwLock<Cluster>>,
@@ -141,7 +141,7 @@ impl Fleet {
     }
 
     /// Starts this many host agents, three for each cluster, with a common name prefix.
-    pub(super) fn play_clusters(
+    pub(super) fn spawn_clusters(
         self: &Arc<Self>,
         site: &Site,
         (name, hosts): (&str, usize),
@@ -149,13 +149,13 @@ impl Fleet {
     ) -> anyhow::Result<()> {
         for (number, first) in (0..hosts).step_by(3).enumerate() {
             let cluster = Cluster::new(&format!("{name}{number}"), (hosts - first).min(3))?;
-            self.play(site, &Arc::new(RwLock::new(cluster)), measures)?;
+            self.spawn_cluster(site, &Arc::new(RwLock::new(cluster)), measures)?;
         }
         Ok(())
     }
 
     /// Waits until so many of them have a session.
-    pub(super) async fn all_connected(&self, hosts: usize) -> anyhow::Result<()> {
+    pub(super) async fn wait_connected(&self, hosts: usize) -> anyhow::Result<()> {
         wait::until(&format!("{hosts} sessions"), CONNECT_MAX, || async {
             let found = self.connected.load(Ordering::Relaxed);
             if found >= hosts { Ok(()) } else { Err(format!("{found} are there")) }
@@ -164,7 +164,7 @@ impl Fleet {
     }
 
     /// Waits until every connected host agent has probed its host.
-    pub(super) async fn all_looked(&self) -> anyhow::Result<()> {
+    pub(super) async fn wait_probed(&self) -> anyhow::Result<()> {
         wait::until("every host agent to look", CONNECT_MAX, || async {
             let looked = self.looked.load(Ordering::Relaxed);
             let connected = self.connected.load(Ordering::Relaxed);
@@ -174,7 +174,11 @@ impl Fleet {
     }
 
     /// Waits until so many sessions more have ended than before.
-    pub(super) async fn all_lost(&self, before: usize, hosts: usize) -> anyhow::Result<()> {
+    pub(super) async fn wait_disconnected(
+        &self,
+        before: usize,
+        hosts: usize,
+    ) -> anyhow::Result<()> {
         wait::until(&format!("{hosts} sessions to end"), CONNECT_MAX, || async {
             let lost = self.lost.load(Ordering::Relaxed).saturating_sub(before);
             if lost >= hosts { Ok(()) } else { Err(format!("{lost} have ended")) }
@@ -183,11 +187,14 @@ impl Fleet {
     }
 
     /// Connects once as an unknown host, and returns the status of the refusal.
-    pub(super) async fn one_more(self: &Arc<Self>, site: &Site) -> anyhow::Result<Status> {
+    pub(super) async fn connect_extra_host(
+        self: &Arc<Self>,
+        site: &Site,
+    ) -> anyhow::Result<Status> {
         let cluster = Cluster::new("late", 1)?;
         let host = cluster.hosts.first().context("one host")?.clone();
-        let played = self.played(site, &Arc::new(RwLock::new(cluster)), (0, &host), false)?;
-        match tokio::time::timeout(LOOK * 2, played.session(&mut Welcome::default())).await {
+        let played = self.fake_agent(site, &Arc::new(RwLock::new(cluster)), (0, &host), false)?;
+        match tokio::time::timeout(LOOK * 2, played.run_session(&mut Welcome::default())).await {
             Ok(Err(status)) => Ok(status),
             Ok(Ok(())) | Err(_) => anyhow::bail!("it was taken"),
         }
@@ -211,9 +218,9 @@ fn certificate(site: &Site, host: &HostId) -> anyhow::Result<TlsFiles> {
     let identity = Identity::HostAgent { host: host.clone(), generation: Generation(1) };
     let terms =
         certificates::CertParams { identity: &identity, clusters: &[], life: certificates::YEAR };
-    let asking = certificates::ask()?;
-    let files = site.files(host.as_str());
-    std::fs::write(&files.cert, certificates::grant(&site.pki(), &terms, &asking.request)?)?;
+    let asking = certificates::generate_csr()?;
+    let files = site.tls_files(host.as_str());
+    std::fs::write(&files.cert, certificates::sign_csr(&site.pki(), &terms, &asking.request)?)?;
     std::fs::write(&files.key, &asking.key)?;
     Ok(files)
 }
@@ -225,15 +232,15 @@ impl World for Host {
         read(&self.cluster).id.clone()
     }
 
-    fn change<T>(&self, _: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+    fn with_host<T>(&self, _: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
         change(&mut self.machine.lock())
     }
 
-    fn looked(&self, host: &HostId) -> HostFacts {
+    fn host_facts(&self, host: &HostId) -> HostFacts {
         if !self.has_looked.swap(true, Ordering::Relaxed) {
             self.fleet.looked.fetch_add(1, Ordering::Relaxed);
         }
-        let (look, full_ms) = self.change(host, |machine| {
+        let (look, full_ms) = self.with_host(host, |machine| {
             machine.look += 1;
             (machine.look, machine.weighed.0)
         });
@@ -244,25 +251,25 @@ impl World for Host {
         facts
     }
 
-    fn observed(&self, from: &HostId, asked: &Observe) -> ClusterFacts {
+    fn cluster_facts(&self, from: &HostId, asked: &Observe) -> ClusterFacts {
         read(&self.cluster).cluster_facts(from, asked.asked_ms, asked.known_scan)
     }
 }
 
 impl FakeAgent {
     /// Reconnects for ever, as real host agents do: with jitter, within the time that it was given.
-    async fn live(self) {
+    async fn run(self) {
         let mut last = Welcome::default();
         loop {
             // The reason is the coordinator's log's.
-            drop(self.session(&mut last).await);
+            drop(self.run_session(&mut last).await);
             let within = Duration::from_millis(last.come_back_within_ms.into());
             let part = rand::random_range(0.0..1.0);
             tokio::time::sleep(Duration::from_millis(100) + within.mul_f64(part)).await;
         }
     }
 
-    async fn session(&self, last: &mut Welcome) -> Result<(), Status> {
+    async fn run_session(&self, last: &mut Welcome) -> Result<(), Status> {
         let fleet = &self.host.fleet;
         let turn = fleet.calling.acquire().await;
         let (channel, session) = loop {
@@ -278,15 +285,15 @@ impl FakeAgent {
         let _here = Here(&self.host);
         let (out, first_look) = (session.0.clone(), LOOK.mul_f64(rand::random_range(0.0..1.0)));
         tokio::select! {
-            ended = self.agent.follow(session, first_look) => ended,
-            () = self.ask_for_echoes(out), if self.measures => Ok(()),
+            ended = self.agent.run_session(session, first_look) => ended,
+            () = self.request_echoes(out), if self.measures => Ok(()),
             ended = follow_packages(channel.clone()) => ended,
-            ended = ask_for_calendars(channel) => ended,
+            ended = poll_calendars(channel) => ended,
         }
     }
 
     /// Runs until the session ends.
-    async fn ask_for_echoes(&self, out: Out) {
+    async fn request_echoes(&self, out: Out) {
         let (fleet, mut echoes) = (&self.host.fleet, self.agent.echo.subscribe());
         let mut ping = tokio::time::interval(PING);
         ping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -309,20 +316,20 @@ impl FakeAgent {
 
 /// Keeps the stream open on which real ones hear of packages.
 async fn follow_packages(channel: Channel) -> Result<(), Status> {
-    let said = tokio_stream::once(documents::wrap(&[(); 0])).chain(tokio_stream::pending());
+    let said = tokio_stream::once(documents::to_document(&[(); 0])).chain(tokio_stream::pending());
     let mut offered = PackagesClient::new(channel).follow(said).await?.into_inner();
     while offered.message().await?.is_some() {}
     Ok(())
 }
 
 /// Asks which calendars are wanted, as often as real ones do.
-async fn ask_for_calendars(channel: Channel) -> Result<(), Status> {
+async fn poll_calendars(channel: Channel) -> Result<(), Status> {
     let first = tokio::time::Instant::now() + CALENDARS.mul_f64(rand::random_range(0.0..1.0));
     let (mut client, mut times) =
         (HostAgentLinkClient::new(channel), tokio::time::interval_at(first, CALENDARS));
     loop {
         times.tick().await;
-        client.calendars(documents::wrap(&[(); 0])).await?;
+        client.calendars(documents::to_document(&[(); 0])).await?;
     }
 }
 

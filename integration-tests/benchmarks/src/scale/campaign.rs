@@ -15,9 +15,9 @@ use grayfin_types::plan::CanarySpec;
 
 use super::agents::Fleet;
 use super::site::Site;
-use super::{Arguments, idle, tell};
+use super::{Arguments, idle, record_row};
 use crate::table::{Aim, Figure, Row, kib, ms};
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 use integration_tests::suite::TO;
 use integration_tests::wait;
 
@@ -33,20 +33,23 @@ const CHECKED_MAX: Duration = Duration::from_secs(300);
 pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
     let (mut rows, clusters) = (Vec::new(), arguments.clusters);
     let fleet = Fleet::start(site);
-    fleet.play_clusters(site, ("f", clusters * HOSTS), false)?;
-    fleet.all_connected(clusters * HOSTS).await?;
-    fleet.all_looked().await?;
+    fleet.spawn_clusters(site, ("f", clusters * HOSTS), false)?;
+    fleet.wait_connected(clusters * HOSTS).await?;
+    fleet.wait_probed().await?;
     let time = Duration::from_secs(arguments.idle_seconds);
     let before = idle::watch_one(site.process()?, time).await?;
     let began = Instant::now();
     start(site).await?;
-    say(&format!("    {clusters} clusters were checked after {} s", began.elapsed().as_secs()));
+    print_line(&format!(
+        "    {clusters} clusters were checked after {} s",
+        began.elapsed().as_secs()
+    ));
     tokio::time::sleep(Duration::from_secs(arguments.settle_seconds)).await;
     let after = idle::watch_one(site.process()?, time).await?;
     let what = format!("coordinator with a campaign over {clusters} clusters, resident");
     let memory = Row::new(what, kib(after.memory.resident))
-        .beside("before it", Some(kib(before.memory.resident)));
-    tell(&mut rows, memory.aim(Aim::Below(kib(256 << 10))));
+        .with_baseline("before it", Some(kib(before.memory.resident)));
+    record_row(&mut rows, memory.with_goal(Aim::Below(kib(256 << 10))));
     // A hundredth of a second is ten milliseconds.
     let decision_ms = (after.cpu_percent - before.cpu_percent).max(0.0) * 10.0;
     let decision = Row::new("one decision of that campaign", Figure::Ms(decision_ms));
@@ -54,19 +57,19 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
         "{:.1} % of a processor before the campaign, {:.1} % with it",
         before.cpu_percent, after.cpu_percent
     );
-    tell(&mut rows, decision.aim(Aim::Below(ms(20))).note(note));
+    record_row(&mut rows, decision.with_goal(Aim::Below(ms(20))).with_note(note));
     Ok(rows)
 }
 
 /// Starts a campaign and returns when every cluster is checked: its only wave waits for an approval then.
 async fn start(site: &Site) -> anyhow::Result<()> {
-    let mut client = FleetClient::new(site.files("operator").channel(&site.address)?);
-    let wave = Wave { approval: true, ..Wave::of_all("all") };
+    let mut client = FleetClient::new(site.tls_files("operator").channel(&site.address)?);
+    let wave = Wave { approval: true, ..Wave::catch_all("all") };
     let strategies = [(STRATEGY.to_owned(), Strategy { waves: vec![wave] })].into();
     let settings = FleetConfig { strategies, ..FleetConfig::default() };
     let wish = FleetSettings {
         request_id: "bench-settings".to_owned(),
-        settings: Some(documents::wrap(&settings)),
+        settings: Some(documents::to_document(&settings)),
     };
     let answer = client.apply(wish).await?.into_inner();
     ensure!(answer.accepted, "{}: {}", answer.code, answer.why);
@@ -77,7 +80,7 @@ async fn start(site: &Site) -> anyhow::Result<()> {
     };
     let wish = CampaignStart {
         request_id: "bench-campaign".to_owned(),
-        request: Some(documents::wrap(&request)),
+        request: Some(documents::to_document(&request)),
     };
     let started = client.start(wish).await?.into_inner();
     ensure!(!started.campaign.is_empty(), "{}: {}", started.code, started.why);

@@ -36,13 +36,13 @@ impl Cluster {
         let host = |number| HostId::new(format!("{name}-{number}"));
         let hosts = (0..hosts).map(host).collect::<Result<_, _>>()?;
         let mut cluster = Self { id: ClusterId::new(name)?, hosts, chunks: ChunkFacts::default() };
-        cluster.set_places(1, 1);
+        cluster.set_placements(1, 1);
         Ok(cluster)
     }
 
     /// Lists this many distinct placements, with this many chunks in each.
-    pub(super) fn set_places(&mut self, places: usize, chunks: u64) {
-        let placements = self.places().take(places).map(|on| placement(on, chunks));
+    pub(super) fn set_placements(&mut self, places: usize, chunks: u64) {
+        let placements = self.placements().take(places).map(|on| placement(on, chunks));
         let placements: Vec<Placement> = placements.collect();
         let total = placements.iter().map(|it| it.chunks).sum();
         // Another number: the coordinator asks only for a scan that it does not know.
@@ -55,7 +55,7 @@ impl Cluster {
     /// The same as host agents tell it of a cluster with more places than can be sent: all other chunks lie at
     /// three addresses.
     pub(super) fn set_spread(&mut self, places: usize, chunks: u64) {
-        self.set_places(places, 1);
+        self.set_placements(places, 1);
         let data = self.hosts.iter().map(|host| (alias("dn", host), host.to_string()));
         let group = Spread {
             state: "COMPLETE".to_owned(),
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Every combination of three data nodes.
-    fn places(&self) -> impl Iterator<Item = [&HostId; FACTOR]> {
+    fn placements(&self) -> impl Iterator<Item = [&HostId; FACTOR]> {
         let hosts = &self.hosts;
         let pairs = (0..hosts.len()).flat_map(move |a| (a + 1..hosts.len()).map(move |b| (a, b)));
         pairs.flat_map(move |(a, b)| {
@@ -95,7 +95,7 @@ impl Cluster {
         here.map(spec).collect()
     }
 
-    fn all(&self) -> Vec<NodeSpec> {
+    fn all_specs(&self) -> Vec<NodeSpec> {
         self.hosts.iter().enumerate().flat_map(|(at, host)| self.specs(at, host)).collect()
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
             installed: version(FROM),
             nodes: self.specs(at, host).into_iter().map(|spec| self.node(spec)).collect(),
             // Only controllers read it.
-            configured: if at < CONTROLLERS { self.all() } else { Vec::new() },
+            configured: if at < CONTROLLERS { self.all_specs() } else { Vec::new() },
             nodes_digest: Observed::Known("5e".repeat(32)),
             volumes: volumes(),
             packages: package().into_iter().collect(),
@@ -143,7 +143,7 @@ impl Cluster {
 
     /// What an observer says of the whole cluster; the coordinator has the scan with this number.
     pub(super) fn cluster_facts(&self, from: &HostId, asked_ms: u64, known: u64) -> ClusterFacts {
-        let nodes = self.all().into_iter().map(|spec| ClusterNode {
+        let nodes = self.all_specs().into_iter().map(|spec| ClusterNode {
             spec,
             up: true,
             answers: Observed::Known(true),

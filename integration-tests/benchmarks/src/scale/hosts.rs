@@ -8,9 +8,9 @@ use grayfin_types::text::millis;
 
 use super::agents::Fleet;
 use super::site::Site;
-use super::{Arguments, idle, one_plan, tell};
+use super::{Arguments, idle, record_row, time_plan};
 use crate::table::{Aim, Figure, Row, kib, ms};
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 use integration_tests::processes::ProcessId;
 
 /// The row that says how many sessions ended while nothing was wrong.
@@ -24,57 +24,61 @@ pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::R
     ensure!(wanted > FEW, "more than {FEW} hosts are needed");
     let calm = Duration::from_secs(arguments.idle_seconds);
     let fleet = Fleet::start(site);
-    fleet.play_clusters(site, ("few", FEW), false)?;
-    fleet.all_connected(FEW).await?;
+    fleet.spawn_clusters(site, ("few", FEW), false)?;
+    fleet.wait_connected(FEW).await?;
     let few = idle::watch_one(site.process()?, calm).await?;
 
     let began = Instant::now();
-    fleet.play_clusters(site, ("c", wanted - FEW), false)?;
+    fleet.spawn_clusters(site, ("c", wanted - FEW), false)?;
     // If some do not come, it is told what the others take.
-    let all_there = fleet.all_connected(wanted).await;
+    let all_there = fleet.wait_connected(wanted).await;
     let hosts = fleet.connected.load(Ordering::Relaxed);
-    say(&format!("    {hosts} host agents were connected after {} s", began.elapsed().as_secs()));
-    fleet.all_looked().await?;
+    print_line(&format!(
+        "    {hosts} host agents were connected after {} s",
+        began.elapsed().as_secs()
+    ));
+    fleet.wait_probed().await?;
     let lost = || fleet.lost.load(Ordering::Relaxed);
     let before = lost();
-    let own = ProcessId::of(std::process::id().try_into()?).context("find this process")?;
+    let own = ProcessId::from_pid(std::process::id().try_into()?).context("find this process")?;
     let [many, played] = idle::watch(&[site.process()?, own], calm).await?[..] else {
         bail!("two processes were to be watched");
     };
     let ended = u32::try_from(lost() - before)?;
     let beside = format!("{FEW} hosts");
     let row = |what: &str, few: Figure, many: Figure| {
-        Row::new(format!("coordinator with {hosts} hosts, {what}"), many).beside(&beside, Some(few))
+        Row::new(format!("coordinator with {hosts} hosts, {what}"), many)
+            .with_baseline(&beside, Some(few))
     };
     let memory = row("resident", kib(few.memory.resident), kib(many.memory.resident));
-    tell(&mut rows, memory.aim(Aim::AtMost(kib(800 << 10))));
+    record_row(&mut rows, memory.with_goal(Aim::AtMost(kib(800 << 10))));
     let (few, many) = (Figure::Percent(few.cpu_percent), Figure::Percent(many.cpu_percent));
     let busy = row("part of one processor while nothing happens", few, many);
-    let busy = busy.beside("the played hosts", Some(Figure::Percent(played.cpu_percent)));
-    tell(&mut rows, busy.aim(Aim::AtMost(Figure::Percent(20.0))));
+    let busy = busy.with_baseline("the played hosts", Some(Figure::Percent(played.cpu_percent)));
+    record_row(&mut rows, busy.with_goal(Aim::AtMost(Figure::Percent(20.0))));
     let none = Aim::AtMost(Figure::Count(0.0));
-    tell(&mut rows, Row::new(LOST, Figure::Count(f64::from(ended))).aim(none));
+    record_row(&mut rows, Row::new(LOST, Figure::Count(f64::from(ended))).with_goal(none));
     all_there?;
-    let refused = fleet.one_more(site).await?;
+    let refused = fleet.connect_extra_host(site).await?;
     ensure!(refused.message().contains("GF0711"), "one more than allowed was told: {refused}");
-    say("    one more than allowed was refused, and told why");
+    print_line("    one more than allowed was refused, and told why");
 
-    let (began, before, played_before) = (Instant::now(), lost(), idle::used_ms(own)?);
-    site.replace().await?;
-    fleet.all_lost(before, hosts).await?;
-    fleet.all_connected(hosts).await?;
+    let (began, before, played_before) = (Instant::now(), lost(), idle::cpu_time_ms(own)?);
+    site.restart().await?;
+    fleet.wait_disconnected(before, hosts).await?;
+    fleet.wait_connected(hosts).await?;
     let what = format!("kill -9 of the coordinator until all {hosts} hosts are back");
     let (coordinator, played) =
-        (idle::used_ms(site.process()?)?, idle::used_ms(own)? - played_before);
-    let back = Row::new(what, ms(millis(began.elapsed()))).aim(Aim::AtMost(ms(60_000)));
+        (idle::cpu_time_ms(site.process()?)?, idle::cpu_time_ms(own)? - played_before);
+    let back = Row::new(what, ms(millis(began.elapsed()))).with_goal(Aim::AtMost(ms(60_000)));
     let (coordinator, played) = (ms(coordinator), ms(played));
-    tell(
+    record_row(
         &mut rows,
-        back.note(format!(
+        back.with_note(format!(
             "processor time: the coordinator {coordinator}, the played hosts {played}"
         )),
     );
     // It works: whoever asks for something gets it.
-    one_plan(site, "few0").await.context("a plan after the coordinator was replaced")?;
+    time_plan(site, "few0").await.context("a plan after the coordinator was replaced")?;
     Ok(rows)
 }

@@ -28,8 +28,8 @@ use self::site::Site;
 use super::table::Row;
 use super::{Part, idle};
 use integration_tests::binaries::Binaries;
-use integration_tests::demo::say;
-use integration_tests::suite::{TO, against};
+use integration_tests::demo::print_line;
+use integration_tests::suite::{TO, blocking_reasons};
 
 pub use self::hosts::LOST;
 
@@ -97,7 +97,7 @@ impl Arguments {
     }
 
     /// Those of `parts` that were requested.
-    pub(super) fn chosen(&self, parts: &[Part]) -> Vec<Part> {
+    pub(super) fn selected_parts(&self, parts: &[Part]) -> Vec<Part> {
         let wanted = |part: &Part| self.only.is_empty() || self.only.contains(part);
         parts.iter().copied().filter(wanted).collect()
     }
@@ -112,12 +112,12 @@ pub const PARTS: [Part; 5] = [Part::Plans, Part::Watchers, Part::Hosts, Part::Ca
 /// If a part does not work at all; the others are measured all the same.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     super::ensure_optimised(arguments.release, "cargo bench-scale")?;
-    say(&format!("build profile: {}; {}", super::profile(), super::machine()));
+    print_line(&format!("build profile: {}; {}", super::profile(), super::machine()));
     tokio::task::spawn_blocking(Binaries::ensure).await??;
-    let parts = arguments.chosen(&PARTS);
+    let parts = arguments.selected_parts(&PARTS);
     ensure!(!parts.is_empty(), "`cargo bench-lab --release` measures that");
-    let whole = super::each(&parts, async |part| {
-        let folder = super::folder(arguments.dir.as_deref())?;
+    let whole = super::measure_parts(&parts, async |part| {
+        let folder = super::scratch_dir(arguments.dir.as_deref())?;
         measure(part, arguments, folder.path()).await
     });
     ensure!(whole.await?, "not everything was measured");
@@ -156,12 +156,12 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
         | Part::DownDocumented
         | Part::Footprint => Ok(Vec::new()),
     };
-    measured.with_context(|| format!("the coordinator's log ends so:\n{}", site.log()))
+    measured.with_context(|| format!("the coordinator's log ends so:\n{}", site.log_tail()))
 }
 
 /// Stores a row and prints it.
-fn tell(rows: &mut Vec<Row>, row: Row) {
-    row.tell();
+fn record_row(rows: &mut Vec<Row>, row: Row) {
+    row.print();
     rows.push(row);
 }
 
@@ -170,13 +170,13 @@ fn request(cluster: &str) -> anyhow::Result<PlanRequest> {
 }
 
 /// Requests a plan and returns how long that took, in milliseconds.
-async fn one_plan(site: &Site, cluster: &str) -> anyhow::Result<u64> {
+async fn time_plan(site: &Site, cluster: &str) -> anyhow::Result<u64> {
     let mut operator = site.operator()?;
-    let wanted = documents::wrap(&request(cluster)?);
+    let wanted = documents::to_document(&request(cluster)?);
     let began = std::time::Instant::now();
     let answer = tokio::time::timeout(ANSWER_MAX, operator.plan(wanted)).await??;
     let took = millis(began.elapsed());
     let answer: PlanResponse = documents::read("PlanAnswer", Some(answer.get_ref()))?;
-    ensure!(answer.ready, "it is not ready: {:?}", against(&answer));
+    ensure!(answer.ready, "it is not ready: {:?}", blocking_reasons(&answer));
     Ok(took)
 }

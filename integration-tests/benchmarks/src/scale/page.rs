@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::agents::Fleet;
 use super::site::Site;
-use super::{ANSWER_MAX, Arguments, campaign, idle, tell, watchers};
+use super::{ANSWER_MAX, Arguments, campaign, idle, record_row, watchers};
 use crate::table::{Aim, Row, Samples, kib, ms};
 use integration_tests::browser::send;
 
@@ -25,35 +25,35 @@ const PAUSED: &str = ">paused</span>";
 pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
     let (clusters, viewers) = (arguments.clusters, arguments.watchers);
     let fleet = Fleet::start(site);
-    fleet.play_clusters(site, ("f", clusters * campaign::HOSTS), false)?;
-    fleet.all_connected(clusters * campaign::HOSTS).await?;
-    fleet.all_looked().await?;
+    fleet.spawn_clusters(site, ("f", clusters * campaign::HOSTS), false)?;
+    fleet.wait_connected(clusters * campaign::HOSTS).await?;
+    fleet.wait_probed().await?;
     let rollout = watchers::start(site, "f0").await?;
     let time = Duration::from_secs(arguments.idle_seconds);
     let before = idle::watch_one(site.process()?, time).await?;
-    let (one, _) = view(site, &rollout, 1, arguments.events).await?;
-    let (all, _viewing) = view(site, &rollout, viewers, arguments.events).await?;
+    let (one, _) = measure_viewers(site, &rollout, 1, arguments.events).await?;
+    let (all, _viewing) = measure_viewers(site, &rollout, viewers, arguments.events).await?;
     let after = idle::watch_one(site.process()?, time).await?;
     let mut rows = Vec::new();
     let what =
         format!("the page of {clusters} clusters, an event to the last of {viewers} viewers, p99");
-    let row =
-        Row::new(what, ms(all.percentile(99))).beside("one viewer", Some(ms(one.percentile(99))));
+    let row = Row::new(what, ms(all.percentile(99)))
+        .with_baseline("one viewer", Some(ms(one.percentile(99))));
     let note = format!("median {} ms, one viewer {} ms", all.median(), one.median());
-    tell(&mut rows, row.aim(Aim::Below(ms(1_000))).note(note));
+    record_row(&mut rows, row.with_goal(Aim::Below(ms(1_000))).with_note(note));
     let row = Row::new("coordinator with these viewers, resident", kib(after.memory.resident));
     let note = format!(
         "{:.1} % of a processor without them, {:.1} % with them",
         before.cpu_percent, after.cpu_percent
     );
-    let row = row.beside("without", Some(kib(before.memory.resident)));
-    tell(&mut rows, row.aim(Aim::Below(kib(256 << 10))).note(note));
+    let row = row.with_baseline("without", Some(kib(before.memory.resident)));
+    record_row(&mut rows, row.with_goal(Aim::Below(kib(256 << 10))).with_note(note));
     Ok(rows)
 }
 
 /// Returns the page's address and a cookie.
 async fn log_in(site: &Site) -> anyhow::Result<(String, String)> {
-    let mut web = WebClient::new(site.files("operator").channel(&site.address)?);
+    let mut web = WebClient::new(site.tls_files("operator").channel(&site.address)?);
     let link = web.login(Empty {}).await?.into_inner().url;
     let answer = send(Request::post(&link).body(String::new())?).await?;
     let cookie = answer.headers().get(header::SET_COOKIE).context("a cookie")?.to_str()?;
@@ -63,7 +63,7 @@ async fn log_in(site: &Site) -> anyhow::Result<(String, String)> {
 
 /// Connects this many viewers, each over its own connection, and pauses and resumes the rollout. Returns the times from
 /// each request until the last viewer has the changed list, and the viewers.
-async fn view(
+async fn measure_viewers(
     site: &Site,
     rollout: &str,
     viewers: usize,

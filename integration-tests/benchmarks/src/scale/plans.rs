@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use super::agents::Fleet;
 use super::facts::Cluster;
 use super::site::Site;
-use super::{Arguments, one_plan, tell};
+use super::{Arguments, record_row, time_plan};
 use crate::table::{Aim, Figure, Row, Samples, ms};
 
 /// Host agents of other clusters, three for each.
@@ -29,31 +29,32 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
     let mut rows = Vec::new();
     let fleet = Fleet::start(site);
     let planned = Arc::new(RwLock::new(Cluster::new(NAME, arguments.planned)?));
-    fleet.play(site, &planned, false)?;
-    fleet.play_clusters(site, ("c", OTHERS), true)?;
-    fleet.all_connected(arguments.planned + OTHERS).await?;
+    fleet.spawn_cluster(site, &planned, false)?;
+    fleet.spawn_clusters(site, ("c", OTHERS), true)?;
+    fleet.wait_connected(arguments.planned + OTHERS).await?;
     fleet.measuring.store(true, Ordering::Relaxed);
     tokio::time::sleep(CALM).await;
     let calm = fleet.longest_echo();
     let lost = fleet.lost.load(Ordering::Relaxed);
 
-    let few = plan(site, &planned, |it| it.set_places(FEW_PLACES, 100_000)).await;
+    let few = time_plans(site, &planned, |it| it.set_placements(FEW_PLACES, 100_000)).await;
     let few = few.context("a plan with few places")?.median;
     fleet.longest_echo();
     let row = |what: &str, took: &Took| {
-        let row = Row::new(what, took.median).beside(&format!("{FEW_PLACES} places"), Some(few));
+        let row =
+            Row::new(what, took.median).with_baseline(&format!("{FEW_PLACES} places"), Some(few));
         let note = format!("the first one, with which the places came: {}", took.first);
-        row.aim(Aim::Below(ms(1_000))).note(note)
+        row.with_goal(Aim::Below(ms(1_000))).with_note(note)
     };
-    let many = plan(site, &planned, |it| it.set_places(arguments.places, 125)).await;
+    let many = time_plans(site, &planned, |it| it.set_placements(arguments.places, 125)).await;
     let many = many.context("a plan with many places")?;
     let busy = fleet.longest_echo();
-    tell(&mut rows, row(&format!("a plan, chunks in {} places", arguments.places), &many));
+    record_row(&mut rows, row(&format!("a plan, chunks in {} places", arguments.places), &many));
     let what = "longest echo to other host agents meanwhile";
-    tell(&mut rows, Row::new(what, busy).beside("before", Some(calm)));
-    let spread = plan(site, &planned, |it| it.set_spread(5_000, 10_000_000)).await;
+    record_row(&mut rows, Row::new(what, busy).with_baseline("before", Some(calm)));
+    let spread = time_plans(site, &planned, |it| it.set_spread(5_000, 10_000_000)).await;
     let spread = spread.context("a plan for ten million chunks")?;
-    tell(&mut rows, row("a plan, ten million chunks, told by how they are spread", &spread));
+    record_row(&mut rows, row("a plan, ten million chunks, told by how they are spread", &spread));
     let lost = fleet.lost.load(Ordering::Relaxed) - lost;
     ensure!(lost == 0, "{lost} host agents lost their sessions while plans were made");
     Ok(rows)
@@ -66,7 +67,7 @@ struct Took {
 }
 
 /// Changes the cluster's chunk placements and requests plans for it.
-async fn plan(
+async fn time_plans(
     site: &Site,
     planned: &RwLock<Cluster>,
     change: impl FnOnce(&mut Cluster),
@@ -74,7 +75,7 @@ async fn plan(
     change(&mut planned.write());
     let mut took = Vec::new();
     for _ in 0..PLANS {
-        took.push(one_plan(site, NAME).await?);
+        took.push(time_plan(site, NAME).await?);
     }
     let first = ms(took.first().copied().unwrap_or_default());
     Ok(Took { median: took.into_iter().collect::<Samples>().median_ms(), first })

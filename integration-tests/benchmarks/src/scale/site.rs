@@ -36,7 +36,7 @@ impl Site {
         let program = tokio::task::spawn_blocking(Binaries::ensure).await??.grayfin();
         let (address, web) = free_addresses()?;
         let keys = folder.join("pki");
-        certificates::make_ca(&keys)?;
+        certificates::create_ca(&keys)?;
         certificates::issue(&keys, &Identity::Coordinator(1), &keys.join("coordinator"))?;
         certificates::issue(
             &keys,
@@ -64,7 +64,7 @@ impl Site {
     }
 
     /// Kills the coordinator with SIGKILL and starts another on the same files.
-    pub(super) async fn replace(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         self.process.kill().await?;
         self.process = serve(&self.program, &self.folder)?;
         self.wait_up().await
@@ -72,26 +72,26 @@ impl Site {
 
     pub(super) fn process(&self) -> anyhow::Result<ProcessId> {
         let pid = self.process.id().context("the coordinator has ended")?;
-        ProcessId::of(i32::try_from(pid)?).context("the coordinator has ended")
+        ProcessId::from_pid(i32::try_from(pid)?).context("the coordinator has ended")
     }
 
     pub(super) fn pki(&self) -> PathBuf {
         self.folder.join("pki")
     }
 
-    pub(super) fn files(&self, name: &str) -> TlsFiles {
+    pub(super) fn tls_files(&self, name: &str) -> TlsFiles {
         let file = |suffix: &str| self.pki().join(format!("{name}.{suffix}"));
         TlsFiles { ca: self.pki().join("ca.pem"), cert: file("pem"), key: file("key") }
     }
 
     /// Makes a connection of an operator.
     pub(super) fn operator(&self) -> anyhow::Result<OperatorClient<Channel>> {
-        let client = OperatorClient::new(self.files("operator").channel(&self.address)?);
+        let client = OperatorClient::new(self.tls_files("operator").channel(&self.address)?);
         Ok(client.max_decoding_message_size(grayfin_proto::MESSAGE_MAX))
     }
 
     /// The end of the coordinator's log.
-    pub(super) fn log(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let log = std::fs::read(self.folder.join("coordinator.log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log).into_owned();
         let lines: Vec<&str> = log.lines().collect();

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::agents::Fleet;
 use super::site::Site;
-use super::{ANSWER_MAX, Arguments, idle, request, tell};
+use super::{ANSWER_MAX, Arguments, idle, record_row, request};
 use crate::table::{Aim, Row, Samples, ms};
 use integration_tests::processes::ProcessId;
 
@@ -28,19 +28,19 @@ const QUIET: Duration = Duration::from_millis(150);
 
 pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
     let fleet = Fleet::start(site);
-    fleet.play_clusters(site, ("watched", HOSTS), false)?;
-    fleet.all_connected(HOSTS).await?;
+    fleet.spawn_clusters(site, ("watched", HOSTS), false)?;
+    fleet.wait_connected(HOSTS).await?;
     let rollout = start(site, "watched0").await?;
-    let one = watch(site, &rollout, 1, arguments.events).await?;
-    let own = ProcessId::of(i32::try_from(std::process::id())?).context("this process")?;
-    let both = || anyhow::Ok((idle::used_ms(site.process()?)?, idle::used_ms(own)?));
+    let one = measure_watchers(site, &rollout, 1, arguments.events).await?;
+    let own = ProcessId::from_pid(i32::try_from(std::process::id())?).context("this process")?;
+    let both = || anyhow::Ok((idle::cpu_time_ms(site.process()?)?, idle::cpu_time_ms(own)?));
     let before = both()?;
-    let all = watch(site, &rollout, arguments.watchers, arguments.events).await?;
+    let all = measure_watchers(site, &rollout, arguments.watchers, arguments.events).await?;
     let after = both()?;
     let mut rows = Vec::new();
     let what = format!("an event to the last of {} watchers, p99", arguments.watchers);
-    let row =
-        Row::new(what, ms(all.percentile(99))).beside("one watcher", Some(ms(one.percentile(99))));
+    let row = Row::new(what, ms(all.percentile(99)))
+        .with_baseline("one watcher", Some(ms(one.percentile(99))));
     let note = format!(
         "median {} ms, one watcher {} ms; in all the coordinator used {} ms of a processor, and the watchers {} ms",
         all.median(),
@@ -48,7 +48,7 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
         after.0.saturating_sub(before.0),
         after.1.saturating_sub(before.1)
     );
-    tell(&mut rows, row.aim(Aim::Below(ms(50))).note(note));
+    record_row(&mut rows, row.with_goal(Aim::Below(ms(50))).with_note(note));
     Ok(rows)
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
 pub(super) async fn start(site: &Site, cluster: &str) -> anyhow::Result<String> {
     let wish = StartRequest {
         request_id: "bench-scale".to_owned(),
-        request: Some(documents::wrap(&request(cluster)?)),
+        request: Some(documents::to_document(&request(cluster)?)),
         plan_hash: String::new(),
     };
     let answer = site.operator()?.start(wish).await?.into_inner();
@@ -69,7 +69,7 @@ type Arrived = (Instant, Vec<u8>);
 
 /// Connects this many watchers, each over its own connection, and pauses and resumes the rollout. Returns the times
 /// from each request until the last watcher has the event.
-async fn watch(
+async fn measure_watchers(
     site: &Site,
     rollout: &str,
     watchers: usize,

@@ -14,7 +14,7 @@ use grayfin_types::{
 
 fn promise(driver: &mut Driver, token: u64) -> Result<(), Code> {
     let cluster = CLUSTER.parse().unwrap();
-    match fence::promise(&driver.state, &authority(1, 1), &cluster, Token(token), None) {
+    match fence::check_promise(&driver.state, &authority(1, 1), &cluster, Token(token), None) {
         PromiseVerdict::Record(body) => {
             driver.write(body);
             Ok(())
@@ -51,7 +51,13 @@ fn a_promise_says_for_which_host_it_was_given() {
     let cluster = CLUSTER.parse().unwrap();
     let ask = |driver: &mut Driver, token, held: &str| {
         let held = held.parse().unwrap();
-        match fence::promise(&driver.state, &authority(1, 1), &cluster, Token(token), Some(&held)) {
+        match fence::check_promise(
+            &driver.state,
+            &authority(1, 1),
+            &cluster,
+            Token(token),
+            Some(&held),
+        ) {
             PromiseVerdict::Record(body) => driver.write(body),
             PromiseVerdict::Already => {}
             PromiseVerdict::Refuse(refusal) => panic!("{refusal:?}"),
@@ -99,35 +105,35 @@ fn one_lock_covers_the_whole_machine() {
     plan.cluster = "risk".parse().unwrap();
     let mut other = order(1, 6, Task::Run { plan });
     other.cluster = "risk".parse().unwrap();
-    let OrderVerdict::Record(body, _) = fence::order(&driver.state, &other, "b") else {
+    let OrderVerdict::Record(body, _) = fence::check_order(&driver.state, &other, "b") else {
         unreachable!()
     };
     let EntryBody::Ordered { answer, .. } = &*body else { unreachable!() };
     assert_eq!(answer.code, Some(Code::LockOpen));
     driver.write(*body);
-    assert_eq!(driver.state.open_lock(), Some(Token(5)));
+    assert_eq!(driver.state.open_token(), Some(Token(5)));
 }
 
 #[test]
 fn authorities_only_ever_grow() {
     let mut driver = Driver::default();
-    assert_eq!(fence::authority(&driver.state, &authority(1, 1)), Ok(AuthorityRank::Higher));
+    assert_eq!(fence::check_authority(&driver.state, &authority(1, 1)), Ok(AuthorityRank::Higher));
     driver.write(EntryBody::Raised { authority: authority(2, 7) });
-    assert_eq!(fence::authority(&driver.state, &authority(2, 7)), Ok(AuthorityRank::Known));
-    assert_eq!(fence::authority(&driver.state, &authority(2, 8)), Ok(AuthorityRank::Higher));
-    let unproven = fence::authority(&driver.state, &authority(3, 1)).unwrap_err();
+    assert_eq!(fence::check_authority(&driver.state, &authority(2, 7)), Ok(AuthorityRank::Known));
+    assert_eq!(fence::check_authority(&driver.state, &authority(2, 8)), Ok(AuthorityRank::Higher));
+    let unproven = fence::check_authority(&driver.state, &authority(3, 1)).unwrap_err();
     assert_eq!(unproven.code, Code::CoordinatorRefused);
     let mut stranger = authority(9, 9);
     stranger.group = "other".to_owned();
     let mut nobody = authority(9, 9);
     nobody.group = String::new();
     for old in [authority(2, 6), authority(1, 99), stranger, nobody] {
-        assert_eq!(fence::authority(&driver.state, &old).unwrap_err().code, Code::TokenStale);
+        assert_eq!(fence::check_authority(&driver.state, &old).unwrap_err().code, Code::TokenStale);
         let mut late = order(1, 5, Task::Run { plan: plan() });
         late.authority = old.clone();
-        assert!(matches!(fence::order(&driver.state, &late, "b"), OrderVerdict::Refuse(_)));
+        assert!(matches!(fence::check_order(&driver.state, &late, "b"), OrderVerdict::Refuse(_)));
         let cluster = CLUSTER.parse().unwrap();
-        let asked = fence::promise(&driver.state, &old, &cluster, Token(9), None);
+        let asked = fence::check_promise(&driver.state, &old, &cluster, Token(9), None);
         assert!(matches!(asked, PromiseVerdict::Refuse(_)));
         assert!(!driver.try_write(EntryBody::Raised { authority: old }));
     }
@@ -137,7 +143,7 @@ fn authorities_only_ever_grow() {
 fn an_order_runs_once_and_is_answered_alike_for_ever() {
     let mut driver = Driver::default();
     let run = order(4, 5, Task::Run { plan: plan() });
-    let OrderVerdict::Record(body, _) = fence::order(&driver.state, &run, "b") else {
+    let OrderVerdict::Record(body, _) = fence::check_order(&driver.state, &run, "b") else {
         unreachable!()
     };
     let EntryBody::Ordered { answer: first, .. } = (*body).clone() else { unreachable!() };
@@ -146,30 +152,33 @@ fn an_order_runs_once_and_is_answered_alike_for_ever() {
     for term in [1, 2] {
         let mut again = run.clone();
         again.authority = authority(1, term);
-        assert_eq!(fence::order(&driver.state, &again, "b"), OrderVerdict::Repeat(first.clone()));
+        assert_eq!(
+            fence::check_order(&driver.state, &again, "b"),
+            OrderVerdict::Repeat(first.clone())
+        );
     }
     for older in [0, 1, 3] {
         let late = order(older, 5, Task::Abort);
         assert!(
-            matches!(fence::order(&driver.state, &late, "b"), OrderVerdict::Refuse(_)),
+            matches!(fence::check_order(&driver.state, &late, "b"), OrderVerdict::Refuse(_)),
             "{older}"
         );
     }
     // Another installation counts its own orders.
     let mut other = order(1, 0, Task::Stage { plan: plan() });
     other.cluster = "risk".parse().unwrap();
-    assert!(matches!(fence::order(&driver.state, &other, "b"), OrderVerdict::Record(..)));
+    assert!(matches!(fence::check_order(&driver.state, &other, "b"), OrderVerdict::Record(..)));
 }
 
 #[test]
 fn another_order_under_a_number_that_was_used_gets_no_answer_of_the_first() {
     let mut driver = Driver::default();
     let stage = order(4, 0, Task::Stage { plan: plan() });
-    let OrderVerdict::Record(body, first) = fence::order(&driver.state, &stage, "b") else {
+    let OrderVerdict::Record(body, first) = fence::check_order(&driver.state, &stage, "b") else {
         unreachable!()
     };
     driver.write(*body);
-    assert_eq!(fence::order(&driver.state, &stage, "b"), OrderVerdict::Repeat(first));
+    assert_eq!(fence::check_order(&driver.state, &stage, "b"), OrderVerdict::Repeat(first));
     let mut of_another = stage.clone();
     of_another.rollout = "other".parse().unwrap();
     let mut later_plan = plan();
@@ -181,14 +190,14 @@ fn another_order_under_a_number_that_was_used_gets_no_answer_of_the_first() {
         order(4, 0, Task::Stage { plan: later_plan }),
     ];
     for other in others {
-        let verdict = fence::order(&driver.state, &other, "b");
+        let verdict = fence::check_order(&driver.state, &other, "b");
         assert!(matches!(verdict, OrderVerdict::Refuse(_)), "{verdict:?}");
     }
     // Numbers count anew after the coordinators were restored: it is not known to be the same.
     driver.write(EntryBody::Welcomed { authority: authority(2, 1), membership: 0 });
     let mut restored = stage;
     restored.authority = authority(2, 1);
-    assert!(matches!(fence::order(&driver.state, &restored, "b"), OrderVerdict::Refuse(_)));
+    assert!(matches!(fence::check_order(&driver.state, &restored, "b"), OrderVerdict::Refuse(_)));
 }
 
 #[test]
@@ -198,7 +207,7 @@ fn a_refused_order_uses_its_number_up() {
     let number = driver.number;
     driver.finish_well();
     let again = order(number, 5, Task::Close);
-    let OrderVerdict::Repeat(answer) = fence::order(&driver.state, &again, "b") else {
+    let OrderVerdict::Repeat(answer) = fence::check_order(&driver.state, &again, "b") else {
         unreachable!()
     };
     assert!(!answer.accepted, "what was refused once stays refused under its number");
@@ -228,7 +237,7 @@ fn orders_that_do_not_fit_are_refused_with_their_reason() {
     for (token, task, code) in rows {
         let order = order(1, token, task.clone());
         let state = Driver::default().state;
-        let OrderVerdict::Record(body, _) = fence::order(&state, &order, "b") else {
+        let OrderVerdict::Record(body, _) = fence::check_order(&state, &order, "b") else {
             unreachable!()
         };
         let EntryBody::Ordered { answer, .. } = *body else { unreachable!() };
@@ -239,7 +248,7 @@ fn orders_that_do_not_fit_are_refused_with_their_reason() {
         assert!(!running.order(4, task), "an older token");
     }
     assert!(!running.order(6, Task::Close), "a token that is not open");
-    assert_eq!(running.state.open_lock(), Some(Token(5)));
+    assert_eq!(running.state.open_token(), Some(Token(5)));
 }
 
 #[test]
@@ -274,7 +283,7 @@ fn canary_orders_are_owed_until_they_are_answered() {
 #[test]
 fn a_removed_coordinator_and_a_copy_from_before_the_growth_are_not_listened_to() {
     let mut driver = Driver::default();
-    let welcome = |driver: &mut Driver, term, membership| match fence::welcome(
+    let welcome = |driver: &mut Driver, term, membership| match fence::check_welcome(
         &driver.state,
         &authority(1, term),
         membership,
@@ -302,7 +311,7 @@ fn a_removed_coordinator_and_a_copy_from_before_the_growth_are_not_listened_to()
 #[test]
 fn a_higher_incarnation_needs_the_operators_act_for_it() {
     let mut driver = Driver::default();
-    driver.write(fence::welcome(&driver.state, &authority(1, 9), 12, None).unwrap().unwrap());
+    driver.write(fence::check_welcome(&driver.state, &authority(1, 9), 12, None).unwrap().unwrap());
     let act = |group: &str, from, to| RecoveryAct {
         group: group.to_owned(),
         from: Incarnation(from),
@@ -312,7 +321,7 @@ fn a_higher_incarnation_needs_the_operators_act_for_it() {
         at_ms: 1,
     };
     let raised = |driver: &Driver, recovery_act: Option<&RecoveryAct>| {
-        fence::welcome(&driver.state, &authority(2, 1), 0, recovery_act)
+        fence::check_welcome(&driver.state, &authority(2, 1), 0, recovery_act)
             .map_err(|refusal| refusal.code)
     };
     let refused = Err(Code::CoordinatorRefused);
@@ -321,10 +330,10 @@ fn a_higher_incarnation_needs_the_operators_act_for_it() {
         assert_eq!(raised(&driver, Some(&other)), refused, "{other:?}");
     }
     // Nor by an order or a promise in a session that began lower.
-    assert!(fence::authority(&driver.state, &authority(2, 1)).is_err());
+    assert!(fence::check_authority(&driver.state, &authority(2, 1)).is_err());
     let body = raised(&driver, Some(&act("g", 1, 2))).unwrap().unwrap();
     driver.write(body);
     assert_eq!(driver.state.membership, 0, "places in a log compare within one incarnation");
-    assert_eq!(fence::authority(&driver.state, &authority(2, 1)), Ok(AuthorityRank::Known));
-    assert!(fence::welcome(&driver.state, &authority(1, 99), 99, None).is_err());
+    assert_eq!(fence::check_authority(&driver.state, &authority(2, 1)), Ok(AuthorityRank::Known));
+    assert!(fence::check_welcome(&driver.state, &authority(1, 99), 99, None).is_err());
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_agent_core::guard::{GuardInput, judge};
+use grayfin_agent_core::guard::{GuardInput, check_safety};
 use grayfin_types::{
     Code, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement, RaftGroup, ZoneFacts},
@@ -88,7 +88,7 @@ fn ask_with(
         fact_age_max_ms: 15_000,
         capacity_overridden,
     };
-    judge(&question).map_err(|refusal| refusal.code)
+    check_safety(&question).map_err(|refusal| refusal.code)
 }
 
 fn ask(facts: &ClusterFacts, gone: &[&str]) -> Result<String, Code> {
@@ -193,7 +193,7 @@ fn a_host_of_which_nothing_runs_takes_no_replica_away() {
             fact_age_max_ms: 15_000,
             capacity_overridden: false,
         };
-        judge(&question).map_err(|refusal| refusal.code)
+        check_safety(&question).map_err(|refusal| refusal.code)
     };
     let words = judged(&facts).unwrap();
     assert!(words.starts_with("2 of 3 controllers and 2 of 3 data nodes stay"), "{words}");

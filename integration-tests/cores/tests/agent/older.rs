@@ -25,7 +25,7 @@ fn a_lock_of_a_build_that_did_not_know_a_step_goes_on_from_where_it_is() {
     for step in Step::ALL.into_iter().filter(|step| *step > Step::Guard) {
         let mut driver = Driver::at(step);
         read_without(&mut driver, Step::Stage);
-        assert_eq!(driver.lock().current(), Some(step));
+        assert_eq!(driver.lock().current_step(), Some(step));
         assert_eq!(driver.finish_well(), Some(SequenceState::Up), "{step}");
         assert!(!driver.trace(0).contains(&"started stage 1".to_owned()), "{step}");
     }
@@ -42,7 +42,7 @@ fn a_lock_that_such_a_build_has_ended_is_read() {
 #[test]
 fn no_step_is_left_out_of_what_is_written() {
     let mut driver = Driver::running();
-    let token = driver.state.open_lock().unwrap();
+    let token = driver.state.open_token().unwrap();
     for event in [
         Event::Started { step: Step::Guard, attempt: 1 },
         Event::Started { step: Step::Upgrade, attempt: 1 },

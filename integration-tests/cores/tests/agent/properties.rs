@@ -64,7 +64,7 @@ fn fail(action: &NextAction) -> Option<ActionOutcome> {
 /// Sends an order; tells whether it was taken (not merely answered again).
 fn send(driver: &mut Driver, order: &entries::Order) -> bool {
     let boot_id = driver.boot_id();
-    match fence::order(&driver.state, order, &boot_id) {
+    match fence::check_order(&driver.state, order, &boot_id) {
         OrderVerdict::Record(body, _) => {
             let EntryBody::Ordered { answer, .. } = &*body else { unreachable!() };
             let taken = answer.accepted;
@@ -82,11 +82,11 @@ fn check(before: &State, entry: &LedgerEntry, after: &State) {
         assert!(lock.token > after.floor, "an open token is above the floor");
         if lock.first_start {
             for step in [Step::Stop, Step::Backup, Step::Upgrade] {
-                assert!(lock.done(step), "nothing is undone after the first start: {step}");
+                assert!(lock.is_done(step), "nothing is undone after the first start: {step}");
             }
         }
-        if lock.begun(Step::Upgrade) && !lock.first_start {
-            assert!(lock.begun(Step::Stop), "nothing is replaced before all is stopped");
+        if lock.has_begun(Step::Upgrade) && !lock.first_start {
+            assert!(lock.has_begun(Step::Stop), "nothing is replaced before all is stopped");
         }
     }
     match (&before.lock, &after.lock) {
@@ -99,7 +99,7 @@ fn check(before: &State, entry: &LedgerEntry, after: &State) {
     if let EntryBody::Sequence { event: Event::Started { step: Step::Upgrade, .. }, .. } =
         &entry.body
     {
-        assert!(before.lock.as_ref().unwrap().done(Step::Backup), "backup before upgrade");
+        assert!(before.lock.as_ref().unwrap().is_done(Step::Backup), "backup before upgrade");
     }
 }
 
@@ -148,8 +148,13 @@ fn live(script: &[Happens]) -> Driver {
             }
             Happens::Promise { token } => {
                 let cluster = common::CLUSTER.parse().unwrap();
-                let asked =
-                    fence::promise(&driver.state, &authority(1, 1), &cluster, Token(*token), None);
+                let asked = fence::check_promise(
+                    &driver.state,
+                    &authority(1, 1),
+                    &cluster,
+                    Token(*token),
+                    None,
+                );
                 if let PromiseVerdict::Record(body) = asked {
                     assert!(driver.state.lock.is_none(), "a promise with an open lock");
                     driver.write(body);
@@ -206,7 +211,7 @@ proptest! {
         for (position, entry) in (1u64..).zip(&driver.entries) {
             let text = serde_json::to_vec(entry).unwrap();
             prop_assert_eq!(&serde_json::from_slice::<LedgerEntry>(&text).unwrap(), entry);
-            if let Some(report) = entries::report_of(&host, position, "", entry) {
+            if let Some(report) = entries::entry_report(&host, position, "", entry) {
                 prop_assert_eq!(report.position, position);
                 let tells = matches!(entry.body, EntryBody::Sequence { .. } | EntryBody::Ordered { .. });
                 prop_assert!(tells, "{:?}", entry.body);

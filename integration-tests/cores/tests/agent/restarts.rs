@@ -108,7 +108,7 @@ fn an_operators_close_waits_until_the_host_is_at_an_end() {
         forget: false,
     };
     let taken = |driver: &Driver, stale_ledger| {
-        let judged = fence::readmission(
+        let judged = fence::check_readmission(
             &driver.state,
             &authority(1, 1),
             &readmit,

@@ -324,7 +324,7 @@ fn an_order_that_comes_between_intent_and_act_wins() {
     driver.turn(&mut |_| None);
     let NextAction::Run { intents, .. } = driver.next() else { unreachable!() };
     assert!(driver.order(5, Task::Undo));
-    let token = driver.state.open_lock().unwrap();
+    let token = driver.state.open_token().unwrap();
     for event in intents {
         assert!(!driver.try_write(EntryBody::Sequence { token, event }));
     }
@@ -531,7 +531,8 @@ fn a_backup_is_reported_with_its_name_and_size() {
     driver.event(Event::Journal { step: Step::Backup, key: BACKUP_TAKEN.to_owned(), value });
     driver.finish_well();
     let host = common::HOST.parse().unwrap();
-    let reports = driver.entries.iter().filter_map(|entry| entries::report_of(&host, 1, "", entry));
+    let reports =
+        driver.entries.iter().filter_map(|entry| entries::entry_report(&host, 1, "", entry));
     let taken: Vec<(Step, VerifiedBackup)> = reports
         .filter_map(|report| {
             let ReportKind::Finished { backup, .. } = report.happened else { return None };

@@ -24,21 +24,22 @@ fn staging_is_begun_again_after_a_crash_and_ends_once() {
     let mut driver = Driver::default();
     assert!(driver.order(0, Task::Stage { plan: plan() }));
     for attempt in 1..=2 {
-        let StagingAction::Run { intent, .. } = staging::next(staged(&driver), None) else {
+        let StagingAction::Run { intent, .. } = staging::next_action(staged(&driver), None) else {
             unreachable!()
         };
         assert_eq!(intent, StagingEvent::Started { attempt });
         driver.write(body(1, intent));
         driver.crash();
     }
-    let StagingAction::Write(event) = staging::next(staged(&driver), Some(&Ok(success()))) else {
+    let StagingAction::Write(event) = staging::next_action(staged(&driver), Some(&Ok(success())))
+    else {
         unreachable!()
     };
     driver.write(body(1, event.clone()));
-    assert_eq!(staging::next(staged(&driver), None), StagingAction::Rest);
+    assert_eq!(staging::next_action(staged(&driver), None), StagingAction::Rest);
     assert!(!driver.try_write(body(1, event)), "it ends once");
     let told =
-        entries::report_of(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
+        entries::entry_report(&common::HOST.parse().unwrap(), 4, "c", &driver.entries[3]).unwrap();
     assert_eq!((told.step, told.token, told.position), (Step::Stage, Token(0), 4));
     assert!(told.cluster.is_some(), "a machine may serve several");
 }
@@ -58,7 +59,7 @@ fn failures_end_it_and_so_do_crashes_without_end() {
     let mut driver = Driver::default();
     assert!(driver.order(0, Task::Stage { plan: plan() }));
     let failed = Err(failure(Step::Stage));
-    let StagingAction::Write(event) = staging::next(staged(&driver), Some(&failed)) else {
+    let StagingAction::Write(event) = staging::next_action(staged(&driver), Some(&failed)) else {
         unreachable!()
     };
     driver.write(body(1, event));
@@ -69,7 +70,7 @@ fn failures_end_it_and_so_do_crashes_without_end() {
         driver.write(body(2, StagingEvent::Started { attempt }));
     }
     let StagingAction::Write(StagingEvent::Failed { code, .. }) =
-        staging::next(staged(&driver), None)
+        staging::next_action(staged(&driver), None)
     else {
         unreachable!()
     };

@@ -3,7 +3,7 @@
 use grayfin_agent_core::{
     EntryBody, LedgerEntry, fold,
     state::RecordedSettings,
-    temporary_settings::{calls_left, changes},
+    temporary_settings::{may_have_pending_calls, planned_changes},
 };
 use grayfin_types::{
     ClusterId, Token,
@@ -30,8 +30,9 @@ fn write(driver: &mut Driver, asked: TemporarySettings, changed: Vec<TemporarySe
 #[test]
 fn what_was_there_before_is_noted_once_and_stays_until_it_is_restored() {
     let mut driver = Driver::default();
-    let of =
-        |driver: &Driver, asked, interval_s| changes(&driver.state, &cluster(), &asked, interval_s);
+    let of = |driver: &Driver, asked, interval_s| {
+        planned_changes(&driver.state, &cluster(), &asked, interval_s)
+    };
     let own = TemporarySetting::RestartInterval { original_s: 30 };
     let first = of(&driver, asked(1, Some(5)), Some(30));
     assert_eq!(first, [RECOVERY, own], "the value of this controller, not that of another one");
@@ -54,7 +55,7 @@ fn what_was_there_before_is_noted_once_and_stays_until_it_is_restored() {
 #[test]
 fn a_ledger_that_knows_of_nothing_restores_what_the_coordinators_know() {
     let driver = Driver::default();
-    let of = |asked, interval_s| changes(&driver.state, &cluster(), &asked, interval_s);
+    let of = |asked, interval_s| planned_changes(&driver.state, &cluster(), &asked, interval_s);
     assert_eq!(of(asked(2, None), Some(0)), [RECOVERY, INTERVAL]);
     assert_eq!(of(asked(2, Some(5)), Some(0)), [RECOVERY, INTERVAL]);
     let own = TemporarySetting::RestartInterval { original_s: 30 };
@@ -69,7 +70,7 @@ fn a_ledger_that_knows_of_nothing_restores_what_the_coordinators_know() {
 #[test]
 fn what_an_earlier_process_asked_is_awaited_before_all_counts_as_restored() {
     let mut driver = Driver::default();
-    let left = |driver: &Driver, asked| calls_left(&driver.state, &cluster(), &asked);
+    let left = |driver: &Driver, asked| may_have_pending_calls(&driver.state, &cluster(), &asked);
     assert!(!left(&driver, asked(1, Some(5))));
     write(&mut driver, asked(1, Some(5)), vec![RECOVERY]);
     assert!(!left(&driver, asked(2, Some(5))) && left(&driver, asked(2, None)));
@@ -84,7 +85,7 @@ fn what_an_earlier_process_asked_is_awaited_before_all_counts_as_restored() {
 #[test]
 fn a_new_ledger_waits_for_calls_of_which_the_one_before_it_knew() {
     let mut driver = Driver::default();
-    let left = |driver: &Driver, asked| calls_left(&driver.state, &cluster(), &asked);
+    let left = |driver: &Driver, asked| may_have_pending_calls(&driver.state, &cluster(), &asked);
     assert!(left(&driver, asked(2, None)) && left(&driver, asked(2, Some(5))));
     write(&mut driver, asked(2, None), Vec::new());
     assert!(!left(&driver, asked(3, Some(6))));
@@ -97,10 +98,10 @@ fn what_an_older_host_agent_had_changed_is_still_to_be_restored() {
     let lines = include_str!("../ledger-with-debts.jsonl").lines();
     let entries: Vec<LedgerEntry> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
     let state = fold(&entries).unwrap();
-    let known = state.temporary(&cluster());
+    let known = state.recorded_settings(&cluster());
     assert_eq!(
         known,
         RecordedSettings { changed: vec![RECOVERY, INTERVAL], ..RecordedSettings::default() }
     );
-    assert_eq!(changes(&state, &cluster(), &asked(2, None), Some(0)), [RECOVERY, INTERVAL]);
+    assert_eq!(planned_changes(&state, &cluster(), &asked(2, None), Some(0)), [RECOVERY, INTERVAL]);
 }

@@ -29,7 +29,7 @@ fn a_host_that_is_lent_stays_so_whatever_happens_but_the_end_of_its_tool() {
     assert_eq!(driver.finish_well(), Some(SequenceState::Lent));
     assert!(!driver.order(5, Task::Close));
     let cluster = CLUSTER.parse().unwrap();
-    let promise = fence::promise(&driver.state, &authority(1, 1), &cluster, Token(6), None);
+    let promise = fence::check_promise(&driver.state, &authority(1, 1), &cluster, Token(6), None);
     assert!(matches!(promise, fence::PromiseVerdict::Refuse(_)));
 
     assert!(driver.order(5, Task::Retry));
@@ -70,7 +70,7 @@ fn no_host_is_lent_without_a_guard_of_this_boot_or_after_an_abort() {
     let mut driver = ordered();
     assert_eq!(driver.finish(refuses(Step::Guard)).as_ref().map(kind), Some("refused"));
     assert!(driver.order(5, Task::Retry));
-    while !driver.lock().done(Step::Guard) {
+    while !driver.lock().is_done(Step::Guard) {
         driver.turn(&mut |_| None);
     }
     let mut rebooted = driver.clone();

@@ -51,7 +51,7 @@ fn broken_upgrade(action: &NextAction, back: bool) -> Option<ActionOutcome> {
 /// A host that is down goes on to the new version only if its ledger says that this lock has stopped it.
 #[test]
 fn a_retry_is_told_what_a_failed_undoing_has_left_down() {
-    let left = |driver: &Driver| driver.lock().left_down().map(<[NodeAlias]>::to_vec);
+    let left = |driver: &Driver| driver.lock().nodes_left_down().map(<[NodeAlias]>::to_vec);
     let mut driver = Driver::running();
     assert_eq!(left(&driver), None, "nothing was stopped yet");
     driver.finish(|action| broken_upgrade(action, false));
@@ -59,7 +59,7 @@ fn a_retry_is_told_what_a_failed_undoing_has_left_down() {
     assert!(driver.order(5, Task::Retry));
     driver.crash();
     assert_eq!(left(&driver), Some(vec!["node43".parse().unwrap()]));
-    while driver.lock().current() != Some(Step::Upgrade) {
+    while driver.lock().current_step() != Some(Step::Upgrade) {
         driver.turn(&mut |_| None);
     }
     assert_eq!(left(&driver), None, "the guard has answered");
@@ -82,9 +82,9 @@ fn a_host_that_was_down_from_the_beginning_may_go_on_to_the_new_version_too() {
         }
         _ => broken_upgrade(action, false),
     });
-    assert_eq!(driver.lock().left_down(), None, "nobody retries yet");
+    assert_eq!(driver.lock().nodes_left_down(), None, "nobody retries yet");
     assert!(driver.order(5, Task::Retry));
-    assert_eq!(driver.lock().left_down(), Some(&[][..]));
+    assert_eq!(driver.lock().nodes_left_down(), Some(&[][..]));
 }
 
 /// Somebody may have started the old version by hand before he retried.

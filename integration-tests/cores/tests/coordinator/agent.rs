@@ -22,7 +22,7 @@ use grayfin_types::{
     reason::Observed,
     rollout::{CanaryStatus, EngineRows},
     step::{Effect, Step},
-    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings, add},
+    temporary_settings::{TemporaryFacts, TemporarySetting, TemporarySettings, merge_changes},
 };
 
 use crate::model::{Model, cluster};
@@ -251,7 +251,7 @@ impl FakeHostAgent {
         if asked.version > self.asked.version && self.asleep.is_none() {
             // A ledger that knows of nothing takes over what coordinators know.
             if self.asked.version == 0 && asked.version > 1 {
-                add(&mut self.changed, asked.changes.iter().copied());
+                merge_changes(&mut self.changed, asked.changes.iter().copied());
             }
             self.asked = asked.clone();
         }
@@ -271,7 +271,10 @@ impl FakeHostAgent {
                 }
                 TemporarySetting::SuspendedRecovery => *effect,
             });
-            add(&mut self.changed, here.filter(|effect| self.unsupported != Some(*effect)));
+            merge_changes(
+                &mut self.changed,
+                here.filter(|effect| self.unsupported != Some(*effect)),
+            );
         }
         for effect in &self.changed {
             match effect {
@@ -330,7 +333,7 @@ impl FakeHostAgent {
         let Some(permit) = self.permit.take_if(|it| it.request == request) else { return };
         if !allowed {
             self.core.finish(Err((Code::NoGo, "it failed")));
-        } else if self.core.going_down(&permit.nodes) {
+        } else if self.core.record_going_down(&permit.nodes) {
             permit.nodes.iter().for_each(|node| model.set_up(node, false, now_ms));
         }
         self.began_ms = now_ms;

@@ -100,7 +100,7 @@ fn a_cache_above_half_of_the_memory_blocks_and_names_its_node() {
         value: "4".to_owned(),
         place: "cluster.cfg".to_owned(),
     };
-    bench.cluster().settings = Observed::Known(SettingsFacts::of(vec![mended]));
+    bench.cluster().settings = Observed::Known(SettingsFacts::from_values(vec![mended]));
     assert_eq!(find(&assessed(&bench), "olap-cache-above-half"), None);
     bench.goes(Gate::StartBlockers);
 }

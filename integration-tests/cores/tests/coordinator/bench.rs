@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use grayfin_coordinator_core::gates::{Gate, GateInput, GatePhase, ask, passes};
+use grayfin_coordinator_core::gates::{Gate, GateInput, GatePhase, evaluate_gates, is_passing};
 use grayfin_types::{
     Code, HostId,
     cluster::ClusterFacts,
@@ -76,8 +76,8 @@ impl Bench {
     }
 
     pub(crate) fn find(&self, gate: Gate) -> (Decision, bool) {
-        let finding = self.with_input(|input| ask([gate], input).remove(0));
-        let passes = passes(&finding);
+        let finding = self.with_input(|input| evaluate_gates([gate], input).remove(0));
+        let passes = is_passing(&finding);
         (finding.decision, passes)
     }
 

@@ -35,7 +35,7 @@ fn status(world: &World) -> RolloutStatus {
 }
 
 fn set_window(world: &mut World, is_open: bool) {
-    if !world.state.fleet.is_bounded(&crate::model::cluster()) {
+    if !world.state.fleet.has_time_limits(&crate::model::cluster()) {
         let (from_ms, until_ms) = (1_700_000_000_000, 1_800_000_000_000);
         wish(world, FleetAction::Freeze { from_ms, until_ms, select: Selector::default() });
     }
@@ -113,7 +113,7 @@ fn a_halt_slows_it_down_and_it_is_known_at_every_moment_that_writes_go_on() {
     for _ in 0..20 {
         assert!(status(&world).situation.unwrap().canary.starts_with("writes go on"));
         let rollout = &world.state.rollouts[&world.id];
-        assert!(!impact::of(&world.state, &world.view, rollout, world.now_ms).urgent);
+        assert!(!impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);
         world.step();
     }
     assert_idles(&mut world);

@@ -50,7 +50,7 @@ fn neighbour(world: &mut World) {
         ledger_id: LedgerId::new("l").unwrap(),
         fences: BTreeMap::from([(other, fence)]),
     };
-    world.view.connected(&stranger, connection);
+    world.view.on_connected(&stranger, connection);
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn assert_stands_first(world: &World) {
     assert!(status.hosts.iter().all(|it| it.phase != HostPhase::Done));
     let hosts = lists::hosts(&world.state, &world.view, world.now_ms);
     assert_eq!(hosts[0].problems[0].code, Code::LossUnacknowledged);
-    assert!(impact::of_all(&world.state, &world.view, world.now_ms).urgent);
+    assert!(impact::for_fleet(&world.state, &world.view, world.now_ms).urgent);
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn explain_names_the_way_of_a_host_that_only_its_upgrade_can_start() {
     wish.overrides = vec![("nodes-up".to_owned(), "the new ones refuse db1".to_owned())];
     let answer = world.start(&wish);
     assert!(answer.ready, "{:#?}", answer.findings);
-    assert!(!fleet::found(&answer).blocked, "the same word does for a whole fleet");
+    assert!(!fleet::preflight_outcome(&answer).blocked, "the same word does for a whole fleet");
     world.finish(RolloutState::Succeeded);
     assert_eq!(world.granted(), [host(1)]);
     assert!(world.model.nodes.iter().all(|n| n.up && n.version == version(NEW)));
@@ -94,7 +94,7 @@ fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
     let mut wish = request(CanarySpec::Off);
     let plain = world.start(&wish);
     let passes = |gate: &str| {
-        plain.findings.iter().find(|found| found.gate == gate).unwrap().decision.passes()
+        plain.findings.iter().find(|found| found.gate == gate).unwrap().decision.is_pass()
     };
     assert!(!passes("nodes-up"));
     let down = plain.findings.iter().find(|found| found.gate == "nodes-up").unwrap();
@@ -104,7 +104,7 @@ fn a_dead_host_that_has_the_only_copy_of_a_chunk_is_upgraded_next() {
     wish.overrides = vec![("nodes-up".to_owned(), "the new ones refuse db1".to_owned())];
     let answer = world.start(&wish);
     assert!(answer.ready, "{:#?}", answer.findings);
-    let in_fleet = fleet::found(&answer);
+    let in_fleet = fleet::preflight_outcome(&answer);
     assert!(in_fleet.blocked, "a word for a whole fleet does not do here: {in_fleet:?}");
     assert_eq!(in_fleet.reason.map(|why| why.code), Some(Code::ReplicaAtRisk));
     let plan = answer.plan.unwrap();
@@ -147,7 +147,7 @@ fn a_host_that_is_down_is_not_upgraded_while_another_controller_is_missing() {
     wish.overrides = vec![("nodes-up".to_owned(), "db3 does not start any more".to_owned())];
     let answer = world.start(&wish);
     assert!(!answer.ready);
-    let stops = answer.findings.iter().filter(|f| !f.decision.passes() && f.overridden.is_none());
+    let stops = answer.findings.iter().filter(|f| !f.decision.is_pass() && f.overridden.is_none());
     let gates: Vec<&str> = stops.map(|finding| finding.gate.as_str()).collect();
     assert!(gates.contains(&"controller-quorum"), "{gates:?}");
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{decide, found, status},
+    fleet::{campaign_status, decide, preflight_outcome},
     gates::Gate,
     state::{
         CampaignStage, CloseAs, HostLock, LockStage, Rollout,
@@ -77,7 +77,7 @@ fn launched() -> World {
 fn next_stage(world: &mut World) -> Option<CampaignStage> {
     let now_ms = world.now_ms;
     world.view.fleet.wall_ms = 1_700_000_000_000 + now_ms;
-    world.view.supervise(&world.state, now_ms);
+    world.view.track_down_nodes(&world.state, now_ms);
     let decided = decide(&world.state, &world.view, now_ms);
     decided.commands.iter().find_map(|cmd| match cmd {
         Cmd::Fleet(FleetCmd::Advance { to, .. }) => Some(*to),
@@ -103,12 +103,15 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
     }];
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
-    let found = found(&PlanResponse { preflight: Some(lists::bare_preflight(&answer)), ..answer });
+    let found = preflight_outcome(&PlanResponse {
+        preflight: Some(lists::preflight_summary(&answer)),
+        ..answer
+    });
     let campaign = CampaignId::new("c1").unwrap();
     world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
     assert_eq!(next_stage(&mut world), None);
     let campaign = world.state.fleet.active().unwrap();
-    let told = status(&world.state, &world.view, campaign, world.now_ms);
+    let told = campaign_status(&world.state, &world.view, campaign, world.now_ms);
     assert_eq!(told.code, Some(Code::PackageMissing), "{told:?}");
     for way in ["grayfin package add FILE", "grayfin fleet skip trade"] {
         assert!(told.remedy.contains(way), "{way}: {told:?}");
@@ -149,8 +152,9 @@ fn to_be_approved() -> World {
         clusters: BTreeSet::from([far()]),
         ..enrol(&host(9), 1, "ledger-db9")
     }));
-    let first = Wave { clusters: BTreeSet::from([far()]), approval: true, ..Wave::of_all("far") };
-    let waves = vec![first, Wave::of_all("others")];
+    let first =
+        Wave { clusters: BTreeSet::from([far()]), approval: true, ..Wave::catch_all("far") };
+    let waves = vec![first, Wave::catch_all("others")];
     let strategies = BTreeMap::from([("careful".to_owned(), Strategy { waves })]);
     let settings = Box::new(FleetConfig { strategies, ..FleetConfig::default() });
     wish(&mut world, FleetAction::Declare { settings });
@@ -184,7 +188,7 @@ fn a_cluster_that_is_taken_up_again_after_its_wave_can_be_approved() {
         FleetAction::Steer { campaign: None, steer: CampaignAction::Retry { cluster: far() } },
     );
     let campaign = world.state.fleet.active().unwrap();
-    let told = status(&world.state, &world.view, campaign, world.now_ms);
+    let told = campaign_status(&world.state, &world.view, campaign, world.now_ms);
     assert_eq!(told.code, Some(Code::ApprovalMissing), "{told:?}");
     wish(&mut world, FleetAction::Steer { campaign: None, steer: CampaignAction::Approve });
     assert!(world.state.fleet.active().unwrap().is_approved(0));
@@ -213,7 +217,7 @@ fn against(world: &mut World, cluster: &ClusterId) -> Option<Code> {
     let start = RolloutStart {
         request_id: format!("{cluster} at {}", world.now_ms),
         rollout: "r2".parse().unwrap(),
-        plan: Plan::bare(cluster.clone(), version(NEW), Vec::new()),
+        plan: Plan::minimal(cluster.clone(), version(NEW), Vec::new()),
         findings: Vec::new(),
         by: "ann".to_owned(),
     };
@@ -243,10 +247,10 @@ fn recovery_is_not_suspended_while_a_host_waits_for_a_partner() {
     asked.recovery = Some(RecoveryPolicy::Suspend);
     assert!(world.start(&asked).ready);
     let first = earlier(&world);
-    world.until("it is to be suspended", |w| w.state.asked(&cluster()).lock.is_some());
+    world.until("it is to be suspended", |w| w.state.requested_settings(&cluster()).lock.is_some());
     world.state.rollouts.insert(first.id.clone(), first);
     partner(&mut world);
-    world.until("it goes on", |w| w.state.asked(&cluster()).changes.is_empty());
+    world.until("it goes on", |w| w.state.requested_settings(&cluster()).changes.is_empty());
     assert!(world.granted().is_empty() && world.state.locks.is_empty());
     let waiting = &world.state.rollouts[&world.id].waiting;
     assert!(waiting.iter().any(|why| why.code == Code::PartnerBusy), "{waiting:?}");
@@ -269,7 +273,7 @@ fn a_cluster_goes_on_when_the_host_of_a_partner_that_began_later_is_done() {
     };
     let (id, run) = (later.id.clone(), &mut later.hosts[0]);
     (run.host, run.token) = (host(9), Some(Token(1)));
-    run.ordered(Step::Start);
+    run.on_ordered(Step::Start);
     let lock = HostLock {
         token: Token(1),
         host: host(9),
@@ -293,8 +297,8 @@ fn a_cluster_goes_on_when_the_host_of_a_partner_that_began_later_is_done() {
 
     world.state.locks.remove(&dr);
     let run = &mut world.state.rollouts.get_mut(&id).unwrap().hosts[0];
-    run.close_ordered(Some(CloseAs::Done));
-    run.released(world.now_ms);
+    run.on_close_ordered(Some(CloseAs::Done));
+    run.on_released(world.now_ms);
     world.finish(RolloutState::Succeeded);
 }
 

@@ -22,7 +22,7 @@ use crate::{
 #[test]
 fn a_healthy_cluster_passes_every_gate() {
     let bench = Bench::new(3);
-    for gate in Gate::asked(GatePhase::Start) {
+    for gate in Gate::for_phase(GatePhase::Start) {
         bench.goes(gate);
     }
 }
@@ -417,11 +417,11 @@ fn with_level_0_replicas_may_share_a_host() {
 fn no_override_exists_for_the_rules_that_have_none() {
     for gate in Gate::ALL {
         let hard = ["S1", "S2", "S3", "S6", "S8", "S12"].contains(&gate.rule());
-        assert!(!(hard && gate.overridable()), "{}", gate.name());
-        assert_eq!(Gate::named(gate.name()), Some(gate));
+        assert!(!(hard && gate.is_overridable()), "{}", gate.name());
+        assert_eq!(Gate::from_name(gate.name()), Some(gate));
     }
     for gate in [Gate::ControllerQuorum, Gate::RaftGroups, Gate::ReplicaElsewhere] {
-        assert!(!gate.overridable());
+        assert!(!gate.is_overridable());
     }
     let names: BTreeSet<_> = Gate::ALL.iter().map(|g| g.name()).collect();
     assert_eq!(names.len(), Gate::ALL.len());

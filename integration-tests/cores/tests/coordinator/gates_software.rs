@@ -48,7 +48,7 @@ fn compat_wants_a_level_a_patch_or_a_reason() {
                 node.version = Observed::Known(version(from));
             }
         }
-        assert_eq!(bench.ask(Gate::Compat).passes(), goes, "{from}");
+        assert_eq!(bench.ask(Gate::Compat).is_pass(), goes, "{from}");
     }
     for node in &mut bench.host(1).nodes {
         node.version = Observed::Known(version("2.00.6.4"));
@@ -96,7 +96,7 @@ fn a_build_that_has_ended_is_continued_by_another() {
             (package.file, package.version) = (file.to_owned(), version(target));
         }
         bench.target = target.to_owned();
-        bench.ask(Gate::Variant).passes()
+        bench.ask(Gate::Variant).is_pass()
     };
     assert!(!set("3.00.4_JIT", "DolphinDB_Linux64_V3.00.6.zip", "3.00.6"));
     assert!(set("3.00.4_JIT", "DolphinDB_Linux64_V3.00.6_ABI.zip", "3.00.6_ABI"));
@@ -146,7 +146,7 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
         let (kind, name) = ("plugin".to_owned(), loaded.to_owned());
         let loaded = MemoryObject { node: alias("node1"), kind, name, provided_for: true };
         host.memory = Observed::Known(vec![loaded]);
-        bench.ask(Gate::Plugins).passes()
+        bench.ask(Gate::Plugins).is_pass()
     };
     assert!(passes("3.00.2", "3.00.3", "3.00.2", "zip"), "no node has loaded it");
     assert!(!passes("3.00.2", "3.00.3", "3.00.2", "aws"));

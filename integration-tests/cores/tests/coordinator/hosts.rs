@@ -61,7 +61,7 @@ fn change(known: &mut Enrolment, dice: &mut Dice) {
         2 | 3 => {
             let rollout = RolloutId::new("r").unwrap();
             let (of, kind) = (cluster(dice.roll(6)), OrderKind::Close);
-            known.push(&of, Token(1), kind, &rollout, OrderBody::Nothing);
+            known.push_order(&of, Token(1), kind, &rollout, OrderBody::Nothing);
         }
         _ => known.outboxes.values_mut().for_each(|outbox| outbox.pending.clear()),
     }
@@ -73,10 +73,10 @@ fn check(hosts: &Hosts, what: &str) {
     for number in 0..7 {
         let cluster = cluster(number);
         let plain = hosts.values().filter(|e| e.clusters.contains(&cluster)).collect();
-        let found = hosts.claiming(&cluster).collect();
+        let found = hosts.in_cluster(&cluster).collect();
         assert_eq!(names(found), names(plain), "{what}: hosts of {cluster}");
     }
-    let plain = hosts.values().filter(|e| e.awaits_answers()).collect();
+    let plain = hosts.values().filter(|e| e.has_pending_orders()).collect();
     assert_eq!(names(hosts.with_orders().collect()), names(plain), "{what}: orders");
     let plain: BTreeSet<ClusterId> =
         hosts.values().flat_map(|e| e.clusters.iter().cloned()).collect();

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use grayfin_coordinator_core::{
     Cmd, Response, StampedCmd, State, View, apply, decide,
-    gates::{Gate, GateInput, GatePhase, ask, passes},
+    gates::{Gate, GateInput, GatePhase, evaluate_gates, is_passing},
     locks,
     state::{
         StagingProgress,
@@ -124,8 +124,9 @@ impl Group {
     /// Asks a gate before a host is held.
     fn passes(&self, gate: Gate, rollout: &RolloutId, host: &HostId) -> bool {
         let (view, rollout) = (View::default(), &self.0.rollouts[rollout]);
-        let input = GateInput::of_rollout(&self.0, &view, rollout, GatePhase::Grant, Some(host), 1);
-        ask([gate], &input).iter().all(passes)
+        let input =
+            GateInput::for_rollout(&self.0, &view, rollout, GatePhase::Grant, Some(host), 1);
+        evaluate_gates([gate], &input).iter().all(is_passing)
     }
 
     fn promise(&mut self, host: &HostId, name: &str, token: Token) {
@@ -187,7 +188,7 @@ fn a_machine_that_serves_two_clusters_has_one_lock_over_both() {
     let token = group.allot(&a, &host(2)).unwrap();
     let held = &group.0.locks[&cluster("a")];
     assert_eq!(held.covers, BTreeSet::from([cluster("a"), cluster("b")]));
-    let missing = locks::missing(&group.0, held);
+    let missing = locks::missing_promises(&group.0, held);
     assert_eq!(missing, [(host(1), cluster("a")), (host(3), cluster("b"))]);
     // Meanwhile no host of the other cluster is taken, not even one that is in that alone.
     assert_eq!(group.allot(&b, &host(3)), None);
@@ -302,7 +303,7 @@ fn progress_of_preparing_a_machine_for_one_cluster_is_recorded_once_and_for_that
     group.start("a");
     group.start("b");
     let mut view = View::default();
-    view.progress(Report {
+    view.record_progress(Report {
         host: host(1),
         token: Token(0),
         cluster: Some(cluster("a")),

@@ -61,7 +61,7 @@ fn a_wait_for_a_person_is_told_once_when_it_has_lasted() {
         .until("it says what it waits for", |w| w.state.rollouts[&w.id].waiting_since_ms.is_some());
     let since_ms = world.state.rollouts[&world.id].waiting_since_ms.unwrap();
     let late = |world: &World, after_ms| {
-        WaitTracker::default().overdue(&world.state, since_ms + 900_000, after_ms)
+        WaitTracker::default().overdue_waits(&world.state, since_ms + 900_000, after_ms)
     };
     assert_eq!(late(&world, 900_001), []);
     let [act] = &late(&world, 900_000)[..] else { panic!("one wait") };
@@ -89,9 +89,9 @@ fn what_ends_by_itself_needs_nobody() {
     };
     let (recovering, missing) = (wait(Code::ChunksRecovering), wait(Code::AgentMissing));
     world.apply(recovering);
-    assert_eq!(WaitTracker::default().overdue(&world.state, u64::MAX, 1), []);
+    assert_eq!(WaitTracker::default().overdue_waits(&world.state, u64::MAX, 1), []);
     world.apply(missing);
-    assert_eq!(WaitTracker::default().overdue(&world.state, u64::MAX, 1).len(), 1);
+    assert_eq!(WaitTracker::default().overdue_waits(&world.state, u64::MAX, 1).len(), 1);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_host_that_stays_down_is_told_though_other_reasons_come_and_go() {
         let wait = Cmd::Waiting { rollout: world.id.clone(), reasons: reasons.collect() };
         world.apply(wait);
         let now_ms = wall_ms(world);
-        let late = waits.overdue(&world.state, now_ms, AFTER_MS);
+        let late = waits.overdue_waits(&world.state, now_ms, AFTER_MS);
         world.now_ms += minutes * 60_000;
         late
     };

@@ -177,7 +177,7 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
         Trouble::Sequence(Fault::Fail(_)) | Trouble::NotRecovered => {}
     }
     let rollout = &world.state.rollouts[&world.id];
-    let named = operator_actions::possible(&world.state, rollout).contains(&verb);
+    let named = operator_actions::possible_actions(&world.state, rollout).contains(&verb);
     let what = format!("{verb:?} after {trouble:?}");
     if let No(refusal) = does {
         let before = world.state.clone();
@@ -214,7 +214,7 @@ fn check(trouble: Trouble, verb: RolloutAction, does: Does) {
                 let run = w.state.rollouts[&w.id].host(&host(2)).unwrap();
                 match run.sequence() {
                     Some(SequenceState::Undone { .. }) => true,
-                    Some(SequenceState::Refused { .. }) => !run.disturbed(),
+                    Some(SequenceState::Refused { .. }) => !run.is_disturbed(),
                     _ => false,
                 }
             });
@@ -275,7 +275,7 @@ fn explain_answers_in_every_trouble() {
             _ => "not needed: ",
         };
         assert!(told.way_back.starts_with(back), "{trouble:?}: {}", told.way_back);
-        for verb in VERBS.map(RolloutAction::word).into_iter().filter(|_| back == "yes: ") {
+        for verb in VERBS.map(RolloutAction::subcommand).into_iter().filter(|_| back == "yes: ") {
             let given = told.commands.iter().any(|line| line.contains(verb));
             assert!(given || !told.way_back.contains(verb), "{verb}: {}", told.way_back);
         }
@@ -324,7 +324,7 @@ fn of_a_host_whose_ledger_is_old_only_verbs_that_are_accepted_are_named() {
         world
     };
     let world = old();
-    let named = operator_actions::possible(&world.state, &world.state.rollouts[&world.id]);
+    let named = operator_actions::possible_actions(&world.state, &world.state.rollouts[&world.id]);
     assert!(!named.is_empty());
     for verb in VERBS {
         let answer = old().control(action(verb));
@@ -348,7 +348,7 @@ fn while_a_host_is_being_undone_only_an_abort_is_taken() {
     }
     let rollout = &world.state.rollouts[&world.id];
     assert_eq!(
-        operator_actions::possible(&world.state, rollout),
+        operator_actions::possible_actions(&world.state, rollout),
         [RolloutAction::Watch, RolloutAction::Abort]
     );
     assert_eq!(world.control(ControlAction::Abort), Response::Done);

@@ -3,9 +3,9 @@
 use grayfin_coordinator_core::{
     Cmd, Response,
     gates::Gate,
-    packages::{lines, offered},
+    packages::{offers_for, package_lines},
     state::commands::{ControlAction, PackageAction, PackageRequest},
-    status_view::waits,
+    status_view::describe_waits,
 };
 use grayfin_types::{
     Code,
@@ -43,7 +43,7 @@ fn add(world: &mut World, file: &str, digest: &str) -> Response {
 
 fn says(bench: &mut Bench, number: usize, file: &str, arrival: TransferState) {
     let one = PackageTransfer { cluster: cluster(), file: file.to_owned(), arrival };
-    bench.world.view.packages.last_report(&host(number), 1, vec![one]);
+    bench.world.view.packages.record_report(&host(number), 1, vec![one]);
 }
 
 #[test]
@@ -58,7 +58,11 @@ fn a_host_without_the_package_waits_while_it_travels() {
     bench.holds(Gate::Package, Code::PackageTravels, FILE);
     let found = bench.ask(Gate::Package);
     assert!(found.reasons()[0].evidence.contains("100 of 400 MiB"), "{found:?}");
-    assert_eq!(waits(found.reasons())[0].who, Responsible::Itself, "nobody has to do anything");
+    assert_eq!(
+        describe_waits(found.reasons())[0].who,
+        Responsible::Itself,
+        "nobody has to do anything"
+    );
     says(&mut bench, 2, FILE, TransferState::There);
     bench.holds(Gate::Package, Code::PackageTravels, "db2");
     says(&mut bench, 2, FILE, TransferState::Stuck { why: "the disk is full".to_owned() });
@@ -136,7 +140,7 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
         assert_eq!(add(&mut bench.world, file, "ab"), Response::Done);
     }
     let needed = |bench: &Bench, file: &str| {
-        let all = offered(&bench.world.state, &bench.world.view, &host(1));
+        let all = offers_for(&bench.world.state, &bench.world.view, &host(1));
         all.iter().find(|one| one.file == file).unwrap().needed
     };
     for (file, expected) in files {
@@ -146,7 +150,7 @@ fn a_host_fetches_what_its_cluster_could_be_upgraded_to() {
         node.version = Observed::Known(version(NEW));
     }
     assert!(!needed(&bench, FILE), "it runs it already");
-    let shown = lines(&bench.world.state, &bench.world.view);
+    let shown = package_lines(&bench.world.state, &bench.world.view);
     let line = shown.iter().find(|line| line.file == FILE).unwrap();
     let arrivals: Vec<&TransferState> = line.hosts.iter().map(|host| &host.arrival).collect();
     assert_eq!(arrivals, [&TransferState::NotNeeded, &TransferState::Unknown]);

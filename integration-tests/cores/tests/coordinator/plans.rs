@@ -20,7 +20,7 @@ use crate::{
 };
 
 fn code_of(answer: &PlanResponse, gate: &str) -> Option<Code> {
-    let finding = answer.findings.iter().find(|f| f.gate == gate && !f.decision.passes())?;
+    let finding = answer.findings.iter().find(|f| f.gate == gate && !f.decision.is_pass())?;
     finding.decision.reasons().first().map(|r| r.code)
 }
 
@@ -169,7 +169,7 @@ fn an_override_is_shown_with_its_reason_and_author() {
     let name = Gate::PartitionCapacity.name();
     let finding = answer.findings.iter().find(|f| f.gate == name).unwrap();
     assert_eq!(finding.overridden.as_deref(), Some("no new partitions (`ann`)"));
-    assert!(!finding.decision.passes());
+    assert!(!finding.decision.is_pass());
 }
 
 #[test]
@@ -243,11 +243,11 @@ fn hosts_are_looked_at_deeply_until_the_last_question_is_answered() {
         looks.iter().filter(|look| look.package.is_some()).count()
     };
     for _ in 1..20 {
-        world.view.answered(&cluster());
+        world.view.finish_probe_request(&cluster());
         assert_eq!(deep(&world), 3);
     }
-    world.view.answered(&cluster());
+    world.view.finish_probe_request(&cluster());
     assert_eq!(deep(&world), 0);
-    world.view.demand(&cluster(), Some(version(NEW)), world.now_ms + 5_000);
+    world.view.request_probes(&cluster(), Some(version(NEW)), world.now_ms + 5_000);
     assert_eq!(deep(&world), 3);
 }

@@ -200,11 +200,11 @@ fn a_node_that_restarts_within_the_day_ends_the_proof_and_a_reboot_begins_the_da
 
 /// The next upgrade of the cluster, as far as the state needs it.
 fn next_upgrade(world: &World, evidence: Option<EvidenceKind>) -> Cmd {
-    let hosts =
-        (1..=3).map(|number| HostPlan { from: Some(version(NEW)), ..HostPlan::bare(host(number)) });
+    let hosts = (1..=3)
+        .map(|number| HostPlan { from: Some(version(NEW)), ..HostPlan::minimal(host(number)) });
     let source = "somebody".to_owned();
     let evidence = evidence.map(|kind| Evidence { kind, source, first: false });
-    let bare = Plan::bare(cluster(), version("2.00.8.13"), hosts.collect());
+    let bare = Plan::minimal(cluster(), version("2.00.8.13"), hosts.collect());
     let compatibility = Compatibility { evidence, ..bare.compatibility.clone() };
     Cmd::Start(Box::new(RolloutStart {
         request_id: format!("next-{}", world.now_ms),

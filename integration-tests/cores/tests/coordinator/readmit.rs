@@ -23,7 +23,7 @@ use crate::{
 
 fn prove(world: &World, number: usize) -> Result<ControlAction, Vec<Code>> {
     let of = (&world.state, &world.view);
-    lost_state::prove(of.0, of.1, &cluster(), &host(number), world.now_ms)
+    lost_state::check_readmission(of.0, of.1, &cluster(), &host(number), world.now_ms)
         .map_err(|against| against.iter().map(|why| why.code).collect())
 }
 

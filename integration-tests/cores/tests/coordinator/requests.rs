@@ -54,8 +54,9 @@ fn an_id_of_an_earlier_release_hides_no_request_and_its_log_means_what_it_did() 
 fn a_start_is_a_repeat_only_if_it_asks_for_the_same() {
     let mut world = World::started(3, CanarySpec::Off);
     let first = request(CanarySpec::Off);
-    let is_other =
-        |world: &World, asked| requests::is_other_start(&world.state, "start-r1", asked, &hasher);
+    let is_other = |world: &World, asked| {
+        requests::is_start_id_reused(&world.state, "start-r1", asked, &hasher)
+    };
     let newer = PlanRequest { target: "2.00.9.4".to_owned(), ..first.clone() };
     let slower = PlanRequest { soak_ms: Some(600_000), ..first.clone() };
     let colleague = PlanRequest { by: "bob".to_owned(), ..first.clone() };

@@ -33,7 +33,7 @@ fn three_hosts_are_upgraded_one_by_one_with_the_leaders_host_last() {
     assert_eq!(world.leaders_host_at, [host(1)]);
     let rollout = &world.state.rollouts[&world.id];
     assert_eq!((rollout.leader_changes, world.model.elections), (1, 1));
-    assert!(rollout.hosts.iter().all(|h| h.phase() == HostPhase::Done && !h.disturbed()));
+    assert!(rollout.hosts.iter().all(|h| h.phase() == HostPhase::Done && !h.is_disturbed()));
     assert!(world.agents.values().all(|a| a.lock.is_none() && a.runs == 1));
 }
 
@@ -122,10 +122,10 @@ fn a_status_says_how_far_the_soak_is() {
         let rollout = &world.state.rollouts[&world.id];
         let recorded = rollout.waiting.iter().find(|why| why.code == Code::Soaking);
         let Some(recorded) = recorded.filter(|_| world.granted().len() == 1) else { continue };
-        let live = lists::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
+        let live = lists::rollout_status(&world.state, rollout, Some((&world.view, world.now_ms)));
         assert!(!live.stale);
         told.extend(live.waiting.into_iter().map(|why| why.evidence));
-        let old = lists::rollout(&world.state, rollout, None);
+        let old = lists::rollout_status(&world.state, rollout, None);
         assert!(old.stale);
         assert_eq!(old.waiting, std::slice::from_ref(recorded));
         let soaks = |body: &&EventBody| {
@@ -181,7 +181,7 @@ fn only_the_host_that_writes_is_heard_about_the_canary() {
     let (state, id, now_ms) = (world.state.clone(), world.id.clone(), world.now_ms);
     let told = CanaryStatus { lost: 77, ..CanaryStatus::default() };
     for (from, lost) in [(other, 0), (writer, 77)] {
-        world.view.canary_report(&state, &id, &from, epoch, told.clone(), now_ms);
+        world.view.record_canary_report(&state, &id, &from, epoch, told.clone(), now_ms);
         assert_eq!(world.view.canaries[&id].value.status.lost, lost, "{from}");
     }
 }
@@ -209,9 +209,11 @@ fn short_waits_are_not_told_and_long_ones_are() {
 fn rows_that_were_read_back_are_counted_once_however_often_it_is_said() {
     let mut world = World::started(3, CanarySpec::New { rows_per_second: 100 });
     let canary = |w: &World| w.state.rollouts[&w.id].canary.clone();
-    world.until("rows are read back", |w| canary(w).rounds == 1 && canary(w).checked());
+    world.until("rows are read back", |w| canary(w).rounds == 1 && canary(w).is_round_answered());
     let answers = canary(&world).checks;
-    world.until("they are read back again", |w| canary(w).rounds == 2 && canary(w).checked());
+    world.until("they are read back again", |w| {
+        canary(w).rounds == 2 && canary(w).is_round_answered()
+    });
     let total = canary(&world).total(None);
     for (host, check) in answers {
         let (rollout, epoch) = (world.id.clone(), canary(&world).epoch);

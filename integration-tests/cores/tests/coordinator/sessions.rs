@@ -19,10 +19,10 @@ fn sessions_that_overlap_leave_the_newest_one_connected() {
     // However the beginnings and ends of two sessions mix.
     for order in [[1, 2], [2, 1]] {
         let mut view = View::default();
-        order.into_iter().for_each(|session| view.connected(&host, connection(session)));
-        view.disconnected(&host, 1, 5);
+        order.into_iter().for_each(|session| view.on_connected(&host, connection(session)));
+        view.on_disconnected(&host, 1, 5);
         assert!(view.is_connected(&host), "{order:?}");
-        view.disconnected(&host, 2, 6);
+        view.on_disconnected(&host, 2, 6);
         assert!(!view.is_connected(&host), "{order:?}");
     }
 }
@@ -36,5 +36,5 @@ fn the_looks_of_an_observer_that_was_restarted_are_taken_at_once() {
     world.disconnect(&observer);
     world.connect(&observer);
     let facts = world.model.cluster_facts(&observer, 1, world.now_ms);
-    assert!(world.view.cluster_facts(&world.state, facts, world.now_ms));
+    assert!(world.view.ingest_cluster_facts(&world.state, facts, world.now_ms));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grayfin_coordinator_core::{
     Cmd, Response, decide,
     state::commands::ControlAction,
-    status_view::{canary, hosts, impact, lists},
+    status_view::{describe_canary, hosts, impact, lists},
 };
 use grayfin_types::{
     Code,
@@ -204,8 +204,8 @@ fn a_host_that_gets_its_old_version_back_is_not_said_to_be_upgraded() {
     world.until_at_work(2);
     let rollout = world.state.rollouts.get_mut(&world.id).unwrap();
     let run = rollout.hosts.iter_mut().find(|run| run.host == host(2)).unwrap();
-    run.step_began(Step::Backup, false);
-    run.step_began(Step::Stop, true);
+    run.on_step_began(Step::Backup, false);
+    run.on_step_began(Step::Stop, true);
     let back = now(&world);
     assert_eq!(back.now, "undoing the upgrade of db2, host 1 of 3");
     assert_eq!(back.hosts[0].step, "undoing: stopping");
@@ -282,7 +282,7 @@ fn rows_that_are_still_to_be_read_back_are_counted() {
     let said = |acknowledged, verified, longest_gap_ms| {
         let state = "writing".to_owned();
         let none = CanaryStatus::default();
-        canary(&CanaryStatus { state, acknowledged, verified, longest_gap_ms, ..none })
+        describe_canary(&CanaryStatus { state, acknowledged, verified, longest_gap_ms, ..none })
     };
     assert_eq!(said(0, 0, 0), "no row written yet");
     assert_eq!(said(844, 0, 63), "844 rows written, to be read back, longest gap 63 ms");
@@ -300,7 +300,12 @@ fn the_engines_that_rows_were_read_back_from_are_named() {
     let said = |engines: Vec<EngineRows>| {
         let (acknowledged, verified) =
             engines.iter().fold((0, 0), |sum, it| (sum.0 + it.acknowledged, sum.1 + it.verified));
-        canary(&CanaryStatus { acknowledged, verified, engines, ..CanaryStatus::default() })
+        describe_canary(&CanaryStatus {
+            acknowledged,
+            verified,
+            engines,
+            ..CanaryStatus::default()
+        })
     };
     let olap = rows("OLAP", 9, 8);
     assert_eq!(said(vec![olap.clone()]), "0 lost of 8 rows read back");
@@ -347,7 +352,12 @@ fn only_a_database_that_is_known_to_serve_can_wait_until_the_morning() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until_at_work(1);
     let judge = |world: &World, view: &grayfin_coordinator_core::View, later_ms| {
-        impact::of(&world.state, view, &world.state.rollouts[&world.id], world.now_ms + later_ms)
+        impact::for_rollout(
+            &world.state,
+            view,
+            &world.state.rollouts[&world.id],
+            world.now_ms + later_ms,
+        )
     };
     let changed = |change: &dyn Fn(&mut grayfin_types::cluster::ClusterFacts)| {
         let mut view = world.view.clone();

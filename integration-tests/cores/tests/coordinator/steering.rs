@@ -85,8 +85,8 @@ fn a_kept_retry_counts_in_its_own_turn_only() {
     let mut world = World::started(3, CANARY);
     world.agents.get_mut(&host(2)).unwrap().fault = Some(Fault::Refuse);
     for run in &mut world.state.rollouts.get_mut(&world.id).unwrap().hosts {
-        run.permit_answered(PermitRecord { request: 1, allowed: false }, true);
-        assert!(run.retry_when_up());
+        run.on_permit_answered(PermitRecord { request: 1, allowed: false }, true);
+        assert!(run.should_retry_when_up());
     }
     world.until_state(RolloutState::Halted);
     assert_eq!(world.token(), first_token, "it halts in its first turn");
@@ -193,19 +193,19 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
     assert_eq!(world.rollout_state(), Some(RolloutState::Failed));
     assert_eq!(world.state.broken.len(), 1);
-    assert_eq!(world.agents[&host(2)].open_lock(), Some(token), "nothing was closed");
+    assert_eq!(world.agents[&host(2)].open_token(), Some(token), "nothing was closed");
     // A new rollout holds: the host is down and its agent has the lock open.
     world.id = "r2".parse().unwrap();
     let answer = world.start(&request(CanarySpec::Off));
     assert!(!answer.ready);
-    let says = |gate: &str| answer.findings.iter().any(|f| f.gate == gate && !f.decision.passes());
+    let says = |gate: &str| answer.findings.iter().any(|f| f.gate == gate && !f.decision.is_pass());
     assert!(says("holds-closed") && says("nodes-up"));
     // Its agent brings it up at last, is told to close, and all goes on.
     world.id = "r1".parse().unwrap();
     mend(&mut world);
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     assert_eq!(explained.commands, ["grayfin rollout abort r1"]);
-    assert_eq!(lists::holds(&world.state)[1].state, "broken");
+    assert_eq!(lists::lock_statuses(&world.state)[1].state, "broken");
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();
     world.start_another();
@@ -226,7 +226,7 @@ fn a_retry_finishes_the_host_of_a_broken_lock_that_cannot_go_back() {
             panic!("it has not failed")
         };
         *why = Code::UndoImpossible;
-        run.noted(&failed);
+        run.record_sequence(&failed);
         let token = world.token();
         assert_eq!(world.control(ControlAction::BreakLock { token }), Response::Done);
         let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
@@ -280,10 +280,10 @@ fn a_second_rollout_of_a_cluster_is_refused() {
 fn a_status_says_what_halted_a_rollout_and_which_host_is_locked() {
     let world = failing(Fault::Fail(Step::Start));
     let rollout = &world.state.rollouts[&world.id];
-    let status = lists::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
+    let status = lists::rollout_status(&world.state, rollout, Some((&world.view, world.now_ms)));
     assert!(!status.stale);
     assert_eq!(status.waiting[0].code, Code::StartFailed);
-    let locks = lists::holds(&world.state);
+    let locks = lists::lock_statuses(&world.state);
     assert_eq!((locks[0].state.as_str(), locks[0].host.as_ref()), ("held", Some(&host(2))));
     let lines = lists::hosts(&world.state, &world.view, world.now_ms);
     assert_eq!(lines.len(), 3);

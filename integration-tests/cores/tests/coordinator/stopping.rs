@@ -52,5 +52,5 @@ fn controllers_that_hear_no_sigterm_are_named_and_killed_only_with_an_operators_
     wish.allow_kill = true;
     let answer = world.plan(&wish);
     let finding = answer.findings.iter().find(|f| f.gate == GATE).unwrap();
-    assert!(finding.decision.passes(), "that allows all of it");
+    assert!(finding.decision.is_pass(), "that allows all of it");
 }

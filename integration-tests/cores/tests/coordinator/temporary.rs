@@ -37,7 +37,8 @@ fn down(world: &mut World) {
 }
 
 fn is_restored(world: &World) -> bool {
-    world.state.asked(&cluster()).changes.is_empty() && world.model.changed().is_empty()
+    world.state.requested_settings(&cluster()).changes.is_empty()
+        && world.model.changed().is_empty()
 }
 
 fn all(world: &mut World, cannot_reach: bool) {
@@ -118,7 +119,7 @@ fn a_host_is_not_held_before_every_agent_has_confirmed_and_each_missing_one_is_n
     {
         assert!(why.remedy.contains(way), "{way}: {why:?}");
     }
-    assert!(lists::holds(&world.state)[0].debts[0].starts_with("recovery is suspended"));
+    assert!(lists::lock_statuses(&world.state)[0].debts[0].starts_with("recovery is suspended"));
     all(&mut world, false);
     world.finish(RolloutState::Succeeded);
 }
@@ -127,7 +128,7 @@ fn a_host_is_not_held_before_every_agent_has_confirmed_and_each_missing_one_is_n
 fn a_host_is_held_also_when_a_controller_is_reached_only_after_hours() {
     let mut world = suspending();
     world.agents.get_mut(&host(3)).unwrap().cannot_reach = true;
-    world.until("they are asked for", |w| w.state.asked(&cluster()).lock.is_some());
+    world.until("they are asked for", |w| w.state.requested_settings(&cluster()).lock.is_some());
     world.steps(50);
     world.now_ms += 10_000_000;
     world.steps(50);
@@ -148,7 +149,7 @@ fn nothing_goes_down_before_a_controller_that_forgot_them_has_them_again() {
     }
     world.until_state(RolloutState::Halted);
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap();
-    assert!(!run.disturbed() && run.last_go.is_none(), "it went down unprotected");
+    assert!(!run.is_disturbed() && run.last_go.is_none(), "it went down unprotected");
     all(&mut world, false);
     assert_eq!(world.control(ControlAction::Retry), Response::Done);
     world.finish(RolloutState::Succeeded);
@@ -177,7 +178,7 @@ fn no_next_host_and_no_success_while_one_controller_is_not_restored() {
 fn recovery_is_not_kept_from_what_the_next_host_waits_for() {
     let mut world = suspending();
     all(&mut world, true);
-    world.until("it is to be suspended", |w| w.state.asked(&cluster()).lock.is_some());
+    world.until("it is to be suspended", |w| w.state.requested_settings(&cluster()).lock.is_some());
     world.model.recovery_tasks = 1;
     all(&mut world, false);
     world.until("it may run again", is_restored);
@@ -311,8 +312,8 @@ fn coordinators_that_were_put_back_take_over_what_host_agents_know() {
     let mut world = suspending();
     let before = world.state.clone();
     down(&mut world);
-    let known = world.state.asked(&cluster()).version;
-    assert!(known > before.asked(&cluster()).version);
+    let known = world.state.requested_settings(&cluster()).version;
+    assert!(known > before.requested_settings(&cluster()).version);
     (world.state, world.view) = (before, View::default());
     let (raised, now_ms) = (Incarnation(world.state.incarnation.0 + 1), world.now_ms);
     restore(&mut world.state, raised, "ann did `restore`", now_ms, &hasher);
@@ -331,7 +332,7 @@ fn debts_that_older_coordinators_stored_are_restored() {
     let mut world = World::new(3);
     world.state = serde_json::from_str::<State>(stored).unwrap();
     world.view = View::default();
-    let asked = world.state.asked(&cluster());
+    let asked = world.state.requested_settings(&cluster());
     assert_eq!(asked.lock, Some(world.token()), "the host that is down keeps them");
     let interval = TemporarySetting::RestartInterval { original_s: 60 };
     assert_eq!(asked.changes, [TemporarySetting::SuspendedRecovery, interval]);
@@ -361,7 +362,7 @@ fn how_many_copies_wait_is_told_before_recovery_goes_on() {
     world.model.recovery_tasks = 9;
     // Those to the host itself bring it up to date.
     world.model.copies_to = vec![(alias("node2"), 2), (alias("node3"), 7)];
-    world.until("recovery goes on", |w| w.state.asked(&cluster()).lock.is_none());
+    world.until("recovery goes on", |w| w.state.requested_settings(&cluster()).lock.is_none());
     let told = |body: &EventBody| match body {
         EventBody::Debt { debt: 1, state, detail, .. } if state == "ends" => Some(detail.clone()),
         _ => None,

@@ -61,7 +61,7 @@ fn a_link_that_breaks_while_a_host_is_down_delays_and_nothing_more() {
     for step in [Step::Backup, Step::Upgrade, Step::Start, Step::Join] {
         let mut world = World::started(3, CANARY);
         world.until("db2 is at work", |w| {
-            w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current() == Some(step))
+            w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current_step() == Some(step))
         });
         world.disconnect(&host(2));
         world.steps(60);
@@ -78,7 +78,7 @@ fn a_link_that_breaks_while_a_host_is_down_delays_and_nothing_more() {
 fn a_link_that_breaks_before_a_go_makes_the_host_undo_and_the_rollout_halt() {
     let mut world = World::started(3, CanarySpec::Off);
     world.until("db2 stops", |w| {
-        w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current() == Some(Step::Stop))
+        w.agents[&host(2)].lock.as_ref().is_some_and(|h| h.current_step() == Some(Step::Stop))
     });
     world.disconnect(&host(2));
     world.steps(60);
@@ -233,7 +233,7 @@ fn rows_that_cannot_be_read_back_are_waited_for() {
     let mut world = World::started(3, CANARY);
     world.agents.get_mut(&host(1)).unwrap().rows_unread = 3;
     world.until("unread rows are waited for", |w| {
-        codes(w) == [Code::CanaryDown] && w.state.rollouts[&w.id].canary.checked()
+        codes(w) == [Code::CanaryDown] && w.state.rollouts[&w.id].canary.is_round_answered()
     });
     assert_eq!(world.held(), Some(host(2)), "the lock is kept meanwhile");
     let rounds = world.state.rollouts[&world.id].canary.rounds;
@@ -343,7 +343,7 @@ fn a_host_whose_start_fails_stays_held_until_a_person_decides() {
     let held = &world.state.locks[&cluster()];
     assert_eq!(held.stage, LockStage::Held);
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap();
-    assert!(run.disturbed() && run.phase() == HostPhase::Failed);
+    assert!(run.is_disturbed() && run.phase() == HostPhase::Failed);
 }
 
 #[test]
@@ -408,10 +408,10 @@ fn a_scan_of_the_chunks_by_one_whom_the_others_do_not_follow_is_not_taken() {
     let later = world.now_ms + 5_000;
     let scanned = |w: &World| w.view.clusters[&cluster()].chunks.as_ref().unwrap().scanned_ms;
     let before = scanned(&world);
-    world.view.cluster_facts(&world.state, facts, later);
+    world.view.ingest_cluster_facts(&world.state, facts, later);
     assert_eq!(scanned(&world), before);
     let clear = world.model.cluster_facts(&observer, u64::MAX, later);
-    world.view.cluster_facts(&world.state, clear, later);
+    world.view.ingest_cluster_facts(&world.state, clear, later);
     assert!(scanned(&world) > before);
 }
 
@@ -432,8 +432,13 @@ fn a_host_is_not_done_by_a_scan_of_the_chunks_from_before_it_was_up() {
         (soak.good_since_ms, soak.last_look_ms) = (Some(soak.began_ms), Some(now_ms));
         let host = soak.host.clone();
         let rollout = &world.state.rollouts[&id];
-        let against =
-            gates::failures(&gates::after(&world.state, &world.view, rollout, &host, now_ms));
+        let against = gates::failures(&gates::evaluate_after_host(
+            &world.state,
+            &world.view,
+            rollout,
+            &host,
+            now_ms,
+        ));
         against.iter().any(|why| why.evidence.contains("the host has come up since"))
     };
     assert!(!is_stale(1_999), "while it soaks, the last scan has to do");

@@ -126,7 +126,7 @@ fn exit_codes_that_stand_for_a_signal_or_a_lost_connection_prove_nothing() {
         ("sh", 143, false),
         ("ssh", 255, false),
     ] {
-        assert_eq!(ToolExit::Code(code).is_proof(tool), proof, "{tool} {code}");
+        assert_eq!(ToolExit::Code(code).proves_completion(tool), proof, "{tool} {code}");
     }
 }
 
@@ -168,7 +168,7 @@ fn ending_the_turn_of_a_dead_host_orders_nothing() {
         Response::Done
     );
     assert_eq!(world.control(ControlAction::GiveBack), Response::Done);
-    assert!(!world.state.hosts.get(&host(1)).unwrap().awaits_answers());
+    assert!(!world.state.hosts.get(&host(1)).unwrap().has_pending_orders());
 }
 
 /// A new coordinator may replay such a log, and must reach the state that the others have.

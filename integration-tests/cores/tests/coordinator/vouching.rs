@@ -33,9 +33,9 @@ fn vouch(world: &mut World, host: &HostId, name: &str) -> Response {
 
 /// Returns the wait whose remedy vouches for a host.
 fn offer(world: &World, host: &HostId, fact: VouchedFact) -> Option<Reason> {
-    let command = fact.command(&world.id, host);
+    let command = fact.vouch_command(&world.id, host);
     let rollout = &world.state.rollouts[&world.id];
-    let status = lists::rollout(&world.state, rollout, Some((&world.view, world.now_ms)));
+    let status = lists::rollout_status(&world.state, rollout, Some((&world.view, world.now_ms)));
     status.waiting.into_iter().find(|why| why.remedy.contains(&command))
 }
 
@@ -54,7 +54,7 @@ fn each_host_needs_a_word_of_its_own_and_its_agent_is_told_under_its_lock() {
             world.until("a word is asked for", |it| offer(it, host, fact).is_some());
             world.steps(60);
             let asked = offer(&world, host, fact).unwrap();
-            assert!(asked.evidence.contains("???") && asked.remedy.contains(fact.query()));
+            assert!(asked.evidence.contains("???") && asked.remedy.contains(fact.check_script()));
             let hosts = &world.state.rollouts[&world.id].hosts;
             assert_eq!(hosts.iter().filter(|it| it.phase() == HostPhase::Done).count(), done);
             assert_eq!(vouch(&mut world, host, fact.name()), Response::Done);
@@ -120,7 +120,7 @@ fn after_a_halt_the_first_command_that_is_named_goes_on() {
     world.model.unreadable.push((VouchedFact::Readiness, version(NEW)));
     world.until_state(RolloutState::Halted);
     let explained =
-        lists::explained(&world.state, &world.view, &world.id, world.now_ms, 0).unwrap();
+        lists::explain_with_status(&world.state, &world.view, &world.id, world.now_ms, 0).unwrap();
     let command = "grayfin rollout retry r1 --host db2 --override nodes-ready=REASON";
     assert_eq!(explained.commands[0], command);
     assert_eq!(explained.situation.unwrap().actions[0].command, command);

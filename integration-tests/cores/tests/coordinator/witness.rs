@@ -124,7 +124,7 @@ fn a_host_that_was_held_later_and_has_left_does_not_end_an_earlier_lock() {
     let leave = Cmd::Admission(Admission::Leave { host: host(9), reason, by });
     assert_eq!(world.apply(leave), Response::Done);
 
-    let why = |w: &World| locks::outdated(&w.state, &w.state.locks[&cluster()]);
+    let why = |w: &World| locks::outdated_reason(&w.state, &w.state.locks[&cluster()]);
     assert_eq!(hello(&mut world, 1, said(0, &[(9, later.0)])).0, None);
     assert_eq!(why(&world), None);
     // Of this one nobody here has ever heard.
@@ -140,7 +140,7 @@ fn an_enrolment_proves_nothing_and_an_operators_act_does() {
     let Response::Enrolled { readmit: Some(readmit), .. } = world.apply(anew(said(0, &[]))) else {
         panic!("it takes a floor over")
     };
-    assert_eq!((readmit.floor, readmit.proven()), (Token(7), false));
+    assert_eq!((readmit.floor, readmit.is_proven()), (Token(7), false));
     let taken = LedgerClaims { floor: Token(7), readmitted: Some(readmit.act), ..said(0, &[]) };
     let Response::Enrolled { stale_ledger, .. } = world.apply(anew(taken)) else { panic!() };
     assert!(stale_ledger.is_some_and(|why| why.contains("token 7")), "it may still be half-way");

@@ -179,13 +179,13 @@ impl World {
         let agent = self.agents.get_mut(host).unwrap();
         let hello = Enrol {
             ledger_position: agent.position,
-            last_orders: BTreeMap::from([(cluster(), agent.last_order(&cluster()))]),
+            last_orders: BTreeMap::from([(cluster(), agent.last_order_number(&cluster()))]),
             ..enrol(host, agent.generation.0, &agent.ledger)
         };
         let fence = Fence {
             floor: agent.floor,
-            open_lock: agent.open_lock(),
-            last_order: agent.last_order(&cluster()),
+            open_lock: agent.open_token(),
+            last_order: agent.last_order_number(&cluster()),
         };
         let ledger_id = hello.ledger_id.clone();
         let answer = self.apply(Cmd::Enrol(hello));
@@ -200,7 +200,7 @@ impl World {
             ledger_id,
             fences: BTreeMap::from([(cluster(), fence)]),
         };
-        self.view.connected(host, connection);
+        self.view.on_connected(host, connection);
         self.agent_sessions.insert(host.clone());
     }
 
@@ -210,7 +210,7 @@ impl World {
         let session =
             self.view.hosts.get(host).and_then(|h| h.connection.clone()).map(|c| c.session);
         if let Some(session) = session {
-            self.view.disconnected(host, session, self.now_ms);
+            self.view.on_disconnected(host, session, self.now_ms);
         }
         let agent = self.agents.get_mut(host).unwrap();
         agent.out.clear();
@@ -260,7 +260,7 @@ impl World {
     /// Lets host agents look at the cluster for somebody who asks about an upgrade.
     pub(crate) fn look_around(&mut self, target: &str) {
         for _ in 0..20 {
-            self.view.demand(&cluster(), Some(version(target)), self.now_ms + 5_000);
+            self.view.request_probes(&cluster(), Some(version(target)), self.now_ms + 5_000);
             self.step();
         }
     }
@@ -272,18 +272,18 @@ impl World {
         }
         self.looks.insert(host.clone(), number);
         let agent = &self.agents[host];
-        let standing = standing(&agent.ledger, agent.position, agent.floor, agent.open_lock());
+        let standing = standing(&agent.ledger, agent.position, agent.floor, agent.open_token());
         let mut facts = self.model.host_facts(host, standing, number);
         self.model.garble(&mut facts);
         facts.temporary = Some(agent.temporary_facts(&mut self.model));
-        self.view.host_facts(&self.state, facts, self.now_ms);
+        self.view.ingest_host_facts(&self.state, facts, self.now_ms);
         let observer = self.view.clusters.get(&cluster()).and_then(|c| c.observer.clone());
         if observer.is_some_and(|o| &o.host == host) {
             let mut facts = self.model.cluster_facts(host, number, self.now_ms);
-            let rollout = self.state.active(&cluster());
-            let wanted = rollout.and_then(|rollout| self.view.list_wanted(rollout, host));
+            let rollout = self.state.active_rollout(&cluster());
+            let wanted = rollout.and_then(|rollout| self.view.baseline_request(rollout, host));
             self.lists.add(host, &mut facts, wanted);
-            self.view.cluster_facts(&self.state, facts, self.now_ms);
+            self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
         }
     }
 
@@ -314,7 +314,14 @@ impl World {
             Said::Canary(report) if report.order == OrderNumber(0) => {
                 let status = report.status;
                 let (id, host) = (report.rollout, report.host);
-                self.view.canary_report(&self.state, &id, &host, report.epoch, status, self.now_ms);
+                self.view.record_canary_report(
+                    &self.state,
+                    &id,
+                    &host,
+                    report.epoch,
+                    status,
+                    self.now_ms,
+                );
             }
             Said::Canary(report) => drop(self.apply(Cmd::CanaryReported(report))),
         }
@@ -373,7 +380,7 @@ impl World {
         let ours: Vec<_> = down
             .iter()
             .filter(|h| {
-                self.agents[**h].lock.as_ref().is_some_and(|lock| lock.begun(Step::Quiesce))
+                self.agents[**h].lock.as_ref().is_some_and(|lock| lock.has_begun(Step::Quiesce))
             })
             .collect();
         assert!(ours.len() <= 1, "S1: {ours:?} are down");

@@ -2,20 +2,26 @@
 
 use std::time::Duration;
 
-use grayfin_types::text::{about, bytes, count, duration, millis, part, some};
+use grayfin_types::text::{
+    format_bytes, format_count, format_duration, format_estimate, format_progress, millis,
+    pluralize,
+};
 
 #[test]
 fn quantities_are_short() {
     for (value, text) in
         [(0, "0 B"), (1023, "1023 B"), (1024, "1.0 KiB"), (1_610_612_736, "1.5 GiB")]
     {
-        assert_eq!(bytes(value), text);
+        assert_eq!(format_bytes(value), text);
     }
-    assert!(bytes(u64::MAX).ends_with(" TiB"));
+    assert!(format_bytes(u64::MAX).ends_with(" TiB"));
     for (value, text) in [(999, "999"), (1_000, "1,000"), (1_234_567, "1,234,567")] {
-        assert_eq!(count(value), text);
+        assert_eq!(format_count(value), text);
     }
-    assert_eq!((some(1, "host").as_str(), some(3, "host").as_str()), ("1 host", "3 hosts"));
+    assert_eq!(
+        (pluralize(1, "host").as_str(), pluralize(3, "host").as_str()),
+        ("1 host", "3 hosts")
+    );
 }
 
 #[test]
@@ -31,7 +37,7 @@ fn a_part_names_its_unit_once() {
         ((250, 1_600, "ms"), "0.2 of 1.6 s"),
         ((80_000, 600_000, "ms"), "1m 20s of 10m 00s"),
     ] {
-        assert_eq!(part(done, total, unit), text);
+        assert_eq!(format_progress(done, total, unit), text);
     }
 }
 
@@ -40,7 +46,7 @@ fn an_estimate_is_rough() {
     for (ms, text) in
         [(0, "1 min"), (61_000, "2 min"), (3_540_000, "59 min"), (4_800_000, "1 h 20 min")]
     {
-        assert_eq!(about(ms), text);
+        assert_eq!(format_estimate(ms), text);
     }
 }
 
@@ -55,7 +61,7 @@ fn lengths_of_time_are_short() {
         (61_000, "1m 01s"),
         (3_660_000, "1h 01m"),
     ] {
-        assert_eq!(duration(value), text);
+        assert_eq!(format_duration(value), text);
     }
     assert_eq!(millis(Duration::MAX), u64::MAX);
     assert_eq!(millis(Duration::from_secs(2)), 2_000);

@@ -93,13 +93,13 @@ fn grouped_chunks_are_judged_as_each_one_would_be_by_itself() {
         let up: BTreeSet<NodeAlias> = (0..NODES).filter(|_| dice.roll(8) > 0).map(node).collect();
         let widest = usize::try_from(dice.roll(5)).unwrap();
         let facts = scanned(&chunks, &up, widest);
-        assert_eq!(facts.placed(), facts.total, "seed {seed}");
+        assert_eq!(facts.placed_count(), facts.total, "seed {seed}");
         // Some nodes have gone down since, or come up.
         let alive: BTreeSet<NodeAlias> =
             (0..NODES).map(node).filter(|n| up.contains(n) != (dice.roll(12) == 0)).collect();
         let hosts = hosts();
-        let losses = facts.without(|n| alive.contains(n), &hosts);
-        let least = facts.least_kept(|n| alive.contains(n), &hosts);
+        let losses = facts.replica_losses(|n| alive.contains(n), &hosts);
+        let least = facts.min_surviving_replicas(|n| alive.contains(n), &hosts);
         for ((own, loss), least) in hosts.iter().zip(losses).zip(least) {
             let plain = || chunks.iter().map(|on| kept(on, &alive, own));
             let is_lost = plain().any(|kept| kept == 0);
@@ -115,7 +115,7 @@ fn grouped_chunks_are_judged_as_each_one_would_be_by_itself() {
             sure += usize::from(facts.others.is_some() && loss.unsure.is_none());
         }
         let short = |on: &&BTreeSet<NodeAlias>| kept(on, &alive, &BTreeSet::new()) < 3;
-        match facts.short_of(FACTOR, |n| alive.contains(n)) {
+        match facts.count_under_replicated(FACTOR, |n| alive.contains(n)) {
             // Those that came up count for listed chunks alone.
             Ok((found, _)) => {
                 let plain = u64::try_from(chunks.iter().filter(short).count()).unwrap();
@@ -136,7 +136,7 @@ fn a_host_that_stops_its_own_nodes_one_by_one_is_judged_alike_all_the_while() {
     let up: BTreeSet<NodeAlias> = (0..NODES).map(node).collect();
     let facts = scanned(&chunks, &up, 1);
     let judged = |alive: &BTreeSet<NodeAlias>| {
-        facts.without(|n| alive.contains(n), &[own(0)]).remove(0).unsure.is_some()
+        facts.replica_losses(|n| alive.contains(n), &[own(0)]).remove(0).unsure.is_some()
     };
     assert!(!judged(&up));
     let mut alive = up;
@@ -160,7 +160,7 @@ fn many_places_are_counted_and_a_few_named() {
     };
     let placements = (0..25).map(placement).collect();
     let facts = ChunkFacts { total: 25, placements, ..ChunkFacts::default() };
-    let losses = facts.without(|_| true, &hosts());
+    let losses = facts.replica_losses(|_| true, &hosts());
     assert_eq!((losses[0].lost.len(), losses[0].more), (10, 15));
     assert_eq!(losses[1], ReplicaLoss::default());
 }

@@ -28,7 +28,7 @@ fn a_selector_wants_all_of_its_labels() {
 #[test]
 fn a_wave_takes_names_beside_labels_and_all_where_it_has_neither() {
     let (trade, risk) = (ClusterId::new("trade").unwrap(), ClusterId::new("risk").unwrap());
-    let mut wave = Wave::of_all("all");
+    let mut wave = Wave::catch_all("all");
     assert!(wave.selects(&trade, &labels("")));
     wave.clusters.insert(trade.clone());
     assert!(wave.selects(&trade, &labels("")) && !wave.selects(&risk, &labels("env=test")));

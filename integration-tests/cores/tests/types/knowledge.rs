@@ -6,7 +6,7 @@ use grayfin_types::{
     DdbVersion,
     known_problems::{
         Condition, ConditionResult, SettingPredicate, Severity, VersionVerdict,
-        controller_outlives_sigterm, has_release, knowledge,
+        controller_sigterm_fault, includes_change, release_notes,
     },
 };
 
@@ -16,7 +16,7 @@ fn version(text: &str) -> DdbVersion {
 
 #[test]
 fn every_entry_is_whole_and_names_only_known_settings() {
-    let read = knowledge();
+    let read = release_notes();
     assert!(!read.entry.is_empty());
     let mut ids = BTreeSet::new();
     let mut used = BTreeSet::from(["maxMemSize", "streamingHADir"]);
@@ -37,9 +37,9 @@ fn every_entry_is_whole_and_names_only_known_settings() {
         let concerns = !entry.change.is_empty() || ranges.iter().any(|range| range.is_some());
         assert!(concerns, "{id} concerns no version");
         for range in ranges.into_iter().flatten() {
-            assert_eq!(range.status(&range.since), VersionVerdict::Affected, "{id}: {range:?}");
+            assert_eq!(range.verdict(&range.since), VersionVerdict::Affected, "{id}: {range:?}");
             for fixed in &range.fixed {
-                assert_eq!(range.status(fixed), VersionVerdict::Clear, "{id}: {fixed}");
+                assert_eq!(range.verdict(fixed), VersionVerdict::Clear, "{id}: {fixed}");
             }
         }
         for condition in &entry.when {
@@ -65,23 +65,23 @@ fn a_repair_counts_from_its_fourth_number_on_and_in_later_releases() {
         ("3.00.5", true),
         ("3.00.6.1", true),
     ] {
-        assert_eq!(has_release(&brought, &version(text)), with, "{text}");
+        assert_eq!(includes_change(&brought, &version(text)), with, "{text}");
     }
     // Lines go on side by side.
     let both = ["2.00.13", "3.00.1"].map(version);
     for (text, with) in
         [("2.00.12.9", false), ("2.00.14", true), ("3.00.0.6", false), ("3.00.2", true)]
     {
-        assert_eq!(has_release(&both, &version(text)), with, "{text}");
+        assert_eq!(includes_change(&both, &version(text)), with, "{text}");
     }
-    assert!(!has_release(&[], &version("3.00.5")));
+    assert!(!includes_change(&[], &version("3.00.5")));
 }
 
 #[test]
 fn controllers_that_do_not_end_are_known_by_version_and_setting() {
     let deaf = |text: &str, lan: &'static str| {
         let get = move |key: &str| (key == "lanCluster").then(|| lan.to_owned());
-        controller_outlives_sigterm(&version(text), &get).is_some()
+        controller_sigterm_fault(&version(text), &get).is_some()
     };
     for (text, with_lan, without) in [
         ("2.00.8.10", false, false),
@@ -106,7 +106,7 @@ fn a_size_is_held_against_half_of_the_memory() {
         let get = move |key: &str| {
             pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| (*value).to_owned())
         };
-        Condition { key: "OLAPCacheEngineSize".to_owned(), is }.outcome(&get)
+        Condition { key: "OLAPCacheEngineSize".to_owned(), is }.evaluate(&get)
     };
     let with = |pairs| test(SettingPredicate::AboveHalfOfMemory, pairs);
     assert_eq!(with(&[("OLAPCacheEngineSize", "4"), ("maxMemSize", "8")]), ConditionResult::No);
@@ -135,7 +135,10 @@ fn numbers_are_switches_too() {
     for (value, outcome) in
         [("64", ConditionResult::Yes), ("0", ConditionResult::No), ("", ConditionResult::No)]
     {
-        assert_eq!(publishes.outcome(&|_| Some(value.to_owned())), outcome, "{value:?}");
+        assert_eq!(publishes.evaluate(&|_| Some(value.to_owned())), outcome, "{value:?}");
     }
-    assert!(matches!(publishes.outcome(&|_| Some("many".to_owned())), ConditionResult::Unknown(_)));
+    assert!(matches!(
+        publishes.evaluate(&|_| Some("many".to_owned())),
+        ConditionResult::Unknown(_)
+    ));
 }

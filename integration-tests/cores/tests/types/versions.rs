@@ -28,8 +28,8 @@ fn numbers_are_compared_as_numbers() {
     let v = |t: &str| t.parse::<DdbVersion>().unwrap();
     assert!(v("2.00.8.12") > v("2.00.8.4"));
     assert!(v("2.00.10") > v("2.00.9.9"));
-    assert!(v("2.00.8.12").same_numbers(&v("2.00.8.12_JIT")));
-    assert!(!v("2.00.8.12").same_variant(&v("2.00.8.12_JIT")));
+    assert!(v("2.00.8.12").has_same_numbers(&v("2.00.8.12_JIT")));
+    assert!(!v("2.00.8.12").has_same_variant(&v("2.00.8.12_JIT")));
 }
 
 #[test]
@@ -46,9 +46,9 @@ fn an_answer_of_version_is_read() {
         ("3.00.6 2026.06.30 LINUX aarch64", "3.00.6_ABI"),
         ("3.00.6 2026.06.30 LINUX_ABI aarch64", "3.00.6_ABI"),
     ] {
-        assert_eq!(DdbVersion::from_answer(answer).unwrap().to_string(), version, "{answer}");
+        assert_eq!(DdbVersion::from_server_reply(answer).unwrap().to_string(), version, "{answer}");
     }
-    assert!(DdbVersion::from_answer("").is_err());
+    assert!(DdbVersion::from_server_reply("").is_err());
 }
 
 #[test]
@@ -67,6 +67,6 @@ fn one_variant_continues_another_only_where_that_one_has_ended() {
         ("3.00.4", "3.00.5_ABI", true, false),
         ("3.00.4_ABI", "3.00.6", true, false),
     ] {
-        assert_eq!(v(to).continues(&v(from), on_arm64), continues, "{from} to {to}");
+        assert_eq!(v(to).is_successor_variant(&v(from), on_arm64), continues, "{from} to {to}");
     }
 }

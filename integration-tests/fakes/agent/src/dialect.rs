@@ -49,17 +49,17 @@ impl Dialect {
     /// Writes a document.
     pub fn wrap<T: serde::Serialize>(self, value: &T) -> Document {
         if self == Self::Same {
-            return grayfin_proto::documents::wrap(value);
+            return grayfin_proto::documents::to_document(value);
         }
         let mut value = serde_json::to_value(value).unwrap();
         match self {
             Self::Same | Self::Beyond => {}
-            Self::Older => each_object(&mut value, &|object| {
+            Self::Older => for_each_object(&mut value, &|object| {
                 object.retain(|key, _| !OLDER_LACKS.contains(&key.as_str()));
             }),
             Self::Newer => {
                 // Not into every object: some are one choice of several.
-                each_object(&mut value, &|object| {
+                for_each_object(&mut value, &|object| {
                     if ["alias", "ledger_id", "sha256", "purpose"]
                         .iter()
                         .any(|k| object.contains_key(*k))
@@ -93,13 +93,13 @@ impl Dialect {
     }
 }
 
-fn each_object(value: &mut Value, act: &dyn Fn(&mut Map<String, Value>)) {
+fn for_each_object(value: &mut Value, act: &dyn Fn(&mut Map<String, Value>)) {
     match value {
         Value::Object(object) => {
             act(object);
-            object.values_mut().for_each(|inner| each_object(inner, act));
+            object.values_mut().for_each(|inner| for_each_object(inner, act));
         }
-        Value::Array(all) => all.iter_mut().for_each(|inner| each_object(inner, act)),
+        Value::Array(all) => all.iter_mut().for_each(|inner| for_each_object(inner, act)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }

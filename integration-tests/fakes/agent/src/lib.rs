@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use fakes::{AgentCore, StepCall, ledger};
+use fakes::{AgentCore, StepCall, ledger_id};
 use grayfin_agent_core::entries::{Order, Task};
 use grayfin_proto::{
     MESSAGE_MAX, WIRE, certificate_files, documents,
@@ -102,11 +102,11 @@ pub trait World: std::fmt::Debug + Send + Sync + 'static {
     /// Its name.
     fn cluster(&self) -> ClusterId;
     /// Reads or changes a host.
-    fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
+    fn with_host<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
     /// The facts that a host agent reports about its host.
-    fn looked(&self, host: &HostId) -> HostFacts;
+    fn host_facts(&self, host: &HostId) -> HostFacts;
     /// The cluster facts that it reports for this request.
-    fn observed(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts;
+    fn cluster_facts(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts;
 }
 
 /// Replies to permit requests, by request.
@@ -191,8 +191,8 @@ impl<W: World> Agent<W> {
         })
     }
 
-    fn machine(&self) -> Machine {
-        self.world.change(&self.host, |machine| machine.clone())
+    fn host_state(&self) -> Machine {
+        self.world.with_host(&self.host, |machine| machine.clone())
     }
 
     fn dialect(&self) -> Dialect {
@@ -200,7 +200,7 @@ impl<W: World> Agent<W> {
     }
 
     /// The process of another build takes its place, with the same disk.
-    pub fn replace(&self, dialect: Dialect) {
+    pub fn replace_build(&self, dialect: Dialect) {
         *self.dialect.lock().unwrap() = dialect;
         self.replaced.notify_one();
     }
@@ -210,7 +210,7 @@ impl<W: World> Agent<W> {
         loop {
             if let Ok(session) = self.connect(self.hello()).await {
                 // The reason is in the coordinator's log.
-                drop(self.follow(session, Duration::ZERO).await);
+                drop(self.run_session(session, Duration::ZERO).await);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -218,13 +218,13 @@ impl<W: World> Agent<W> {
 
     /// What it says first.
     pub fn hello(&self) -> v1::Hello {
-        let machine = self.machine();
+        let machine = self.host_state();
         v1::Hello {
             agent_version: self.dialect().version().to_owned(),
             wire: WIRE,
             host: self.host.to_string(),
             clusters: vec![self.world.cluster().to_string()],
-            ledger_id: ledger(&self.host).to_string(),
+            ledger_id: ledger_id(&self.host).to_string(),
             ledger_position: machine.position,
             boot_id: "boot".to_owned(),
             fences: vec![v1::FenceState {
@@ -246,8 +246,8 @@ impl<W: World> Agent<W> {
 
     /// Makes a connection, which begins with its first call, and pings no sooner than this.
     pub fn channel(&self, ping_after: Duration) -> Channel {
-        let caller = self.files.caller().unwrap().with_keepalive(ping_after);
-        caller.channel_without(&self.address, Arc::default()).unwrap()
+        let caller = self.files.connector().unwrap().with_keepalive(ping_after);
+        caller.channel_with_revoked(&self.address, Arc::default()).unwrap()
     }
 
     /// Does what [`Self::connect`] does, over this connection.
@@ -275,7 +275,7 @@ impl<W: World> Agent<W> {
     }
 
     /// Handles the coordinator's messages until the session ends. The first unsolicited probe comes after `first_look`.
-    pub async fn follow(
+    pub async fn run_session(
         self: &Arc<Self>,
         session: Session,
         first_look: Duration,
@@ -288,13 +288,17 @@ impl<W: World> Agent<W> {
             // A message of a kind that nobody knows here.
             drop(out.send(FromHost { message: None }).await);
         }
-        *self.told.lock().await = SentFacts::after(&welcome);
+        *self.told.lock().await = SentFacts::for_session(&welcome);
         self.resend(&out, welcome.committed_position).await;
         let goes: Arc<Goes> = Arc::default();
         let ordered = Arc::new(Notify::new());
         // It ends with the session.
         let mut work = tokio::task::JoinSet::new();
-        work.spawn(Arc::clone(self).sequence(out.clone(), Arc::clone(&goes), Arc::clone(&ordered)));
+        work.spawn(Arc::clone(self).run_sequence(
+            out.clone(),
+            Arc::clone(&goes),
+            Arc::clone(&ordered),
+        ));
         let every = Duration::from_millis(welcome.look_interval_ms.into());
         let mut looks = tokio::time::interval_at(tokio::time::Instant::now() + first_look, every);
         loop {
@@ -304,7 +308,7 @@ impl<W: World> Agent<W> {
                     let disk = self.disk.lock().await;
                     let cluster = disk.core.state.cluster(&self.world.cluster());
                     if let Some((_, canary)) = cluster.and_then(|it| it.canary.as_ref()) {
-                        self.canary(canary, 0, &out).await;
+                        self.report_canary(canary, 0, &out).await;
                     }
                     continue;
                 }
@@ -312,16 +316,20 @@ impl<W: World> Agent<W> {
                 message = incoming.message() => message?,
             };
             match message.and_then(|m| m.message) {
-                Some(to_host::Message::Observe(observe)) => self.observe(&observe, &out).await,
-                Some(to_host::Message::Promise(request)) => self.promise(request, &out).await,
+                Some(to_host::Message::Observe(observe)) => {
+                    self.handle_observe(&observe, &out).await
+                }
+                Some(to_host::Message::Promise(request)) => {
+                    self.handle_promise(request, &out).await
+                }
                 Some(to_host::Message::Order(order)) => {
-                    self.order(order, &out).await;
+                    self.handle_order(order, &out).await;
                     ordered.notify_one();
                 }
                 Some(to_host::Message::Temporary(settings)) => {
                     let asked: TemporarySettings =
                         documents::read("settings", settings.document.as_ref()).unwrap();
-                    self.world.change(&self.host, |m| {
+                    self.world.with_host(&self.host, |m| {
                         if asked.version > m.asked.version {
                             m.asked = asked;
                         }
@@ -346,16 +354,16 @@ impl<W: World> Agent<W> {
 
     /// Says what is true of its host.
     pub async fn send_facts(&self, out: &Out) {
-        let (mut told, facts) = (self.told.lock().await, self.world.looked(&self.host));
+        let (mut told, facts) = (self.told.lock().await, self.world.host_facts(&self.host));
         let message = match self.dialect() {
-            Dialect::Same => told.message(facts),
+            Dialect::Same => told.encode(facts),
             other => from_host::Message::HostFacts(other.wrap(&facts)),
         };
         drop(out.send(from_host(message)).await);
     }
 
-    async fn observe(&self, observe: &v1::Observe, out: &Out) {
-        let weighed = (observe.asked_ms, self.machine().backup_bytes);
+    async fn handle_observe(&self, observe: &v1::Observe, out: &Out) {
+        let weighed = (observe.asked_ms, self.host_state().backup_bytes);
         let is_full = !observe.package_version.is_empty();
         if is_full {
             self.asked.lock().unwrap().insert(observe.package_version.clone());
@@ -364,21 +372,21 @@ impl<W: World> Agent<W> {
             self.send_facts(out).await;
         }
         if observe.whole_cluster {
-            let facts = self.dialect().wrap(&self.world.observed(&self.host, observe));
+            let facts = self.dialect().wrap(&self.world.cluster_facts(&self.host, observe));
             drop(out.send(from_host(from_host::Message::ClusterFacts(facts))).await);
         }
         if is_full && !self.slow.load(Ordering::SeqCst) {
             tokio::time::sleep(W::FULL_LOOK).await;
-            self.world.change(&self.host, |m| m.weighed = weighed);
+            self.world.with_host(&self.host, |m| m.weighed = weighed);
             self.send_facts(out).await;
         }
     }
 
-    async fn promise(&self, request: v1::PromiseRequest, out: &Out) {
+    async fn handle_promise(&self, request: v1::PromiseRequest, out: &Out) {
         let mut disk = self.disk.lock().await;
         let promised = !self.refuses.load(Ordering::SeqCst)
             && disk.core.promise(&self.world.cluster(), Token(request.token)).is_ok();
-        let position = self.show_ledger(&disk);
+        let position = self.publish_ledger(&disk);
         drop(disk);
         let answer = v1::PromiseAnswer {
             cluster: request.cluster,
@@ -393,9 +401,9 @@ impl<W: World> Agent<W> {
         drop(out.send(from_host(from_host::Message::Promise(answer))).await);
     }
 
-    async fn order(&self, order: v1::Order, out: &Out) {
+    async fn handle_order(&self, order: v1::Order, out: &Out) {
         let mut disk = self.disk.lock().await;
-        let (response, _) = disk.core.order(&read_order(&order));
+        let (response, _) = disk.core.order(&decode_order(&order));
         let answer = v1::OrderAnswer {
             cluster: order.cluster.clone(),
             number: order.number,
@@ -403,7 +411,7 @@ impl<W: World> Agent<W> {
             accepted: response.accepted,
             code: response.code.map(|code| code.to_string()).unwrap_or_default(),
             why: response.why,
-            ledger_position: self.show_ledger(&disk),
+            ledger_position: self.publish_ledger(&disk),
             ledger_chain: String::new(),
             state: response.state.map(|state| self.dialect().wrap(&state)),
         };
@@ -412,12 +420,12 @@ impl<W: World> Agent<W> {
         self.send_reports(&mut disk, out).await;
         drop(disk);
         if matches!(order.kind(), OrderKind::CanaryStop | OrderKind::CanaryCheck) {
-            self.canary(&canary_order(&order), order.number, out).await;
+            self.report_canary(&canary_order(&order), order.number, out).await;
         }
     }
 
     /// Reports on the canary, unsolicited or in reply to an order.
-    async fn canary(&self, canary: &CanaryOrder, order: u64, out: &Out) {
+    async fn report_canary(&self, canary: &CanaryOrder, order: u64, out: &Out) {
         let lost = self.lost.load(Ordering::SeqCst);
         let status = CanaryStatus {
             sent: 100,
@@ -437,18 +445,18 @@ impl<W: World> Agent<W> {
     }
 
     /// Copies the ledger state that facts and hellos report into the [`Machine`]. Returns the ledger's position.
-    fn show_ledger(&self, disk: &Disk) -> u64 {
+    fn publish_ledger(&self, disk: &Disk) -> u64 {
         let state = &disk.core.state;
-        let last_order = state.last_order(&self.world.cluster()).0;
-        self.world.change(&self.host, |m| {
+        let last_order = state.last_order_number(&self.world.cluster()).0;
+        self.world.with_host(&self.host, |m| {
             (m.position, m.floor) = (state.position, state.floor);
-            (m.open_lock, m.last_order) = (state.open_lock(), last_order);
+            (m.open_lock, m.last_order) = (state.open_token(), last_order);
         });
         state.position
     }
 
     async fn send_reports(&self, disk: &mut Disk, out: &Out) {
-        self.show_ledger(disk);
+        self.publish_ledger(disk);
         while let Some(report) = disk.core.reports.get(disk.sent) {
             let report = from_host::Message::Report(self.dialect().wrap(report));
             drop(out.send(from_host(report)).await);
@@ -463,7 +471,7 @@ impl<W: World> Agent<W> {
     }
 
     /// Carries out the steps that the core asks for.
-    async fn sequence(self: Arc<Self>, out: Out, goes: Arc<Goes>, ordered: Arc<Notify>) {
+    async fn run_sequence(self: Arc<Self>, out: Out, goes: Arc<Goes>, ordered: Arc<Notify>) {
         loop {
             let mut disk = self.disk.lock().await;
             let call = disk.core.advance();
@@ -478,7 +486,9 @@ impl<W: World> Agent<W> {
             let mut result = Ok(());
             match step.effect() {
                 _ if is_turn => {}
-                Effect::StopsDataNodes if undo => self.world.change(&self.host, |m| m.down.clear()),
+                Effect::StopsDataNodes if undo => {
+                    self.world.with_host(&self.host, |m| m.down.clear())
+                }
                 _ if undo => {}
                 Effect::ReadOnly if step == Step::Guard => {
                     drop(self.stuck.subscribe().wait_for(|stuck| !*stuck).await);
@@ -487,7 +497,7 @@ impl<W: World> Agent<W> {
                     result = self.stop(&["node", "agent"], token, &out, &goes).await;
                 }
                 Effect::StopsControllers => result = self.stop(&["ctl"], token, &out, &goes).await,
-                Effect::StartsNodes => self.world.change(&self.host, |m| {
+                Effect::StartsNodes => self.world.with_host(&self.host, |m| {
                     m.version = target;
                     m.down.clear();
                 }),
@@ -506,7 +516,7 @@ impl<W: World> Agent<W> {
         goes: &Goes,
     ) -> Result<(), (Code, &'static str)> {
         let aliases: Vec<_> = kinds.iter().map(|kind| alias(kind, &self.host)).collect();
-        while !aliases.iter().all(|alias| self.machine().down.contains(alias)) {
+        while !aliases.iter().all(|alias| self.host_state().down.contains(alias)) {
             let mut disk = self.disk.lock().await;
             if disk.core.is_aborted() {
                 return Err((Code::Aborted, "an operator has aborted it"));
@@ -524,8 +534,8 @@ impl<W: World> Agent<W> {
             let mut answers = goes.subscribe();
             let answered = answers.wait_for(|all| all.contains_key(&request)).await;
             let is_allowed = answered.map(|all| all[&request]).unwrap();
-            if is_allowed && self.disk.lock().await.core.going_down(&aliases) {
-                self.world.change(&self.host, |m| m.down.extend(aliases.iter().cloned()));
+            if is_allowed && self.disk.lock().await.core.record_going_down(&aliases) {
+                self.world.with_host(&self.host, |m| m.down.extend(aliases.iter().cloned()));
             } else if self.yields.load(Ordering::SeqCst) {
                 return Err((Code::NoGo, ""));
             } else {
@@ -536,7 +546,7 @@ impl<W: World> Agent<W> {
     }
 }
 
-fn read_order(wire: &v1::Order) -> Order {
+fn decode_order(wire: &v1::Order) -> Order {
     let document = wire.document.as_ref();
     let plan = || Box::new(documents::read::<Plan>("plan", document).unwrap());
     let task = match wire.kind() {

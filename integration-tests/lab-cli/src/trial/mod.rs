@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::{RolloutState, RolloutStatus};
 
-use integration_tests::demo::{self, Arguments, CANARY_RATE, Verdict, say};
+use integration_tests::demo::{self, Arguments, CANARY_RATE, Verdict, print_line};
 use integration_tests::lab::net;
-use integration_tests::suite::words;
+use integration_tests::suite::combined_output;
 use integration_tests::{Lab, Options, vendor, wait};
 
 pub use record::Trial;
@@ -26,13 +26,13 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     let (vendor, file) = (&arguments.vendor, &arguments.output);
     let [old, new] = vendor.packages().context("no packages are named")?;
     vendor.check()?;
-    net::may_make_networks()?;
-    Trial::may_write(file)?;
-    let temporary = integration_tests::lab::temporary("grayfin-trial-")?;
+    net::check_network_support()?;
+    Trial::ensure_writable(file)?;
+    let temporary = integration_tests::lab::temp_lab_dir("grayfin-trial-")?;
     let folder = arguments.dir.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mut trial = Trial::new([old, new], &std::path::absolute(&folder)?);
-    let looked = probes::packages(&mut trial, [old, new]);
-    trial.note("read the packages", looked);
+    let looked = probes::record_packages(&mut trial, [old, new]);
+    trial.record_error("read the packages", looked);
 
     let mut options = Options { vendor: vendor.clone(), ..Options::default() };
     if arguments.one_host {
@@ -50,63 +50,66 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     options
         .controller_cfg
         .push(format!("dfsRecoveryWaitTime={}", questions::RECOVERY_WAIT.as_millis()));
-    say(&format!("1. starting a cluster of {} …", vendor::name(old)));
-    if let Some(lab) = up(&mut trial, &folder.join("lab"), &options).await {
-        Box::pin(play(&lab, &mut trial, arguments.one_host)).await;
-        trial.note("take the lab down", lab.down());
+    print_line(&format!("1. starting a cluster of {} …", vendor::name(old)));
+    if let Some(lab) = bring_up(&mut trial, &folder.join("lab"), &options).await {
+        Box::pin(run_scenario(&lab, &mut trial, arguments.one_host)).await;
+        trial.record_error("take the lab down", lab.down());
         if !arguments.one_host {
-            say(
+            print_line(
                 "5. starting a second cluster, of the new version, with zones, an MVCC group and Orca …",
             );
             let options = questions::with_zones(vendor, new);
-            if let Some(lab) = up(&mut trial, &folder.join("zones"), &options).await {
-                Box::pin(questions::of_zones(&lab, &mut trial)).await;
-                Box::pin(questions::of_orca(&lab, &mut trial)).await;
-                trial.note("take the lab down", lab.down());
+            if let Some(lab) = bring_up(&mut trial, &folder.join("zones"), &options).await {
+                Box::pin(questions::check_zones(&lab, &mut trial)).await;
+                Box::pin(questions::check_orca(&lab, &mut trial)).await;
+                trial.record_error("take the lab down", lab.down());
             }
         }
     }
     trial.write(file)?;
-    say(&format!("\n{}", trial.replay()));
-    say(&format!("Please read `{}`, and send it to Grayfin's developers.", file.display()));
+    print_line(&format!("\n{}", trial.replay()));
+    print_line(&format!("Please read `{}`, and send it to Grayfin's developers.", file.display()));
     Ok(trial.failures.is_empty())
 }
 
-async fn up(trial: &mut Trial, folder: &std::path::Path, options: &Options) -> Option<Lab> {
-    let lab = trial.note("start the cluster", Box::pin(Lab::up_for_test(folder, options)).await);
+async fn bring_up(trial: &mut Trial, folder: &std::path::Path, options: &Options) -> Option<Lab> {
+    let lab =
+        trial.record_error("start the cluster", Box::pin(Lab::up_for_test(folder, options)).await);
     match &lab {
-        Some(lab) => probes::names(lab, trial).await,
+        Some(lab) => probes::find_site_names(lab, trial).await,
         None => {
             // What the nodes have said is all that there is.
             if let Ok(lab) = Lab::open(folder) {
-                probes::logs(&lab, trial, false);
-                trial.note("take the lab down", lab.down());
+                probes::record_log_lines(&lab, trial, false);
+                trial.record_error("take the lab down", lab.down());
             }
-            say("   If the licence allows too few nodes, use `--one-host`, or `--licence FILE`.");
+            print_line(
+                "   If the licence allows too few nodes, use `--one-host`, or `--licence FILE`.",
+            );
         }
     }
     lab
 }
 
-async fn play(lab: &Lab, trial: &mut Trial, is_alone: bool) {
+async fn run_scenario(lab: &Lab, trial: &mut Trial, is_alone: bool) {
     if !is_alone {
-        trial.note("make tables, jobs and stream tables", demo::site::furnish(lab).await);
+        trial.record_error("make tables, jobs and stream tables", demo::site::populate(lab).await);
     }
-    say("2. asking what a rollout asks, and what only a real server can answer …");
-    probes::doctor(lab, trial, "before").await;
-    Box::pin(questions::of_running(lab, trial)).await;
-    say("3. stopping and starting the nodes of one host by hand …");
-    let restarted = Box::pin(questions::of_restart(lab, trial)).await;
-    trial.note("restart the nodes of a host", restarted);
-    say("4. upgrading …");
+    print_line("2. asking what a rollout asks, and what only a real server can answer …");
+    probes::record_doctor(lab, trial, "before").await;
+    Box::pin(questions::check_running_cluster(lab, trial)).await;
+    print_line("3. stopping and starting the nodes of one host by hand …");
+    let restarted = Box::pin(questions::check_restart(lab, trial)).await;
+    trial.record_error("restart the nodes of a host", restarted);
+    print_line("4. upgrading …");
     let upgraded = Box::pin(upgrade(lab, trial, is_alone)).await;
-    trial.note("upgrade", upgraded);
-    probes::doctor(lab, trial, "after").await;
-    probes::logs(lab, trial, true);
-    let listed = probes::folders(lab, trial);
-    trial.note("list the folders", listed);
-    let talked = probes::dialogue(lab, trial).await;
-    trial.note("run upgrade.sh on a copy", talked);
+    trial.record_error("upgrade", upgraded);
+    probes::record_doctor(lab, trial, "after").await;
+    probes::record_log_lines(lab, trial, true);
+    let listed = probes::record_dirs(lab, trial);
+    trial.record_error("list the folders", listed);
+    let talked = probes::record_upgrade_dialogue(lab, trial).await;
+    trial.record_error("run upgrade.sh on a copy", talked);
 }
 
 /// The rollout. It pauses after its first host, for the question about two versions.
@@ -119,18 +122,20 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
     let plan = lab.cli(&[&["plan", "--verbose", "--to", &to], &terms[..]].concat()).await?;
     trial.plan = plan.out.lines().chain(plan.err.lines()).map(str::to_owned).collect();
     if is_alone {
-        say("   With one controller nothing can be upgraded host by host: Grayfin must refuse.");
-        ensure!(plan.code == Some(1), "`grayfin plan` does not refuse: {}", words(&plan));
+        print_line(
+            "   With one controller nothing can be upgraded host by host: Grayfin must refuse.",
+        );
+        ensure!(plan.code == Some(1), "`grayfin plan` does not refuse: {}", combined_output(&plan));
         return Ok(());
     }
     ready?;
-    let log = questions::starts_said(lab);
+    let log = questions::logged_starts(lab);
     let observer = lab.observer()?;
     let id = lab.start_rollout(&to, &terms).await?;
     let mut events = Vec::new();
     let watch = ["rollout", "watch", &id, "--until-halt"];
     let watching = lab.stream(&watch, ROLLOUT_LIMIT, |line| {
-        say(&format!("   | {line}"));
+        print_line(&format!("   | {line}"));
         events.push(line.to_owned());
     });
     let steering = async {
@@ -142,11 +147,11 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
                 || status.state.is_final()
         };
         let stood = wait::until("the first host", ROLLOUT_LIMIT, || async {
-            let status = lab.rollout(&id).await.map_err(|error| format!("{error:#}"))?;
+            let status = lab.rollout_status(&id).await.map_err(|error| format!("{error:#}"))?;
             if stands(&status) { Ok(status.state) } else { Err(status.state.to_string()) }
         });
         if stood.await? == RolloutState::Paused {
-            questions::of_two_versions(lab, trial).await;
+            questions::check_mixed_versions(lab, trial).await;
             lab.steer("resume", &id).await?;
         }
         anyhow::Ok(())
@@ -154,12 +159,15 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
     let both = tokio::try_join!(Box::pin(watching), Box::pin(steering));
     trial.events = events;
     both?;
-    let (seen, status) = (observer.stop(), lab.rollout(&id).await?);
-    questions::of_new_log(lab, trial, &status, &log);
+    let (seen, status) = (observer.stop(), lab.rollout_status(&id).await?);
+    questions::check_new_log(lab, trial, &status, &log);
     let mut verdict = Verdict::default();
     let number = to.split('_').next().unwrap_or(&to);
-    demo::checks::all(lab, &status, &seen, number, &mut verdict).await;
-    verdict.claim("data, jobs and stream tables are there again", demo::site::counted(lab).await);
+    demo::checks::check_all(lab, &status, &seen, number, &mut verdict).await;
+    verdict.claim(
+        "data, jobs and stream tables are there again",
+        demo::site::verify_contents(lab).await,
+    );
     ensure!(verdict.failed.is_empty(), "it is not so that {}", verdict.failed.join("; "));
     Ok(())
 }

@@ -26,7 +26,7 @@ const LINES_KEPT: usize = 30;
 /// As deep as `clusterDemo/data/ALIAS/storage/CHUNKS`: below it come the names of databases.
 const DEPTH: usize = 5;
 
-pub(super) const fn words(role: Role) -> &'static str {
+pub(super) const fn role_name(role: Role) -> &'static str {
     match role {
         Role::Controller => "controller",
         Role::DdbAgent => "DolphinDB agent",
@@ -36,7 +36,7 @@ pub(super) const fn words(role: Role) -> &'static str {
 }
 
 /// Scripts and configuration files, and whether the program can be run as it comes.
-pub(super) fn packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow::Result<()> {
+pub(super) fn record_packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow::Result<()> {
     let mut strange = Vec::new();
     for package in packages {
         let mut zip = vendor::open(package)?;
@@ -52,14 +52,18 @@ pub(super) fn packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow::Resul
                 .any(|it| name.ends_with(it));
             if name == PROGRAM {
                 let runs = entry.unix_mode().is_some_and(|mode| mode & 0o100 != 0);
-                trial.see("a package", &name, if runs { "executable" } else { "not executable" });
+                trial.record_observation(
+                    "a package",
+                    &name,
+                    if runs { "executable" } else { "not executable" },
+                );
             } else if is_told && !name.contains("/plugins/") && !name.contains("/web/") {
-                trial.see("a package", &name, "there");
+                trial.record_observation("a package", &name, "there");
             }
         }
     }
     strange.truncate(ERRORS_KEPT);
-    trial.answer(
+    trial.record_answer(
         &questions::PLAIN_PACKAGE,
         Ok((strange.is_empty(), format!("other entries: {strange:?}"))),
     );
@@ -67,31 +71,32 @@ pub(super) fn packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow::Resul
 }
 
 /// Finds the names that identify the site, beyond its machine and its directories.
-pub(super) async fn names(lab: &Lab, trial: &mut Trial) {
-    trial.hide(&lab.paths().root().display().to_string(), "LAB");
-    trial.hide(ddb::PASSWORD, "PASSWORD");
+pub(super) async fn find_site_names(lab: &Lab, trial: &mut Trial) {
+    trial.redact(&lab.paths().root().display().to_string(), "LAB");
+    trial.redact(ddb::PASSWORD, "PASSWORD");
     let Ok(leader) = lab.leader(lab.cluster()).await else { return };
-    let licence = ddb::Ddb::at(leader.site.address()).text("license()[\"clientName\"]").await;
-    trial.hide(&licence.unwrap_or_default(), "CLIENT");
+    let licence =
+        ddb::Ddb::for_address(leader.site.address()).text("license()[\"clientName\"]").await;
+    trial.redact(&licence.unwrap_or_default(), "CLIENT");
 }
 
 /// The report of `doctor` on the first host, and from it the columns and types of each call.
-pub(super) async fn doctor(lab: &Lab, trial: &mut Trial, when: &str) {
+pub(super) async fn record_doctor(lab: &Lab, trial: &mut Trial, when: &str) {
     let file = lab.paths().root().join(format!("doctor-{when}.json"));
     let look = async {
         let done = lab.agent_cli(1, &["doctor", "--report", &file.display().to_string()]).await?;
         ensure!(file.exists(), "{}", done.output);
         Ok(doctor::read_report(&file)?)
     };
-    let Some(record) = trial.note("run `doctor`", look.await) else { return };
+    let Some(record) = trial.record_error("run `doctor`", look.await) else { return };
     for tried in &record.tried {
         let call = format!("the call {}({})", tried.function, tried.arguments);
         match &tried.outcome {
             ApiCheckOutcome::Failed { why, .. } => {
-                trial.see(&call, "answer", format!("none ({why:?})"));
+                trial.record_observation(&call, "answer", format!("none ({why:?})"));
             }
             ApiCheckOutcome::Answered(form) => {
-                trial.see(&call, "answer", shape(form));
+                trial.record_observation(&call, "answer", shape(form));
                 // Of the settings there are hundreds, and each site has others.
                 if let (
                     ResponseSchema::Table(entries) | ResponseSchema::Dictionary(entries),
@@ -99,7 +104,11 @@ pub(super) async fn doctor(lab: &Lab, trial: &mut Trial, when: &str) {
                 ) = (form, tried.function == "getConfig")
                 {
                     for entry in entries {
-                        trial.see(&call, &format!("`{}`", entry.column), shape(&entry.holds));
+                        trial.record_observation(
+                            &call,
+                            &format!("`{}`", entry.column),
+                            shape(&entry.holds),
+                        );
                     }
                 }
             }
@@ -110,11 +119,15 @@ pub(super) async fn doctor(lab: &Lab, trial: &mut Trial, when: &str) {
     for call in ["getClusterChunksStatus()", "getRecoveryTaskStatus()"] {
         let answer = async { questions::leader(lab).await?.eval(call).await };
         let Ok(Value::Table(table)) = answer.await else {
-            trial.see(&format!("the call {call}"), "answer", "no table");
+            trial.record_observation(&format!("the call {call}"), "answer", "no table");
             continue;
         };
         for (name, column) in table.columns() {
-            trial.see(&format!("the call {call}"), &format!("`{name}`"), column.ty.name());
+            trial.record_observation(
+                &format!("the call {call}"),
+                &format!("`{name}`"),
+                column.ty.name(),
+            );
         }
     }
 }
@@ -131,7 +144,7 @@ fn shape(form: &ResponseSchema) -> String {
 }
 
 /// All that a node has written, wherever its start script has it log: also to standard output.
-pub(super) fn log(lab: &Lab, node: &Node) -> String {
+pub(super) fn node_log(lab: &Lab, node: &Node) -> String {
     let Ok(host) = lab.host(node.host) else { return String::new() };
     let word = match node.role {
         Role::Controller | Role::DdbAgent => node.role.as_str(),
@@ -149,7 +162,7 @@ pub(super) fn log(lab: &Lab, node: &Node) -> String {
 }
 
 /// The lines that Grayfin waits for. Their absence says something only if the nodes were started and stopped.
-pub(super) fn logs(lab: &Lab, trial: &mut Trial, have_run: bool) {
+pub(super) fn record_log_lines(lab: &Lab, trial: &mut Trial, have_run: bool) {
     let awaited: [(&str, &[&str]); 4] = [
         ("a complete start", &MARKERS),
         ("a start script begins", &SCRIPT_BEGINS),
@@ -157,7 +170,7 @@ pub(super) fn logs(lab: &Lab, trial: &mut Trial, have_run: bool) {
         ("a proper stop", &[IN_ORDER]),
     ];
     for node in &lab.cluster().nodes {
-        let text = log(lab, node);
+        let text = node_log(lab, node);
         let last = |count: usize, wanted: &dyn Fn(&str) -> bool| {
             let all: Vec<&str> = text.lines().filter(|line| wanted(line)).collect();
             all.split_at(all.len().saturating_sub(count)).1.to_vec()
@@ -167,25 +180,29 @@ pub(super) fn logs(lab: &Lab, trial: &mut Trial, have_run: bool) {
         let is_error =
             |line: &str| !have_run || line.contains("<ERROR>") || line.contains("<FATAL>");
         let lines = [last(LINES_KEPT, &is_awaited), last(ERRORS_KEPT, &is_error)].concat();
-        let cut = |line: &str| grayfin_types::text::cut(line).into_owned();
+        let cut = |line: &str| grayfin_types::text::truncate_foreign(line).into_owned();
         trial.logs.entry(node.alias().to_owned()).or_default().extend(lines.into_iter().map(cut));
         if have_run && node.host == questions::restarted_host(lab) {
-            let thing = format!("the log of a {}", words(node.role));
+            let thing = format!("the log of a {}", role_name(node.role));
             for (what, all) in awaited {
                 let is_there = all.iter().any(|words| text.contains(words));
-                trial.see(&thing, what, if is_there { "said" } else { "not said" });
+                trial.record_observation(&thing, what, if is_there { "said" } else { "not said" });
             }
             if let Some(line) = text.lines().find(|line| line.contains("<INFO>")) {
                 let head = line.split("<INFO>").next().unwrap_or_default();
                 let time = head.split(',').next().unwrap_or(head).trim();
-                trial.see(&thing, "its time", time.replace(|it: char| it.is_ascii_digit(), "0"));
+                trial.record_observation(
+                    &thing,
+                    "its time",
+                    time.replace(|it: char| it.is_ascii_digit(), "0"),
+                );
             }
         }
     }
 }
 
 /// Records the directories that belong neither to a package nor to us, on the host that was restarted.
-pub(super) fn folders(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
+pub(super) fn record_dirs(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
     let host = lab.host(questions::restarted_host(lab))?;
     let server = lab.paths().server(&host.name, lab.cluster());
     let mut shipped = Vec::new();
@@ -211,22 +228,26 @@ pub(super) fn folders(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
         let inside = entry.path().strip_prefix(&server)?.display().to_string();
         if !shipped.iter().any(|name| name.starts_with(&format!("server/{inside}/"))) {
             let by_role = |path: String, node: &Node| {
-                path.replace(node.alias(), &format!("<{}>", words(node.role)))
+                path.replace(node.alias(), &format!("<{}>", role_name(node.role)))
             };
-            trial.see(thing, &lab.cluster().nodes.iter().fold(inside, by_role), "appeared");
+            trial.record_observation(
+                thing,
+                &lab.cluster().nodes.iter().fold(inside, by_role),
+                "appeared",
+            );
         }
     }
     Ok(())
 }
 
 /// Gives the old package's `upgrade.sh` the answers that Grayfin gives, on a copy, on a machine where no node runs.
-pub(super) async fn dialogue(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
+pub(super) async fn record_upgrade_dialogue(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
     let vendor = &lab.options().vendor;
     let [old, new] = vendor.packages().context("no packages are named")?;
     let copy = lab.paths().root().join("copy");
     let work = copy.join("server/clusterDemo");
     vendor.install(old, &copy)?;
-    vendor::put(new, &work)?;
+    vendor::link_package(new, &work)?;
     let marked = [
         PROGRAM,
         LICENCE,
@@ -240,18 +261,21 @@ pub(super) async fn dialogue(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()>
     let done =
         lab.run_on(machine, work.clone(), &["sh", "-c", &script], Duration::from_mins(5)).await?;
     let thing = "upgrade.sh, answered y, 2 and the version";
-    trial.see(thing, "its end", questions::how_it_ended(&done));
+    trial.record_observation(thing, "its end", questions::describe_exit(&done));
     for file in marked {
         let is_kept = fs::read(copy.join(file)).is_ok_and(|it| it == b"mine");
-        trial.see(thing, file, if is_kept { "kept" } else { "replaced" });
+        trial.record_observation(thing, file, if is_kept { "kept" } else { "replaced" });
     }
-    trial.see(
+    trial.record_observation(
         thing,
         "the package",
         if work.join(vendor::name(new)).exists() { "kept" } else { "removed" },
     );
-    let lines =
-        done.output.lines().take(LINES_KEPT).map(|it| grayfin_types::text::cut(it).into_owned());
+    let lines = done
+        .output
+        .lines()
+        .take(LINES_KEPT)
+        .map(|it| grayfin_types::text::truncate_foreign(it).into_owned());
     trial.logs.insert("upgrade.sh".to_owned(), lines.collect());
     Ok(())
 }

@@ -76,11 +76,11 @@ fn node(lab: &Lab, role: Role) -> anyhow::Result<&Node> {
 }
 
 fn client(lab: &Lab, role: Role) -> anyhow::Result<Ddb> {
-    Ok(Ddb::at(node(lab, role)?.site.address()))
+    Ok(Ddb::for_address(node(lab, role)?.site.address()))
 }
 
 pub(super) async fn leader(lab: &Lab) -> anyhow::Result<Ddb> {
-    Ok(Ddb::at(lab.leader(lab.cluster()).await?.site.address()))
+    Ok(Ddb::for_address(lab.leader(lab.cluster()).await?.site.address()))
 }
 
 /// A column as texts; none if the table has no such column.
@@ -95,12 +95,12 @@ fn key(dictionary: &Value, name: &str) -> Option<Value> {
 }
 
 /// Whether a condition becomes true within the timeout.
-async fn comes(limit: Duration, look: impl AsyncFn() -> bool) -> bool {
+async fn becomes_true(limit: Duration, look: impl AsyncFn() -> bool) -> bool {
     wait::until_true("it", limit, || look()).await.is_ok()
 }
 
 /// Tests the assumptions about a running cluster.
-pub(super) async fn of_running(lab: &Lab, trial: &mut Trial) {
+pub(super) async fn check_running_cluster(lab: &Lab, trial: &mut Trial) {
     let home = async {
         ensure!(lab.options().controllers > 1, "one controller has no Raft log");
         let alias = node(lab, Role::Controller)?.alias();
@@ -108,12 +108,12 @@ pub(super) async fn of_running(lab: &Lab, trial: &mut Trial) {
         let work = lab.paths().work(&lab.host(restarted_host(lab))?.name, lab.cluster());
         Ok((work.join(&home).join(alias).join("raft").is_dir(), format!("its home is {home}")))
     };
-    trial.answer(&CONTROLLER_HOME, home.await);
+    trial.record_answer(&CONTROLLER_HOME, home.await);
     let zones = async {
         let zones = column(&leader(lab).await?.eval("getClusterPerf(true)").await?, "zone")?;
         Ok((zones.iter().flatten().all(String::is_empty), format!("the zones are {zones:?}")))
     };
-    trial.answer(&NO_ZONE, zones.await);
+    trial.record_answer(&NO_ZONE, zones.await);
     let defaults = async {
         let (mut told, mut holds) = (Vec::new(), true);
         for (role, name) in [
@@ -127,7 +127,7 @@ pub(super) async fn of_running(lab: &Lab, trial: &mut Trial) {
         }
         Ok((holds, told.join(", ")))
     };
-    trial.answer(&DEFAULTS_TOLD, defaults.await);
+    trial.record_answer(&DEFAULTS_TOLD, defaults.await);
     let shark = async {
         let product = key(&leader(lab).await?.eval("license()").await?, "productKey");
         let product = product.as_ref().map(text).unwrap_or_default();
@@ -137,9 +137,9 @@ pub(super) async fn of_running(lab: &Lab, trial: &mut Trial) {
         );
         Ok((name.to_ascii_uppercase().contains("SHARK"), name))
     };
-    trial.answer(&SHARK_NAMED, shark.await);
-    trial.answer(&ALIAS_IN_ARGUMENTS, arguments(lab));
-    trial.answer(&PLAIN_SUBSCRIPTION, subscription(lab).await);
+    trial.record_answer(&SHARK_NAMED, shark.await);
+    trial.record_answer(&ALIAS_IN_ARGUMENTS, check_arguments(lab));
+    trial.record_answer(&PLAIN_SUBSCRIPTION, check_subscription(lab).await);
 }
 
 /// The process of a node, also if its arguments do not name it: each host has one of each role.
@@ -150,12 +150,12 @@ fn process(lab: &Lab, node: &Node) -> anyhow::Result<processes::ProcessId> {
         let is_role = mode.map_or(node.role == Role::DataNode, |it| it == node.role.as_str());
         is_role && processes::executable(*pid).is_some_and(|it| it.parent() == Some(&server))
     };
-    let pid = processes::all().into_iter().find(is_node);
-    pid.and_then(processes::ProcessId::of)
+    let pid = processes::all_pids().into_iter().find(is_node);
+    pid.and_then(processes::ProcessId::from_pid)
         .with_context(|| format!("`{}` has no process", node.alias()))
 }
 
-fn arguments(lab: &Lab) -> Found {
+fn check_arguments(lab: &Lab) -> Found {
     let node = node(lab, Role::DataNode)?;
     let all = processes::arguments(process(lab, node)?.pid);
     let names = |pair: &[String]| {
@@ -166,7 +166,7 @@ fn arguments(lab: &Lab) -> Found {
 }
 
 /// What this creates is only in memory, and is lost with the restart that follows.
-async fn subscription(lab: &Lab) -> Found {
+async fn check_subscription(lab: &Lab) -> Found {
     let node = client(lab, Role::DataNode)?;
     for table in ["asked", "heard"] {
         node.run(&format!("share streamTable(1:0, [`id], [INT]) as {table}")).await?;
@@ -176,14 +176,15 @@ async fn subscription(lab: &Lab) -> Found {
     // Some versions list a subscription only when it has had a row.
     node.run("tableInsert(objByName(`asked, true), table([1] as id))").await.ok();
     let workers = || async { node.eval("getStreamingStat().subWorkers").await };
-    let is_listed = comes(WATCHED, async || workers().await.is_ok_and(|it| !it.is_empty())).await;
+    let is_listed =
+        becomes_true(WATCHED, async || workers().await.is_ok_and(|it| !it.is_empty())).await;
     ensure!(is_listed, "the subscription is not in `subWorkers`");
     let groups = column(&workers().await?, "raftGroup")?;
     let is_none = |it: &String| it.is_empty() || it.starts_with('-');
     Ok((groups.iter().flatten().all(is_none), format!("`raftGroup` is {groups:?}")))
 }
 
-pub(super) fn how_it_ended(done: &Finished) -> String {
+pub(super) fn describe_exit(done: &Finished) -> String {
     match (done.code, done.signal) {
         _ if done.timed_out => "it does not end".to_owned(),
         (Some(code), _) => format!("exit code {code}"),
@@ -195,80 +196,88 @@ pub(super) fn how_it_ended(done: &Finished) -> String {
 async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
     let node = node(lab, role)?;
     let process = process(lab, node)?;
-    let number = processes::inner_number(process.pid).context("it has ended by itself")?;
+    let number = processes::namespace_pid(process.pid).context("it has ended by itself")?;
     let machine = lab.machine(&lab.host(node.host)?.name);
     process.signal(Signal::TERM);
-    let ends = comes(NODE_LIMIT, async || !process.is_alive()).await;
+    let ends = becomes_true(NODE_LIMIT, async || !process.is_alive()).await;
     process.signal(Signal::KILL);
-    comes(WATCHED, async || machine.ended(number).await.is_ok_and(|it| it.is_some())).await;
+    becomes_true(WATCHED, async || machine.orphan_exit(number).await.is_ok_and(|it| it.is_some()))
+        .await;
     let how = machine
-        .ended(number)
+        .orphan_exit(number)
         .await?
-        .map(|done| how_it_ended(&Finished { timed_out: !ends, ..done }));
-    let thing = format!("the end of a {}", probes::words(role));
-    trial.see(&thing, "on SIGTERM", how.as_deref().unwrap_or("its parent has taken the exit code"));
+        .map(|done| describe_exit(&Finished { timed_out: !ends, ..done }));
+    let thing = format!("the end of a {}", probes::role_name(role));
+    trial.record_observation(
+        &thing,
+        "on SIGTERM",
+        how.as_deref().unwrap_or("its parent has taken the exit code"),
+    );
     Ok(())
 }
 
-async fn to_each_controller(lab: &Lab, script: &str) -> anyhow::Result<()> {
+async fn run_on_controllers(lab: &Lab, script: &str) -> anyhow::Result<()> {
     for controller in lab.cluster().with_role(Role::Controller) {
-        Ddb::at(controller.site.address()).run(script).await?;
+        Ddb::for_address(controller.site.address()).run(script).await?;
     }
     Ok(())
 }
 
 /// Copies of chunks that wait for their turn.
-async fn queued(lab: &Lab) -> anyhow::Result<usize> {
+async fn queued_copies(lab: &Lab) -> anyhow::Result<usize> {
     let tasks = leader(lab).await?.eval("getRecoveryTaskStatus()").await?;
     let states = column(&tasks, "Status")?.context("`getRecoveryTaskStatus` has no `Status`")?;
     Ok(states.iter().filter(|it| *it == "Waiting").count())
 }
 
 /// Stops the nodes of one host in Grayfin's order, and starts them again.
-pub(super) async fn of_restart(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
+pub(super) async fn check_restart(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
     let data = node(lab, Role::DataNode)?;
     let script = lab.home(data)?.join("startup.dos");
     if !script.exists() {
         fs::write(&script, "version()\n")
             .with_context(|| format!("write `{}`", script.display()))?;
     }
-    let suspended = to_each_controller(lab, "suspendRecovery()").await;
+    let suspended = run_on_controllers(lab, "suspendRecovery()").await;
     let process = process(lab, data)?;
     stop(lab, trial, Role::DdbAgent).await?;
-    let ends = comes(WATCHED, async || !process.is_alive()).await;
+    let ends = becomes_true(WATCHED, async || !process.is_alive()).await;
     let seen =
         format!("{} s later it {}", WATCHED.as_secs(), if ends { "had ended" } else { "ran" });
-    trial.answer(&OUTLIVES_AGENT, Ok((!ends, seen)));
+    trial.record_answer(&OUTLIVES_AGENT, Ok((!ends, seen)));
     if !ends {
         stop(lab, trial, Role::DataNode).await?;
     }
     let before = async {
         suspended?;
         ensure!(lab.options().hosts > 1, "on one host nothing is copied");
-        comes(RECOVERY_WAIT + WATCHED * 2, async || queued(lab).await.is_ok_and(|it| it > 0)).await;
-        queued(lab).await
+        becomes_true(RECOVERY_WAIT + WATCHED * 2, async || {
+            queued_copies(lab).await.is_ok_and(|it| it > 0)
+        })
+        .await;
+        queued_copies(lab).await
     };
     let before = before.await;
     lab.start_node(node(lab, Role::DdbAgent)?).await?;
     let by_alias = start_by_alias(lab, data).await;
-    trial.answer(&START_BY_ALIAS, by_alias);
+    trial.record_answer(&START_BY_ALIAS, by_alias);
     if self::process(lab, data).is_err() {
         lab.start_node(data).await?;
     }
     let dropped = async {
         let before = before?;
         ensure!(before > 0, "no copy was queued while the node was down");
-        let ready = Ddb::at(data.site.address());
+        let ready = Ddb::for_address(data.site.address());
         let is_ready = async || {
             ready.eval("isDataNodeInitialized()").await.is_ok_and(|it| it.as_bool() == Some(true))
         };
-        ensure!(comes(NODE_LIMIT, is_ready).await, "the node is not back");
-        comes(WATCHED, async || queued(lab).await.is_ok_and(|it| it == 0)).await;
-        let after = queued(lab).await?;
+        ensure!(becomes_true(NODE_LIMIT, is_ready).await, "the node is not back");
+        becomes_true(WATCHED, async || queued_copies(lab).await.is_ok_and(|it| it == 0)).await;
+        let after = queued_copies(lab).await?;
         Ok((after == 0, format!("{before} waited while it was down, {after} when it was back")))
     };
-    trial.answer(&QUEUED_COPIES, dropped.await);
-    trial.note("resume recovery", to_each_controller(lab, "resumeRecovery()").await);
+    trial.record_answer(&QUEUED_COPIES, dropped.await);
+    trial.record_error("resume recovery", run_on_controllers(lab, "resumeRecovery()").await);
     lab.wait_healthy().await?;
     stop(lab, trial, Role::Controller).await?;
     lab.start_node(node(lab, Role::Controller)?).await?;
@@ -280,26 +289,26 @@ async fn start_by_alias(lab: &Lab, data: &Node) -> Found {
     let online = "exec name from getClusterPerf(true) where state = 1";
     let is_heard =
         async || leader.texts(online).await.is_ok_and(|all| all.iter().any(|it| it == agent));
-    ensure!(comes(NODE_LIMIT, is_heard).await, "the DolphinDB agent is not back");
+    ensure!(becomes_true(NODE_LIMIT, is_heard).await, "the DolphinDB agent is not back");
     if let Err(refused) =
-        leader.within(NODE_LIMIT).run(&format!("startDataNode([\"{}\"])", data.alias())).await
+        leader.with_timeout(NODE_LIMIT).run(&format!("startDataNode([\"{}\"])", data.alias())).await
     {
         return Ok((true, format!("{refused:#}")));
     }
-    let starts = comes(WATCHED, async || process(lab, data).is_ok()).await;
+    let starts = becomes_true(WATCHED, async || process(lab, data).is_ok()).await;
     Ok((starts, if starts { "it starts it" } else { "it answers, and starts nothing" }.to_owned()))
 }
 
 /// How often each host's controller has logged that its start is complete.
-pub(super) fn starts_said(lab: &Lab) -> BTreeMap<u8, usize> {
+pub(super) fn logged_starts(lab: &Lab) -> BTreeMap<u8, usize> {
     let said = |log: String| MARKERS.iter().map(|it| log.matches(it).count()).sum();
     lab.cluster()
         .with_role(Role::Controller)
-        .map(|it| (it.host, said(probes::log(lab, it))))
+        .map(|it| (it.host, said(probes::node_log(lab, it))))
         .collect()
 }
 
-pub(super) fn of_new_log(
+pub(super) fn check_new_log(
     lab: &Lab,
     trial: &mut Trial,
     status: &RolloutStatus,
@@ -311,17 +320,20 @@ pub(super) fn of_new_log(
             "no host came as far as its start"
         );
         let said =
-            starts_said(lab).iter().filter(|(host, now)| before.get(host) < Some(now)).count();
+            logged_starts(lab).iter().filter(|(host, now)| before.get(host) < Some(now)).count();
         Ok((said > 0, format!("{said} controllers have said it since the upgrade began")))
     };
-    trial.answer(&NEW_START_LINE, found());
+    trial.record_answer(&NEW_START_LINE, found());
 }
 
 /// Writes a row to the table of the demo's streaming group, and checks that all members get it.
-pub(super) async fn of_two_versions(lab: &Lab, trial: &mut Trial) {
+pub(super) async fn check_mixed_versions(lab: &Lab, trial: &mut Trial) {
     let found = async {
-        let members: Vec<Ddb> =
-            lab.cluster().with_role(Role::DataNode).map(|it| Ddb::at(it.site.address())).collect();
+        let members: Vec<Ddb> = lab
+            .cluster()
+            .with_role(Role::DataNode)
+            .map(|it| Ddb::for_address(it.site.address()))
+            .collect();
         let count = "exec count(*) from objByName(`orders, true)";
         let leads = members[0].text("getStreamingLeader(2)").await?;
         let leader = lab.ddb(&leads)?;
@@ -336,20 +348,20 @@ pub(super) async fn of_two_versions(lab: &Lab, trial: &mut Trial) {
             }
             have
         };
-        let all = comes(WATCHED, async || have().await == members.len()).await;
+        let all = becomes_true(WATCHED, async || have().await == members.len()).await;
         Ok((all, format!("{} of {} have a row that `{leads}` took", have().await, members.len())))
     };
-    trial.answer(&TWO_VERSIONS, found.await);
+    trial.record_answer(&TWO_VERSIONS, found.await);
 }
 
 /// Submits a stream graph, and looks for what it is made of.
-pub(super) async fn of_orca(lab: &Lab, trial: &mut Trial) {
+pub(super) async fn check_orca(lab: &Lab, trial: &mut Trial) {
     let found = async {
         let graph = "createCatalog(\"trial\")\ngo\nuse catalog trial\ng = createStreamGraph(\"graph\")\n\
             g.source(\"orcaIn\", `sym`price, [SYMBOL, DOUBLE]).reactiveStateEngine(metrics=[<cumsum(price) as total>], \
             keyColumn=`sym).setEngineName(\"orcaEngine\").buffer(\"orcaOut\")\ng.submit()";
         client(lab, Role::DataNode)?
-            .within(NODE_LIMIT)
+            .with_timeout(NODE_LIMIT)
             .run(graph)
             .await
             .map_err(|it| anyhow::anyhow!("{}", it.root_cause()))?;
@@ -362,7 +374,7 @@ pub(super) async fn of_orca(lab: &Lab, trial: &mut Trial) {
                     "filterStreamingStat(getStreamingStat(), 1).subWorkers",
                     "objs(true)",
                 ] {
-                    let answer = Ddb::at(node.site.address()).eval(call).await;
+                    let answer = Ddb::for_address(node.site.address()).eval(call).await;
                     listed.extend(
                         answer.is_ok_and(|it| format!("{it:?}").contains("orca")).then_some(call),
                     );
@@ -370,10 +382,10 @@ pub(super) async fn of_orca(lab: &Lab, trial: &mut Trial) {
             }
             listed
         };
-        let is_listed = comes(WATCHED, async || !listed().await.is_empty()).await;
+        let is_listed = becomes_true(WATCHED, async || !listed().await.is_empty()).await;
         Ok((!is_listed, format!("they are in {:?}", listed().await)))
     };
-    trial.answer(&ORCA_UNLISTED, found.await);
+    trial.record_answer(&ORCA_UNLISTED, found.await);
 }
 
 /// A cluster of the new version with what the first one could not have.
@@ -397,21 +409,21 @@ pub(super) fn with_zones(vendor: &Vendor, new: &Path) -> Options {
     }
 }
 
-pub(super) async fn of_zones(lab: &Lab, trial: &mut Trial) {
+pub(super) async fn check_zones(lab: &Lab, trial: &mut Trial) {
     let factor = async {
         let told = key(&leader(lab).await?.eval("getConfig()").await?, "west.dfsReplicationFactor");
         let told = told.as_ref().map(text);
         Ok((told.as_deref() == Some("1"), format!("it tells {told:?}")))
     };
-    trial.answer(&ZONE_FACTOR, factor.await);
+    trial.record_answer(&ZONE_FACTOR, factor.await);
     let shared = async {
         let any = client(lab, Role::DataNode)?;
         let ask = || async { any.text("getHaMvccLeader(3)").await };
-        comes(WATCHED, async || ask().await.is_ok_and(|it| !it.is_empty())).await;
+        becomes_true(WATCHED, async || ask().await.is_ok_and(|it| !it.is_empty())).await;
         let leader = lab.ddb(&ask().await?)?;
         leader.run("haMvccTable(1:0, table(1:0, [`id], [INT]), \"kept\", 3)").await?;
         let names = column(&leader.eval("objs(true)").await?, "name")?.unwrap_or_default();
         Ok((!names.iter().any(|it| it == "kept"), format!("`objs(true)` has {names:?}")))
     };
-    trial.answer(&MVCC_NOT_SHARED, shared.await);
+    trial.record_answer(&MVCC_NOT_SHARED, shared.await);
 }

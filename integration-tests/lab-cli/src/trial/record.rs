@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::questions::{self, Question};
-use integration_tests::demo::say;
+use integration_tests::demo::print_line;
 use integration_tests::vendor;
 
 /// The form of the file; one with a higher number is refused.
@@ -76,39 +76,43 @@ impl Trial {
             questions: questions::ALL.iter().map(unasked).collect(),
             ..Self::default()
         };
-        trial.hide(&folder.display().to_string(), "LAB");
+        trial.redact(&folder.display().to_string(), "LAB");
         for package in packages {
-            trial.hide(&package.display().to_string(), "PACKAGE");
+            trial.redact(&package.display().to_string(), "PACKAGE");
         }
         trial.names.retain(|(name, _)| name.contains('/'));
-        trial.hide(&rustix::system::uname().nodename().to_string_lossy(), "MACHINE");
+        trial.redact(&rustix::system::uname().nodename().to_string_lossy(), "MACHINE");
         trial
     }
 
     /// Keeps a name out of the file.
-    pub(super) fn hide(&mut self, name: &str, by: &'static str) {
+    pub(super) fn redact(&mut self, name: &str, by: &'static str) {
         if !name.is_empty() {
             self.names.push((name.to_owned(), by));
         }
     }
 
     /// Records the error, if any.
-    pub(super) fn note<T>(&mut self, what: &str, outcome: anyhow::Result<T>) -> Option<T> {
+    pub(super) fn record_error<T>(&mut self, what: &str, outcome: anyhow::Result<T>) -> Option<T> {
         let failed = |error| {
             let line = format!("cannot {what}: {error:#}");
-            say(&format!("   {line}"));
+            print_line(&format!("   {line}"));
             self.failures.push(line);
         };
         outcome.map_err(failed).ok()
     }
 
-    pub(super) fn see(&mut self, thing: &str, part: &str, found: impl ToString) {
+    pub(super) fn record_observation(&mut self, thing: &str, part: &str, found: impl ToString) {
         let parts = self.seen.entry(thing.to_owned()).or_default();
         parts.entry(part.to_owned()).or_default().insert(found.to_string());
     }
 
     /// An error says why the question could not be asked: a server that lacks a function has not contradicted us.
-    pub(super) fn answer(&mut self, question: &Question, found: anyhow::Result<(bool, String)>) {
+    pub(super) fn record_answer(
+        &mut self,
+        question: &Question,
+        found: anyhow::Result<(bool, String)>,
+    ) {
         let (holds, seen) = match found {
             Ok((holds, seen)) => (Some(holds), seen),
             Err(error) => (None, format!("{error:#}")),
@@ -118,7 +122,7 @@ impl Trial {
     }
 
     /// Fails now if the file could not be written at the end.
-    pub(super) fn may_write(file: &Path) -> anyhow::Result<()> {
+    pub(super) fn ensure_writable(file: &Path) -> anyhow::Result<()> {
         let made = fs::File::create_new(file).and_then(|_| fs::remove_file(file));
         made.with_context(|| {
             format!("cannot make the new file `{}`: name another with `--output`", file.display())
@@ -142,7 +146,7 @@ impl Trial {
                 *text = self
                     .names
                     .iter()
-                    .fold(text.clone(), |text, (name, by)| without(&text, name, by));
+                    .fold(text.clone(), |text, (name, by)| replace_word(&text, name, by));
             }
             Value::Array(all) => all.iter_mut().for_each(|it| self.mask(it)),
             Value::Object(all) => all.values_mut().for_each(|it| self.mask(it)),
@@ -257,7 +261,7 @@ fn beliefs() -> Seen {
 }
 
 /// Replaces a name where it is no part of a longer word: a machine may be called `db`.
-fn without(text: &str, name: &str, by: &str) -> String {
+fn replace_word(text: &str, name: &str, by: &str) -> String {
     let (mut out, mut done) = (String::new(), 0);
     for (at, _) in text.match_indices(name) {
         let (before, after) = (text.split_at(at).0, text.split_at(at + name.len()).1);
@@ -281,17 +285,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let packages = [Path::new("/home/ann/old.zip"), Path::new("new.zip")];
         let mut trial = Trial::new(packages, Path::new("/home/ann/lab"));
-        trial.hide("某证券", "CLIENT");
-        trial.hide("db", "MACHINE");
+        trial.redact("某证券", "CLIENT");
+        trial.redact("db", "MACHINE");
         trial.events.push(
             "db: /home/ann/lab/host43/dolphindb of 某证券公司 by /home/ann/old.zip".to_owned(),
         );
-        trial.see("the end of a data node", "on SIGTERM", "signal 6");
-        trial.see("the end of a data node", "colour", "blue");
-        trial.answer(&questions::ALL[0], Ok((false, "db says no".to_owned())));
+        trial.record_observation("the end of a data node", "on SIGTERM", "signal 6");
+        trial.record_observation("the end of a data node", "colour", "blue");
+        trial.record_answer(&questions::ALL[0], Ok((false, "db says no".to_owned())));
         let file = dir.path().join("file");
         trial.write(&file).unwrap();
-        assert!(Trial::may_write(&file).is_err());
+        assert!(Trial::ensure_writable(&file).is_err());
         let read = Trial::read(&file).unwrap();
         assert_eq!(read.events, ["MACHINE: LAB/host43/dolphindb of CLIENT公司 by PACKAGE"]);
         let (contradicted, more) = read.compare();

@@ -44,14 +44,14 @@ fn kinds() -> Vec<Isolation> {
 fn command(machine: &Machine, script: &str) -> Command {
     Command {
         argv: vec!["bash".to_owned(), "-c".to_owned(), script.to_owned()],
-        cwd: machine.folder().to_path_buf(),
+        cwd: machine.dir().to_path_buf(),
         env: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),
         user: None,
     }
 }
 
 fn log(machine: &Machine) -> PathBuf {
-    machine.folder().join("out.log")
+    machine.dir().join("out.log")
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn what_ends_is_reaped_and_what_takes_too_long_is_killed() {
         assert!(machine.run(told, LIMIT).await.unwrap().is_success());
         wait::until_true("the exit to be noticed, and no zombie to be left", LIMIT, || async {
             let ended = machine.find("short").await.unwrap().is_none();
-            ended && ProcessId::of(short.pid).is_none_or(|it| it != short)
+            ended && ProcessId::from_pid(short.pid).is_none_or(|it| it != short)
         })
         .await
         .unwrap();

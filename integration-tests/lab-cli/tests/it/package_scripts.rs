@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
-use standin::package::{Builder, PackageFile, Release, files, trailer, write_program};
+use standin::package::{Builder, PackageFile, Release, files, trailer, write_executable};
 
 const OLD: &str = "2.00.8.10";
 const NEW: &str = "2.00.8.12";
@@ -44,7 +44,7 @@ impl Installation {
         // A real program, so that it can be started; its bytes do not matter otherwise.
         fs::copy("/bin/sleep", &program).unwrap();
         let builder = Builder::new(&program).unwrap();
-        builder.install(&Release::of(OLD).unwrap(), folder.path()).unwrap();
+        builder.install(&Release::find(OLD).unwrap(), folder.path()).unwrap();
         let bin = folder.path().join("bin");
         fs::create_dir(&bin).unwrap();
         if tools == Tools::Own {
@@ -69,11 +69,11 @@ impl Installation {
     }
 
     fn zip(&self) -> PathBuf {
-        self.work().join(Release::of(NEW).unwrap().zip_name())
+        self.work().join(Release::find(NEW).unwrap().zip_name())
     }
 
     fn add_zip(&self) {
-        self.builder().write_zip(&Release::of(NEW).unwrap(), &self.zip()).unwrap();
+        self.builder().write_zip(&Release::find(NEW).unwrap(), &self.zip()).unwrap();
     }
 
     /// Runs `shell upgrade.sh` with these answers.
@@ -196,7 +196,7 @@ fn a_corrupt_package_is_nine_without_a_word() {
 fn a_package_without_server_is_one_and_leaves_the_folder() {
     for tools in kinds() {
         let installation = Installation::new(tools);
-        let release = Release::of(NEW).unwrap();
+        let release = Release::find(NEW).unwrap();
         let wrong: Vec<PackageFile> = files(&release)
             .into_iter()
             .map(|mut file| {
@@ -346,7 +346,7 @@ fn package_up_to_the_build(machine: &str, arguments: &[&str]) -> String {
         ("readelf", ""),
         ("python3", ""),
     ] {
-        write_program(&bin.join(name), &[b"#!/bin/sh\n", text.as_bytes()]).unwrap();
+        write_executable(&bin.join(name), &[b"#!/bin/sh\n", text.as_bytes()]).unwrap();
         fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
     let mut command = Command::new(deploy.join("package"));

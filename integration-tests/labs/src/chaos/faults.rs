@@ -97,7 +97,7 @@ impl Fault {
     }
 
     /// Injects the fault and lets it pass. Returns its name if it took place.
-    pub(super) async fn befall(
+    pub(super) async fn inject(
         self,
         lab: &Lab,
         rng: &mut StdRng,
@@ -107,10 +107,10 @@ impl Fault {
         let lasts = Duration::from_millis(rng.random_range(LASTS_MS));
         let late = Mode::Slow(Duration::from_millis(rng.random_range(LATE_MS)));
         match self {
-            Self::Kill(who) => away(lab, &who.target(lab).await?, lasts).await?,
-            Self::Stop(who) => still(lab, &who.target(lab).await?, lasts).await?,
+            Self::Kill(who) => kill_for(lab, &who.target(lab).await?, lasts).await?,
+            Self::Stop(who) => suspend_for(lab, &who.target(lab).await?, lasts).await?,
             Self::PowerLoss => {
-                let Some(host) = lab.at_work(status)?.filter(|_| !*lost_power) else {
+                let Some(host) = lab.active_host(status)?.filter(|_| !*lost_power) else {
                     return Ok(None);
                 };
                 *lost_power = true;
@@ -118,37 +118,37 @@ impl Fault {
             }
             Self::CutCoordinator(number) => {
                 lab.cut_off(&lab.coordinator(number)?.name, |_| true)?;
-                rejoined(lab, lasts).await?;
+                heal_partition_after(lab, lasts).await?;
             }
             Self::CutOneWay(number) => {
                 let one = &lab.coordinator(number)?.name;
                 for other in lab.topology().machines().filter(|it| it != one) {
                     lab.cut(one, other)?;
                 }
-                rejoined(lab, lasts).await?;
+                heal_partition_after(lab, lasts).await?;
             }
             Self::CutHost(number) => {
                 let host = &lab.host(number)?.name;
                 lab.cut_off(host, |other| other.starts_with("coordinator"))?;
-                rejoined(lab, lasts).await?;
+                heal_partition_after(lab, lasts).await?;
             }
-            Self::SlowLinks(number) => relayed(lab, &[number], late, lasts).await?,
+            Self::SlowLinks(number) => impair_relays(lab, &[number], late, lasts).await?,
             Self::SlowEverywhere => {
                 let all: Vec<u8> = lab.topology().coordinators.iter().map(|it| it.number).collect();
-                relayed(lab, &all, late, lasts).await?;
+                impair_relays(lab, &all, late, lasts).await?;
             }
-            Self::HalfOpen(number) => relayed(lab, &[number], Mode::Frozen, lasts).await?,
+            Self::HalfOpen(number) => impair_relays(lab, &[number], Mode::Frozen, lasts).await?,
             Self::FullDisk(number) => {
-                let went_on = full_disk(lab, number, lasts).await?;
-                return Ok(Some(if went_on { self.word() } else { ENDED_BY_FULL_DISK }));
+                let went_on = fill_disk(lab, number, lasts).await?;
+                return Ok(Some(if went_on { self.name() } else { ENDED_BY_FULL_DISK }));
             }
-            Self::CoordinatorClock(number) => jump(lab, &lab.coordinator(number)?.name, rng)?,
-            Self::HostClock(number) => jump(lab, &lab.host(number)?.name, rng)?,
+            Self::CoordinatorClock(number) => jump_clock(lab, &lab.coordinator(number)?.name, rng)?,
+            Self::HostClock(number) => jump_clock(lab, &lab.host(number)?.name, rng)?,
         }
-        Ok(Some(self.word()))
+        Ok(Some(self.name()))
     }
 
-    const fn word(self) -> &'static str {
+    const fn name(self) -> &'static str {
         match self {
             Self::Kill(Who::Coordinator(_)) => "coordinator killed (kill -9)",
             Self::Kill(Who::Leader) => "leading coordinator killed (kill -9)",
@@ -181,43 +181,43 @@ impl Who {
 }
 
 /// Sleeps for the duration of a fault; no condition is awaited.
-async fn passes(time: Duration) {
+async fn hold_fault(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-async fn away(lab: &Lab, target: &Target, lasts: Duration) -> anyhow::Result<()> {
+async fn kill_for(lab: &Lab, target: &Target, lasts: Duration) -> anyhow::Result<()> {
     lab.kill(target).await?;
-    passes(lasts).await;
+    hold_fault(lasts).await;
     lab.restart(target).await
 }
 
-async fn still(lab: &Lab, target: &Target, lasts: Duration) -> anyhow::Result<()> {
+async fn suspend_for(lab: &Lab, target: &Target, lasts: Duration) -> anyhow::Result<()> {
     lab.signal(target, Signal::STOP).await?;
-    passes(lasts).await;
+    hold_fault(lasts).await;
     lab.signal(target, Signal::CONT).await
 }
 
 async fn lose_power(lab: &Lab, host: u8, lasts: Duration) -> anyhow::Result<()> {
     lab.kill(&Target::Host(host)).await?;
-    passes(lasts).await;
+    hold_fault(lasts).await;
     // With the interlock on nothing of the database can be started: that is its use.
     if let Err(error) = lab.restart(&Target::Host(host)).await {
-        suite::say(&format!("the boot of host {host}: {error:#}"));
+        suite::print_line(&format!("the boot of host {host}: {error:#}"));
     }
     Ok(())
 }
 
-async fn rejoined(lab: &Lab, lasts: Duration) -> anyhow::Result<()> {
-    passes(lasts).await;
-    lab.join_all()
+async fn heal_partition_after(lab: &Lab, lasts: Duration) -> anyhow::Result<()> {
+    hold_fault(lasts).await;
+    lab.heal_partitions()
 }
 
 /// Slows or freezes relays for a while.
-async fn relayed(lab: &Lab, which: &[u8], mode: Mode, lasts: Duration) -> anyhow::Result<()> {
+async fn impair_relays(lab: &Lab, which: &[u8], mode: Mode, lasts: Duration) -> anyhow::Result<()> {
     for number in which {
         lab.relay(*number)?.set(mode);
     }
-    passes(lasts).await;
+    hold_fault(lasts).await;
     for number in which {
         lab.relay(*number)?.set(Mode::Open);
     }
@@ -226,9 +226,9 @@ async fn relayed(lab: &Lab, which: &[u8], mode: Mode, lasts: Duration) -> anyhow
 
 /// Fills the volume that holds a coordinator's state. A coordinator that cannot write exits, as it should; a service
 /// manager restarts it, here as soon as there is disk space. True if it never exited.
-async fn full_disk(lab: &Lab, number: u8, lasts: Duration) -> anyhow::Result<bool> {
+async fn fill_disk(lab: &Lab, number: u8, lasts: Duration) -> anyhow::Result<bool> {
     lab.fill_state(number).await?;
-    passes(lasts).await;
+    hold_fault(lasts).await;
     lab.empty_state(number).await?;
     let target = Target::Coordinator(number);
     let went_on = !lab.processes_of(&target).await?.is_empty();
@@ -239,7 +239,7 @@ async fn full_disk(lab: &Lab, number: u8, lasts: Duration) -> anyhow::Result<boo
 }
 
 /// Shifts a machine's clock by some hours, into the past or the future, permanently.
-fn jump(lab: &Lab, machine: &str, rng: &mut StdRng) -> anyhow::Result<()> {
+fn jump_clock(lab: &Lab, machine: &str, rng: &mut StdRng) -> anyhow::Result<()> {
     let by = rng.random_range(-JUMP_MAX_MS..=JUMP_MAX_MS);
     Ok(std::fs::write(lab.paths().clock(machine), by.to_string())?)
 }

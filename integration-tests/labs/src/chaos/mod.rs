@@ -72,15 +72,15 @@ const STATE_KIB: u64 = 24 << 10;
 /// If a rule was broken or a rollout came to no end. The lab's files are kept then.
 pub async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<()> {
     let seed = arguments.seed.unwrap_or_else(|| rand::rng().random());
-    suite::say(&format!("seed {seed}"));
+    suite::print_line(&format!("seed {seed}"));
     let mut tally = Tally::default();
     let mut rng = StdRng::seed_from_u64(seed);
     for number in 1.. {
         let by_turns = if number % 2 == 1 { Links::Networks } else { Links::Relays };
         let links = arguments.links.unwrap_or(by_turns);
         let lab = Lab::up(&folder.join(format!("lab{number}")), &options(links)).await?;
-        let outcome = in_one_lab(&lab, links, arguments, &mut rng, &mut tally).await;
-        suite::say(&tally.table());
+        let outcome = run_releases(&lab, links, arguments, &mut rng, &mut tally).await;
+        suite::print_line(&tally.table());
         if let Err(error) = outcome {
             let kept = lab.down_keeping_files()?;
             return Err(error.context(format!("seed {seed}; files: {}", kept.display())));
@@ -97,11 +97,11 @@ pub async fn run(arguments: &Arguments, folder: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a rule was broken or a rollout came to no end.
-pub async fn on_lab(lab: &Lab, links: Links, arguments: &Arguments) -> anyhow::Result<()> {
+pub async fn run_on_lab(lab: &Lab, links: Links, arguments: &Arguments) -> anyhow::Result<()> {
     let mut tally = Tally::default();
     let mut rng = StdRng::seed_from_u64(arguments.seed.unwrap_or_else(|| rand::rng().random()));
-    let outcome = in_one_lab(lab, links, arguments, &mut rng, &mut tally).await;
-    suite::say(&tally.table());
+    let outcome = run_releases(lab, links, arguments, &mut rng, &mut tally).await;
+    suite::print_line(&tally.table());
     outcome
 }
 
@@ -118,7 +118,7 @@ pub fn options(links: Links) -> Options {
 }
 
 /// Rolls out one release after another, until none is left or the requested amount is reached.
-async fn in_one_lab(
+async fn run_releases(
     lab: &Lab,
     links: Links,
     arguments: &Arguments,
@@ -132,9 +132,9 @@ async fn in_one_lab(
             lab.limit_state(coordinator.number, STATE_KIB).await?;
             lab.restart(&target).await?;
         }
-        lab.group_is_whole().await?;
+        lab.wait_group_healthy().await?;
     }
-    let releases = Release::row().into_iter().map(|it| it.version);
+    let releases = Release::upgrade_chain().into_iter().map(|it| it.version);
     for target in releases.skip_while(|version| version != suite::FROM).skip(1) {
         if tally.is_enough(arguments) {
             break;
@@ -145,14 +145,18 @@ async fn in_one_lab(
         lab.wait_ready(&target, &more).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(&target, &more).await?;
-        let following = under_faults(lab, &id, links, arguments, rng, tally);
+        let following = follow_under_faults(lab, &id, links, arguments, rng, tally);
         let status = tokio::time::timeout(ROLLOUT_LIMIT, following)
             .await
             .with_context(|| format!("rollout {id} came to no end within {ROLLOUT_LIMIT:?}"))??;
         let seen = observer.stop();
-        tally.ended(&status, &seen);
-        judge(lab, &target, &status, &seen).await?;
-        suite::say(&format!("{target}: {}, {} faults so far", status.state, tally.faults()));
+        tally.record_end(&status, &seen);
+        check_invariants(lab, &target, &status, &seen).await?;
+        suite::print_line(&format!(
+            "{target}: {}, {} faults so far",
+            status.state,
+            tally.fault_count()
+        ));
         // An aborted rollout leaves two versions behind; the next lab begins anew.
         if status.state != RolloutState::Succeeded {
             break;
@@ -166,7 +170,7 @@ const ACCEPTED: [&str; 4] =
     ["--accept-compat-risk", "a chaos run", "--override", "plugins=a chaos run"];
 
 /// Follows a rollout to its end while injecting faults. The lab is healthy again on return.
-async fn under_faults(
+async fn follow_under_faults(
     lab: &Lab,
     id: &str,
     links: Links,
@@ -180,19 +184,19 @@ async fn under_faults(
         let pause = rng.random_range(0..arguments.pause_ms.saturating_mul(2).max(1));
         let Some(status) = follow(lab, id, Duration::from_millis(pause)).await? else {
             let fault = Fault::choose(rng, lab, links);
-            let status = lab.rollout(id).await?;
-            if let Some(did) = fault.befall(lab, rng, &status, &mut lost_power).await? {
-                tally.fault(did);
+            let status = lab.rollout_status(id).await?;
+            if let Some(did) = fault.inject(lab, rng, &status, &mut lost_power).await? {
+                tally.record_fault(did);
             }
             continue;
         };
         if status.state.is_final() {
-            lab.group_is_whole().await?;
+            lab.wait_group_healthy().await?;
             return Ok(status);
         }
         remedies += 1;
-        tally.halted(&status);
-        suite::say(&format!("halted: {}", suite::summary(&status)));
+        tally.record_halt(&status);
+        suite::print_line(&format!("halted: {}", suite::summary(&status)));
         remedy(lab, id, remedies).await?;
     }
 }
@@ -201,7 +205,7 @@ async fn under_faults(
 async fn follow(lab: &Lab, id: &str, time: Duration) -> anyhow::Result<Option<RolloutStatus>> {
     let end = tokio::time::Instant::now() + time;
     loop {
-        let status = lab.rollout(id).await?;
+        let status = lab.rollout_status(id).await?;
         if status.state.is_final() || status.state == RolloutState::Halted {
             return Ok(Some(status));
         }
@@ -221,13 +225,17 @@ async fn remedy(lab: &Lab, id: &str, times: u32) -> anyhow::Result<()> {
         _ => anyhow::bail!("rollout {id} halts again and again, and cannot be aborted"),
     };
     let done = lab.cli(&["rollout", verb, id, "--reason", "the cause is gone"]).await?;
-    let halted = lab.rollout(id).await?.state == RolloutState::Halted;
-    ensure!(done.code == Some(0) || !halted || verb == "retry", "{verb}: {}", suite::words(&done));
+    let halted = lab.rollout_status(id).await?.state == RolloutState::Halted;
+    ensure!(
+        done.code == Some(0) || !halted || verb == "retry",
+        "{verb}: {}",
+        suite::combined_output(&done)
+    );
     Ok(())
 }
 
 /// Checks what must hold however a rollout ended.
-async fn judge(
+async fn check_invariants(
     lab: &Lab,
     target: &str,
     status: &RolloutStatus,

@@ -39,18 +39,18 @@ impl Default for Tally {
 }
 
 impl Tally {
-    pub(super) fn fault(&mut self, what: &'static str) {
+    pub(super) fn record_fault(&mut self, what: &'static str) {
         *self.faults.entry(what).or_default() += 1;
     }
 
     /// Counts a rollout that needs an operator.
-    pub(super) fn halted(&mut self, status: &RolloutStatus) {
+    pub(super) fn record_halt(&mut self, status: &RolloutStatus) {
         for reason in &status.waiting {
             *self.halts.entry(reason.code.to_string()).or_default() += 1;
         }
     }
 
-    pub(super) fn ended(&mut self, status: &RolloutStatus, seen: &Report) {
+    pub(super) fn record_end(&mut self, status: &RolloutStatus, seen: &Report) {
         self.overlaps += seen.overlaps().len();
         *self.ends.entry(status.state.to_string()).or_default() += 1;
         self.acknowledged += status.canary.acknowledged;
@@ -58,13 +58,13 @@ impl Tally {
         self.longest_gap_ms = self.longest_gap_ms.max(status.canary.longest_gap_ms);
     }
 
-    pub(super) fn faults(&self) -> u32 {
+    pub(super) fn fault_count(&self) -> u32 {
         self.faults.values().sum()
     }
 
     /// It is as much as was asked for.
     pub(super) fn is_enough(&self, wanted: &Arguments) -> bool {
-        self.faults() >= wanted.faults && self.ends.values().sum::<u32>() >= wanted.rollouts
+        self.fault_count() >= wanted.faults && self.ends.values().sum::<u32>() >= wanted.rollouts
     }
 
     pub(super) fn table(&self) -> String {
@@ -73,7 +73,7 @@ impl Tally {
             // Writing to a string does not fail.
             writeln!(text, "  {name:<56} {value:>10}").ok();
         };
-        line("faults", self.faults().to_string());
+        line("faults", self.fault_count().to_string());
         for (what, times) in &self.faults {
             line(&format!("  {what}"), times.to_string());
         }

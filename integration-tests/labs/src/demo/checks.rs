@@ -18,22 +18,22 @@ const ROWS_PER_SECOND_MIN: u64 = 50;
 /// node that comes back sooner is told by its new process.
 const SAMPLE_GAP_MEAN_MAX_MS: u64 = 250;
 
-pub(crate) async fn all(
+pub async fn check_all(
     lab: &Lab,
     status: &RolloutStatus,
     seen: &Report,
     target: &str,
     verdict: &mut Verdict,
 ) {
-    verdict.claim("the rollout succeeded", succeeded(status));
-    verdict.claim("never two hosts down (observer)", one_host(lab, seen));
-    verdict.claim("at most one leader change (observer)", leader(lab, seen));
-    verdict.claim("every node was restarted exactly once (observer)", restarted(lab, seen));
-    verdict.claim("every node answers with the new version", versions(lab, target).await);
-    verdict.claim("the canary lost no acknowledged row", canary(status));
-    verdict.claim("the canary wrote to each engine in use", engines(status));
-    verdict.claim("the canary wrote all the time", canary_rate(status));
-    verdict.claim("every host has a verified backup", backups(lab).await);
+    verdict.claim("the rollout succeeded", check_succeeded(status));
+    verdict.claim("never two hosts down (observer)", check_one_host_down(lab, seen));
+    verdict.claim("at most one leader change (observer)", check_leader(lab, seen));
+    verdict.claim("every node was restarted exactly once (observer)", check_restarted(lab, seen));
+    verdict.claim("every node answers with the new version", check_versions(lab, target).await);
+    verdict.claim("the canary lost no acknowledged row", check_canary(status));
+    verdict.claim("the canary wrote to each engine in use", check_engines(status));
+    verdict.claim("the canary wrote all the time", check_canary_rate(status));
+    verdict.claim("every host has a verified backup", check_backups(lab).await);
 }
 
 /// The configuration, licence and scripts of every host, which an upgrade must leave alone.
@@ -59,7 +59,10 @@ pub(super) fn site_files(lab: &Lab) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>
 }
 
 /// Compares the site's files with their earlier content.
-pub(super) fn untouched(lab: &Lab, before: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<String> {
+pub(super) fn check_untouched(
+    lab: &Lab,
+    before: &BTreeMap<PathBuf, Vec<u8>>,
+) -> anyhow::Result<String> {
     let now = site_files(lab)?;
     let all: BTreeSet<&PathBuf> = before.keys().chain(now.keys()).collect();
     let changed: Vec<_> =
@@ -68,7 +71,7 @@ pub(super) fn untouched(lab: &Lab, before: &BTreeMap<PathBuf, Vec<u8>>) -> anyho
     Ok(format!("{} files", now.len()))
 }
 
-fn succeeded(status: &RolloutStatus) -> anyhow::Result<String> {
+fn check_succeeded(status: &RolloutStatus) -> anyhow::Result<String> {
     ensure!(
         status.state == RolloutState::Succeeded,
         "it is {}: {:?}",
@@ -79,14 +82,14 @@ fn succeeded(status: &RolloutStatus) -> anyhow::Result<String> {
     Ok(format!("{} hosts in {:.1} s", status.hosts.len(), seconds(took)))
 }
 
-fn one_host(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
+fn check_one_host_down(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
     ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
     let mean = seen.last_sample_ms / seen.samples.max(1);
     if mean > SAMPLE_GAP_MEAN_MAX_MS {
         return Err(Doubtful(format!("the observer looked every {mean} ms only")).into());
     }
     let down: Vec<String> = seen
-        .disturbed(&lab.cluster().name)
+        .downtime_by_host(&lab.cluster().name)
         .iter()
         .map(|(host, spans)| {
             let total: u64 = spans
@@ -100,18 +103,18 @@ fn one_host(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
     Ok(format!("{} looks, one every {mean} ms; down: {}", seen.samples, down.join(", ")))
 }
 
-fn leader(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
-    lab.ensure_led(seen)?;
+fn check_leader(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
+    lab.ensure_stable_leader(seen)?;
     let changes = seen.leader_changes(&lab.cluster().name);
     Ok(changes.first().map_or_else(|| "none".to_owned(), |c| format!("{} to {}", c.from, c.to)))
 }
 
-fn restarted(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
+fn check_restarted(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
     lab.ensure_restarts(seen, &[])?;
     Ok(format!("{} nodes", lab.cluster().nodes.len()))
 }
 
-async fn versions(lab: &Lab, target: &str) -> anyhow::Result<String> {
+async fn check_versions(lab: &Lab, target: &str) -> anyhow::Result<String> {
     let versions = lab.versions().await?;
     for (alias, version) in &versions {
         ensure!(version == target, "`{alias}` answers {version}");
@@ -119,7 +122,7 @@ async fn versions(lab: &Lab, target: &str) -> anyhow::Result<String> {
     Ok(format!("{} nodes on {target}", versions.len()))
 }
 
-fn canary(status: &RolloutStatus) -> anyhow::Result<String> {
+fn check_canary(status: &RolloutStatus) -> anyhow::Result<String> {
     let c = &status.canary;
     ensure!(c.lost == 0, "{} of {} are missing: {:?}", c.lost, c.acknowledged, c.lost_examples);
     ensure!(
@@ -135,7 +138,7 @@ fn canary(status: &RolloutStatus) -> anyhow::Result<String> {
 }
 
 /// The site has data in both engines.
-fn engines(status: &RolloutStatus) -> anyhow::Result<String> {
+fn check_engines(status: &RolloutStatus) -> anyhow::Result<String> {
     let engines = &status.canary.engines;
     let names: BTreeSet<&str> = engines.iter().map(|it| it.engine.as_str()).collect();
     ensure!(names == BTreeSet::from(["OLAP", "TSDB"]), "{engines:?}");
@@ -145,7 +148,7 @@ fn engines(status: &RolloutStatus) -> anyhow::Result<String> {
     Ok(words.collect::<Vec<_>>().join(", "))
 }
 
-fn canary_rate(status: &RolloutStatus) -> anyhow::Result<String> {
+fn check_canary_rate(status: &RolloutStatus) -> anyhow::Result<String> {
     let from =
         status.hosts.iter().filter_map(|h| h.started_ms).min().context("no host was held")?;
     let to =
@@ -159,7 +162,7 @@ fn canary_rate(status: &RolloutStatus) -> anyhow::Result<String> {
     Ok(format!("{rate} rows a second over {:.1} s", seconds(millis)))
 }
 
-async fn backups(lab: &Lab) -> anyhow::Result<String> {
+async fn check_backups(lab: &Lab) -> anyhow::Result<String> {
     let mut seen = Vec::new();
     for host in lab.topology().hosts.clone() {
         let done = lab.agent_cli(host.number, &["backup", "verify"]).await?;

@@ -13,17 +13,17 @@ use crate::{Lab, Target, wait};
 const NOTICE_LIMIT: Duration = Duration::from_secs(60);
 
 /// All controls; each leaves the lab in a state that the next can use.
-pub(super) async fn all(lab: &Lab, verdict: &mut Verdict) {
-    verdict.claim("one flipped bit in a backup is found", flipped_bit(lab).await);
-    verdict.claim("a deleted acknowledged row is found", deleted_row(lab).await);
-    verdict.claim("two hosts down at once are seen", two_hosts(lab).await);
+pub(super) async fn run_all(lab: &Lab, verdict: &mut Verdict) {
+    verdict.claim("one flipped bit in a backup is found", detect_flipped_bit(lab).await);
+    verdict.claim("a deleted acknowledged row is found", detect_deleted_row(lab).await);
+    verdict.claim("two hosts down at once are seen", detect_two_hosts_down(lab).await);
 }
 
 /// Verification must name the file with the flipped bit, and be content again without it.
-async fn flipped_bit(lab: &Lab) -> anyhow::Result<String> {
+async fn detect_flipped_bit(lab: &Lab) -> anyhow::Result<String> {
     let host = lab.host(1)?.clone();
     let file = biggest_file(&lab.paths().backups(&host.name, lab.cluster()))?;
-    flip(&file)?;
+    flip_bit(&file)?;
     let done = lab.agent_cli(host.number, &["backup", "verify"]).await?;
     ensure!(
         !done.is_success(),
@@ -33,13 +33,13 @@ async fn flipped_bit(lab: &Lab) -> anyhow::Result<String> {
     let name = file.file_name().and_then(|n| n.to_str()).context("a name in UTF-8")?;
     let said = format!("{done:?}");
     ensure!(said.contains(name) && said.contains("GF0801"), "it does not name `{name}`: {said}");
-    flip(&file)?;
+    flip_bit(&file)?;
     let again = lab.agent_cli(host.number, &["backup", "verify"]).await?;
     ensure!(again.is_success(), "it is not content after the bit was set right: {again:?}");
     Ok(format!("in `{name}`"))
 }
 
-fn flip(file: &Path) -> anyhow::Result<()> {
+fn flip_bit(file: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::FileExt;
     let handle = std::fs::File::options().read(true).write(true).open(file)?;
     let middle = handle.metadata()?.len() / 2;
@@ -71,8 +71,8 @@ fn biggest_file(folder: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// The canary's own check must miss a row that was acknowledged and then deleted everywhere.
-async fn deleted_row(lab: &Lab) -> anyhow::Result<String> {
-    let before = lab.canary_says().await?;
+async fn detect_deleted_row(lab: &Lab) -> anyhow::Result<String> {
+    let before = lab.verify_canary().await?;
     ensure!(before.0, "the canary misses rows before anything was deleted: {}", before.1);
     let node = lab.cluster().with_role(Role::DataNode).next().context("a data node")?;
     let client = lab.ddb(node.alias())?;
@@ -83,16 +83,16 @@ async fn deleted_row(lab: &Lab) -> anyhow::Result<String> {
     let rows = format!("{table} where epoch == {epoch}l");
     let last = client.number(&format!("exec max(seq) from {rows}")).await?;
     let seq = client.number(&format!("exec max(seq) from {rows} and seq <= {}", last / 2)).await?;
-    lab.deletes_rows();
+    lab.expect_row_loss();
     client.run(&format!("delete from {rows} and seq == {seq}")).await?;
-    let after = lab.canary_says().await?;
+    let after = lab.verify_canary().await?;
     ensure!(!after.0, "the canary did not miss epoch {epoch}, sequence {seq}: {}", after.1);
     ensure!(after.1.contains("GF0901"), "it does not say GF0901: {}", after.1);
     Ok(format!("epoch {epoch}, sequence {seq}"))
 }
 
 /// With a node of each of two hosts killed, the observer must object.
-async fn two_hosts(lab: &Lab) -> anyhow::Result<String> {
+async fn detect_two_hosts_down(lab: &Lab) -> anyhow::Result<String> {
     let observer = lab.observer()?;
     let nodes: Vec<String> =
         lab.cluster().with_role(Role::DataNode).take(2).map(|n| n.alias().to_owned()).collect();

@@ -8,9 +8,9 @@
 //! What fails by something that a busy machine can do, such as a deadline that passed, is tried once more from the
 //! beginning, and has to hold then.
 
-pub(crate) mod checks;
+pub mod checks;
 mod controls;
-pub(crate) mod site;
+pub mod site;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -24,8 +24,8 @@ use grayfin_types::rollout::RolloutStatus;
 use crate::binaries::Binaries;
 use crate::observer::Report;
 use crate::rollout::Finished;
-use crate::runner::unsteady;
-use crate::suite::words;
+use crate::runner::flaky_summary;
+use crate::suite::combined_output;
 use crate::vendor::Vendor;
 use crate::verdict::{self, Doubtful};
 use crate::{Lab, Options};
@@ -36,7 +36,7 @@ const TO: &str = "2.00.8.12";
 
 /// Canary rows a second that are asked for. At least 50 must get through, also where hosts take four times as long
 /// to stop.
-pub(crate) const CANARY_RATE: &str = "80";
+pub const CANARY_RATE: &str = "80";
 
 /// The whole rollout takes a minute at the lab's defaults; ten times that on a busy machine.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(600);
@@ -76,8 +76,8 @@ pub struct Arguments {
 
 /// Collects what held and what did not, and prints it as it comes.
 #[derive(Debug, Default)]
-pub(crate) struct Verdict {
-    pub(crate) failed: Vec<String>,
+pub struct Verdict {
+    pub failed: Vec<String>,
     held: usize,
     /// Why the first one failed.
     why: String,
@@ -87,20 +87,20 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     /// Notes one claim.
-    pub(crate) fn claim(&mut self, claim: &str, result: anyhow::Result<String>) {
+    pub fn claim(&mut self, claim: &str, result: anyhow::Result<String>) {
         match result {
             Ok(seen) => {
                 self.held += 1;
-                say(&format!(
+                print_line(&format!(
                     "  ok    {}",
                     grayfin_language::translate(&format!("{claim}: {seen}"))
                 ));
             }
             Err(error) => {
                 self.failed.push(claim.to_owned());
-                self.wrong |= !verdict::Verdict::of(&error).is_late();
+                self.wrong |= !verdict::Verdict::from_error(&error).is_late();
                 let line = format!("{claim}: {error:#}");
-                say(&format!("  FAIL  {line}"));
+                print_line(&format!("  FAIL  {line}"));
                 if self.why.is_empty() {
                     self.why = line;
                 }
@@ -111,7 +111,7 @@ impl Verdict {
 
 /// Prints one line for the user.
 #[expect(clippy::print_stdout, reason = "the demo's output is what it is for")]
-pub(crate) fn say(text: &str) {
+pub fn print_line(text: &str) {
     println!("{}", grayfin_language::translate(text));
 }
 
@@ -128,25 +128,25 @@ enum Outcome {
 
 /// Runs the demo; true if everything held.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
-    say("Grayfin demo. The database is a stand-in (a test double), not a DolphinDB server.");
+    print_line("Grayfin demo. The database is a stand-in (a test double), not a DolphinDB server.");
     tokio::task::spawn_blocking(Binaries::ensure_for_demo).await??;
-    let why = match Box::pin(once(arguments)).await? {
+    let why = match Box::pin(run_once(arguments)).await? {
         Outcome::Held => return Ok(true),
         Outcome::Failed => return Ok(false),
         Outcome::Late(why) => why,
     };
-    say("A busy machine can do that. Once more, from the beginning:");
+    print_line("A busy machine can do that. Once more, from the beginning:");
     // What the first run has kept stays where it is.
     let again = Arguments { dir: None, ..arguments.clone() };
-    let held = matches!(Box::pin(once(&again)).await?, Outcome::Held);
+    let held = matches!(Box::pin(run_once(&again)).await?, Outcome::Held);
     if held {
-        say(&unsteady("the demo", &why));
+        print_line(&flaky_summary("the demo", &why));
     }
     Ok(held)
 }
 
-async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
-    let temporary = crate::lab::temporary("grayfin-demo-")?;
+async fn run_once(arguments: &Arguments) -> anyhow::Result<Outcome> {
+    let temporary = crate::lab::temp_lab_dir("grayfin-demo-")?;
     let folder = arguments.dir.clone().unwrap_or_else(|| temporary.path().join("lab"));
     let mut options = Options {
         version: FROM.to_owned(),
@@ -157,37 +157,37 @@ async fn once(arguments: &Arguments) -> anyhow::Result<Outcome> {
         ..Options::default()
     };
     site::configure(&mut options);
-    say(&format!("1. bringing up 4 hosts with 3 controllers and 4 data nodes on {FROM} …"));
+    print_line(&format!("1. bringing up 4 hosts with 3 controllers and 4 data nodes on {FROM} …"));
     let lab = match Box::pin(Lab::up(&folder, &options)).await {
         Ok(lab) => lab,
-        Err(error) => return late(error),
+        Err(error) => return excuse_if_late(error),
     };
     let mut verdict = Verdict::default();
-    if let Err(error) = Box::pin(play(&lab, arguments, &mut verdict)).await {
+    if let Err(error) = Box::pin(run_scenario(&lab, arguments, &mut verdict)).await {
         verdict.claim("the demo came to its end", Err(error));
     }
     if verdict.failed.is_empty() {
-        tally(&verdict);
+        print_tally(&verdict);
         let gone = lab.down().map_err(|error| Doubtful(format!("{error:#}")));
-        return gone.map_or_else(|error| late(error.into()), |()| Ok(Outcome::Held));
+        return gone.map_or_else(|error| excuse_if_late(error.into()), |()| Ok(Outcome::Held));
     }
     if !verdict.wrong
-        && let Some(harm) = Box::pin(lab.harm()).await
+        && let Some(harm) = Box::pin(lab.safety_violation()).await
     {
         verdict.claim("nothing worse happened meanwhile", Err(anyhow!(harm)));
     }
     let kept = lab.down_keeping_files()?;
     let _kept_folder = temporary.keep();
-    say(&format!("the lab's files are kept: {}", kept.display()));
-    tally(&verdict);
+    print_line(&format!("the lab's files are kept: {}", kept.display()));
+    print_tally(&verdict);
     Ok(if verdict.wrong { Outcome::Failed } else { Outcome::Late(verdict.why) })
 }
 
 /// Turns an error that an overloaded machine can explain into an outcome.
-fn late(error: anyhow::Error) -> anyhow::Result<Outcome> {
-    match verdict::Verdict::of(&error) {
+fn excuse_if_late(error: anyhow::Error) -> anyhow::Result<Outcome> {
+    match verdict::Verdict::from_error(&error) {
         verdict::Verdict::Late(why) => {
-            say(&format!("error: {why}"));
+            print_line(&format!("error: {why}"));
             Ok(Outcome::Late(why))
         }
         verdict::Verdict::Wrong(_) => Err(error),
@@ -195,25 +195,32 @@ fn late(error: anyhow::Error) -> anyhow::Result<Outcome> {
 }
 
 /// Runs all steps of the demo on a lab.
-async fn play(lab: &Lab, arguments: &Arguments, verdict: &mut Verdict) -> anyhow::Result<()> {
-    site::furnish(lab).await?;
+async fn run_scenario(
+    lab: &Lab,
+    arguments: &Arguments,
+    verdict: &mut Verdict,
+) -> anyhow::Result<()> {
+    site::populate(lab).await?;
     let files = checks::site_files(lab)?;
     if arguments.web {
-        let link: serde_json::Value = lab.ask(&["web", "login", "--json"]).await?;
-        say(&format!("   open this in a browser: {}", link["url"].as_str().unwrap_or_default()));
+        let link: serde_json::Value = lab.cli_json(&["web", "login", "--json"]).await?;
+        print_line(&format!(
+            "   open this in a browser: {}",
+            link["url"].as_str().unwrap_or_default()
+        ));
         wait_for_enter("start the upgrade").await;
     }
-    let (status, seen) = rollout(lab, verdict).await?;
+    let (status, seen) = run_rollout(lab, verdict).await?;
     if arguments.web {
         wait_for_enter("go on with the checks; the page ends with the demo").await;
     }
-    say("3. checking what came of it, without asking Grayfin where it can be done …");
-    checks::all(lab, &status, &seen, TO, verdict).await;
-    verdict.claim("the site's own files are as they were", checks::untouched(lab, &files));
-    verdict.claim("data, jobs and stream tables are there again", site::counted(lab).await);
+    print_line("3. checking what came of it, without asking Grayfin where it can be done …");
+    checks::check_all(lab, &status, &seen, TO, verdict).await;
+    verdict.claim("the site's own files are as they were", checks::check_untouched(lab, &files));
+    verdict.claim("data, jobs and stream tables are there again", site::verify_contents(lab).await);
     if !arguments.no_controls {
-        say("4. controls: each of these must be noticed …");
-        controls::all(lab, verdict).await;
+        print_line("4. controls: each of these must be noticed …");
+        controls::run_all(lab, verdict).await;
     }
     Ok(())
 }
@@ -221,7 +228,7 @@ async fn play(lab: &Lab, arguments: &Arguments, verdict: &mut Verdict) -> anyhow
 /// Only where somebody sits in front of it.
 async fn wait_for_enter(then: &str) {
     if std::io::stdin().is_terminal() {
-        say(&format!("   press Enter to {then}"));
+        print_line(&format!("   press Enter to {then}"));
         // A thread of its own: the runtime would wait for it after Ctrl-C.
         let (pressed, press) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || pressed.send(std::io::stdin().lines().next().is_some()));
@@ -230,18 +237,18 @@ async fn wait_for_enter(then: &str) {
 }
 
 /// Prints how many claims held, and which did not.
-fn tally(verdict: &Verdict) {
-    say(&format!("{} claims held, {} failed", verdict.held, verdict.failed.len()));
+fn print_tally(verdict: &Verdict) {
+    print_line(&format!("{} claims held, {} failed", verdict.held, verdict.failed.len()));
     for claim in &verdict.failed {
-        say(&format!("  failed: {claim}"));
+        print_line(&format!("  failed: {claim}"));
     }
 }
 
 /// Runs the rollout while the observer watches.
-async fn rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutStatus, Report)> {
+async fn run_rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutStatus, Report)> {
     let name = lab.cluster().name.clone();
     lab.wait_ready(TO, &["--canary", "new", "--rate", CANARY_RATE]).await?;
-    say(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch"));
+    print_line(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch"));
     let observer = lab.observer()?;
     let arguments = [
         "rollout",
@@ -260,17 +267,21 @@ async fn rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutSta
     ];
     let mut out = String::new();
     let code = lab.stream(&arguments, ROLLOUT_LIMIT, |line| {
-        say(&format!("   | {line}"));
+        print_line(&format!("   | {line}"));
         out.push_str(line);
         out.push('\n');
     });
     let code = code.await?;
     let seen = observer.stop();
-    let all: Vec<RolloutStatus> = lab.ask(&["rollout", "list", "--json"]).await?;
+    let all: Vec<RolloutStatus> = lab.cli_json(&["rollout", "list", "--json"]).await?;
     let Some(status) = all.into_iter().next() else {
         let done = Finished { code, out, err: String::new() };
-        let text = format!("no rollout began: {}", words(&done));
-        return Err(if done.may_pass() { Doubtful(text).into() } else { anyhow!(text) });
+        let text = format!("no rollout began: {}", combined_output(&done));
+        return Err(if done.is_transient_refusal() {
+            Doubtful(text).into()
+        } else {
+            anyhow!(text)
+        });
     };
     verdict.claim(
         "the rollout's command ended with exit code 0",
@@ -281,21 +292,19 @@ async fn rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutSta
 
 /// Runs the demo until its end, Ctrl-C or SIGTERM; the lab is gone afterwards in each case.
 pub fn main(arguments: &Arguments) -> std::process::ExitCode {
-    arguments.wish.grant();
+    arguments.wish.apply();
     run_to_end(run(arguments))
 }
 
 /// Runs something that owns a lab until its end, Ctrl-C or SIGTERM; dropping it takes the lab down.
-pub(crate) fn run_to_end(
-    work: impl Future<Output = anyhow::Result<bool>>,
-) -> std::process::ExitCode {
+pub fn run_to_end(work: impl Future<Output = anyhow::Result<bool>>) -> std::process::ExitCode {
     use std::process::ExitCode;
     use tokio::signal::unix::{SignalKind, signal};
 
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {
-            say(&format!("error: {error}"));
+            print_line(&format!("error: {error}"));
             return ExitCode::from(70);
         }
     };
@@ -311,12 +320,12 @@ pub(crate) fn run_to_end(
                 Ok(true) => ExitCode::SUCCESS,
                 Ok(false) => ExitCode::from(1),
                 Err(error) => {
-                    say(&format!("error: {error:#}"));
+                    print_line(&format!("error: {error:#}"));
                     ExitCode::from(1)
                 }
             },
             _ = interrupted => {
-                say("interrupted: the lab was taken down");
+                print_line("interrupted: the lab was taken down");
                 ExitCode::from(130)
             }
         }

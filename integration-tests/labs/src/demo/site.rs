@@ -46,7 +46,7 @@ const THINGS: [(&str, &str); 3] = [
 ];
 
 /// Adds the settings that it needs.
-pub(crate) fn configure(options: &mut Options) {
+pub fn configure(options: &mut Options) {
     options.controller_cfg.push("clusterName=trade".to_owned());
     let lines = ["persistenceDir=streams", "maxPubConnections=64", "streamingHAMode=raft"]
         .map(str::to_owned);
@@ -55,7 +55,7 @@ pub(crate) fn configure(options: &mut Options) {
 }
 
 /// Creates the data, jobs and stream tables of a cluster in use.
-pub(crate) async fn furnish(lab: &Lab) -> anyhow::Result<()> {
+pub async fn populate(lab: &Lab) -> anyhow::Result<()> {
     for node in lab.cluster().with_role(Role::DataNode) {
         let script = lab.home(node)?.join("startup.dos");
         fs::write(&script, START_SCRIPT)
@@ -77,11 +77,11 @@ pub(crate) async fn furnish(lab: &Lab) -> anyhow::Result<()> {
         let insert = format!("tableInsert(loadTable(\"{database}\", \"rows\"), {rows})");
         client.run(&insert).await?;
     }
-    counted(lab).await.map(drop)
+    verify_contents(lab).await.map(drop)
 }
 
 /// Checks that every data node has everything, and describes how much there is.
-pub(crate) async fn counted(lab: &Lab) -> anyhow::Result<String> {
+pub async fn verify_contents(lab: &Lab) -> anyhow::Result<String> {
     let mut found = 0;
     let first = lab.cluster().with_role(Role::DataNode).next().context("a data node")?;
     for (database, _, _) in DATA {
@@ -101,6 +101,6 @@ pub(crate) async fn counted(lab: &Lab) -> anyhow::Result<String> {
     }
     Ok(format!(
         "all rows, and {found} jobs and stream tables on {} data nodes",
-        lab.count(Role::DataNode)
+        lab.count_nodes(Role::DataNode)
     ))
 }

@@ -97,7 +97,7 @@ async fn serve() -> anyhow::Result<()> {
                 let state = state.clone();
                 tokio::task::spawn_local(async move {
                     // A client that went away in the middle is its own affair.
-                    converse(stream, &state).await.ok();
+                    handle_connection(stream, &state).await.ok();
                 });
             }
         }
@@ -117,7 +117,7 @@ fn reap(state: &Shared) {
     }
 }
 
-async fn converse(stream: UnixStream, state: &Shared) -> anyhow::Result<()> {
+async fn handle_connection(stream: UnixStream, state: &Shared) -> anyhow::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let mut lines = BufReader::new(reader).lines();
     let mut owned = false;
@@ -133,7 +133,7 @@ async fn converse(stream: UnixStream, state: &Shared) -> anyhow::Result<()> {
                 owned = false;
                 Response::Done
             }
-            Ok(request) => answer(request, state).await,
+            Ok(request) => handle_request(request, state).await,
         };
         let mut text = serde_json::to_string(&response)?;
         text.push('\n');
@@ -158,7 +158,7 @@ fn switch_off() {
     std::process::exit(0);
 }
 
-async fn answer(request: Request, state: &Shared) -> Response {
+async fn handle_request(request: Request, state: &Shared) -> Response {
     match request {
         Request::Own | Request::Disown => Response::Done,
         Request::Find { name } => state

@@ -123,23 +123,24 @@ impl Machine {
         Self { folder, programs, isolation }
     }
 
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.folder
     }
 
-    fn record(&self) -> PathBuf {
+    fn record_path(&self) -> PathBuf {
         self.folder.join("machine.json")
     }
 
     /// The stored record, if it belongs to this boot.
-    fn recorded(&self) -> Option<Running> {
-        let running: Running = serde_json::from_slice(&std::fs::read(self.record()).ok()?).ok()?;
+    fn read_record(&self) -> Option<Running> {
+        let running: Running =
+            serde_json::from_slice(&std::fs::read(self.record_path()).ok()?).ok()?;
         (running.boot_id == processes::boot_id()).then_some(running)
     }
 
     /// The first process, while it runs.
     pub fn init(&self) -> Option<ProcessId> {
-        self.recorded().map(|running| running.init).filter(|init| init.is_alive())
+        self.read_record().map(|running| running.init).filter(|init| init.is_alive())
     }
 
     /// True while it is switched on.
@@ -174,13 +175,13 @@ impl Machine {
             .context("start a thread")?;
         let what = format!("`{}` to be on", self.folder.display());
         let owner = wait::until(&what, BOOT_LIMIT, || async {
-            self.own().await.map_err(|error| {
+            self.take_ownership().await.map_err(|error| {
                 let log = std::fs::read_to_string(self.folder.join("init.log")).unwrap_or_default();
                 format!("its first process does not answer: {error:#}; log: {}", log.trim())
             })
         })
         .await?;
-        let outer = ProcessId::of(outer_pid).context("the machine ended at once")?;
+        let outer = ProcessId::from_pid(outer_pid).context("the machine ended at once")?;
         let init = match self.isolation {
             Isolation::Signals => outer,
             Isolation::Namespaces | Isolation::Networks | Isolation::UserNamespaces => {
@@ -191,15 +192,16 @@ impl Machine {
             }
         };
         let running = Running { boot_id: processes::boot_id(), outer, init };
-        std::fs::write(self.record(), serde_json::to_vec(&running)?).context("note the machine")?;
+        std::fs::write(self.record_path(), serde_json::to_vec(&running)?)
+            .context("note the machine")?;
         Ok(owner)
     }
 
     /// Cuts the power: everything on it is killed at once.
     pub fn cut_power(&self) -> anyhow::Result<()> {
-        let Some(running) = self.recorded() else {
+        let Some(running) = self.read_record() else {
             // Nothing is written down while it is being switched on.
-            for process in self.remains() {
+            for process in self.leftover_processes() {
                 process.signal(Signal::KILL);
             }
             return Ok(());
@@ -215,7 +217,7 @@ impl Machine {
         running.outer.signal(Signal::KILL);
         let started = std::time::Instant::now();
         loop {
-            let left = self.remains();
+            let left = self.leftover_processes();
             if left.is_empty() && !running.init.is_alive() && !running.outer.is_alive() {
                 break;
             }
@@ -230,12 +232,12 @@ impl Machine {
             wait::pause_thread(Duration::from_millis(5));
         }
         std::fs::remove_file(self.folder.join(SOCKET)).ok();
-        std::fs::remove_file(self.record()).ok();
+        std::fs::remove_file(self.record_path()).ok();
         Ok(())
     }
 
     /// Live processes that belong to this machine by executable and directory.
-    pub fn remains(&self) -> Vec<ProcessId> {
+    pub fn leftover_processes(&self) -> Vec<ProcessId> {
         processes::belonging_to(&self.folder, &self.programs)
     }
 
@@ -247,11 +249,11 @@ impl Machine {
         log: PathBuf,
     ) -> anyhow::Result<Option<ProcessId>> {
         let request = Request::Start { name: name.to_owned(), command, log };
-        let response = self.ask(&request).await?;
+        let response = self.request(&request).await?;
         let Response::Number(number) = response else {
             anyhow::bail!("start `{name}` in `{}`: {response:?}", self.folder.display());
         };
-        Ok(self.seen_from_outside(number))
+        Ok(self.resolve_pid(number))
     }
 
     /// Something that was started and runs.
@@ -259,7 +261,7 @@ impl Machine {
         if !self.is_on() {
             return Ok(None);
         }
-        let response = self.ask(&Request::Find { name: name.to_owned() }).await?;
+        let response = self.request(&Request::Find { name: name.to_owned() }).await?;
         if response == Response::NotRunning {
             return Ok(None);
         }
@@ -267,12 +269,12 @@ impl Machine {
             anyhow::bail!("find `{name}` in `{}`: {response:?}", self.folder.display());
         };
         // One that was just killed may not have been reaped yet.
-        Ok(self.seen_from_outside(number).filter(|process| process.is_alive()))
+        Ok(self.resolve_pid(number).filter(|process| process.is_alive()))
     }
 
     /// Returns how the process with this PID inside the machine exited, if it was orphaned before.
-    pub async fn ended(&self, number: i32) -> anyhow::Result<Option<Finished>> {
-        let response = self.ask(&Request::Ended { number }).await?;
+    pub async fn orphan_exit(&self, number: i32) -> anyhow::Result<Option<Finished>> {
+        let response = self.request(&Request::Ended { number }).await?;
         let Response::Finished(finished) = response else { return Ok(None) };
         Ok(Some(finished))
     }
@@ -282,7 +284,7 @@ impl Machine {
         let shown = command.argv.join(" ");
         let limit_ms = millis(limit);
         let request = Request::Run { command, limit_ms };
-        let response = self.ask_within(&request, limit + ANSWER_LIMIT).await?;
+        let response = self.request_with_timeout(&request, limit + ANSWER_LIMIT).await?;
         let Response::Finished(finished) = response else {
             anyhow::bail!("run `{shown}` in `{}`: {response:?}", self.folder.display());
         };
@@ -290,7 +292,7 @@ impl Machine {
     }
 
     /// Ties the machine's lifetime to the returned connection.
-    async fn own(&self) -> anyhow::Result<UnixStream> {
+    async fn take_ownership(&self) -> anyhow::Result<UnixStream> {
         let mut stream = self.connect().await?;
         let response = exchange(&mut stream, &Request::Own).await?;
         anyhow::ensure!(response == Response::Done, "own the machine: {response:?}");
@@ -298,21 +300,25 @@ impl Machine {
     }
 
     /// Finds the process that has this PID inside the machine.
-    fn seen_from_outside(&self, number: i32) -> Option<ProcessId> {
+    fn resolve_pid(&self, number: i32) -> Option<ProcessId> {
         if self.isolation == Isolation::Signals {
-            return ProcessId::of(number);
+            return ProcessId::from_pid(number);
         }
         let init = self.init()?;
         processes::descendants(init.pid)
             .into_iter()
-            .find(|process| processes::inner_number(process.pid) == Some(number))
+            .find(|process| processes::namespace_pid(process.pid) == Some(number))
     }
 
-    async fn ask(&self, request: &Request) -> anyhow::Result<Response> {
-        self.ask_within(request, ANSWER_LIMIT).await
+    async fn request(&self, request: &Request) -> anyhow::Result<Response> {
+        self.request_with_timeout(request, ANSWER_LIMIT).await
     }
 
-    async fn ask_within(&self, request: &Request, limit: Duration) -> anyhow::Result<Response> {
+    async fn request_with_timeout(
+        &self,
+        request: &Request,
+        limit: Duration,
+    ) -> anyhow::Result<Response> {
         let talk = async {
             let mut stream = self.connect().await?;
             exchange(&mut stream, request).await

@@ -38,7 +38,7 @@ impl Lab {
         let mut env = self.environment();
         let user = self.database_user();
         if user.is_some() {
-            env.extend(login(&self.home_of_account(&host.name)));
+            env.extend(login_environment(&self.account_home(&host.name)));
         }
         let argv = argv.iter().map(|word| (*word).to_owned()).collect();
         let command = Command { argv, cwd: folder, env, user };
@@ -46,15 +46,15 @@ impl Lab {
     }
 
     /// The prefix that makes root's command on a host run as the database's account.
-    pub fn as_database(&self, host: &Host) -> String {
+    pub fn database_user_prefix(&self, host: &Host) -> String {
         let Some(user) = self.database_user() else { return String::new() };
-        let login = login(&self.home_of_account(&host.name));
+        let login = login_environment(&self.account_home(&host.name));
         let login: Vec<String> =
             login.iter().map(|(name, value)| format!("{name}={value}")).collect();
         format!("setpriv --reuid {user} --regid {user} --clear-groups env {} ", login.join(" "))
     }
 
-    fn home_of_account(&self, host: &str) -> PathBuf {
+    fn account_home(&self, host: &str) -> PathBuf {
         self.paths().machine(host).join("home")
     }
 
@@ -63,7 +63,7 @@ impl Lab {
     }
 
     /// Gives a host's installations to the account, and makes what it needs.
-    pub(super) fn make_account(
+    pub(super) fn set_up_account(
         &self,
         host: &Host,
         installations: &[PathBuf],
@@ -71,12 +71,12 @@ impl Lab {
         if self.database_user().is_none() {
             return Ok(());
         }
-        let home = self.home_of_account(&host.name);
+        let home = self.account_home(&host.name);
         fs::create_dir_all(&home).with_context(|| format!("make `{}`", home.display()))?;
         let mut text = fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
         text.push_str(&format!("{NAME}:x:{ID}:{ID}:database:{}:/bin/bash\n", home.display()));
         fs::write(self.passwd(&host.name), text).context("write the host's passwd")?;
-        installations.iter().chain([&home]).try_for_each(|folder| give(folder))
+        installations.iter().chain([&home]).try_for_each(|folder| chown_tree(folder))
     }
 
     /// Makes the account known on a host that was just switched on.
@@ -93,7 +93,7 @@ impl Lab {
     }
 
     /// Fails if the account could not reach the lab's directory.
-    pub(super) fn ensure_others_may_enter(&self) -> anyhow::Result<()> {
+    pub(super) fn ensure_dir_traversable(&self) -> anyhow::Result<()> {
         if self.database_user().is_none() {
             return Ok(());
         }
@@ -110,25 +110,25 @@ impl Lab {
     }
 }
 
-fn login(home: &Path) -> BTreeMap<String, String> {
+fn login_environment(home: &Path) -> BTreeMap<String, String> {
     [("HOME", home.display().to_string()), ("USER", NAME.to_owned()), ("LOGNAME", NAME.to_owned())]
         .map(|(name, value)| (name.to_owned(), value))
         .into()
 }
 
 /// Makes the account the owner of a directory, recursively.
-fn give(path: &Path) -> anyhow::Result<()> {
+fn chown_tree(path: &Path) -> anyhow::Result<()> {
     lchown(path, Some(ID), Some(ID)).with_context(|| format!("give `{}` away", path.display()))?;
     if fs::symlink_metadata(path)?.is_dir() {
         for entry in fs::read_dir(path)? {
-            give(&entry?.path())?;
+            chown_tree(&entry?.path())?;
         }
     }
     Ok(())
 }
 
 /// A temporary directory for a lab: others may traverse it, but not list it.
-pub fn temporary(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
+pub fn temp_lab_dir(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
     let passable = fs::Permissions::from_mode(0o711);
     let made = tempfile::Builder::new().prefix(prefix).permissions(passable).tempdir();
     made.context("make a temporary folder")

@@ -41,7 +41,7 @@ pub(crate) enum Question<'a> {
 
 impl<'a> Question<'a> {
     /// Queries one coordinator; `None` if it has no authoritative answer.
-    async fn put(self, mut to: Operator) -> Option<Document> {
+    async fn send(self, mut to: Operator) -> Option<Document> {
         let named = |id: &str| RolloutName { id: id.to_owned(), cluster: String::new() };
         let answer = match self {
             Self::Rollout(id) => to.status(named(id)).await,
@@ -55,7 +55,7 @@ impl<'a> Question<'a> {
     }
 
     /// The same query as CLI arguments.
-    fn words(self) -> Vec<&'a str> {
+    fn cli_args(self) -> Vec<&'a str> {
         match self {
             Self::Rollout(id) => vec!["rollout", "status", id, "--json"],
             Self::Explain(id) => vec!["explain", id, "--json"],
@@ -69,22 +69,22 @@ impl<'a> Question<'a> {
 impl Lab {
     /// Queries the coordinators. If none answers immediately, falls back to the CLI, which waits for an answer and
     /// reports why there is none.
-    pub(crate) async fn answer<T: DeserializeOwned>(
+    pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         question: Question<'_>,
     ) -> anyhow::Result<T> {
-        for (place, operator) in self.kept_operators()?.into_iter().enumerate() {
-            let asked = Box::pin(question.put(operator));
+        for (place, operator) in self.cached_operators()?.into_iter().enumerate() {
+            let asked = Box::pin(question.send(operator));
             if let Ok(Some(document)) = wait::within("an answer", ANSWER_LIMIT, asked).await {
-                self.ask_first(place);
+                self.prefer_operator(place);
                 return Ok(documents::read("answer", Some(&document))?);
             }
         }
-        self.ask(&question.words()).await
+        self.cli_json(&question.cli_args()).await
     }
 
     /// An operator's connection to each coordinator, in the order of their numbers.
-    pub(crate) fn operators(&self) -> anyhow::Result<Vec<Operator>> {
+    pub fn operators(&self) -> anyhow::Result<Vec<Operator>> {
         let pki = self.paths.pki();
         let files = TlsFiles {
             ca: pki.join("ca.pem"),
@@ -100,7 +100,7 @@ impl Lab {
     }
 
     /// The persistent connections, the one that answered last in front.
-    fn kept_operators(&self) -> anyhow::Result<Vec<Operator>> {
+    fn cached_operators(&self) -> anyhow::Result<Vec<Operator>> {
         let mut kept = self.operators.lock();
         if kept.is_empty() {
             *kept = self.operators()?;
@@ -108,7 +108,7 @@ impl Lab {
         Ok(kept.clone())
     }
 
-    fn ask_first(&self, place: usize) {
+    fn prefer_operator(&self, place: usize) {
         let mut kept = self.operators.lock();
         if place < kept.len() {
             kept.swap(0, place);

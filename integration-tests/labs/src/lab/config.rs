@@ -78,7 +78,7 @@ pub(super) fn nodes(cluster: &Cluster, options: &Options) -> String {
 
 /// The one line that only the stand-in knows.
 fn time_scale(options: &Options) -> String {
-    if options.is_played() {
+    if options.is_simulated() {
         format!("standinTimeScale={}\n", options.time_scale)
     } else {
         String::new()

@@ -67,47 +67,47 @@ impl fmt::Display for Target {
 impl Lab {
     /// Kills with SIGKILL and waits until it is gone; a host loses everything at once.
     pub async fn kill(&self, target: &Target) -> anyhow::Result<()> {
-        self.disturbs(target)?;
+        self.record_disruption(target)?;
         match target {
             Target::Host(number) => self.machine(&self.host(*number)?.name).cut_power(),
             Target::Coordinator(_) | Target::Agent(_) | Target::Node(_) => {
                 let processes = self.processes_of(target).await?;
                 anyhow::ensure!(!processes.is_empty(), "`{target}` does not run");
-                self.end(&processes, Signal::KILL).await
+                self.terminate(&processes, Signal::KILL).await
             }
         }
     }
 
     /// Records whose nodes a test takes down itself.
-    fn disturbs(&self, target: &Target) -> anyhow::Result<()> {
+    fn record_disruption(&self, target: &Target) -> anyhow::Result<()> {
         let host = match target {
             Target::Host(number) => *number,
             Target::Node(alias) => self.node(alias)?.node.host,
             Target::Coordinator(_) | Target::Agent(_) => return Ok(()),
         };
-        self.memory.disturbs(&self.host(host)?.name);
+        self.memory.record_disruption(&self.host(host)?.name);
         Ok(())
     }
 
     /// Starts again, killing first what still runs. A host is switched on and starts everything that
     /// it has; data and compute nodes come up if a leading controller can start them.
     pub async fn restart(&self, target: &Target) -> anyhow::Result<()> {
-        self.disturbs(target)?;
+        self.record_disruption(target)?;
         match target {
             Target::Host(number) => {
                 self.lose_power(*number, &BTreeMap::new()).await?;
                 self.boot(*number).await
             }
             Target::Coordinator(number) => {
-                self.end(&self.processes_of(target).await?, Signal::KILL).await?;
+                self.terminate(&self.processes_of(target).await?, Signal::KILL).await?;
                 self.start_coordinator(*number).await
             }
             Target::Agent(number) => {
-                self.end(&self.processes_of(target).await?, Signal::KILL).await?;
+                self.terminate(&self.processes_of(target).await?, Signal::KILL).await?;
                 self.start_agent(self.host(*number)?).await
             }
             Target::Node(alias) => {
-                self.end(&self.processes_of(target).await?, Signal::KILL).await?;
+                self.terminate(&self.processes_of(target).await?, Signal::KILL).await?;
                 self.start_node(self.node(alias)?.node).await
             }
         }
@@ -120,7 +120,7 @@ impl Lab {
         target: &Target,
         variables: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
-        self.end(&self.processes_of(target).await?, Signal::KILL).await?;
+        self.terminate(&self.processes_of(target).await?, Signal::KILL).await?;
         match target {
             Target::Agent(number) => self.start_agent_with(self.host(*number)?, variables).await,
             Target::Coordinator(number) => self.start_coordinator_with(*number, variables).await,
@@ -132,7 +132,7 @@ impl Lab {
 
     /// Sends a signal to a process of the lab; a host cannot be signalled.
     pub async fn signal(&self, target: &Target, signal: Signal) -> anyhow::Result<()> {
-        self.disturbs(target)?;
+        self.record_disruption(target)?;
         let processes = self.processes_of(target).await?;
         anyhow::ensure!(!processes.is_empty(), "`{target}` does not run");
         for process in processes {
@@ -144,7 +144,9 @@ impl Lab {
     /// The processes of a target, as seen from outside.
     pub async fn processes_of(&self, target: &Target) -> anyhow::Result<Vec<ProcessId>> {
         match target {
-            Target::Host(number) => Ok(self.machine(&self.host(*number)?.name).remains()),
+            Target::Host(number) => {
+                Ok(self.machine(&self.host(*number)?.name).leftover_processes())
+            }
             Target::Node(alias) => Ok(self.node(alias)?.processes()),
             Target::Agent(number) => {
                 let machine = self.machine(&self.host(*number)?.name);
@@ -175,7 +177,7 @@ impl Lab {
         cluster: &Cluster,
         aliases: &[&str],
     ) -> anyhow::Result<()> {
-        let limit = self.limit(Duration::from_secs(60));
+        let limit = self.scaled_timeout(Duration::from_secs(60));
         let what = format!("{} to be started by the leader", aliases.join(", "));
         let started = wait::until(&what, limit, || async {
             self.start_by_leader(cluster, aliases).await.map_err(|error| format!("{error:#}"))
@@ -186,21 +188,21 @@ impl Lab {
     /// Switches a machine on; nothing of the database or of Grayfin runs on it yet. It goes with the
     /// lab's maker if that is this program, and lives on otherwise.
     pub async fn switch_on(&self, machine: &str) -> anyhow::Result<()> {
-        let claim = range::claim_again(self.spec.topology.range);
+        let claim = range::reclaim(self.spec.topology.range);
         let mut owner = self.machine(machine).switch_on(claim).await?;
         self.plug_in(machine)?;
         self.add_account(machine).await?;
-        self.add_names(machine).await?;
-        self.put_back_own_root(machine).await?;
+        self.mount_hosts_file(machine).await?;
+        self.restore_private_root(machine).await?;
         if self.ours {
-            self.keep(owner);
+            self.hold_machine(owner);
             return Ok(());
         }
         hostns::disown(&mut owner).await
     }
 
     /// Keeps a machine on for as long as this program runs.
-    pub(super) fn keep(&self, owner: UnixStream) {
+    pub(super) fn hold_machine(&self, owner: UnixStream) {
         self.owned.lock().push(owner);
     }
 
@@ -211,7 +213,7 @@ impl Lab {
         host: u8,
         variables: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
-        self.disturbs(&Target::Host(host))?;
+        self.record_disruption(&Target::Host(host))?;
         let host = self.host(host)?;
         self.machine(&host.name).cut_power()?;
         self.switch_on(&host.name).await?;
@@ -243,8 +245,8 @@ impl Lab {
     }
 
     /// Makes a node misbehave from now on; some kinds take an argument, some happen once.
-    pub fn fault(&self, alias: &str, kind: Kind, argument: &str) -> anyhow::Result<()> {
-        self.disturbs(&Target::Node(alias.to_owned()))?;
+    pub fn inject_fault(&self, alias: &str, kind: Kind, argument: &str) -> anyhow::Result<()> {
+        self.record_disruption(&Target::Node(alias.to_owned()))?;
         self.faults(alias)?
             .set(kind, argument)
             .with_context(|| format!("set the fault `{}` of `{alias}`", kind.name()))
@@ -260,10 +262,10 @@ impl Lab {
     /// The faults of a node.
     pub fn faults(&self, alias: &str) -> anyhow::Result<Faults> {
         anyhow::ensure!(
-            self.spec.options.is_played(),
+            self.spec.options.is_simulated(),
             "only the stand-in plays faults, and this lab was made with `--server`; `lab kill` works here too"
         );
-        Ok(Faults::of(self.home(self.node(alias)?.node)?))
+        Ok(Faults::for_home(self.home(self.node(alias)?.node)?))
     }
 
     /// A node's home folder.
@@ -272,7 +274,7 @@ impl Lab {
         Ok(work.join("data").join(node.alias()))
     }
 
-    async fn end(&self, processes: &[ProcessId], signal: Signal) -> anyhow::Result<()> {
+    async fn terminate(&self, processes: &[ProcessId], signal: Signal) -> anyhow::Result<()> {
         for process in processes {
             process.signal(signal);
         }

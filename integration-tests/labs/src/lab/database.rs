@@ -18,7 +18,7 @@ impl Lab {
     /// The environment on a machine: what a login shell of the lab's user would have.
     pub fn environment(&self) -> BTreeMap<String, String> {
         let user = user_name();
-        let path = format!("{}:/usr/local/bin:/usr/bin:/bin", self.paths.programs().display());
+        let path = format!("{}:/usr/local/bin:/usr/bin:/bin", self.paths.bin_dir().display());
         [
             ("PATH", path),
             ("HOME", self.paths.root().display().to_string()),
@@ -62,7 +62,7 @@ impl Lab {
         let cluster = self.cluster_of(node)?;
         let folder = self.paths.work(&host.name, cluster);
         let done = self.run_as_database(host, folder, &["bash", script], SCRIPT_LIMIT).await?;
-        let done = wait::ended(script, SCRIPT_LIMIT, done)?;
+        let done = wait::ensure_in_time(script, SCRIPT_LIMIT, done)?;
         anyhow::ensure!(done.is_success(), "{script} on `{}`: {done:?}", host.name);
         Ok(())
     }
@@ -76,27 +76,27 @@ impl Lab {
         if aliases.is_empty() {
             return Ok(());
         }
-        let leader = self.look_for_leader(cluster).await?;
+        let leader = self.probe_leader(cluster).await?;
         // The manual has `host:port`. Whether a real server takes aliases is a question of the trial.
         let sites = cluster.nodes.iter().filter(|node| aliases.contains(&node.alias()));
         let quoted: Vec<String> =
             sites.map(|node| format!("\"{}\"", node.site.address())).collect();
-        let script = self.named(format!("startDataNode([{}])", quoted.join(",")));
-        let client = crate::ddb::Ddb::at(leader.site.address()).within(SCRIPT_LIMIT);
+        let script = self.with_hostnames(format!("startDataNode([{}])", quoted.join(",")));
+        let client = crate::ddb::Ddb::for_address(leader.site.address()).with_timeout(SCRIPT_LIMIT);
         client.run(&script).await?;
         Ok(())
     }
 
     /// The leading controller, if a majority of those configured name one right now.
-    pub(super) async fn look_for_leader<'cluster>(
+    pub(super) async fn probe_leader<'cluster>(
         &self,
         cluster: &'cluster Cluster,
     ) -> anyhow::Result<&'cluster Node> {
         let controllers: Vec<&Node> = cluster.with_role(Role::Controller).collect();
         let mut votes: BTreeMap<String, usize> = BTreeMap::new();
         for controller in &controllers {
-            let client = crate::ddb::Ddb::at(controller.site.address());
-            let client = client.within(Duration::from_secs(1));
+            let client = crate::ddb::Ddb::for_address(controller.site.address());
+            let client = client.with_timeout(Duration::from_secs(1));
             if let Ok(name) = client.text("getActiveMaster()").await {
                 *votes.entry(name).or_default() += 1;
             }

@@ -31,17 +31,17 @@ pub(super) struct Memory {
 
 impl Memory {
     /// Retains an observer's report.
-    pub(super) fn keep(&self, report: Arc<Mutex<Report>>) {
+    pub(super) fn add_report(&self, report: Arc<Mutex<Report>>) {
         self.reports.lock().push(report);
     }
 
     /// Records that the test took nodes of this host down, or makes them fail.
-    pub(super) fn disturbs(&self, host: &str) {
+    pub(super) fn record_disruption(&self, host: &str) {
         self.disturbed.lock().insert(host.to_owned());
     }
 
     /// Hosts that were down together although the test disturbed neither.
-    fn together(&self) -> Option<String> {
+    fn overlapping_downtime(&self) -> Option<String> {
         let disturbed = self.disturbed.lock().clone();
         let reports = self.reports.lock().clone();
         reports.iter().find_map(|report| {
@@ -56,22 +56,22 @@ impl Memory {
 
 impl Lab {
     /// Records that the test deletes rows that were acknowledged to the canary, so their loss is no violation.
-    pub fn deletes_rows(&self) {
+    pub fn expect_row_loss(&self) {
         self.memory.deletes_rows.store(true, Ordering::Relaxed);
     }
 
     /// Describes a violation that no overloaded machine excuses. If the coordinators cannot be queried for lost rows, a
     /// loss cannot be ruled out.
-    pub(crate) async fn harm(&self) -> Option<String> {
-        if let Some(together) = self.memory.together() {
+    pub(crate) async fn safety_violation(&self) -> Option<String> {
+        if let Some(together) = self.memory.overlapping_downtime() {
             return Some(together);
         }
         if self.options().no_grayfin || self.memory.deletes_rows.load(Ordering::Relaxed) {
             return None;
         }
-        self.bring_coordinators_back().await;
+        self.restore_coordinators().await;
         let asked = wait::until("the coordinators to say what is lost", ANSWER_LIMIT, || async {
-            let all = self.ask::<Vec<RolloutStatus>>(&["rollout", "list", "--json"]).await;
+            let all = self.cli_json::<Vec<RolloutStatus>>(&["rollout", "list", "--json"]).await;
             all.map_err(|error| format!("{error:#}"))
         });
         match asked.await {
@@ -84,10 +84,10 @@ impl Lab {
     }
 
     /// The test may have stopped while coordinators were dead, suspended or partitioned.
-    async fn bring_coordinators_back(&self) {
+    async fn restore_coordinators(&self) {
         self.relays.iter().for_each(|relay| relay.set(Mode::Open));
         if self.isolation() == Isolation::Networks
-            && let Err(error) = self.join_all()
+            && let Err(error) = self.heal_partitions()
         {
             tracing::warn!(error = format!("{error:#}"), "the networks are not joined again");
         }
@@ -131,10 +131,10 @@ mod tests {
     #[test]
     fn hosts_that_were_down_together_are_harm_unless_the_test_did_it() {
         let memory = Memory::default();
-        assert_eq!(memory.together(), None);
-        memory.keep(Arc::new(Mutex::new(seen())));
-        assert_eq!(memory.together().unwrap(), "`h1` and `h2` were down together");
-        memory.disturbs("h2");
-        assert_eq!(memory.together(), None);
+        assert_eq!(memory.overlapping_downtime(), None);
+        memory.add_report(Arc::new(Mutex::new(seen())));
+        assert_eq!(memory.overlapping_downtime().unwrap(), "`h1` and `h2` were down together");
+        memory.record_disruption("h2");
+        assert_eq!(memory.overlapping_downtime(), None);
     }
 }

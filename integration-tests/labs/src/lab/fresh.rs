@@ -26,49 +26,53 @@ const COPY_LIMIT: Duration = Duration::from_secs(60);
 
 impl Lab {
     /// Says why hosts of this lab cannot be like new servers, if they cannot.
-    pub fn not_fresh(&self) -> Option<&'static str> {
+    pub fn fresh_unsupported_reason(&self) -> Option<&'static str> {
         let why = "only root can give hosts system folders of their own, and only in namespaces";
         self.database_user().is_none().then_some(why)
     }
 
     /// Makes every host of a lab without Grayfin one on which it can be set up, as on a server.
     pub async fn make_fresh(&self) -> anyhow::Result<()> {
-        if let Some(why) = self.not_fresh() {
+        if let Some(why) = self.fresh_unsupported_reason() {
             anyhow::bail!(why);
         }
         ensure!(self.options().no_grayfin, "this lab has Grayfin already");
-        let systemctl = self.paths.programs().join("systemctl");
+        let systemctl = self.paths.bin_dir().join("systemctl");
         fs::write(&systemctl, SYSTEMCTL)
             .and_then(|()| fs::set_permissions(&systemctl, fs::Permissions::from_mode(0o755)))
             .with_context(|| format!("write `{}`", systemctl.display()))?;
         for host in &self.spec.topology.hosts {
-            self.give_own_root(&host.name).await?;
+            self.set_up_private_root(&host.name).await?;
         }
         Ok(())
     }
 
     /// Puts our binaries into the path of every host, for use without installing a package.
-    pub async fn add_programs(&self) -> anyhow::Result<()> {
+    pub async fn add_binaries(&self) -> anyhow::Result<()> {
         let binaries = tokio::task::spawn_blocking(Binaries::ensure).await??;
         for (from, name) in [(binaries.grayfin(), COORDINATOR), (binaries.grayfin_agent(), AGENT)] {
-            fs::copy(&from, self.paths.programs().join(name))
+            fs::copy(&from, self.paths.bin_dir().join(name))
                 .with_context(|| format!("copy `{}`", from.display()))?;
         }
         Ok(())
     }
 
     /// The root of a host's private directories: the host's `/etc` is `etc` under it.
-    pub fn own_root(&self, machine: &str) -> PathBuf {
+    pub fn private_root(&self, machine: &str) -> PathBuf {
         self.paths.machine(machine).join("own")
     }
 
     /// Puts a host's private directories back in place after a boot, if it has any.
-    pub(super) async fn put_back_own_root(&self, machine: &str) -> anyhow::Result<()> {
-        if self.own_root(machine).is_dir() { self.give_own_root(machine).await } else { Ok(()) }
+    pub(super) async fn restore_private_root(&self, machine: &str) -> anyhow::Result<()> {
+        if self.private_root(machine).is_dir() {
+            self.set_up_private_root(machine).await
+        } else {
+            Ok(())
+        }
     }
 
-    async fn give_own_root(&self, machine: &str) -> anyhow::Result<()> {
-        let (own, programs) = (self.own_root(machine), self.paths.programs());
+    async fn set_up_private_root(&self, machine: &str) -> anyhow::Result<()> {
+        let (own, programs) = (self.private_root(machine), self.paths.bin_dir());
         let id = uuid::Uuid::new_v4().simple().to_string();
         let (own, programs) = (own.display().to_string(), programs.display().to_string());
         let argv = ["sh", "-c", OWN_ROOT, "own_root", &own, &programs, &id];
@@ -82,12 +86,15 @@ impl Lab {
         let mut env = self.environment();
         let path = env.entry("PATH".to_owned()).or_default();
         path.push_str(":/usr/sbin:/sbin");
-        env.insert("HOME".to_owned(), self.own_root(&host.name).join("home").display().to_string());
+        env.insert(
+            "HOME".to_owned(),
+            self.private_root(&host.name).join("home").display().to_string(),
+        );
         env
     }
 
     /// Runs a shell line on a host as root. Secrets are passed in variables.
-    pub async fn type_on(
+    pub async fn run_shell(
         &self,
         host: &Host,
         line: &str,
@@ -97,14 +104,14 @@ impl Lab {
         let mut env = self.root_environment(host);
         env.extend(variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
         let argv = ["bash", "-c", line].map(str::to_owned).to_vec();
-        let cwd = self.own_root(&host.name).join("home");
+        let cwd = self.private_root(&host.name).join("home");
         let command = Command { argv, cwd, env, user: None };
         self.machine(&host.name).run(command, limit).await
     }
 
     /// Runs a line on a terminal of a host and answers its prompts, each once its text has been read. Returns the whole
     /// terminal output.
-    pub async fn type_at_terminal(
+    pub async fn run_interactive(
         &self,
         host: &Host,
         line: &str,
@@ -112,7 +119,7 @@ impl Lab {
         limit: Duration,
     ) -> anyhow::Result<String> {
         let argv = ["script", "--quiet", "--return", "--flush", "--command", line, "/dev/null"];
-        let command = self.at_terminal(host, &argv.map(str::to_owned))?;
+        let command = self.terminal_command(host, &argv.map(str::to_owned))?;
         let mut command = tokio::process::Command::from(command);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("run `script`, which makes a terminal")?;
@@ -144,7 +151,7 @@ impl Lab {
     }
 
     /// A command that runs something on a host at this terminal; a shell, if nothing is named.
-    pub fn at_terminal(
+    pub fn terminal_command(
         &self,
         host: &Host,
         argv: &[String],
@@ -167,7 +174,7 @@ impl Lab {
         let mut env = self.root_environment(host);
         env.insert("PS1".to_owned(), format!("root@{}# ", host.name));
         env.extend(std::env::var("TERM").map(|term| ("TERM".to_owned(), term)));
-        if !self.own_root(&host.name).is_dir() {
+        if !self.private_root(&host.name).is_dir() {
             env.insert("HOME".to_owned(), self.paths.machine(&host.name).display().to_string());
         }
         command.args(argv).env_clear().envs(env);

@@ -28,7 +28,7 @@ const CLOCK: &str = "GRAYFIN_CLOCK_OFFSET_MS";
 pub(crate) const FAILPOINT: &str = "GRAYFIN_FAILPOINT";
 
 /// The variables that the shipped unit gives a host agent.
-fn of_agents_unit() -> impl Iterator<Item = (String, String)> {
+fn agent_unit_environment() -> impl Iterator<Item = (String, String)> {
     let unit = include_str!("../../../../deploy/systemd/grayfin-agent.service").lines();
     let pairs =
         unit.filter_map(|line| line.strip_prefix("Environment=")).flat_map(|it| it.split(' '));
@@ -42,7 +42,7 @@ impl Lab {
     /// Makes certificates and writes every configuration file.
     pub(super) fn write_grayfin(&self) -> anyhow::Result<()> {
         let pki_folder = self.paths.pki();
-        certificates::make_ca(&pki_folder)?;
+        certificates::create_ca(&pki_folder)?;
         certificates::issue(
             &pki_folder,
             &Identity::Operator("lab".to_owned()),
@@ -99,7 +99,7 @@ impl Lab {
     }
 
     /// Where host agents and other coordinators find a coordinator.
-    fn seen_by_others(&self, coordinator: &Coordinator) -> String {
+    fn advertised_address(&self, coordinator: &Coordinator) -> String {
         if self.spec.options.relayed {
             coordinator.relay_address()
         } else {
@@ -130,7 +130,8 @@ impl Lab {
             installations.push(Value::Table(table));
         }
         let own = &self.spec.topology.coordinators;
-        let coordinators = own.iter().map(|it| Value::String(self.seen_by_others(it))).collect();
+        let coordinators =
+            own.iter().map(|it| Value::String(self.advertised_address(it))).collect();
         Ok(Table::from_iter(
             [
                 ("host", text(&host.name)),
@@ -175,7 +176,7 @@ impl Lab {
                 ("id", Value::Integer(i64::from(coordinator.number))),
                 ("state_dir", text(folder.join("state").display())),
                 ("listen", text(&coordinator.address)),
-                ("advertise", text(self.seen_by_others(coordinator))),
+                ("advertise", text(self.advertised_address(coordinator))),
                 // The first one is a group of its own; the others are added to it.
                 ("join", Value::Boolean(coordinator.number > 1)),
                 ("look_interval_ms", Value::Integer(self.spec.options.look_interval_ms.into())),
@@ -209,7 +210,7 @@ impl Lab {
     /// Adds a coordinator that runs to the group.
     pub async fn add_coordinator(&self, number: u8) -> anyhow::Result<()> {
         let coordinator = self.coordinator(number)?;
-        let (id, address) = (number.to_string(), self.seen_by_others(coordinator));
+        let (id, address) = (number.to_string(), self.advertised_address(coordinator));
         // It may listen a moment later than its process is there; the wish is the same one.
         let wish = format!("lab-add-{number}");
         wait::until(&format!("coordinator {number} to be added"), JOIN_LIMIT, || async {
@@ -239,7 +240,7 @@ impl Lab {
         let folder = self.paths.machine(&name);
         let config = folder.join("coordinator.toml");
         let arguments = ["serve", "--config"].map(str::to_owned).to_vec();
-        self.start_ours(&name, COORDINATOR, arguments, config, variables).await
+        self.start_service(&name, COORDINATOR, arguments, config, variables).await
     }
 
     /// Starts the host agent of a host.
@@ -256,11 +257,11 @@ impl Lab {
         let folder = self.paths.agent(&host.name);
         let config = folder.join("agent.toml");
         let arguments = ["run", "--config"].map(str::to_owned).to_vec();
-        let variables = of_agents_unit().chain(variables.clone()).collect();
-        self.start_ours(&host.name, AGENT, arguments, config, &variables).await
+        let variables = agent_unit_environment().chain(variables.clone()).collect();
+        self.start_service(&host.name, AGENT, arguments, config, &variables).await
     }
 
-    async fn start_ours(
+    async fn start_service(
         &self,
         machine: &str,
         program: &str,
@@ -270,7 +271,7 @@ impl Lab {
     ) -> anyhow::Result<()> {
         let folder = config.parent().context("a configuration file has a folder")?.to_owned();
         let log = folder.join(format!("{program}.log"));
-        let mut argv = vec![self.program(machine, program).display().to_string()];
+        let mut argv = vec![self.binary(machine, program).display().to_string()];
         argv.extend(arguments);
         argv.push(config.display().to_string());
         let mut env = self.environment();
@@ -301,7 +302,7 @@ impl Lab {
         &self,
         arguments: impl IntoIterator<Item = S>,
     ) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new(self.paths.programs().join(COORDINATOR));
+        let mut command = tokio::process::Command::new(self.paths.bin_dir().join(COORDINATOR));
         command
             .args(arguments)
             .envs(self.grayfin_environment())
@@ -316,7 +317,7 @@ impl Lab {
     /// Waits until every host agent is connected to the coordinators.
     pub async fn wait_hosts_connected(&self) -> anyhow::Result<()> {
         wait::until("every host agent to be connected", JOIN_LIMIT, || async {
-            let answer = self.answer(Question::Hosts).await.map_err(|e| format!("{e:#}"))?;
+            let answer = self.query(Question::Hosts).await.map_err(|e| format!("{e:#}"))?;
             let connected = connected_hosts(&answer);
             let missing: Vec<&str> = self
                 .spec

@@ -15,7 +15,7 @@ mod fresh;
 pub(crate) mod grayfin;
 mod health;
 mod names;
-pub(crate) mod net;
+pub mod net;
 mod paths;
 mod programs;
 mod status;
@@ -40,7 +40,7 @@ use crate::relay::Relay;
 use crate::topology::{Cluster, Host, Node, Options, Topology};
 use crate::wait;
 
-pub use account::temporary;
+pub use account::temp_lab_dir;
 pub(crate) use answers::Question;
 pub use control::Target;
 pub use paths::Paths;
@@ -81,13 +81,13 @@ impl Lab {
     }
 
     /// The same for a test. The files of a lab that does not come up stay.
-    pub(crate) async fn up_for_test(folder: &Path, options: &Options) -> anyhow::Result<Self> {
+    pub async fn up_for_test(folder: &Path, options: &Options) -> anyhow::Result<Self> {
         up::bring_up(folder, options, true).await
     }
 
     /// Finds a lab that was brought up before.
     pub fn open(folder: &Path) -> anyhow::Result<Self> {
-        let paths = Paths::of_existing(folder)?;
+        let paths = Paths::open(folder)?;
         let text = std::fs::read(paths.spec())
             .with_context(|| format!("`{}` is not a lab: no lab.json", folder.display()))?;
         let spec = serde_json::from_slice(&text)
@@ -116,7 +116,7 @@ impl Lab {
     pub fn down(mut self) -> anyhow::Result<()> {
         self.ours = false;
         self.power_off()?;
-        remove(self.paths.root())
+        remove_tree(self.paths.root())
     }
 
     /// Takes the lab down but keeps its files, for a look at what went wrong.
@@ -136,12 +136,12 @@ impl Lab {
             // One that stays on is no reason to leave the others on.
             outcome = outcome.and(off);
         }
-        let switch = self.cut_the_switch();
+        let switch = self.power_off_switch();
         outcome = outcome.and(switch);
-        for process in processes::belonging_to(self.paths.root(), &self.paths.programs()) {
+        for process in processes::belonging_to(self.paths.root(), &self.paths.bin_dir()) {
             process.signal(rustix::process::Signal::KILL);
         }
-        range::forget(self.spec.topology.range);
+        range::remove_lock_file(self.spec.topology.range);
         outcome
     }
 
@@ -192,16 +192,16 @@ impl Lab {
 
     /// A client of the node with an alias, logged in as the administrator.
     pub fn ddb(&self, alias: &str) -> anyhow::Result<Ddb> {
-        Ok(Ddb::at(self.node(alias)?.node.site.address()))
+        Ok(Ddb::for_address(self.node(alias)?.node.site.address()))
     }
 
     /// The machine with a name (`host43`, `coordinator1`).
     pub fn machine(&self, name: &str) -> Machine {
-        Machine::new(self.paths.machine(name), self.paths.programs(), self.spec.isolation)
+        Machine::new(self.paths.machine(name), self.paths.bin_dir(), self.spec.isolation)
     }
 
     /// Every node, as an observer identifies it.
-    pub(crate) fn watched(&self) -> Vec<Watched> {
+    pub(crate) fn watched_nodes(&self) -> Vec<Watched> {
         let mut watched = Vec::new();
         for cluster in &self.spec.topology.clusters {
             for node in &cluster.nodes {
@@ -221,18 +221,18 @@ impl Lab {
 
     /// The processes of every node, by its alias: a node that was stopped or started has another one.
     pub fn node_processes(&self) -> BTreeMap<String, BTreeSet<ProcessId>> {
-        crate::observer::processes_by_alias(&self.watched())
+        crate::observer::processes_by_alias(&self.watched_nodes())
     }
 
     /// Starts an observer of all nodes; it looks until it is dropped or stopped.
     pub fn observer(&self) -> anyhow::Result<Observer> {
-        let observer = Observer::start(self.watched(), self.spec.topology.clusters.clone())?;
-        self.memory.keep(observer.shared());
+        let observer = Observer::start(self.watched_nodes(), self.spec.topology.clusters.clone())?;
+        self.memory.add_report(observer.shared_report());
         Ok(observer)
     }
 
     /// The lock that keeps two programs from changing one lab at a time.
-    pub(crate) fn lock(&self) -> anyhow::Result<File> {
+    pub fn lock(&self) -> anyhow::Result<File> {
         let path = self.paths.lock();
         let file = File::create(&path).with_context(|| format!("open `{}`", path.display()))?;
         rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive)
@@ -251,14 +251,14 @@ impl Drop for Lab {
         }
         if self.keeps_files || std::thread::panicking() {
             tracing::warn!(folder = %self.paths.root().display(), "the lab's files are kept");
-        } else if let Err(error) = remove(self.paths.root()) {
+        } else if let Err(error) = remove_tree(self.paths.root()) {
             tracing::error!(error = format!("{error:#}"), "the lab's files could not be removed");
         }
     }
 }
 
 /// Removes a directory recursively, including what is written there meanwhile.
-fn remove(folder: &Path) -> anyhow::Result<()> {
+fn remove_tree(folder: &Path) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
         match std::fs::remove_dir_all(folder) {
@@ -293,6 +293,6 @@ impl NodeHandle<'_> {
 
     /// A client of it, logged in as the administrator.
     pub fn ddb(&self) -> Ddb {
-        Ddb::at(self.node.site.address())
+        Ddb::for_address(self.node.site.address())
     }
 }

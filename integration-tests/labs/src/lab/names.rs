@@ -19,7 +19,7 @@ impl Host {
 
 impl Lab {
     /// Replaces the hosts' addresses with their names, if this lab uses names.
-    pub(super) fn named(&self, mut text: String) -> String {
+    pub(super) fn with_hostnames(&self, mut text: String) -> String {
         if self.options().names {
             for host in &self.topology().hosts {
                 text =
@@ -29,31 +29,31 @@ impl Lab {
         text
     }
 
-    fn names_of(&self, machine: &str) -> PathBuf {
+    fn hosts_file_path(&self, machine: &str) -> PathBuf {
         self.paths().machine(machine).join("hosts")
     }
 
     /// The initial content of every `/etc/hosts`.
-    pub fn usual_names(&self) -> String {
+    pub fn default_hosts_file(&self) -> String {
         let hosts = self.topology().hosts.iter();
         let lines = hosts.map(|host| format!("{} {}\n", host.address, host.node_name()));
         format!("127.0.0.1 localhost\n{}", lines.collect::<String>())
     }
 
     /// Rewrites a host's `/etc/hosts` in place, so that it stays the same file.
-    pub fn set_names(&self, host: u8, text: &str) -> anyhow::Result<()> {
-        let file = self.names_of(&self.host(host)?.name);
+    pub fn write_hosts_file(&self, host: u8, text: &str) -> anyhow::Result<()> {
+        let file = self.hosts_file_path(&self.host(host)?.name);
         fs::write(&file, text).with_context(|| format!("write `{}`", file.display()))
     }
 
     /// Puts a machine's own `/etc/hosts` over that of the underlying machine.
-    pub(super) async fn add_names(&self, machine: &str) -> anyhow::Result<()> {
+    pub(super) async fn mount_hosts_file(&self, machine: &str) -> anyhow::Result<()> {
         if !self.options().names {
             return Ok(());
         }
-        let file = self.names_of(machine);
+        let file = self.hosts_file_path(machine);
         if !file.exists() {
-            fs::write(&file, self.usual_names())?;
+            fs::write(&file, self.default_hosts_file())?;
         }
         let argv = ["mount", "--bind", &file.display().to_string(), "/etc/hosts"];
         let folder = self.paths().machine(machine);

@@ -28,13 +28,13 @@ const NOBODY: &str = "02:ff:ff:ff:ff:ff";
 
 impl Lab {
     /// Switches the machine with the bridge on, if this lab has one.
-    pub(super) async fn power_the_switch(&self) -> anyhow::Result<()> {
+    pub(super) async fn power_on_switch(&self) -> anyhow::Result<()> {
         if self.spec.isolation != Isolation::Networks {
             return Ok(());
         }
-        let claim = range::claim_again(self.spec.topology.range);
+        let claim = range::reclaim(self.spec.topology.range);
         let owner = self.machine(SWITCH).switch_on(claim).await?;
-        self.keep(owner);
+        self.hold_machine(owner);
         let switch = self.network_of(SWITCH)?;
         in_network(switch, &["link", "add", "name", BRIDGE, "type", "bridge"])?;
         in_network(switch, &["link", "set", BRIDGE, "up"])?;
@@ -72,7 +72,7 @@ impl Lab {
     }
 
     /// Switches the machine with the bridge off; its ends of all pairs go with it.
-    pub(super) fn cut_the_switch(&self) -> anyhow::Result<()> {
+    pub(super) fn power_off_switch(&self) -> anyhow::Result<()> {
         if self.spec.isolation == Isolation::Networks {
             self.machine(SWITCH).cut_power()?;
         }
@@ -101,7 +101,7 @@ impl Lab {
     }
 
     /// Restores every link.
-    pub fn join_all(&self) -> anyhow::Result<()> {
+    pub fn heal_partitions(&self) -> anyhow::Result<()> {
         for machine in self.spec.topology.machines() {
             // One that is switched off has no cuts when it comes back.
             let Ok(network) = self.network_of(machine) else { continue };
@@ -129,7 +129,7 @@ impl Lab {
 }
 
 /// Checks that this user may create networks and has the tools for it.
-pub(crate) fn may_make_networks() -> anyhow::Result<()> {
+pub fn check_network_support() -> anyhow::Result<()> {
     let trial =
         "ip link add name lab0 type bridge && ip link add name port1 type veth peer name eth1";
     let mut command = Command::new("unshare");
@@ -159,6 +159,6 @@ fn run(mut command: Command) -> anyhow::Result<()> {
 }
 
 /// Why a lab with networks cannot be had here, if so.
-pub(crate) fn obstacle() -> Option<String> {
-    may_make_networks().err().map(|error| format!("{error:#}"))
+pub fn unsupported_reason() -> Option<String> {
+    check_network_support().err().map(|error| format!("{error:#}"))
 }

@@ -17,7 +17,7 @@ pub struct Paths {
 
 impl Paths {
     /// Creates the directory of a new lab.
-    pub(crate) fn of_new(folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn create(folder: &Path) -> anyhow::Result<Self> {
         let absolute = std::path::absolute(folder)
             .with_context(|| format!("`{}` is no folder", folder.display()))?;
         let text = absolute.to_str().context("the lab's folder is not UTF-8")?;
@@ -31,14 +31,14 @@ impl Paths {
             "the lab's folder `{text}` has a space in it: the vendor's scripts break on it"
         );
         std::fs::create_dir_all(&absolute).with_context(|| format!("make `{text}`"))?;
-        let paths = Self::of_existing(&absolute)?;
+        let paths = Self::open(&absolute)?;
         let empty = std::fs::read_dir(&paths.root)?.next().is_none();
         anyhow::ensure!(empty, "`{text}` is not empty: `lab down --dir {text}` takes a lab down");
         Ok(paths)
     }
 
     /// Opens the directory of an existing lab.
-    pub(crate) fn of_existing(folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn open(folder: &Path) -> anyhow::Result<Self> {
         let root = folder
             .canonicalize()
             .with_context(|| format!("there is no lab at `{}`", folder.display()))?;
@@ -60,12 +60,12 @@ impl Paths {
     }
 
     /// Copies of our binaries, and the scripts' tools.
-    pub fn programs(&self) -> PathBuf {
+    pub fn bin_dir(&self) -> PathBuf {
         self.root.join("bin")
     }
 
     /// Binaries that one machine runs instead of the lab's.
-    pub(crate) fn own_programs(&self, machine: &str) -> PathBuf {
+    pub(crate) fn machine_bin_dir(&self, machine: &str) -> PathBuf {
         self.machine(machine).join("bin")
     }
 

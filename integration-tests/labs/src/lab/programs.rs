@@ -16,9 +16,9 @@ const END_LIMIT: Duration = Duration::from_secs(90);
 
 impl Lab {
     /// The binary of this name that a machine runs.
-    pub fn program(&self, machine: &str, name: &str) -> PathBuf {
-        let own = self.paths.own_programs(machine).join(name);
-        if own.exists() { own } else { self.paths.programs().join(name) }
+    pub fn binary(&self, machine: &str, name: &str) -> PathBuf {
+        let own = self.paths.machine_bin_dir(machine).join(name);
+        if own.exists() { own } else { self.paths.bin_dir().join(name) }
     }
 
     /// Gives a part the program in a build's folder, as a package manager does: it runs from the next
@@ -29,7 +29,7 @@ impl Lab {
             Target::Coordinator(number) => (&self.coordinator(*number)?.name, COORDINATOR),
             Target::Node(_) | Target::Host(_) => bail!("`{part}` is no part of Grayfin"),
         };
-        let folder = self.paths.own_programs(machine);
+        let folder = self.paths.machine_bin_dir(machine);
         fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
         let (from, fresh) = (build.join(name), folder.join(format!("{name}.fresh")));
         fs::copy(&from, &fresh).with_context(|| format!("copy `{}`", from.display()))?;
@@ -38,13 +38,13 @@ impl Lab {
 
     /// Replaces a part by that of a build: told to end, the program exchanged, started.
     pub async fn replace(&self, part: &Target, build: &Path) -> anyhow::Result<()> {
-        self.tell_to_end(part).await?;
+        self.stop_gracefully(part).await?;
         self.install(part, build)?;
         self.restart(part).await
     }
 
     /// Stops a component as a service manager does, and waits until it has exited.
-    pub async fn tell_to_end(&self, part: &Target) -> anyhow::Result<()> {
+    pub async fn stop_gracefully(&self, part: &Target) -> anyhow::Result<()> {
         let running = self.processes_of(part).await?;
         if running.is_empty() {
             return Ok(());

@@ -69,11 +69,10 @@ impl Lab {
         let listening = processes::listening();
         let mut nodes = Vec::new();
         for cluster in &self.spec.topology.clusters {
-            let leader =
-                self.look_for_leader(cluster).await.ok().map(|node| node.alias().to_owned());
+            let leader = self.probe_leader(cluster).await.ok().map(|node| node.alias().to_owned());
             for node in &cluster.nodes {
                 let handle = self.node(node.alias())?;
-                let client = handle.ddb().as_guest().within(Duration::from_secs(1));
+                let client = handle.ddb().as_guest().with_timeout(Duration::from_secs(1));
                 let open = listening.contains(&node.site.address());
                 let version = if open { client.text("version()").await.ok() } else { None };
                 nodes.push(NodeStatus {

@@ -35,14 +35,14 @@ pub(super) async fn bring_up(
     keeps_files: bool,
 ) -> anyhow::Result<Lab> {
     let started = Instant::now();
-    let options = &options.settled()?;
+    let options = &options.resolved()?;
     let modelled = || {
-        Release::of(&options.version).with_context(|| {
+        Release::find(&options.version).with_context(|| {
             let known: Vec<String> = Release::all().into_iter().map(|it| it.version).collect();
             format!("`{}` is not modelled: {}", options.version, known.join(", "))
         })
     };
-    let release = options.is_played().then(modelled).transpose()?;
+    let release = options.is_simulated().then(modelled).transpose()?;
     Topology::new(options, Range { a: 16, b: 0 }).map_err(|reason| anyhow::anyhow!(reason))?;
     let vendor = options.vendor.packages().map(|both| both.map(Path::to_owned));
     let (binaries, software) = tokio::task::spawn_blocking(|| {
@@ -56,7 +56,7 @@ pub(super) async fn bring_up(
     .await??;
     tracing::info!(elapsed = ?started.elapsed(), "programs and packages are ready");
     let isolation = if options.netns {
-        net::may_make_networks()?;
+        net::check_network_support()?;
         Isolation::Networks
     } else if options.no_namespaces {
         Isolation::Signals
@@ -68,14 +68,14 @@ pub(super) async fn bring_up(
     }
     let claim = range::claim()?;
     let topology = Topology::new(options, claim.range).map_err(|reason| anyhow::anyhow!(reason))?;
-    let paths = Paths::of_new(folder)?;
+    let paths = Paths::create(folder)?;
     let spec = Spec { options: options.clone(), topology, isolation };
     let mut lab = Lab::new(paths, spec, true);
     lab.keeps_files = keeps_files;
     fs::write(lab.paths.spec(), serde_json::to_vec_pretty(&lab.spec)?).context("write lab.json")?;
     let _lock = lab.lock()?;
-    lab.ensure_others_may_enter()?;
-    copy_programs(&lab.paths, &binaries, options)?;
+    lab.ensure_dir_traversable()?;
+    copy_binaries(&lab.paths, &binaries, options)?;
     install_everywhere(&lab, &software)?;
     if !options.no_grayfin {
         lab.write_grayfin()?;
@@ -103,15 +103,15 @@ pub(super) async fn bring_up(
 
 /// Switches every machine on, with its addresses and networks.
 async fn switch_on(lab: &mut Lab, claim: Claim) -> anyhow::Result<()> {
-    ensure_free(lab)?;
+    ensure_ports_free(lab)?;
     let names: Vec<String> = lab.spec.topology.machines().map(str::to_owned).collect();
-    lab.power_the_switch().await?;
+    lab.power_on_switch().await?;
     for name in &names {
-        let owner = lab.machine(name).switch_on(Some(claim.copy()?)).await?;
-        lab.keep(owner);
+        let owner = lab.machine(name).switch_on(Some(claim.duplicate()?)).await?;
+        lab.hold_machine(owner);
         lab.plug_in(name)?;
         lab.add_account(name).await?;
-        lab.add_names(name).await?;
+        lab.mount_hosts_file(name).await?;
     }
     drop(claim);
     if lab.spec.options.relayed {
@@ -126,7 +126,7 @@ async fn switch_on(lab: &mut Lab, claim: Claim) -> anyhow::Result<()> {
 
 /// Fails if a port that the lab needs is taken. The addresses are the lab's own, but a wildcard listener takes the port
 /// on them too.
-fn ensure_free(lab: &Lab) -> anyhow::Result<()> {
+fn ensure_ports_free(lab: &Lab) -> anyhow::Result<()> {
     if lab.spec.isolation == Isolation::Networks {
         return Ok(());
     }
@@ -140,8 +140,8 @@ fn ensure_free(lab: &Lab) -> anyhow::Result<()> {
 }
 
 /// Copies our binaries, so that a concurrent build changes nothing, and adds the scripts' tools.
-fn copy_programs(paths: &Paths, binaries: &Binaries, options: &Options) -> anyhow::Result<()> {
-    let folder = paths.programs();
+fn copy_binaries(paths: &Paths, binaries: &Binaries, options: &Options) -> anyhow::Result<()> {
+    let folder = paths.bin_dir();
     fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
     let mut programs = vec![(binaries.lab(), "lab")];
     if !options.no_grayfin {
@@ -193,11 +193,11 @@ fn install_host(lab: &Lab, software: &Software, host: &Host) -> anyhow::Result<(
         write_configuration(lab, cluster, host)?;
         installations.push(folder);
     }
-    lab.make_account(host, &installations)?;
+    lab.set_up_account(host, &installations)?;
     let folder = lab.paths.packages(&host.name);
     match software {
-        Software::StandIn(packages, _) => packages.put_all(&folder),
-        Software::Vendor([_, new]) => vendor::put(new, &folder),
+        Software::StandIn(packages, _) => packages.link_all(&folder),
+        Software::Vendor([_, new]) => vendor::link_package(new, &folder),
     }
 }
 
@@ -216,7 +216,7 @@ fn write_configuration(lab: &Lab, cluster: &Cluster, host: &Host) -> anyhow::Res
     ] {
         let path = folder.join(name);
         if let Some(text) = text {
-            fs::write(&path, lab.named(text))
+            fs::write(&path, lab.with_hostnames(text))
                 .with_context(|| format!("write `{}`", path.display()))?;
         }
     }

@@ -9,7 +9,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutStatus},
 };
 
-use super::{CrashTarget, End, Passed, end, passed};
+use super::{CrashTarget, End, Passed, expected_outcome, reachability};
 use crate::Lab;
 use crate::suite;
 
@@ -25,14 +25,14 @@ pub(super) struct Awaited {
 
 impl Awaited {
     /// Records that a host's new software was tampered with: a rollback is expected.
-    pub(super) fn spoiled(&mut self, host: u8, place: &str) {
+    pub(super) fn record_tampering(&mut self, host: u8, place: &str) {
         self.back.insert(host, (End::Undone, place.to_owned()));
     }
 
     /// Checks a fail point that a host agent has reached. One that must roll back may not have continued.
-    pub(super) fn met(&self, host: u8, place: &str) -> anyhow::Result<()> {
+    pub(super) fn check_reached(&self, host: u8, place: &str) -> anyhow::Result<()> {
         let Some((End::TurnsBack, since)) = self.back.get(&host) else { return Ok(()) };
-        let forward = passed(place)? == Passed::Going
+        let forward = reachability(place)? == Passed::Going
             && ["check", "execute", "verify", "started", "finished"]
                 .iter()
                 .any(|kind| place.split('.').any(|part| part == *kind));
@@ -41,7 +41,7 @@ impl Awaited {
     }
 
     /// Records that the victim was killed at a host's fail point.
-    pub(super) fn killed(
+    pub(super) fn record_kill(
         &mut self,
         host: u8,
         place: &str,
@@ -52,7 +52,9 @@ impl Awaited {
         {
             self.disturbed.insert(host);
         }
-        match end(place, victim)?.with_context(|| format!("{victim:?} at {place} is no cell"))? {
+        match expected_outcome(place, victim)?
+            .with_context(|| format!("{victim:?} at {place} is no cell"))?
+        {
             End::TurnsBack => {
                 self.back.entry(host).or_insert_with(|| (End::TurnsBack, place.to_owned()));
             }
@@ -63,16 +65,16 @@ impl Awaited {
     }
 
     /// Checks a halted rollout: one of the expected hosts has rolled back, for the right reason. Returns that host.
-    pub(super) fn halted(&self, lab: &Lab, status: &RolloutStatus) -> anyhow::Result<u8> {
+    pub(super) fn check_halt(&self, lab: &Lab, status: &RolloutStatus) -> anyhow::Result<u8> {
         let said = suite::summary(status);
         if let Some(why) = status.waiting.iter().find(|it| it.code == Code::StagingDisturbed) {
-            let host = lab.number_of(&why.subject)?;
+            let host = lab.host_number(&why.subject)?;
             ensure!(self.disturbed.contains(&host), "nobody disturbed host {host}: {said}");
             return Ok(host);
         }
         let failed = status.hosts.iter().find(|host| host.phase == HostPhase::Failed);
         let failed = failed.with_context(|| format!("halted, and no host failed: {said}"))?;
-        let host = lab.number_of(&failed.host)?;
+        let host = lab.host_number(&failed.host)?;
         if let Some(SequenceState::Refused { code: Code::NodeDown, .. }) = &failed.sequence
             && self.disturbed.contains(&host)
         {
@@ -93,12 +95,12 @@ impl Awaited {
         Ok(host)
     }
 
-    pub(super) fn led_on(&mut self, host: u8) {
+    pub(super) fn record_resumed(&mut self, host: u8) {
         self.back.remove(&host);
     }
 
     /// Fails if an expected outcome has not occurred.
-    pub(super) fn ensure_none(&self) -> anyhow::Result<()> {
+    pub(super) fn ensure_all_met(&self) -> anyhow::Result<()> {
         ensure!(
             self.back.is_empty(),
             "these never came back with the old version: {:?}",

@@ -2,7 +2,7 @@
 //!
 //! The list is `grayfin-agent fail-points`, which the host agent derives from the core's list of steps. [`table`] is
 //! what `tests/labs/crash-matrix.txt` shows; a test compares the two, so that a new step or a new kind of ledger entry
-//! cannot be forgotten: [`passed`] fails on one that it does not know.
+//! cannot be forgotten: [`reachability`] fails on one that it does not know.
 
 mod awaited;
 mod run;
@@ -53,9 +53,9 @@ pub enum Passed {
 ///
 /// # Errors
 /// If the fail point is of no known kind.
-pub fn passed(place: &str) -> anyhow::Result<Passed> {
+pub fn reachability(place: &str) -> anyhow::Result<Passed> {
     use Passed::{Boot, Elsewhere, Going, OneHost, Undo};
-    let (stem, _) = split(place)?;
+    let (stem, _) = split_side(place)?;
     let parts: Vec<&str> = stem.split('.').collect();
     Ok(match parts.as_slice() {
         ["ledger", "made" | "welcomed"] => {
@@ -127,8 +127,8 @@ impl End {
 ///
 /// # Errors
 /// If the fail point is of no known kind.
-pub fn end(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
-    let passed = passed(place)?;
+pub fn expected_outcome(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
+    let passed = reachability(place)?;
     // In the middle of its own write only the host agent can be killed.
     if is_torn(place) && victim == CrashTarget::Coordinator {
         return Ok(None);
@@ -138,7 +138,7 @@ pub fn end(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
         (Passed::Boot, CrashTarget::Machine) => Some(End::AsBefore),
         (Passed::Boot, CrashTarget::Agent | CrashTarget::Coordinator | CrashTarget::Both) => None,
         (Passed::Undo, _) => Some(End::Undone),
-        (Passed::Going, CrashTarget::Machine) if down_without_backup(place)? => {
+        (Passed::Going, CrashTarget::Machine) if is_down_without_backup(place)? => {
             Some(End::TurnsBack)
         }
         (Passed::Going | Passed::OneHost, _) => Some(End::Succeeds),
@@ -147,8 +147,8 @@ pub fn end(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
 
 /// Whether the ledger says at a fail point that nodes may be down while the backup is incomplete. After a reboot from
 /// there, anything may have run again and changed what was saved, so the sequence cannot continue.
-fn down_without_backup(place: &str) -> anyhow::Result<bool> {
-    let (stem, side) = split(place)?;
+fn is_down_without_backup(place: &str) -> anyhow::Result<bool> {
+    let (stem, side) = split_side(place)?;
     let parts: Vec<&str> = stem.split('.').collect();
     let step = |name: &str| {
         let found = Step::ALL.into_iter().find(|step| step.name() == name);
@@ -159,20 +159,20 @@ fn down_without_backup(place: &str) -> anyhow::Result<bool> {
     let (begun, done) = match parts.as_slice() {
         // These belong to `quiesce`.
         ["ledger", "captured" | "going_down"] => (Some(Step::Quiesce), None),
-        ["ledger", "started", name] if written => (Some(step(name)?), before(step(name)?)),
+        ["ledger", "started", name] if written => (Some(step(name)?), previous_step(step(name)?)),
         ["ledger", "finished", name] if written => (Some(step(name)?), Some(step(name)?)),
         ["ledger", "finished" | "journal", name] | ["act", "execute" | "verify", name] => {
-            (Some(step(name)?), before(step(name)?))
+            (Some(step(name)?), previous_step(step(name)?))
         }
         ["ledger", "started", name] | ["act", "settle" | "check", name] => {
-            (before(step(name)?), before(step(name)?))
+            (previous_step(step(name)?), previous_step(step(name)?))
         }
         _ => (None, None),
     };
     Ok(begun >= Some(Step::Quiesce) && done < Some(Step::Backup))
 }
 
-fn before(step: Step) -> Option<Step> {
+fn previous_step(step: Step) -> Option<Step> {
     Step::ALL.into_iter().rfind(|other| *other < step)
 }
 
@@ -183,7 +183,7 @@ pub fn is_action(place: &str) -> bool {
 }
 
 /// Splits a fail point into its stem and its side: `before`, `torn` or `after`.
-fn split(place: &str) -> anyhow::Result<(&str, &str)> {
+fn split_side(place: &str) -> anyhow::Result<(&str, &str)> {
     place.rsplit_once('.').with_context(|| format!("`{place}` has no side"))
 }
 
@@ -202,13 +202,13 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
         .to_owned();
     let mut seen = BTreeSet::new();
     for place in places {
-        let (stem, _) = split(place)?;
+        let (stem, _) = split_side(place)?;
         if !seen.insert(stem.to_owned()) {
             continue;
         }
         let sides = places.iter().filter_map(|it| it.strip_prefix(stem)?.strip_prefix('.'));
         let sides: Vec<&str> = sides.filter(|side| !side.contains('.')).collect();
-        let row = match passed(place)? {
+        let row = match reachability(place)? {
             Passed::Going => "by each host".to_owned(),
             Passed::OneHost => "by one host".to_owned(),
             Passed::Undo => "on the way back".to_owned(),
@@ -229,7 +229,7 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
 fn cell(stem: &str, sides: &[&str], victim: CrashTarget) -> anyhow::Result<String> {
     let mut letters = Vec::new();
     for side in sides {
-        letters.extend(end(&format!("{stem}.{side}"), victim)?.map(End::letter));
+        letters.extend(expected_outcome(&format!("{stem}.{side}"), victim)?.map(End::letter));
     }
     Ok(match letters.first() {
         None => "–".to_owned(),
@@ -245,19 +245,19 @@ mod tests {
     #[test]
     fn a_new_kind_of_place_is_noticed() {
         for place in ["ledger.blessed.before", "act.dance.stop.after", "nonsense"] {
-            assert!(passed(place).is_err(), "{place}");
+            assert!(reachability(place).is_err(), "{place}");
         }
-        assert_eq!(passed("act.execute.stop.after").unwrap(), Passed::Going);
-        assert_eq!(passed("ledger.undone.stop.torn").unwrap(), Passed::Undo);
+        assert_eq!(reachability("act.execute.stop.after").unwrap(), Passed::Going);
+        assert_eq!(reachability("ledger.undone.stop.torn").unwrap(), Passed::Undo);
     }
 
     #[test]
     fn a_coordinator_cannot_be_killed_in_the_middle_of_the_agents_write() {
         let place = "ledger.promised.torn";
-        assert_eq!(end(place, CrashTarget::Coordinator).unwrap(), None);
-        assert_eq!(end(place, CrashTarget::Both).unwrap(), Some(End::Succeeds));
+        assert_eq!(expected_outcome(place, CrashTarget::Coordinator).unwrap(), None);
+        assert_eq!(expected_outcome(place, CrashTarget::Both).unwrap(), Some(End::Succeeds));
         let place = "ledger.promised.after";
-        assert_eq!(end(place, CrashTarget::Coordinator).unwrap(), Some(End::Succeeds));
+        assert_eq!(expected_outcome(place, CrashTarget::Coordinator).unwrap(), Some(End::Succeeds));
     }
 
     /// From the durable begin of `quiesce` to the durable end of `backup`.
@@ -277,8 +277,12 @@ mod tests {
             ("ledger.undone.upgrade.before", End::Undone),
             ("ledger.host_restarted.torn", End::AsBefore),
         ] {
-            assert_eq!(end(place, CrashTarget::Machine).unwrap(), Some(expected), "{place}");
-            let agent = end(place, CrashTarget::Agent).unwrap();
+            assert_eq!(
+                expected_outcome(place, CrashTarget::Machine).unwrap(),
+                Some(expected),
+                "{place}"
+            );
+            let agent = expected_outcome(place, CrashTarget::Agent).unwrap();
             assert_ne!(agent, Some(End::TurnsBack), "{place}");
         }
     }

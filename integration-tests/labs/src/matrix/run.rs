@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use grayfin_types::rollout::{HostPhase, HostStatus, RolloutState, RolloutStatus};
 
 use super::awaited::Awaited;
-use super::{CrashTarget, Passed, is_torn, passed};
+use super::{CrashTarget, Passed, is_torn, reachability};
 use crate::lab::grayfin::FAILPOINT;
 use crate::processes::ProcessId;
 use crate::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT};
@@ -35,7 +35,7 @@ pub struct Places {
 
 impl Places {
     /// Kills the victim at each of these fail points.
-    pub fn of(victim: CrashTarget, left: Vec<String>) -> Self {
+    pub fn for_victim(victim: CrashTarget, left: Vec<String>) -> Self {
         Self { victim, left, sabotage: None }
     }
 
@@ -88,9 +88,9 @@ impl Run {
         self.shared.retain(|it| it != place);
         if asked == places.left.len() + self.shared.len() {
             // Another host's agent was met there meanwhile; this one still stands.
-            ensure!(passed(place)? == Passed::OneHost, "nobody asked for a stop at {place}");
+            ensure!(reachability(place)? == Passed::OneHost, "nobody asked for a stop at {place}");
         }
-        suite::say(&format!("host {host}: {:?} killed at {place}", places.victim));
+        suite::print_line(&format!("host {host}: {:?} killed at {place}", places.victim));
         Ok(Some(places.victim))
     }
 
@@ -108,7 +108,7 @@ impl Run {
             CrashTarget::Coordinator => {
                 // The agent works on without a coordinator: that takes a second to come back.
                 lab.kill(&coordinator).await?;
-                lab.agent_goes_on(host).await?;
+                lab.resume_agent(host).await?;
                 lab.restart(&coordinator).await
             }
             CrashTarget::Both => {
@@ -117,7 +117,7 @@ impl Run {
                 lab.restart(&coordinator).await
             }
             CrashTarget::Machine => {
-                boots.others_are_up(lab, host).await?;
+                boots.wait_others_up(lab, host).await?;
                 let places = self.hosts.get(&host).context("the host has places")?;
                 lab.lose_power(host, &places.variables(&self.shared)).await?;
                 boots.begin(lab, host);
@@ -127,7 +127,7 @@ impl Run {
     }
 
     /// Whether some fail point was not reached yet.
-    fn is_left(&self) -> bool {
+    fn has_remaining(&self) -> bool {
         !self.shared.is_empty() || self.hosts.values().any(|it| !it.left.is_empty())
     }
 }
@@ -145,14 +145,14 @@ impl<'lab> Boots<'lab> {
         let boot = async move {
             // With the interlock on nothing of the database can be started: that is what it is for.
             if let Err(error) = lab.boot(host).await {
-                suite::say(&format!("the boot of host {host}: {error:#}"));
+                suite::print_line(&format!("the boot of host {host}: {error:#}"));
             }
         };
         self.now = Some((host, Box::pin(boot)));
     }
 
     /// Runs `work` while a machine boots.
-    async fn beside<T>(&mut self, work: impl Future<Output = T>) -> T {
+    async fn run_concurrently<T>(&mut self, work: impl Future<Output = T>) -> T {
         let Some((_, boot)) = &mut self.now else { return work.await };
         tokio::pin!(work);
         tokio::select! {
@@ -164,7 +164,7 @@ impl<'lab> Boots<'lab> {
     }
 
     /// Waits until every other host is up: only one may lose its power at a time.
-    async fn others_are_up(&mut self, lab: &Lab, host: u8) -> anyhow::Result<()> {
+    async fn wait_others_up(&mut self, lab: &Lab, host: u8) -> anyhow::Result<()> {
         if let Some((_, boot)) = self.now.take_if(|(other, _)| *other != host) {
             boot.await;
         }
@@ -197,49 +197,54 @@ pub async fn drive(
     let id = start(lab).await?;
     let (mut awaited, mut boots) = (Awaited::default(), Boots::default());
     loop {
-        let met = met(lab, &id, &run, &awaited);
-        let (host, place) = match boots.beside(met).await? {
+        let met = wait_for_finding(lab, &id, &run, &awaited);
+        let (host, place) = match boots.run_concurrently(met).await? {
             Met::At(host, place) => (host, place),
             Met::Beside(host) => {
                 run.arm(lab, host).await?;
                 continue;
             }
             Met::Halted(host, status) => {
-                suite::say(&format!("halted, retried: {}", suite::summary(&status)));
-                awaited.led_on(host);
+                suite::print_line(&format!("halted, retried: {}", suite::summary(&status)));
+                awaited.record_resumed(host);
                 continue;
             }
             Met::Over(status) => {
                 let left: Vec<&String> =
                     run.hosts.values().flat_map(|it| &it.left).chain(&run.shared).collect();
                 ensure!(left.is_empty(), "never passed: {left:?}; {}", suite::summary(&status));
-                awaited.ensure_none()?;
+                awaited.ensure_all_met()?;
                 return Ok(id);
             }
         };
-        awaited.met(host, &place)?;
+        awaited.check_reached(host, &place)?;
         match run.take(host, &place)? {
             Some(victim) => {
-                awaited.killed(host, &place, victim)?;
+                awaited.record_kill(host, &place, victim)?;
                 run.kill(lab, host, victim, &mut boots).await?;
             }
             None => {
-                change_software(lab, host)?;
-                awaited.spoiled(host, &place);
-                lab.agent_goes_on(host).await?;
+                tamper_with_software(lab, host)?;
+                awaited.record_tampering(host, &place);
+                lab.resume_agent(host).await?;
             }
         }
     }
 }
 
-async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Result<Met> {
+async fn wait_for_finding(
+    lab: &Lab,
+    id: &str,
+    run: &Run,
+    awaited: &Awaited,
+) -> anyhow::Result<Met> {
     let over = Cell::new(None);
     // What the last look at the rollout showed, and when the next is due.
     let seen = RefCell::new((String::new(), Instant::now()));
     let what = format!("a host agent to be met, or rollout {id} to halt or end");
     let words = |error: anyhow::Error| format!("{error:#}");
     wait::until(&what, ROLLOUT_LIMIT, || async {
-        let stopped = stopped(lab, run).await.map_err(words)?;
+        let stopped = stopped_agents(lab, run).await.map_err(words)?;
         if let [(host, place), ..] = stopped.as_slice()
             && run.hosts.get(host).is_none_or(|it| it.victim != CrashTarget::Machine)
         {
@@ -251,11 +256,11 @@ async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Resul
         {
             return Err(shown.clone());
         }
-        let status = lab.rollout(id).await.map_err(words)?;
+        let status = lab.rollout_status(id).await.map_err(words)?;
         seen.replace((suite::summary(&status), Instant::now() + STATUS_EVERY));
         if let Some((first, place)) = stopped.first().cloned() {
             // No second host may lose its power while one is down: that one comes first.
-            let Some(working) = lab.at_work(&status).map_err(words)? else {
+            let Some(working) = lab.active_host(&status).map_err(words)? else {
                 return Ok(Ok(Met::At(first, place)));
             };
             let found = stopped.into_iter().find(|(host, _)| *host == working);
@@ -267,7 +272,7 @@ async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Resul
             // The last host agent may still tidy up.
             let since = over.get().unwrap_or_else(Instant::now);
             over.set(Some(since));
-            return match run.is_left() && since.elapsed() < TIDY_LIMIT {
+            return match run.has_remaining() && since.elapsed() < TIDY_LIMIT {
                 true => Err("it is over, and places are left".to_owned()),
                 false => Ok(Ok(Met::Over(status))),
             };
@@ -276,12 +281,12 @@ async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Resul
         let works = |it: &HostStatus| matches!(it.phase, HostPhase::Working { .. });
         let at_work = status.hosts.iter().any(works);
         if status.state == RolloutState::Halted && !status.waiting.is_empty() && !at_work {
-            let host = match awaited.halted(lab, &status) {
+            let host = match awaited.check_halt(lab, &status) {
                 Ok(host) => host,
                 Err(wrong) => return Ok(Err(wrong)),
             };
-            lab.runs(host, FROM).await?;
-            return Ok(lab.lead_on(id).await?.map(|()| Met::Halted(host, status)));
+            lab.check_host_version(host, FROM).await?;
+            return Ok(lab.apply_suggestion(id).await?.map(|()| Met::Halted(host, status)));
         }
         Err(suite::summary(&status))
     })
@@ -289,12 +294,12 @@ async fn met(lab: &Lab, id: &str, run: &Run, awaited: &Awaited) -> anyhow::Resul
 }
 
 /// Host agents that are stopped at one of their fail points, or have exited there.
-async fn stopped(lab: &Lab, run: &Run) -> anyhow::Result<Vec<(u8, String)>> {
+async fn stopped_agents(lab: &Lab, run: &Run) -> anyhow::Result<Vec<(u8, String)>> {
     let mut found = Vec::new();
     for host in run.hosts.keys() {
         let processes = lab.processes_of(&Target::Agent(*host)).await?;
         if processes.is_empty() {
-            found.push((*host, lab.last_place(*host, "fail point reached")?));
+            found.push((*host, lab.last_fail_point(*host, "fail point reached")?));
         } else if processes.into_iter().any(ProcessId::is_stopped) {
             found.push((*host, lab.last_stop(*host)?));
         }
@@ -303,7 +308,7 @@ async fn stopped(lab: &Lab, run: &Run) -> anyhow::Result<Vec<(u8, String)>> {
 }
 
 /// Changes a file of the new software; the hash check must detect it.
-fn change_software(lab: &Lab, host: u8) -> anyhow::Result<()> {
+fn tamper_with_software(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let server = lab.paths().server(&lab.host(host)?.name, lab.cluster());
     let mut files: Vec<_> = fs::read_dir(&server)?
         .filter_map(|entry| Some(entry.ok()?.path()))
@@ -316,6 +321,6 @@ fn change_software(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let fresh = file.with_extension("changed");
     fs::write(&fresh, bytes)?;
     fs::rename(&fresh, file)?;
-    suite::say(&format!("somebody changed `{}`", file.display()));
+    suite::print_line(&format!("somebody changed `{}`", file.display()));
     Ok(())
 }

@@ -36,7 +36,7 @@ pub(super) struct Found {
 pub(crate) fn processes_by_alias(watched: &[Watched]) -> BTreeMap<String, BTreeSet<ProcessId>> {
     let mut all: BTreeMap<String, BTreeSet<ProcessId>> =
         watched.iter().map(|node| (node.alias.clone(), BTreeSet::new())).collect();
-    for found in processes::all().into_iter().filter_map(|pid| identify(pid, watched)) {
+    for found in processes::all_pids().into_iter().filter_map(|pid| identify(pid, watched)) {
         if let Some(node) = watched.get(found.node).filter(|_| found.process.is_alive()) {
             all.entry(node.alias.clone()).or_default().insert(found.process);
         }
@@ -52,15 +52,15 @@ pub(super) fn identify(pid: i32, watched: &[Watched]) -> Option<Found> {
         return None;
     }
     let arguments = processes::arguments(pid);
-    if is_copy_of_parent(pid, &program, &arguments) {
+    if is_fork_before_exec(pid, &program, &arguments) {
         return None;
     }
     let node = watched.iter().position(|node| is_node(node, folder, &arguments))?;
-    Some(Found { process: ProcessId::of(pid)?, node })
+    Some(Found { process: ProcessId::from_pid(pid)?, node })
 }
 
 /// A DolphinDB agent starts a node by forking: until the child has become the node, it looks like its parent.
-fn is_copy_of_parent(pid: i32, program: &Path, arguments: &[String]) -> bool {
+fn is_fork_before_exec(pid: i32, program: &Path, arguments: &[String]) -> bool {
     let Some(parent) = processes::stat(pid).map(|stat| stat.parent) else { return false };
     processes::executable(parent).is_some_and(|it| it == program)
         && processes::arguments(parent) == arguments
@@ -68,24 +68,24 @@ fn is_copy_of_parent(pid: i32, program: &Path, arguments: &[String]) -> bool {
 
 /// Controllers and DolphinDB agents are one per installation; the others are told apart by alias.
 fn is_node(node: &Watched, folder: &Path, arguments: &[String]) -> bool {
-    if node.server != folder || option(arguments, "-mode") != Some(node.role.as_str()) {
+    if node.server != folder || option_value(arguments, "-mode") != Some(node.role.as_str()) {
         return false;
     }
     match node.role {
         Role::Controller | Role::DdbAgent => true,
         Role::DataNode | Role::ComputeNode => {
-            arguments.iter().any(|argument| names(argument, &node.alias))
+            arguments.iter().any(|argument| contains_alias(argument, &node.alias))
         }
     }
 }
 
-fn option<'a>(arguments: &'a [String], name: &str) -> Option<&'a str> {
+fn option_value<'a>(arguments: &'a [String], name: &str) -> Option<&'a str> {
     let place = arguments.iter().position(|argument| argument == name)?;
     arguments.get(place + 1).map(String::as_str)
 }
 
 /// True when the alias stands in the argument as a word: `h:1:node43`, `log/node43.log`, `data/node43`.
-fn names(argument: &str, alias: &str) -> bool {
+fn contains_alias(argument: &str, alias: &str) -> bool {
     argument
         .split(|letter: char| !(letter.is_ascii_alphanumeric() || letter == '_' || letter == '-'))
         .any(|word| word == alias)

@@ -27,7 +27,7 @@ pub(super) fn run(clusters: Vec<Cluster>, report: &Shared, mut stop: watch::Rece
     runtime.block_on(async {
         while !*stop.borrow() {
             for cluster in &clusters {
-                let leader = named_by_majority(cluster).await;
+                let leader = majority_leader(cluster).await;
                 let at = millis(started.elapsed());
                 if let Some(leader) = leader {
                     report.lock().add_leader(at, &cluster.name, &leader);
@@ -42,12 +42,13 @@ pub(super) fn run(clusters: Vec<Cluster>, report: &Shared, mut stop: watch::Rece
 }
 
 /// The leader that a majority of all configured controllers name.
-async fn named_by_majority(cluster: &Cluster) -> Option<String> {
+async fn majority_leader(cluster: &Cluster) -> Option<String> {
     let mut questions = tokio::task::JoinSet::new();
     let mut count = 0;
     for controller in cluster.with_role(Role::Controller) {
         count += 1;
-        let client = Ddb::at(controller.site.address()).as_guest().within(ANSWER_LIMIT);
+        let client =
+            Ddb::for_address(controller.site.address()).as_guest().with_timeout(ANSWER_LIMIT);
         questions.spawn(async move { client.text("getActiveMaster()").await.ok() });
     }
     let mut votes: BTreeMap<String, usize> = BTreeMap::new();

@@ -77,17 +77,17 @@ impl Observer {
     }
 
     /// The live report, for reading later.
-    pub(crate) fn shared(&self) -> Shared {
+    pub(crate) fn shared_report(&self) -> Shared {
         Arc::clone(&self.report)
     }
 
     /// Stops after one more look and returns what was seen.
     pub fn stop(mut self) -> Report {
-        self.end();
+        self.stop_threads();
         self.report()
     }
 
-    fn end(&mut self) {
+    fn stop_threads(&mut self) {
         self.stop.send_replace(true);
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
@@ -99,7 +99,7 @@ impl Observer {
 
 impl Drop for Observer {
     fn drop(&mut self) {
-        self.end();
+        self.stop_threads();
     }
 }
 

@@ -23,7 +23,7 @@ impl Span {
         self.to_ms.unwrap_or(u64::MAX)
     }
 
-    fn common(self, other: Self) -> Option<Self> {
+    fn intersection(self, other: Self) -> Option<Self> {
         let from_ms = self.from_ms.max(other.from_ms);
         let end = self.end().min(other.end());
         (from_ms < end).then(|| Self { from_ms, to_ms: (end < u64::MAX).then_some(end) })
@@ -178,13 +178,13 @@ impl Report {
     }
 
     /// For each host of a cluster, the times in which any of its nodes was down.
-    pub fn disturbed(&self, cluster: &str) -> BTreeMap<String, Vec<Span>> {
+    pub fn downtime_by_host(&self, cluster: &str) -> BTreeMap<String, Vec<Span>> {
         let mut by_host: BTreeMap<String, Vec<Span>> = BTreeMap::new();
         for node in self.nodes.iter().filter(|node| node.cluster == cluster) {
             by_host.entry(node.host.clone()).or_default().extend(&node.down);
         }
         for spans in by_host.values_mut() {
-            *spans = merged(spans);
+            *spans = merge_spans(spans);
         }
         by_host
     }
@@ -196,10 +196,13 @@ impl Report {
         clusters.dedup();
         let mut found = Vec::new();
         for cluster in clusters {
-            let hosts: Vec<(String, Vec<Span>)> = self.disturbed(cluster).into_iter().collect();
+            let hosts: Vec<(String, Vec<Span>)> =
+                self.downtime_by_host(cluster).into_iter().collect();
             for (index, (first, one)) in hosts.iter().enumerate() {
                 for (second, two) in hosts.iter().skip(index + 1) {
-                    for span in one.iter().flat_map(|a| two.iter().filter_map(|b| a.common(*b))) {
+                    for span in
+                        one.iter().flat_map(|a| two.iter().filter_map(|b| a.intersection(*b)))
+                    {
                         found.push(Overlap {
                             cluster: cluster.to_owned(),
                             first: first.clone(),
@@ -230,7 +233,7 @@ impl Report {
     }
 
     /// Aliases whose process changed or ended: empty means that nothing was stopped.
-    pub fn nodes_that_changed(&self) -> Vec<&str> {
+    pub fn changed_nodes(&self) -> Vec<&str> {
         self.nodes
             .iter()
             .filter(|node| !node.down.is_empty() || node.processes.len() > 1)
@@ -240,7 +243,7 @@ impl Report {
 }
 
 /// Joins spans that touch.
-fn merged(spans: &[Span]) -> Vec<Span> {
+fn merge_spans(spans: &[Span]) -> Vec<Span> {
     let mut sorted = spans.to_vec();
     sorted.sort_by_key(|span| span.from_ms);
     let mut joined: Vec<Span> = Vec::new();
@@ -296,8 +299,12 @@ mod tests {
         }
         assert_eq!(report.overlaps(), []);
         let expected = [Span { from_ms: 30, to_ms: Some(90) }];
-        assert_eq!(report.disturbed("c")["h1"], expected, "two nodes of a host are one outage");
-        assert_eq!(report.nodes_that_changed(), ["a1", "a2", "b1"]);
+        assert_eq!(
+            report.downtime_by_host("c")["h1"],
+            expected,
+            "two nodes of a host are one outage"
+        );
+        assert_eq!(report.changed_nodes(), ["a1", "a2", "b1"]);
         assert_eq!((report.longest_gap_ms, report.late_samples), (30, 0));
     }
 
@@ -331,7 +338,7 @@ mod tests {
         report.add_sample(30, &seen);
         report.add_sample(60, &seen);
         let expected = [Span { from_ms: 30, to_ms: Some(31) }];
-        assert_eq!(report.disturbed("c")["h1"], expected);
+        assert_eq!(report.downtime_by_host("c")["h1"], expected);
         assert_eq!(report.node("a2").unwrap().processes.len(), 2);
     }
 

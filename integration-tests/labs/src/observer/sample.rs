@@ -29,7 +29,7 @@ pub(super) fn run(watched: &[Watched], report: &Shared, stop: &watch::Receiver<b
     loop {
         let last = *stop.borrow();
         let begun = Instant::now();
-        let seen = sampler.look_at_once(watched);
+        let seen = sampler.consistent_sample(watched);
         let at = millis(started.elapsed());
         report.lock().add_sample(at, &seen);
         if last {
@@ -57,19 +57,19 @@ struct Sampler {
 
 impl Sampler {
     /// Samples until everything was seen within a moment.
-    fn look_at_once(&mut self, watched: &[Watched]) -> Vec<Seen> {
+    fn consistent_sample(&mut self, watched: &[Watched]) -> Vec<Seen> {
         for _ in 0..SLOW_LOOKS_MAX {
             let began = Instant::now();
-            let seen = self.look(watched);
+            let seen = self.sample(watched);
             if began.elapsed() <= LOOK_MAX {
                 return seen;
             }
         }
-        self.look(watched)
+        self.sample(watched)
     }
 
-    fn look(&mut self, watched: &[Watched]) -> Vec<Seen> {
-        let pids: BTreeSet<i32> = processes::all().into_iter().collect();
+    fn sample(&mut self, watched: &[Watched]) -> Vec<Seen> {
+        let pids: BTreeSet<i32> = processes::all_pids().into_iter().collect();
         self.known.retain(|pid, _| pids.contains(pid));
         self.others.retain(|pid, _| pids.contains(pid));
         for pid in pids {
@@ -103,7 +103,7 @@ impl Sampler {
         // A lab may have networks of its own.
         if watched.iter().any(|node| !node.address.starts_with("127.")) {
             for pid in self.known.keys() {
-                listening.extend(processes::listening_beside(*pid));
+                listening.extend(processes::listening_in_netns(*pid));
             }
         }
         listening

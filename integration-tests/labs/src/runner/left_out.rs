@@ -31,7 +31,7 @@ impl LeftOut {
     }
 
     /// The groups that belong to a part of the suite. The gate and the suite have labs as well.
-    pub(super) fn of_part(part: Option<&str>) -> Vec<Self> {
+    pub(super) fn for_part(part: Option<&str>) -> Vec<Self> {
         let belongs = |tests: &Self| match part {
             None => true,
             Some(GATE_PART) => *tests == Self::Root,
@@ -50,7 +50,7 @@ impl LeftOut {
     }
 
     /// Why this user cannot run them.
-    pub(super) fn obstacle(self) -> Option<&'static str> {
+    pub(super) fn unsupported_reason(self) -> Option<&'static str> {
         match self {
             Self::Root => {
                 (!rustix::process::geteuid().is_root()).then_some("these tests need root")
@@ -85,9 +85,9 @@ mod tests {
 
     #[test]
     fn the_gate_has_those_that_need_root_and_the_suite_all() {
-        assert_eq!(LeftOut::of_part(None), LeftOut::ALL);
-        assert_eq!(LeftOut::of_part(Some("gate")), [LeftOut::Root]);
-        assert_eq!(LeftOut::of_part(Some("fresh")), [LeftOut::Fresh]);
-        assert_eq!(LeftOut::of_part(Some("guards")), []);
+        assert_eq!(LeftOut::for_part(None), LeftOut::ALL);
+        assert_eq!(LeftOut::for_part(Some("gate")), [LeftOut::Root]);
+        assert_eq!(LeftOut::for_part(Some("fresh")), [LeftOut::Fresh]);
+        assert_eq!(LeftOut::for_part(Some("guards")), []);
     }
 }

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use crate::binaries::{self, Binaries};
 use crate::hostns::Isolation;
-use crate::in_lab::labs_at_once;
+use crate::in_lab::max_concurrent_labs;
 use crate::verdict::Verdict;
 use left_out::LeftOut;
 
@@ -64,12 +64,12 @@ struct Run {
 /// Runs the suite; fails if a test or a lab does.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let part = arguments.part.as_deref();
-    let left_out = LeftOut::of_part(part);
+    let left_out = LeftOut::for_part(part);
     let has_labs = left_out.iter().all(|tests| part != Some(tests.name()));
     let mut names = Vec::new();
-    let program = tokio::task::spawn_blocking(program).await??;
+    let program = tokio::task::spawn_blocking(build_test_binary).await??;
     if has_labs {
-        names = choice::choose(&listed(&program).await?, part)?;
+        names = choice::choose(&list_labs(&program).await?, part)?;
     }
     if arguments.list {
         let others = left_out.into_iter().map(|tests| tests.name().to_owned());
@@ -77,7 +77,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     let mut skipped = Vec::new();
     for tests in left_out {
-        match tests.obstacle() {
+        match tests.unsupported_reason() {
             Some(why) => {
                 print(&format!("skipped {}: {why}\n", tests.name()))?;
                 skipped.push(tests.name().to_owned());
@@ -86,7 +86,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
     }
     if has_labs {
-        skipped.extend(labs(program, names).await?);
+        skipped.extend(run_labs(program, names).await?);
     }
     ensure_none_skipped(&skipped, arguments.allow_skipped)
 }
@@ -95,13 +95,13 @@ fn ensure_none_skipped(skipped: &[String], is_allowed: bool) -> anyhow::Result<(
     anyhow::ensure!(
         skipped.is_empty() || is_allowed,
         "nothing has failed, but these could not run here: {}; `--allow-skipped` accepts that",
-        in_a_line(&skipped.join(", "))
+        one_line(&skipped.join(", "))
     );
     Ok(())
 }
 
 /// Runs labs in parallel, and retries those that were late once. Returns those that could not run.
-async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String>> {
+async fn run_labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String>> {
     if Isolation::detect() == Isolation::Signals {
         let why = "labs need the right to make namespaces: run this as root";
         print(&format!("0 passed, 0 failed, {} skipped\n{why}\n", names.len()))?;
@@ -115,14 +115,14 @@ async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String
     let mut waiting: VecDeque<String> = names.into();
     let mut running = JoinSet::new();
     loop {
-        while running.len() < labs_at_once()
+        while running.len() < max_concurrent_labs()
             && let Some(name) = waiting.pop_front()
         {
-            running.spawn(one(program.clone(), name, logs.clone(), FIRST));
+            running.spawn(run_lab(program.clone(), name, logs.clone(), FIRST));
         }
         let Some(ended) = running.join_next().await else { break };
         let run = ended??;
-        tell(&run)?;
+        print_outcome(&run)?;
         match &run.failed {
             None if run.skipped.is_some() => skipped.push(run.name),
             None => passed += 1,
@@ -130,16 +130,16 @@ async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String
             Some(Verdict::Wrong(_)) => {
                 // The others end now, and their machines with them.
                 running.shutdown().await;
-                return failed(passed, &run);
+                return report_failure(passed, &run);
             }
         }
     }
     // Alone on the machine, so that only the lab itself can be late.
     for (name, _) in &again {
-        let run = one(program.clone(), name.clone(), logs.clone(), SECOND).await?;
-        tell(&run)?;
+        let run = run_lab(program.clone(), name.clone(), logs.clone(), SECOND).await?;
+        print_outcome(&run)?;
         if run.failed.is_some() {
-            return failed(passed, &run);
+            return report_failure(passed, &run);
         }
         if run.skipped.is_some() {
             skipped.push(run.name);
@@ -148,8 +148,8 @@ async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String
         }
     }
     for (name, why) in again {
-        let log = log_of(&logs, &name, FIRST);
-        print(&format!("{}; see {}\n", unsteady(&name, &why), log.display()))?;
+        let log = log_path(&logs, &name, FIRST);
+        print(&format!("{}; see {}\n", flaky_summary(&name, &why), log.display()))?;
     }
     let more =
         if skipped.is_empty() { String::new() } else { format!(", {} skipped", skipped.len()) };
@@ -158,12 +158,12 @@ async fn labs(program: PathBuf, names: Vec<String>) -> anyhow::Result<Vec<String
 }
 
 /// The summary line for something that passed only on retry.
-pub(crate) fn unsteady(name: &str, why: &str) -> String {
-    format!("unsteady: {name} passed when it ran again; at first: {}", in_a_line(why))
+pub(crate) fn flaky_summary(name: &str, why: &str) -> String {
+    format!("unsteady: {name} passed when it ran again; at first: {}", one_line(why))
 }
 
 /// A reason as the lines of a suite have it.
-fn in_a_line(why: &str) -> String {
+fn one_line(why: &str) -> String {
     let why = why.split_whitespace().collect::<Vec<&str>>().join(" ");
     let mut short: String = why.chars().take(WHY_MAX).collect();
     if short.len() < why.len() {
@@ -172,12 +172,12 @@ fn in_a_line(why: &str) -> String {
     short
 }
 
-fn log_of(logs: &Path, name: &str, run: &str) -> PathBuf {
+fn log_path(logs: &Path, name: &str, run: &str) -> PathBuf {
     logs.join(format!("{}{run}.log", name.replace("::", ".")))
 }
 
 /// Builds the test binary that contains the labs.
-fn program() -> anyhow::Result<PathBuf> {
+fn build_test_binary() -> anyhow::Result<PathBuf> {
     let mut cargo = binaries::cargo()?;
     cargo.args(["test", "--workspace", "--test", "labs", "--no-run", "--message-format", "json"]);
     let output = cargo.stderr(Stdio::inherit()).output().context("run `cargo test --no-run`")?;
@@ -187,7 +187,7 @@ fn program() -> anyhow::Result<PathBuf> {
 }
 
 /// The labs in a test binary. They are marked `ignore` there, so that `cargo test` skips them.
-async fn listed(program: &Path) -> anyhow::Result<Vec<String>> {
+async fn list_labs(program: &Path) -> anyhow::Result<Vec<String>> {
     let mut command = tokio::process::Command::new(program);
     let output = command.args(["--list", "--ignored"]).output().await?;
     anyhow::ensure!(output.status.success(), "list the labs: {}", output.status);
@@ -196,17 +196,17 @@ async fn listed(program: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Runs one lab to its end.
-async fn one(
+async fn run_lab(
     program: PathBuf,
     name: String,
     logs: PathBuf,
     run: &'static str,
 ) -> anyhow::Result<Run> {
-    let log = log_of(&logs, &name, run);
+    let log = log_path(&logs, &name, run);
     let verdict = log.with_extension("verdict");
     fs::remove_file(&verdict).ok();
     let out = File::create(&log).with_context(|| format!("write `{}`", log.display()))?;
-    let (variable, value) = Verdict::variable(verdict.clone());
+    let (variable, value) = Verdict::env_var(verdict.clone());
     let began = Instant::now();
     let status = tokio::process::Command::new(program)
         .args([&name, "--exact", "--ignored", "--nocapture"])
@@ -220,31 +220,31 @@ async fn one(
         .await
         .with_context(|| format!("run `{name}`"))?;
     let seconds = began.elapsed().as_secs();
-    let failed = (!status.success()).then(|| Verdict::told(&verdict));
+    let failed = (!status.success()).then(|| Verdict::read(&verdict));
     let said = fs::read(&log).unwrap_or_default();
-    let skipped = why_skipped(&String::from_utf8_lossy(&said));
+    let skipped = skip_reason(&String::from_utf8_lossy(&said));
     Ok(Run { name, log, seconds, failed, skipped })
 }
 
 /// Why a lab could not run, as its log says.
-fn why_skipped(log: &str) -> Option<String> {
+fn skip_reason(log: &str) -> Option<String> {
     log.lines().find_map(|line| Some(line.split_once(SKIPPED)?.1.to_owned()))
 }
 
-fn tell(run: &Run) -> anyhow::Result<()> {
+fn print_outcome(run: &Run) -> anyhow::Result<()> {
     let Run { name, seconds, skipped, .. } = run;
     match (&run.failed, skipped) {
         (None, None) => print(&format!("ok      {name} ({seconds} s)\n")),
         (None, Some(why)) => print(&format!("skipped {name}: {why}\n")),
         (Some(Verdict::Late(why)), _) => {
-            print(&format!("late    {name} ({seconds} s): {}\n", in_a_line(why)))
+            print(&format!("late    {name} ({seconds} s): {}\n", one_line(why)))
         }
         (Some(Verdict::Wrong(_)), _) => print(&format!("FAILED  {name} ({seconds} s)\n")),
     }
 }
 
 /// Shows the end of a failed lab's log, which also says where its files are.
-fn failed<T>(passed: usize, run: &Run) -> anyhow::Result<T> {
+fn report_failure<T>(passed: usize, run: &Run) -> anyhow::Result<T> {
     let log = fs::read(&run.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = log.lines().collect();
@@ -263,18 +263,18 @@ mod tests {
 
     #[test]
     fn who_held_only_the_second_time_is_named_in_one_line_with_the_reason() {
-        let line = unsteady("cuts::one", "waited 90s for a leader:\n  nobody leads");
+        let line = flaky_summary("cuts::one", "waited 90s for a leader:\n  nobody leads");
         let expected = "unsteady: cuts::one passed when it ran again; at first: waited 90s for a leader: nobody leads";
         assert_eq!(line, expected);
-        let long = unsteady("cuts::one", &"ä".repeat(WHY_MAX + 1));
+        let long = flaky_summary("cuts::one", &"ä".repeat(WHY_MAX + 1));
         assert!(long.ends_with("ä…") && long.chars().count() < WHY_MAX + 80, "{long}");
     }
 
     #[test]
     fn a_lab_that_could_not_run_has_not_passed() {
         let log = "running 1 test\n!!! SKIPPED: no network\ntest cuts::one ... ok\n";
-        assert_eq!(why_skipped(log).as_deref(), Some("no network"));
-        assert_eq!(why_skipped("running 1 test\ntest cuts::one ... ok\n"), None);
+        assert_eq!(skip_reason(log).as_deref(), Some("no network"));
+        assert_eq!(skip_reason("running 1 test\ntest cuts::one ... ok\n"), None);
         let skipped = ["cuts::one".to_owned()];
         let error = ensure_none_skipped(&skipped, false).unwrap_err();
         assert!(error.to_string().contains("cuts::one"), "{error}");
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn the_second_run_leaves_the_log_of_the_first_alone() {
-        let of = |run| log_of(Path::new("/logs"), "cuts::one", run);
+        let of = |run| log_path(Path::new("/logs"), "cuts::one", run);
         assert_eq!(of(FIRST), Path::new("/logs/cuts.one.log"));
         assert_eq!(of(SECOND), Path::new("/logs/cuts.one.again.log"));
     }

@@ -92,21 +92,21 @@ async fn what_keeps_nodes_from_starting_again_is_found_before_anything_is_stoppe
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_setting_that_is_saved_between_two_hosts_holds_the_next_one() {
     suite::in_lab(&options(), async |lab| {
-        let hosts = lab.stand_at(&["act.execute.guard.before"; 2]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.guard.before"; 2]).await?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         let raft = raft(lab, hosts[0])?;
         let [harm, mend] = emptied(&raft);
         lab.shell(hosts[0], &harm).await?;
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
         lab.wait_halted(&id, &["MayNotRestart", &raft]).await?;
         lab.shell(hosts[0], &mend).await?;
         lab.retry(&id).await?;
-        lab.wait_agent_stands(hosts[1]).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
         let file = work(lab, hosts[1])?.join("config/controller.cfg");
-        let saved = Changed::text(&file, |text| format!("{text}onlyTheNewOneKnows=1\n"))?;
-        lab.agent_goes_on(hosts[1]).await?;
+        let saved = Changed::edit(&file, |text| format!("{text}onlyTheNewOneKnows=1\n"))?;
+        lab.resume_agent(hosts[1]).await?;
         let file = file.display().to_string();
         let names =
             [lab.host(hosts[1])?.name.as_str(), "SettingsSaved", "onlyTheNewOneKnows", &file];
@@ -114,7 +114,7 @@ async fn a_setting_that_is_saved_between_two_hosts_holds_the_next_one() {
         ensure!(status.hosts.iter().filter(|it| it.phase == HostPhase::Done).count() == 1);
         drop(saved);
         lab.retry(&id).await?;
-        let seen = lab.ensure_good_end(&id, TO, observer).await?;
+        let seen = lab.ensure_eventual_success(&id, TO, observer).await?;
         lab.ensure_restarts(&seen, &[])
     })
     .await;
@@ -125,12 +125,12 @@ async fn a_setting_that_is_saved_between_two_hosts_holds_the_next_one() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_slow_start_is_waited_for_and_a_failed_one_says_why() {
     suite::in_lab(&options(), async |lab| {
-        let hosts = lab.order().await?;
+        let hosts = lab.host_order().await?;
         let script = work(lab, hosts[0])?.join("startController.sh");
         let wait = format!("\nsleep {SLOW_SECS}\nnohup ");
-        let _slow = Changed::text(&script, |text| text.replace("\nnohup ", &wait))?;
+        let _slow = Changed::edit(&script, |text| text.replace("\nnohup ", &wait))?;
         let failing = lab.alias(hosts[1], Role::Controller)?;
-        lab.fault(&failing, Kind::RefuseStartVersion, TO)?;
+        lab.inject_fault(&failing, Kind::RefuseStartVersion, TO)?;
         lab.wait_ready(TO, &CANARY).await?;
         // All that is looked for before a stop holds up nobody whose cluster is well. Other labs run beside this
         // one, so the quickest of three answers counts.
@@ -153,7 +153,7 @@ async fn a_slow_start_is_waited_for_and_a_failed_one_says_why() {
         ensure!(processes == 2, "`{slow}` had {processes} processes");
         lab.clear_fault(&failing, Kind::RefuseStartVersion)?;
         lab.steer("retry", &id).await?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }

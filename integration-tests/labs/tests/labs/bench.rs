@@ -20,9 +20,9 @@ async fn it_fills_its_table() {
     let arguments = Arguments::short();
     let options = bench::options(&arguments).expect("there are enough releases");
     in_lab(&options, async |lab| {
-        let folder = integration_tests::lab::temporary("bench-files-")?;
-        ensure_filled(&bench::both_backups(&arguments, folder.path()).await?, 4)?;
-        ensure_filled(&bench::hosts_down(lab, &arguments).await?, 2)
+        let folder = integration_tests::lab::temp_lab_dir("bench-files-")?;
+        ensure_filled(&bench::measure_both_backups(&arguments, folder.path()).await?, 4)?;
+        ensure_filled(&bench::measure_downtime(lab, &arguments).await?, 2)
     })
     .await;
 }
@@ -32,5 +32,8 @@ async fn it_fills_its_table() {
 async fn it_measures_what_a_host_agent_takes() {
     let arguments = Arguments { rollouts: 1, ..Arguments::short() };
     let options = bench::options(&arguments).expect("there are enough releases");
-    in_lab(&options, async |lab| ensure_filled(&bench::footprint(lab, &arguments).await?, 4)).await;
+    in_lab(&options, async |lab| {
+        ensure_filled(&bench::measure_footprint(lab, &arguments).await?, 4)
+    })
+    .await;
 }

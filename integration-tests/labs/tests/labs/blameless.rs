@@ -63,7 +63,7 @@ async fn a_port_that_somebody_has_taken_is_named_and_waited_for() {
     let options = Options { netns: true, ..options() };
     suite::in_lab(&options, async |lab| {
         lab.wait_ready(TO, &CANARY).await?;
-        let hosts = lab.order().await?;
+        let hosts = lab.host_order().await?;
         let ends = [
             (hosts[0], wants_port(lab, hosts[0], Role::Controller, "connect").await?),
             (hosts[1], wants_port(lab, hosts[1], Role::DataNode, "listen").await?),

@@ -64,7 +64,7 @@ async fn in_mixed_lab(older: &[Target], test: impl AsyncFnOnce(&Lab, &Path) -> a
 
 /// Repacks the target's zip on each host: older host agents refuse one with files beside `server/`.
 fn keep_only_the_server(lab: &Lab) -> anyhow::Result<()> {
-    let name = Release::of(TO).context("the target is modelled")?.zip_name();
+    let name = Release::find(TO).context("the target is modelled")?.zip_name();
     for host in &lab.topology().hosts {
         let path = lab.paths().packages(&host.name).join(&name);
         let mut shipped = zip::ZipArchive::new(fs::File::open(&path)?)?;
@@ -91,9 +91,9 @@ async fn start(lab: &Lab) -> anyhow::Result<String> {
 /// The rollout succeeds, each node was restarted once, and every cluster-wide effect is undone.
 async fn ends_well(lab: &Lab, id: &str, observer: Observer) -> anyhow::Result<()> {
     // A machine that is too busy for a fresh permit turns a host back before anything is stopped.
-    let seen = lab.ensure_good_end(id, TO, observer).await?;
+    let seen = lab.ensure_eventual_success(id, TO, observer).await?;
     lab.ensure_restarts(&seen, &[])?;
-    lab.ensure_nothing_owed(RESTART_INTERVAL_S).await
+    lab.ensure_controllers_restored(RESTART_INTERVAL_S).await
 }
 
 /// A whole rollout in which nothing is replaced.
@@ -143,12 +143,12 @@ async fn the_turn_of_an_older_command_line_outlives_reboots_of_an_older_host_age
 /// All parts are upgraded in this order while the first host is down, its lock open.
 async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
     in_mixed_lab(&order.concat(), async |lab, _| {
-        let hosts = lab.stand_at(&[DOWN_AT]).await?;
+        let hosts = lab.arm_stop_points(&[DOWN_AT]).await?;
         let observer = lab.observer()?;
         let id = start(lab).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         for part in order.concat() {
-            lab.replace(&part, &lab.paths().programs()).await?;
+            lab.replace(&part, &lab.paths().bin_dir()).await?;
         }
         ends_well(lab, &id, observer).await
     })
@@ -158,19 +158,19 @@ async fn upgraded_under_an_open_lock(order: [&[Target]; 2]) {
 /// All parts are upgraded in this order when the first host is done, the rollout paused.
 async fn upgraded_between_two_hosts(order: [&[Target]; 2]) {
     in_mixed_lab(&order.concat(), async |lab, _| {
-        let hosts = lab.stand_at(&[DOWN_AT]).await?;
+        let hosts = lab.arm_stop_points(&[DOWN_AT]).await?;
         let observer = lab.observer()?;
         let id = start(lab).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         lab.steer("pause", &id).await?;
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
         lab.wait_status(&id, "to be done with its first host", |status| {
             status.state == RolloutState::Paused
                 && status.hosts.iter().any(|host| host.phase == HostPhase::Done)
         })
         .await?;
         for part in order.concat() {
-            lab.replace(&part, &lab.paths().programs()).await?;
+            lab.replace(&part, &lab.paths().bin_dir()).await?;
         }
         lab.wait_hosts_connected().await?;
         lab.steer("resume", &id).await?;
@@ -244,7 +244,7 @@ async fn refuses(lab: &Lab, part: &Target, build: &Path, words: &str) -> anyhow:
         }
     })
     .await?;
-    suite::say(&format!("{part} from `{}` refuses: {refused}", build.display()));
+    suite::print_line(&format!("{part} from `{}` refuses: {refused}", build.display()));
     Ok(refused)
 }
 
@@ -260,9 +260,9 @@ async fn older_refuses(lab: &Lab, part: &Target, older: &Path) -> anyhow::Result
 
 /// The same, and then goes forward again.
 async fn refuses_to_go_back(lab: &Lab, part: &Target, older: &Path) -> anyhow::Result<bool> {
-    lab.tell_to_end(part).await?;
+    lab.stop_gracefully(part).await?;
     let refused = older_refuses(lab, part, older).await?;
-    lab.replace(part, &lab.paths().programs()).await?;
+    lab.replace(part, &lab.paths().bin_dir()).await?;
     lab.wait_hosts_connected().await?;
     Ok(refused)
 }
@@ -274,7 +274,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
         let (observer, plan) = (lab.observer()?, lab.plan(TO, &CANARY).await?);
         let id = start(lab).await?;
         ends_well(lab, &id, observer).await?;
-        lab.cli(&["turn", &lab.host(1)?.name, "--", "true"]).await?.answered()?;
+        lab.cli(&["turn", &lab.host(1)?.name, "--", "true"]).await?.ensure_answered()?;
         let turn = lab.rollout_ids().await?.remove(0);
         lab.wait_state(&turn, RolloutState::Succeeded).await?;
         ensure!(refuses_to_go_back(lab, &COORDINATOR, older).await?, "it reads a newer state");
@@ -284,7 +284,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
 
         // A ledger is in the newest form once it has been compacted.
         let (agent, host) = (Target::Agent(1), &lab.host(1)?.name);
-        lab.tell_to_end(&agent).await?;
+        lab.stop_gracefully(&agent).await?;
         let ledger = Ledger::open(&lab.paths().agent(host).join("state"), &host.parse()?)?;
         (0..TURNS_TO_COMPACT).try_for_each(|_| take_turn(&ledger, &plan))?;
         drop(ledger);
@@ -303,7 +303,7 @@ async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {
         let observer = lab.observer()?;
         let id = start(lab).await?;
         lab.kill(&COORDINATOR).await?;
-        let newer = lab.paths().programs();
+        let newer = lab.paths().bin_dir();
         let refused = refuses(lab, &COORDINATOR, &newer, "did not end cleanly").await?;
         ensure!(refused, "it applied what the older one had decided");
         lab.replace(&COORDINATOR, older).await?;

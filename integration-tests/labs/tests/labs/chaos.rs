@@ -14,7 +14,7 @@ const fn a_little(links: Links, seed: u64) -> Arguments {
 async fn rollouts_end_well_while_links_are_cut() {
     let links = Links::Networks;
     suite::in_lab(&chaos::options(links), async |lab| {
-        chaos::on_lab(lab, links, &a_little(links, 7)).await
+        chaos::run_on_lab(lab, links, &a_little(links, 7)).await
     })
     .await;
 }
@@ -24,7 +24,7 @@ async fn rollouts_end_well_while_links_are_cut() {
 async fn rollouts_end_well_while_links_are_slow_and_disks_full() {
     let links = Links::Relays;
     suite::in_lab(&chaos::options(links), async |lab| {
-        chaos::on_lab(lab, links, &a_little(links, 11)).await
+        chaos::run_on_lab(lab, links, &a_little(links, 11)).await
     })
     .await;
 }

@@ -71,8 +71,8 @@ async fn the_leader_killed_in_the_middle_of_a_host_is_replaced_and_the_rollout_e
             wait_in_a_host(lab, &id).await?;
             let first = lab.leading_coordinator().await?;
             lab.kill(&Target::Coordinator(first)).await?;
-            let next = lab.leads_other_than(first).await?;
-            suite::say(&format!("coordinator {first} was killed, {next} leads"));
+            let next = lab.wait_new_leader(first).await?;
+            suite::print_line(&format!("coordinator {first} was killed, {next} leads"));
             anyhow::Ok((first, next))
         };
         let (killed, events) = tokio::join!(kill, watch(lab, &id));
@@ -83,7 +83,7 @@ async fn the_leader_killed_in_the_middle_of_a_host_is_replaced_and_the_rollout_e
         lab.ensure_restarts(&seen, &[])?;
         // It comes back as a follower that has everything.
         lab.restart(&Target::Coordinator(first)).await?;
-        lab.group_is_whole().await
+        lab.wait_group_healthy().await
     })
     .await;
 }
@@ -99,7 +99,7 @@ async fn ended_by_itself(lab: &Lab, number: u8) -> anyhow::Result<()> {
     .await?;
     let name = &lab.coordinator(number)?.name;
     let folder = lab.paths().machine(name);
-    let program = lab.paths().programs().join("grayfin").display().to_string();
+    let program = lab.paths().bin_dir().join("grayfin").display().to_string();
     let config = folder.join("coordinator.toml").display().to_string();
     let argv = [&program, "serve", "--config", &config].map(str::to_owned).to_vec();
     let again = Command { argv, cwd: folder, env: BTreeMap::new(), user: None };
@@ -120,7 +120,7 @@ async fn the_group_grows_to_five_and_shrinks_to_three_while_a_rollout_runs() {
             for number in 2..=5 {
                 lab.add_coordinator(number).await?;
             }
-            suite::say("the group has five");
+            suite::print_line("the group has five");
             // The first one hands the lead over and is taken out, and one more.
             for _ in 0..5 {
                 if lab.leading_coordinator().await? != 1 {
@@ -133,12 +133,12 @@ async fn the_group_grows_to_five_and_shrinks_to_three_while_a_rollout_runs() {
             let other = if next == 2 { "3" } else { "2" };
             for gone in ["1", other] {
                 let done = lab.cli(&["coordinator", "remove", gone, "--reason", "a test"]).await?;
-                ensure!(done.code == Some(0), "{}", suite::words(&done));
+                ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
             }
-            suite::say("the group has three again");
+            suite::print_line("the group has three again");
             // Removed, but still running and still in every list: it can do nothing.
             let refused = lab.cli(&["coordinator", "remove", "1"]).await?;
-            ensure!(refused.code == Some(0), "a repeat: {}", suite::words(&refused));
+            ensure!(refused.code == Some(0), "a repeat: {}", suite::combined_output(&refused));
             ended_by_itself(lab, 1).await?;
             anyhow::Ok(())
         };
@@ -185,7 +185,7 @@ async fn a_leader_that_stood_still_before_sending_an_order_does_no_harm_when_it_
             if stands { Ok(()) } else { Err("it goes on".to_owned()) }
         })
         .await?;
-        suite::say(&format!("coordinator {old} stands still with an order in its hand"));
+        suite::print_line(&format!("coordinator {old} stands still with an order in its hand"));
         // Another one leads, the order was sent by it, the lock was released and the next granted.
         lab.wait_status(&id, "to be done with a host", |status| {
             status.hosts.iter().any(|host| host.phase == HostPhase::Done)

@@ -56,8 +56,8 @@ async fn end_well(lab: &Lab, run: Run, victim: CrashTarget) -> anyhow::Result<()
     let undone = run.hosts.iter().find(|(_, it)| it.sabotage.is_some()).map(|(host, _)| *host);
     let observer = lab.observer()?;
     let id = matrix::drive(lab, run, start).await?;
-    let seen = lab.ensure_good_end(&id, TO, observer).await?;
-    lab.ensure_nothing_owed(RESTART_INTERVAL_S).await?;
+    let seen = lab.ensure_eventual_success(&id, TO, observer).await?;
+    lab.ensure_controllers_restored(RESTART_INTERVAL_S).await?;
     if victim == CrashTarget::Machine {
         return Ok(());
     }
@@ -89,16 +89,16 @@ async fn the_documented_matrix_is_the_codes_own() {
 /// a step are allowed.
 async fn pass(victim: CrashTarget, places: Vec<String>) {
     suite::in_lab(&options(), async |lab| {
-        let hosts = lab.order().await?;
+        let hosts = lab.host_order().await?;
         let mut run = Run::default();
         for host in &hosts {
-            run.hosts.insert(*host, Places::of(victim, Vec::new()));
+            run.hosts.insert(*host, Places::for_victim(victim, Vec::new()));
         }
         let mut going = 0;
         for place in places {
-            let Some(end) = matrix::end(&place, victim)? else { continue };
+            let Some(end) = matrix::expected_outcome(&place, victim)? else { continue };
             let mut host = hosts[0];
-            match matrix::passed(&place)? {
+            match matrix::reachability(&place)? {
                 Passed::OneHost => {
                     run.shared.push(place);
                     continue;
@@ -162,7 +162,7 @@ async fn machines_that_lose_their_power_at_every_step_come_back() {
     let numbers: Vec<usize> = (1..=ROLLOUTS).filter(chosen).collect();
     assert!(!numbers.is_empty(), "{EVERY_LOSS} is `{wanted}`: give `all`, or 1 to {ROLLOUTS}");
     for number in numbers {
-        suite::say(&format!("rollout {number} of {ROLLOUTS}"));
+        suite::print_line(&format!("rollout {number} of {ROLLOUTS}"));
         let part = places.iter().skip(number - 1).step_by(ROLLOUTS);
         pass(CrashTarget::Machine, part.cloned().collect()).await;
     }
@@ -190,7 +190,7 @@ async fn the_coordinator_killed_between_hosts_goes_on_where_it_was() {
         };
         loop {
             let status = wait::until(&what, ROLLOUT_LIMIT, || async {
-                let status = lab.rollout(&id).await.map_err(|error| format!("{error:#}"))?;
+                let status = lab.rollout_status(&id).await.map_err(|error| format!("{error:#}"))?;
                 let new = killed_in(&status).iter().any(|phase| !killed.contains(phase));
                 if status.state.is_final() || new {
                     Ok(status)
@@ -202,7 +202,7 @@ async fn the_coordinator_killed_between_hosts_goes_on_where_it_was() {
             if status.state.is_final() {
                 break;
             }
-            suite::say(&format!("killed while {:?}", killed_in(&status)));
+            suite::print_line(&format!("killed while {:?}", killed_in(&status)));
             killed.extend(killed_in(&status));
             lab.restart(&Target::Coordinator(1)).await?;
         }

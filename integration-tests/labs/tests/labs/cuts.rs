@@ -48,15 +48,15 @@ impl Moment {
 /// Cuts the link at a place, lets the host agent go on alone, and joins the two again when it is done.
 /// Returns the version with which the host runs.
 async fn alone(lab: &Lab, host: u8, step: Step, moment: Moment) -> anyhow::Result<&'static str> {
-    let place = lab.wait_agent_stands(host).await?;
+    let place = lab.wait_agent_stopped(host).await?;
     ensure!(place == moment.place(step), "host {host} stands at {place}, not at `{step}`");
     let (relay, before) = (lab.relay(1)?, lab.times_logged(host, ENDED)?);
     if moment == Moment::During {
-        lab.agent_goes_on(host).await?;
+        lab.resume_agent(host).await?;
         relay.set(Mode::Cut);
     } else {
         relay.set(Mode::Cut);
-        lab.agent_goes_on(host).await?;
+        lab.resume_agent(host).await?;
     }
     wait::until(&format!("host {host} to come to an end alone"), ROLLOUT_LIMIT, || async {
         let words = |error: anyhow::Error| format!("{error:#}");
@@ -64,8 +64,8 @@ async fn alone(lab: &Lab, host: u8, step: Step, moment: Moment) -> anyhow::Resul
             return Ok(());
         }
         // The go came before the cut: it passes the place of a later step in this turn.
-        if lab.agent_stands(host).await.map_err(words)? {
-            lab.agent_goes_on(host).await.map_err(words)?;
+        if lab.is_agent_stopped(host).await.map_err(words)? {
+            lab.resume_agent(host).await.map_err(words)?;
         }
         Err("its agent is at work".to_owned())
     })
@@ -73,14 +73,16 @@ async fn alone(lab: &Lab, host: u8, step: Step, moment: Moment) -> anyhow::Resul
     let wanted = moment.ends_with(step);
     let mut runs = Err(String::new());
     for version in [FROM, TO].into_iter().filter(|it| wanted.is_none_or(|wanted| wanted == *it)) {
-        match lab.runs(host, version).await {
+        match lab.check_host_version(host, version).await {
             Ok(()) => runs = Ok(version),
             Err(why) => runs = runs.or(Err(why)),
         }
     }
     let version = runs.map_err(anyhow::Error::msg);
     let version = version.with_context(|| format!("cut {moment:?} `{step}` of host {host}"))?;
-    suite::say(&format!("cut {moment:?} `{step}`: host {host} came up alone with {version}"));
+    suite::print_line(&format!(
+        "cut {moment:?} `{step}`: host {host} came up alone with {version}"
+    ));
     relay.set(Mode::Open);
     Ok(version)
 }
@@ -107,7 +109,7 @@ async fn cut(moment: Moment) {
         let others = forward[1..].iter().map(|step| moment.place(*step));
         let places: Vec<String> = std::iter::once(first).chain(others).collect();
         let places: Vec<&str> = places.iter().map(String::as_str).collect();
-        let hosts = lab.stand_at(&places).await?;
+        let hosts = lab.arm_stop_points(&places).await?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         let mut done = false;
@@ -121,7 +123,7 @@ async fn cut(moment: Moment) {
         for (host, step) in hosts.iter().zip(forward).skip(usize::from(done)) {
             alone(lab, *host, step, moment).await?;
         }
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }

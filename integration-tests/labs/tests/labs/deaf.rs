@@ -34,12 +34,12 @@ async fn controllers_that_hear_no_sigterm_are_named_first_and_killed_only_with_l
         let controllers: Vec<&str> =
             lab.cluster().with_role(Role::Controller).map(|it| it.alias()).collect();
         let words = [&["GF0502", "does not end on SIGTERM"], controllers.as_slice()].concat();
-        lab.wait_against(NEXT, &CANARY, &words).await?;
+        lab.wait_preflight_refusal(NEXT, &CANARY, &words).await?;
         let more = [&CANARY[..], &LEAVE].concat();
         lab.wait_ready(NEXT, &more).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(NEXT, &more).await?;
-        lab.ensure_good_end(&id, NEXT, observer).await?;
+        lab.ensure_eventual_success(&id, NEXT, observer).await?;
         // The leader ends by itself, and its host is the last.
         ensure!(outlived(lab)? == controllers.len() - 1, "{} were killed", outlived(lab)?);
         Ok(())

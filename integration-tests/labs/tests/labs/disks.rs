@@ -36,22 +36,22 @@ fn server(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
 /// The volume with the backups is full in the middle of one, and read-only at the next attempt.
 async fn backups_cannot_be_written(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     let (name, folder) = (lab.host(host)?.name.clone(), backups(lab, host)?);
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     // What was copied while the nodes ran would not fit on it.
     lab.shell(host, &format!("rm -rf {}/.early-*", folder.display())).await?;
-    lab.small_volume(host, &folder, 64).await?;
-    lab.agent_goes_on(host).await?;
+    lab.mount_small_volume(host, &folder, 64).await?;
+    lab.resume_agent(host).await?;
     lab.wait_halted(id, &[&name, "Backup", "DiskTooSmall", "backups"]).await?;
-    lab.wait_runs(host, FROM).await?;
-    lab.without_volume(host, &folder).await?;
+    lab.wait_host_version(host, FROM).await?;
+    lab.unmount_volume(host, &folder).await?;
     lab.retry(id).await?;
 
-    lab.wait_agent_stands(host).await?;
-    lab.read_only(host, &folder).await?;
-    lab.agent_goes_on(host).await?;
+    lab.wait_agent_stopped(host).await?;
+    lab.set_read_only(host, &folder).await?;
+    lab.resume_agent(host).await?;
     lab.wait_halted(id, &[&name, "Backup", "Read-only file system", "backups"]).await?;
-    lab.wait_runs(host, FROM).await?;
-    lab.writable(host, &folder).await?;
+    lab.wait_host_version(host, FROM).await?;
+    lab.set_writable(host, &folder).await?;
     let left = lab.shell(host, &format!("ls -A {}", folder.display())).await?;
     // The next attempt makes its early copy anew.
     let half = left.lines().any(|name| name.contains("-hold") && !name.starts_with(".early-"));
@@ -62,29 +62,29 @@ async fn backups_cannot_be_written(lab: &Lab, id: &str, host: u8) -> anyhow::Res
 /// The installation turns read-only when the software is to be replaced, so that nothing can be taken
 /// back either; once it can be written again, that is done first.
 async fn read_only_at_upgrade(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let folder = server(lab, host)?;
-    lab.read_only(host, &folder).await?;
-    lab.agent_goes_on(host).await?;
+    lab.set_read_only(host, &folder).await?;
+    lab.resume_agent(host).await?;
     let name = &lab.host(host)?.name;
     lab.wait_halted(id, &[name, "Read-only file system", "first_start: false"]).await?;
-    lab.writable(host, &folder).await?;
+    lab.set_writable(host, &folder).await?;
     // What failed was the undoing: it is tried again first, and then the host as a whole.
     let done = lab.cli(&["rollout", "rollback-host", id, "--reason", "it can be written"]).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     lab.wait_status(id, "to have undone the host", |status| {
         status.hosts.iter().any(|it| {
             it.host.as_str() == name && matches!(it.sequence, Some(SequenceState::Undone { .. }))
         })
     })
     .await?;
-    lab.wait_runs(host, FROM).await?;
+    lab.wait_host_version(host, FROM).await?;
     lab.retry(id).await
 }
 
 /// Somebody writes into the installation all the time while it is copied.
 async fn source_changes(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let file = server(lab, host)?.join("clusterDemo/config/notes.txt").display().to_string();
     // The shell pauses by waiting for a pipe that stays empty: a program for each line would take the processor.
     let write = format!("echo more >> {file}; read -t 0.005 -u 9");
@@ -92,7 +92,7 @@ async fn source_changes(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     // Reading this file takes longer than that pause, so some line is written meanwhile.
     let large = format!("head -c 33554432 /dev/zero > {file}");
     lab.shell(host, &format!("rm -f {file}.enough; {large}; {write}")).await?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     let name = &lab.host(host)?.name;
     let passed = |status: &RolloutStatus| {
         let past = |it: &SequenceState| {
@@ -111,7 +111,7 @@ async fn source_changes(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     }
     lab.wait_halted(id, &[name, "Backup", "notes.txt"]).await?;
     lab.shell(host, &format!("touch {file}.enough")).await?;
-    lab.wait_runs(host, FROM).await?;
+    lab.wait_host_version(host, FROM).await?;
     lab.retry(id).await
 }
 
@@ -120,22 +120,22 @@ async fn seen_before_the_lock(lab: &Lab, hosts: &[u8]) -> anyhow::Result<()> {
     let host = hosts[1];
     let state = lab.paths().agent(&lab.host(host)?.name).join("state");
     lab.kill(&Target::Agent(host)).await?;
-    lab.small_volume(host, &state, 80 << 10).await?;
+    lab.mount_small_volume(host, &state, 80 << 10).await?;
     let places = ["act.execute.upgrade.before".to_owned()];
     lab.restart_agent_with_stops(host, &places).await?;
     lab.wait_hosts_connected().await?;
     // What `preflight` sees, and that it is gone when somebody has made room.
     lab.fill(host, &state).await?;
     let name = lab.host(host)?.name.clone();
-    lab.wait_against(TO, &CANARY, &["GF0307", &name]).await?;
-    lab.make_room(host, &state).await?;
+    lab.wait_preflight_refusal(TO, &CANARY, &["GF0307", &name]).await?;
+    lab.free_space(host, &state).await?;
     // The same of backups that cannot be written: a host that is stopped already would be too late.
     let (host, folder) = (hosts[0], backups(lab, hosts[0])?);
-    lab.read_only(host, &folder).await?;
+    lab.set_read_only(host, &folder).await?;
     let name = lab.host(host)?.name.clone();
     let path = folder.display().to_string();
-    lab.wait_against(TO, &CANARY, &["GF0307", &name, &path, "read-only"]).await?;
-    lab.writable(host, &folder).await
+    lab.wait_preflight_refusal(TO, &CANARY, &["GF0307", &name, &path, "read-only"]).await?;
+    lab.set_writable(host, &folder).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +147,7 @@ async fn disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended(
             "act.execute.upgrade.before",
             "act.execute.backup.before",
         ];
-        let hosts = lab.stand_at(&places).await?;
+        let hosts = lab.arm_stop_points(&places).await?;
         seen_before_the_lock(lab, &hosts).await?;
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
@@ -155,7 +155,7 @@ async fn disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended(
         backups_cannot_be_written(lab, &id, hosts[0]).await?;
         read_only_at_upgrade(lab, &id, hosts[1]).await?;
         source_changes(lab, &id, hosts[2]).await?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }
@@ -163,7 +163,7 @@ async fn disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended(
 /// The site's script on a host, changed for a while.
 fn script(lab: &Lab, host: u8, change: impl FnOnce(&str) -> String) -> anyhow::Result<Changed> {
     let path = server(lab, host)?.join("clusterDemo/upgrade.sh");
-    Changed::text(&path, change)
+    Changed::edit(&path, change)
 }
 
 /// Lets the script fall into one trap: the host comes back as it was, the rollout says what the
@@ -180,7 +180,7 @@ async fn trap(
     let one = status.hosts.iter().find(|it| it.host.as_str() == name).context("the host")?;
     let undone = matches!(one.sequence, Some(SequenceState::Undone { .. }));
     ensure!(undone, "{}", suite::summary(&status));
-    lab.wait_runs(host, FROM).await?;
+    lab.wait_host_version(host, FROM).await?;
     drop(changed);
     Ok(())
 }
@@ -189,36 +189,36 @@ async fn trap(
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn no_trap_of_the_upgrade_script_is_taken_for_success() {
     suite::in_lab(&options(&[UPGRADE_LIMIT]), async |lab| {
-        let hosts = lab.stand_at(&["act.execute.guard.before"; 3]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.guard.before"; 3]).await?;
         let more = [&CANARY[..], &["--mode", "script"]].concat();
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &more).await?;
         let success = "echo UpgradeSuccess\n";
 
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         let nothing = script(lab, hosts[0], |text| text.replace("cp -rf ./* $here/..", "true"))?;
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
         trap(lab, &id, hosts[0], nothing, &["ScriptFailed", "there is no new"]).await?;
         let late = script(lab, hosts[0], |text| format!("{text}\nexit 7\n"))?;
         lab.retry(&id).await?;
         trap(lab, &id, hosts[0], late, &["ScriptFailed", "7"]).await?;
         lab.retry(&id).await?;
 
-        lab.wait_agent_stands(hosts[1]).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
         let asks = script(lab, hosts[1], |text| {
             text.replace("unzip $name", "echo 'Keep a copy?'; read x\nunzip $name")
         })?;
-        lab.agent_goes_on(hosts[1]).await?;
+        lab.resume_agent(hosts[1]).await?;
         trap(lab, &id, hosts[1], asks, &["Keep a copy?"]).await?;
         lab.retry(&id).await?;
 
-        lab.wait_agent_stands(hosts[2]).await?;
+        lab.wait_agent_stopped(hosts[2]).await?;
         let endless =
             script(lab, hosts[2], |text| format!("{text}\n{success}while :; do sleep 1; done\n"))?;
-        lab.agent_goes_on(hosts[2]).await?;
+        lab.resume_agent(hosts[2]).await?;
         trap(lab, &id, hosts[2], endless, &["StepTimeout"]).await?;
         lab.retry(&id).await?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }

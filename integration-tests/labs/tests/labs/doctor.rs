@@ -77,7 +77,7 @@ async fn every_row_agrees_on_a_healthy_cluster_with_and_without_a_coordinator() 
             let more: &[&str] = if host == 1 { &["--report", &path] } else { &[] };
             let findings = doctor(lab, host, more).await?;
             ensure!(findings.well, "host {host}: {:?}", findings.bad());
-            suite::say(&format!("host {host}: {} rows agree", findings.rows.len()));
+            suite::print_line(&format!("host {host}: {} rows agree", findings.rows.len()));
         }
         ensure_nameless(lab, &report)?;
         ensure!(doctor(lab, 2, &["--replay", &path]).await?.well, "the report is judged otherwise");
@@ -89,7 +89,7 @@ async fn every_row_agrees_on_a_healthy_cluster_with_and_without_a_coordinator() 
         let alone = doctor(lab, 1, &[]).await?;
         ensure!(alone.well, "without a coordinator: {:?}", alone.bad());
         let table = lab.agent_cli(1, &["doctor"]).await?;
-        suite::say(&table.output);
+        suite::print_line(&table.output);
         ensure!(table.output.contains("A rollout can rely on all of this."), "{table:?}");
         suite::ensure_untouched(&observer).await
     })
@@ -103,34 +103,34 @@ async fn an_answer_that_nobody_knows_is_named_and_a_rollout_waits_for_it() {
     suite::in_lab(&options, async |lab| {
         let node = lab.alias(2, Role::DataNode)?;
         lab.wait_ready(TO, &CANARY).await?;
-        lab.fault(&node, Kind::StrangeAnswer, "getRecentJobs")?;
+        lab.inject_fault(&node, Kind::StrangeAnswer, "getRecentJobs")?;
         let findings = doctor(lab, 1, &[]).await?;
         let bad = findings.bad();
         let [row] = bad.as_slice() else { anyhow::bail!("not one row: {bad:?}") };
         ensure!(row.part == "call" && row.about == "getRecentJobs", "{row:?}");
         ensure!(row.came.contains(&node) && row.came.contains("strangeColumn"), "{row:?}");
         ensure!(row.remedy.as_ref().is_some_and(|it| it.contains("--report")), "{row:?}");
-        lab.wait_against(TO, &CANARY, &["getRecentJobs", "grayfin-agent doctor"]).await?;
+        lab.wait_preflight_refusal(TO, &CANARY, &["getRecentJobs", "grayfin-agent doctor"]).await?;
         lab.clear_fault(&node, Kind::StrangeAnswer)?;
 
         // The same in the middle: the host comes up, and the next one waits for an answer.
-        let first = lab.order().await?.first().copied().context("a host")?;
+        let first = lab.host_order().await?.first().copied().context("a host")?;
         let place = "act.execute.upgrade.before".to_owned();
         lab.restart_agent_with_stops(first, &[place]).await?;
         lab.wait_hosts_connected().await?;
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
-        lab.wait_agent_stands(first).await?;
+        lab.wait_agent_stopped(first).await?;
         let leader = lab.leader(lab.cluster()).await?.alias().to_owned();
-        lab.fault(&leader, Kind::StrangeAnswer, "getClusterChunksStatus")?;
-        lab.agent_goes_on(first).await?;
+        lab.inject_fault(&leader, Kind::StrangeAnswer, "getClusterChunksStatus")?;
+        lab.resume_agent(first).await?;
         let waits = lab.wait_status(&id, "to wait for an answer", |status| {
             status.waiting.iter().any(|reason| {
                 reason.code == Code::FactStale && reason.evidence.contains("getClusterChunksStatus")
             })
         });
-        suite::say(&suite::summary(&waits.await?));
+        suite::print_line(&suite::summary(&waits.await?));
         lab.clear_fault(&leader, Kind::StrangeAnswer)?;
         lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })

@@ -28,7 +28,7 @@ fn options() -> Options {
 /// Lets each host's agent stand still at a place of its own, starts a rollout, and returns the hosts
 /// in their order and the rollout.
 async fn start(lab: &Lab, places: [&str; 3]) -> anyhow::Result<(Vec<u8>, String)> {
-    let hosts = lab.stand_at(&places).await?;
+    let hosts = lab.arm_stop_points(&places).await?;
     let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
     Ok((hosts, id))
 }
@@ -54,15 +54,15 @@ async fn cut_off_with_a_host_down_its_agent_brings_it_up_alone() {
         let observer = lab.observer()?;
         let relay = lab.relay(1)?;
 
-        lab.wait_agent_stands(hosts[0]).await?;
-        lab.agent_goes_on(hosts[0]).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         let data = lab.node(&lab.alias(hosts[0], Role::DataNode)?)?;
         wait::until_true("its data node to end", NOTICE_LIMIT, || async { data.pid().is_none() })
             .await?;
         relay.set(Mode::Cut);
-        lab.agent_goes_on(hosts[0]).await?;
-        lab.wait_runs(hosts[0], FROM).await?;
+        lab.resume_agent(hosts[0]).await?;
+        lab.wait_host_version(hosts[0], FROM).await?;
         relay.set(Mode::Open);
         let halted = lab.wait_state(&id, RolloutState::Halted).await?;
         let undone = halted
@@ -72,24 +72,24 @@ async fn cut_off_with_a_host_down_its_agent_brings_it_up_alone() {
         ensure!(undone, "{}", suite::summary(&halted));
 
         lab.retry(&id).await?;
-        lab.wait_agent_stands(hosts[1]).await?;
-        let status = lab.rollout(&id).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
+        let status = lab.rollout_status(&id).await?;
         ensure!(is_done(&status, &lab.host(hosts[0])?.name), "{}", suite::summary(&status));
-        let kept = lab.keep_installation(hosts[1])?;
+        let kept = lab.snapshot_installation(hosts[1])?;
 
         // The coordinator is away for the whole rest of the second host.
         lab.kill(&Target::Coordinator(1)).await?;
-        lab.agent_goes_on(hosts[1]).await?;
-        lab.wait_runs(hosts[1], TO).await?;
+        lab.resume_agent(hosts[1]).await?;
+        lab.wait_host_version(hosts[1], TO).await?;
         lab.restart(&Target::Coordinator(1)).await?;
 
         // Half-open: nothing ends the connection, and nothing comes through.
-        lab.wait_agent_stands(hosts[2]).await?;
+        lab.wait_agent_stopped(hosts[2]).await?;
         relay.set(Mode::Frozen);
-        lab.agent_goes_on(hosts[2]).await?;
-        lab.wait_runs(hosts[2], TO).await?;
+        lab.resume_agent(hosts[2]).await?;
+        lab.wait_host_version(hosts[2], TO).await?;
         relay.set(Mode::Open);
-        lab.ensure_good_end(&id, TO, observer).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await?;
         lab.ensure_restorable(hosts[1], &kept).await
     })
     .await;
@@ -102,19 +102,19 @@ async fn a_slow_link_costs_time_alone() {
     let options = Options { relayed: true, ..options() };
     suite::in_lab(&options, async |lab| {
         let places = ["act.execute.guard.before", "act.execute.backup.before"];
-        let hosts = lab.stand_at(&places).await?;
+        let hosts = lab.arm_stop_points(&places).await?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         let observer = lab.observer()?;
         let relay = lab.relay(1)?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         relay.set(Mode::Slow(LATE));
-        lab.agent_goes_on(hosts[0]).await?;
-        lab.wait_agent_stands(hosts[1]).await?;
+        lab.resume_agent(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
         relay.set(Mode::Open);
-        let status = lab.rollout(&id).await?;
+        let status = lab.rollout_status(&id).await?;
         ensure!(is_done(&status, &lab.host(hosts[0])?.name), "{}", suite::summary(&status));
-        lab.agent_goes_on(hosts[1]).await?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.resume_agent(hosts[1]).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }
@@ -134,7 +134,7 @@ async fn people_and_nodes_that_interfere_are_survived_or_named() {
         let (hosts, id) = start(lab, places).await?;
         let observer = lab.observer()?;
 
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         let before = lab.processes_of(&Target::Agent(hosts[0])).await?;
         let host = lab.host(hosts[0])?;
         let folder = lab.paths().work(&host.name, lab.cluster());
@@ -142,32 +142,32 @@ async fn people_and_nodes_that_interfere_are_survived_or_named() {
         lab.run_as_database(host, folder, &["bash", "stopAllNode.sh"], limit).await?;
         let after = lab.processes_of(&Target::Agent(hosts[0])).await?;
         ensure!(before == after, "the stop script ended the host agent");
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
 
         // Nobody allowed SIGKILL: the host is brought back, and the rollout says which node it was.
-        lab.wait_agent_stands(hosts[1]).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
         let data = lab.cluster().on_host(hosts[1], Role::Controller).context("a controller")?;
-        lab.fault(data.alias(), Kind::IgnoreSigterm, "")?;
-        lab.agent_goes_on(hosts[1]).await?;
+        lab.inject_fault(data.alias(), Kind::IgnoreSigterm, "")?;
+        lab.resume_agent(hosts[1]).await?;
         let halted = lab.wait_state(&id, RolloutState::Halted).await?;
         let said = suite::summary(&halted);
         ensure!(said.contains(data.alias()) && said.contains("GF0502"), "{said}");
-        lab.wait_runs(hosts[1], FROM).await?;
+        lab.wait_host_version(hosts[1], FROM).await?;
         lab.clear_fault(data.alias(), Kind::IgnoreSigterm)?;
         lab.retry(&id).await?;
 
         // After the first start there is no way back; it says so, and goes on once it is true.
-        lab.wait_agent_stands(hosts[2]).await?;
+        lab.wait_agent_stopped(hosts[2]).await?;
         let data = lab.cluster().on_host(hosts[2], Role::DataNode).context("a data node")?;
-        lab.fault(data.alias(), Kind::ReportOldVersion, FROM)?;
-        lab.agent_goes_on(hosts[2]).await?;
+        lab.inject_fault(data.alias(), Kind::ReportOldVersion, FROM)?;
+        lab.resume_agent(hosts[2]).await?;
         let halted = lab.wait_state(&id, RolloutState::Halted).await?;
         let said = suite::summary(&halted);
         ensure!(said.contains(data.alias()), "{said}");
         let back = lab.cli(&["rollout", "rollback-host", &id, "--reason", "a test"]).await?;
-        ensure!(back.code == Some(1), "no way back: {}", suite::words(&back));
+        ensure!(back.code == Some(1), "no way back: {}", suite::combined_output(&back));
         lab.clear_fault(data.alias(), Kind::ReportOldVersion)?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }

@@ -93,7 +93,7 @@ async fn a_service_that_restarts_nodes_where_a_package_is_unpacked_gets_at_one_h
         for host in &lab.topology().hosts {
             let state = lab.paths().agent(&host.name).join("state");
             lab.kill(&Target::Agent(host.number)).await?;
-            lab.small_volume(host.number, &state, STATE_KIB).await?;
+            lab.mount_small_volume(host.number, &state, STATE_KIB).await?;
             lab.restart_agent(host.number).await?;
         }
         lab.wait_hosts_connected().await?;
@@ -110,7 +110,7 @@ async fn a_service_that_restarts_nodes_where_a_package_is_unpacked_gets_at_one_h
         served?;
         let id = halted?;
         let seen = observer.report();
-        let changed = seen.nodes_that_changed();
+        let changed = seen.changed_nodes();
         let [restarted] = changed.as_slice() else { bail!("these were disturbed: {changed:?}") };
         // Nobody restarts anything any more.
         lab.wait_healthy().await?;
@@ -125,12 +125,12 @@ async fn a_service_that_restarts_nodes_where_a_package_is_unpacked_gets_at_one_h
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn nothing_changes_around_an_installation_before_its_host_is_held() {
     suite::in_lab(&options(), async |lab| {
-        let hosts = lab.stand_at(&["act.execute.guard.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.guard.before"]).await?;
         lab.wait_ready(TO, &CANARY).await?;
         let before = around_all(lab)?;
         lab.start_in_order(&hosts, TO, &CANARY).await?;
         // Every host is prepared by now.
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         let now = around_all(lab)?;
         ensure!(now == before, "it was {before:?} and is {now:?}");
         Ok(())
@@ -174,7 +174,7 @@ pub(crate) async fn copies(lab: &Lab) -> anyhow::Result<(i64, i64)> {
 async fn replicas_of_a_host_that_stays_away_are_not_copied_to_volumes_without_room() {
     let controller_cfg = vec![suite::short_recovery_wait()];
     suite::in_lab(&Options { controller_cfg, ..options() }, async |lab| {
-        let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
         let away = hosts[0];
         for host in &hosts {
             chunks_on_a_volume(lab, *host, if *host == away { FULL } else { SMALL }).await?;
@@ -182,25 +182,25 @@ async fn replicas_of_a_host_that_stays_away_are_not_copied_to_volumes_without_ro
         let name = lab.host(away)?.name.clone();
         let allow = [&CANARY[..], &["--recovery", "allow"]].concat();
         let words = ["GF0412", &name, "from it to the other hosts"];
-        lab.wait_against(TO, &allow, &words).await?;
+        lab.wait_preflight_refusal(TO, &allow, &words).await?;
         lab.wait_ready(TO, &CANARY).await?;
         let (made, begun) = copies(lab).await?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
-        lab.wait_agent_stands(away).await?;
+        lab.wait_agent_stopped(away).await?;
         let now = wait::until("DolphinDB to want copies", NOTICE_LIMIT, || async {
             let now = copies(lab).await.map_err(|error| format!("{error:#}"))?;
             if now.0 > made { Ok(now) } else { Err(format!("{now:?}")) }
         })
         .await?;
         ensure!(now.1 <= begun, "{} copies were begun", now.1 - begun);
-        let disturbed = observer.report().disturbed(&lab.cluster().name);
+        let disturbed = observer.report().downtime_by_host(&lab.cluster().name);
         let alone = disturbed.iter().all(|(host, spans)| *host == name || spans.is_empty());
         ensure!(alone, "others went down too: {disturbed:?}");
-        lab.agent_goes_on(away).await?;
+        lab.resume_agent(away).await?;
         let seen = lab.wait_succeeded(&id, TO, observer).await?;
         lab.ensure_restarts(&seen, &[])?;
-        lab.ensure_nothing_owed(0).await
+        lab.ensure_controllers_restored(0).await
     })
     .await;
 }
@@ -223,9 +223,9 @@ async fn old_one_dies(lab: &Lab) -> anyhow::Result<(String, u8)> {
     lab.steer("resume", &id).await?;
     let status = paused_after(lab, &id, 2).await?;
     let old = status.hosts.iter().find(|it| it.phase != HostPhase::Done).context("an old host")?;
-    let old = lab.number_of(&old.host)?;
+    let old = lab.host_number(&old.host)?;
     for node in lab.cluster().nodes.iter().filter(|node| node.host == old) {
-        lab.fault(node.alias(), Kind::RefuseStartVersion, FROM)?;
+        lab.inject_fault(node.alias(), Kind::RefuseStartVersion, FROM)?;
         lab.kill(&Target::Node(node.alias().to_owned())).await?;
     }
     lab.steer("resume", &id).await?;
@@ -239,7 +239,7 @@ async fn is_upgraded_next(lab: &Lab, id: &str, old: u8) -> anyhow::Result<()> {
         "`grayfin rollout abort {id}`, then `grayfin rollout start {cluster} --to {TO} --override nodes-up=REASON`"
     );
     wait::until("`explain` to name the way out", NOTICE_LIMIT, || async {
-        let explained = lab.ask::<Explanation>(&["explain", id, "--json"]).await;
+        let explained = lab.cli_json::<Explanation>(&["explain", id, "--json"]).await;
         let waiting = explained.map_err(|error| format!("{error:#}"))?.waiting;
         let named = waiting.iter().any(|why| why.remedy.contains(&way));
         if named { Ok(()) } else { Err(format!("{waiting:?}")) }
@@ -249,7 +249,7 @@ async fn is_upgraded_next(lab: &Lab, id: &str, old: u8) -> anyhow::Result<()> {
     let ended = lab.wait_rollout(id, ROLLOUT_LIMIT).await?;
     ensure!(ended.state == RolloutState::Aborted, "{}", suite::summary(&ended));
     // Without an operator's word it does not begin.
-    lab.wait_against(TO, &CANARY, &["GF0207", &lab.alias(old, Role::DataNode)?]).await?;
+    lab.wait_preflight_refusal(TO, &CANARY, &["GF0207", &lab.alias(old, Role::DataNode)?]).await?;
     let word = [&CANARY[..], &["--override", "nodes-up=the new ones refuse it"]].concat();
     lab.wait_ready(TO, &word).await?;
     let observer = lab.observer()?;
@@ -286,17 +286,17 @@ async fn an_old_host_that_was_rebooted_since_it_died_is_upgraded_next_too() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_host_whose_own_data_node_has_just_died_is_not_taken_down() {
     suite::in_lab(&options(), async |lab| {
-        let host = lab.stand_at(&["act.execute.guard.before"]).await?[0];
+        let host = lab.arm_stop_points(&["act.execute.guard.before"]).await?[0];
         let data = lab.alias(host, Role::DataNode)?;
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
-        lab.wait_agent_stands(host).await?;
+        lab.wait_agent_stopped(host).await?;
         lab.kill(&Target::Node(data.clone())).await?;
-        lab.agent_goes_on(host).await?;
+        lab.resume_agent(host).await?;
         lab.wait_halted(&id, &[&data]).await?;
         let seen = observer.report();
-        let changed = seen.nodes_that_changed();
+        let changed = seen.changed_nodes();
         ensure!(changed == [data.as_str()], "beside `{data}` these went down: {changed:?}");
         lab.restart(&Target::Node(data)).await?;
         lab.retry(&id).await?;
@@ -321,7 +321,7 @@ async fn is_not_heard(lab: &Lab, node: &str) -> anyhow::Result<()> {
         if right { Ok(()) } else { Err(said) }
     })
     .await?;
-    lab.join_all()?;
+    lab.heal_partitions()?;
     lab.wait_healthy().await?;
     wait::until(&format!("`{node}` to be heard again"), NOTICE_LIMIT, || async {
         said_of(lab, node).await?.map_or(Ok(()), Err)
@@ -362,13 +362,13 @@ async fn a_node_that_runs_and_that_the_leader_does_not_hear_is_not_to_be_started
 /// Settings that were saved before a rollout come into force with it: that is mentioned and holds nothing up.
 async fn saved_settings_are_mentioned(lab: &Lab, file: &str) -> anyhow::Result<()> {
     let setting = "maxPartitionNumPerQuery";
-    let _saved = Changed::text(Path::new(file), |text| format!("{text}{setting}=70000\n"))?;
+    let _saved = Changed::edit(Path::new(file), |text| format!("{text}{setting}=70000\n"))?;
     wait::until("the saved setting to be mentioned", NOTICE_LIMIT, || async {
         let answer = lab.preflight(TO, &CANARY).await.map_err(|error| format!("{error:#}"))?;
         let risks = answer.assessment.iter().flat_map(|found| &found.risks);
         let mut seen = risks.flat_map(|risk| &risk.evidence);
         let told = seen.any(|it| it.subject == file && it.value.contains(setting));
-        let against = suite::against(&answer);
+        let against = suite::blocking_reasons(&answer);
         if told && answer.ready { Ok(()) } else { Err(format!("told: {told}; {against:?}")) }
     })
     .await
@@ -383,7 +383,7 @@ pub(crate) async fn is_missed(
 ) -> anyhow::Result<()> {
     lab.shell(host, harm).await?;
     let name = lab.host(host)?.name.as_str();
-    lab.wait_against(TO, &CANARY, &["GF0316", name, what, why]).await?;
+    lab.wait_preflight_refusal(TO, &CANARY, &["GF0316", name, what, why]).await?;
     lab.shell(host, mend).await?;
     lab.wait_ready(TO, &CANARY).await
 }

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use grayfin_proto::certificates::{self, Identity};
 use integration_tests::ddb::{PASSWORD, USER};
 use integration_tests::hostns::Finished;
-use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, say};
+use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO, print_line};
 use integration_tests::{Lab, Options, wait};
 use serde_json::Value;
 use standin::package::Release;
@@ -41,18 +41,18 @@ fn first_page(address: &str) -> Vec<String> {
 
 /// Makes every host a server on which only Grayfin's programs are. Says that the test is skipped where that cannot be.
 pub(crate) async fn has_new_servers(lab: &Lab) -> anyhow::Result<bool> {
-    if let Some(why) = lab.not_fresh() {
+    if let Some(why) = lab.fresh_unsupported_reason() {
         suite::skip(why);
         return Ok(false);
     }
-    lab.add_programs().await?;
+    lab.add_binaries().await?;
     lab.make_fresh().await.map(|()| true)
 }
 
 /// Types a line on a host; `token` comes by a variable, as Ansible would do it.
 async fn typed(lab: &Lab, host: u8, line: &str, token: &str) -> anyhow::Result<Finished> {
     let variables = [("GRAYFIN_TOKEN", token), ("NO_COLOR", "1")];
-    let done = lab.type_on(lab.host(host)?, line, &variables, LINE_LIMIT).await?;
+    let done = lab.run_shell(lab.host(host)?, line, &variables, LINE_LIMIT).await?;
     ensure!(!done.timed_out, "`{line}`: {done:?}");
     Ok(done)
 }
@@ -88,7 +88,7 @@ pub(crate) async fn token(lab: &Lab, host: u8) -> anyhow::Result<String> {
 
 /// Puts a file into the folder in which lines are typed.
 pub(crate) fn put(lab: &Lab, host: u8, name: &str, content: &[u8]) -> anyhow::Result<()> {
-    let file = lab.own_root(&lab.host(host)?.name).join("home").join(name);
+    let file = lab.private_root(&lab.host(host)?.name).join("home").join(name);
     fs::write(&file, content)?;
     Ok(fs::set_permissions(&file, fs::Permissions::from_mode(0o600))?)
 }
@@ -167,11 +167,11 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
     let bytes = fs::read(tarball)?;
     for host in [1, 2, 3] {
         put(lab, host, name, &bytes)?;
-        let said = lab.type_at_terminal(lab.host(host)?, install, &[], LINE_LIMIT).await?;
+        let said = lab.run_interactive(lab.host(host)?, install, &[], LINE_LIMIT).await?;
         ensure!(said.contains("sudo grayfin setup"), "it says what to type next: {said}");
     }
     let question = [("Which address of this machine do the other servers use", address.as_str())];
-    let said = lab.type_at_terminal(lab.host(1)?, setup, &question, LINE_LIMIT).await?;
+    let said = lab.run_interactive(lab.host(1)?, setup, &question, LINE_LIMIT).await?;
     ensure!(said.contains(&format!("sudo {join}")), "it says what to type next: {said}");
     let mut first = said.split_whitespace().find(|word| word.starts_with("GFJ"));
     for number in [1, 2, 3] {
@@ -189,7 +189,7 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
         };
         answers.insert(0, ("Token", &token));
         answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
-        let said = lab.type_at_terminal(host, join, &answers, LINE_LIMIT).await?;
+        let said = lab.run_interactive(host, join, &answers, LINE_LIMIT).await?;
         ensure!(said.contains("has joined, with `trade`. Nothing was restarted"), "{said}");
         ensure!(!said.contains(PASSWORD) && !said.contains(&token), "secrets are shown: {said}");
         for other in [1, 2, 3] {
@@ -200,12 +200,12 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
     }
 
     // The desk is the first host; nobody has put a package where agents look.
-    let zip = Release::of(TO).context("the target is modelled")?.zip_name();
+    let zip = Release::find(TO).context("the target is modelled")?.zip_name();
     put(lab, 1, &zip, &fs::read(lab.paths().packages(&lab.host(1)?.name).join(&zip))?)?;
-    let said = lab.type_at_terminal(lab.host(1)?, add, &[], LINE_LIMIT).await?;
+    let said = lab.run_interactive(lab.host(1)?, add, &[], LINE_LIMIT).await?;
     ensure!(said.contains("3 of 3"), "every host has it: {said}");
     wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
-        let said = lab.type_at_terminal(
+        let said = lab.run_interactive(
             lab.host(1).map_err(|e| e.to_string())?,
             preflight,
             &[],
@@ -214,7 +214,7 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
         said.await.map_err(|error| format!("{error:#}"))
     })
     .await
-    .map(|said| say(&said))
+    .map(|said| print_line(&said))
 }
 
 /// The package comes over an older host agent, on one server after the other, the one with the coordinator last. Then
@@ -254,7 +254,7 @@ async fn the_lines_of_the_first_page_lead_to_the_first_rollout() {
     let (_folder, tarball) = packed().expect("a tarball can be made");
     let options = Options { no_grayfin: true, version: FROM.to_owned(), ..Options::default() };
     suite::in_lab(&options, async |lab| {
-        if let Some(why) = lab.not_fresh() {
+        if let Some(why) = lab.fresh_unsupported_reason() {
             suite::skip(why);
             return Ok(());
         }
@@ -266,7 +266,7 @@ async fn the_lines_of_the_first_page_lead_to_the_first_rollout() {
 
         let start = format!("grayfin rollout start --to {TO} --yes --watch --soak 2s");
         let host = lab.host(1)?;
-        let said = lab.type_at_terminal(host, &start, &[], ROLLOUT_LIMIT).await?;
+        let said = lab.run_interactive(host, &start, &[], ROLLOUT_LIMIT).await?;
         ensure!(said.contains(&format!("trade to {TO}: done")), "{said}");
         Box::pin(upgrade_and_remove(lab)).await
     })
@@ -283,7 +283,7 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         }
         let before = nodes(lab)?;
         let address = format!("{}:7430", lab.host(1)?.address);
-        let own = |host: u8| Ok::<_, anyhow::Error>(lab.own_root(&lab.host(host)?.name));
+        let own = |host: u8| Ok::<_, anyhow::Error>(lab.private_root(&lab.host(host)?.name));
         // The coordinator's account has to read what root writes, also where nobody may by default.
         let setup = format!("umask 077; grayfin setup --address {address}");
         works(lab, 1, &setup, "").await?;
@@ -297,7 +297,11 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         let identity = Identity::Operator("old".to_owned());
         let ended =
             certificates::CertParams { identity: &identity, clusters: &[], life: Duration::ZERO };
-        certificates::issue_as(&own(1)?.join("etc/grayfin/ca"), &ended, &own(1)?.join("home/old"))?;
+        certificates::issue_with_params(
+            &own(1)?.join("etc/grayfin/ca"),
+            &ended,
+            &own(1)?.join("home/old"),
+        )?;
 
         // The first host says what only a person knows: the cluster's name and an account.
         let account = format!("user = \"{USER}\"\npassword = \"{PASSWORD}\"\n");

@@ -41,7 +41,7 @@ async fn wait_campaign(
 ) -> anyhow::Result<CampaignStatus> {
     wait::until(&format!("the campaign {what}"), ROLLOUT_LIMIT, || async {
         let status: CampaignStatus =
-            lab.ask(&["fleet", "status", "--json"]).await.map_err(|e| format!("{e:#}"))?;
+            lab.cli_json(&["fleet", "status", "--json"]).await.map_err(|e| format!("{e:#}"))?;
         if wanted(&status) { Ok(status) } else { Err(format!("{status:?}")) }
     })
     .await
@@ -52,21 +52,21 @@ async fn start(lab: &Lab) -> anyhow::Result<()> {
     // Both clusters have been looked at: nothing has to be asked again a minute later.
     wait::until("every cluster to be ready", NOTICE_LIMIT, || async {
         let done = lab.cli(&["fleet", "plan", "--to", TO]).await.map_err(|e| format!("{e:#}"))?;
-        let said = suite::words(&done);
+        let said = suite::combined_output(&done);
         if said.contains("2 clusters: 2 ready") { Ok(said) } else { Err(said) }
     })
     .await
-    .map(|said| suite::say(&said))?;
+    .map(|said| suite::print_line(&said))?;
     let done = lab.cli(&["fleet", "start", "--to", TO, "--yes"]).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     Ok(())
 }
 
 /// What people see, as if no line were broken.
 async fn shown(lab: &Lab, verb: &str) -> anyhow::Result<String> {
     let done = lab.cli(&["fleet", verb]).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
-    suite::say(&done.out);
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
+    suite::print_line(&done.out);
     Ok(done.out.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
@@ -91,7 +91,7 @@ const MARKET: &str = "calendar = { market = \"XSHG\" }\n";
 /// Waits until people can read what the cluster's DolphinDB said of the calendar.
 async fn ensure_calendar_is_explained(lab: &Lab, cluster: &str) -> anyhow::Result<()> {
     wait::until("DolphinDB to be asked for its calendar", NOTICE_LIMIT, || async {
-        let asked = lab.ask(&["window", "next", cluster, "--json"]).await;
+        let asked = lab.cli_json(&["window", "next", cluster, "--json"]).await;
         let lines: Vec<ClusterLine> = asked.map_err(|e| format!("{e:#}"))?;
         let explained = lines.iter().any(|it| it.calendar.contains("has no trading calendars"));
         if explained { Ok(()) } else { Err(format!("{lines:?}")) }
@@ -120,8 +120,8 @@ async fn close_soon(lab: &Lab) -> anyhow::Result<(Timestamp, Timestamp)> {
     let file = lab.paths().pki().join("fleet.toml");
     std::fs::write(&file, &text)?;
     let done = lab.cli(&["fleet", "apply", &file.display().to_string()]).await?;
-    ensure!(done.code == Some(0), "{text}{}", suite::words(&done));
-    suite::say(&done.out);
+    ensure!(done.code == Some(0), "{text}{}", suite::combined_output(&done));
+    suite::print_line(&done.out);
     Ok((closes, opens))
 }
 
@@ -130,19 +130,19 @@ async fn close_soon(lab: &Lab) -> anyhow::Result<(Timestamp, Timestamp)> {
 async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait() {
     suite::in_lab(&options(), async |lab| {
         let [first, second] = names(lab)?;
-        let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
         let host = *hosts.first().context("a first host")?;
         let (observer, began, began_at) = (lab.observer()?, Instant::now(), Timestamp::now());
         start(lab).await?;
 
         // The window closes while the host is down: it is brought up whatever the clock says.
-        lab.wait_agent_stands(host).await?;
+        lab.wait_agent_stopped(host).await?;
         let (closes, opens) = close_soon(lab).await?;
         wait::until_true("the window to close", NOTICE_LIMIT, || async {
             Timestamp::now() >= closes
         })
         .await?;
-        lab.agent_goes_on(host).await?;
+        lab.resume_agent(host).await?;
         let waits = |status: &CampaignStatus| {
             of(status, first)
                 .is_ok_and(|it| it.hosts_done == 1 && it.code == Some(Code::WindowClosed))
@@ -163,7 +163,7 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
         let seen = ensure_succeeded(lab, observer).await?;
         let opened_ms = u64::try_from(opens.duration_since(began_at).as_millis())?;
         let early = |name: &str| {
-            let disturbed = seen.disturbed(name);
+            let disturbed = seen.downtime_by_host(name);
             let before = |spans: &&Vec<Span>| spans.iter().any(|span| span.from_ms < opened_ms);
             (disturbed.values().filter(before).count(), format!("{disturbed:?}"))
         };
@@ -171,7 +171,7 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
         ensure!(before == 1, "{before} hosts of `{first}` before {opened_ms}: {downs}");
         let (before, downs) = early(second);
         ensure!(before == 0, "{before} hosts of `{second}` before {opened_ms}: {downs}");
-        suite::say(&format!("the campaign took {:.0} s", began.elapsed().as_secs_f64()));
+        suite::print_line(&format!("the campaign took {:.0} s", began.elapsed().as_secs_f64()));
         Ok(())
     })
     .await;
@@ -182,9 +182,9 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
 async fn a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cluster() {
     suite::in_lab(&options(), async |lab| {
         let [first, second] = names(lab)?;
-        let host = *lab.order().await?.first().context("a first host")?;
+        let host = *lab.host_order().await?.first().context("a first host")?;
         let data = lab.alias(host, Role::DataNode)?;
-        lab.fault(&data, Kind::RefuseStartVersion, TO)?;
+        lab.inject_fault(&data, Kind::RefuseStartVersion, TO)?;
         let (observer, began) = (lab.observer()?, Instant::now());
         start(lab).await?;
         let halted =
@@ -200,16 +200,16 @@ async fn a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cl
         ensure!(why && said.starts_with(&format!("{first} speaks against {TO}")), "{said}");
         // Whoever looks on is told that a person is needed.
         let watched = lab.cli(&["fleet", "watch"]).await?;
-        ensure!(watched.code == Some(5), "{}", suite::words(&watched));
+        ensure!(watched.code == Some(5), "{}", suite::combined_output(&watched));
         // With the cause gone it goes on where it was.
         lab.clear_fault(&data, Kind::RefuseStartVersion)?;
         let id = of(&halted, first)?.rollout.clone().context("the cluster has a rollout")?;
         lab.steer("retry", id.as_str()).await?;
         let resumed_ms = u64::try_from(began.elapsed().as_millis())?;
         let resumed = lab.cli(&["fleet", "resume", "--reason", "the cause is gone"]).await?;
-        ensure!(resumed.code == Some(0), "{}", suite::words(&resumed));
+        ensure!(resumed.code == Some(0), "{}", suite::combined_output(&resumed));
         let seen = ensure_succeeded(lab, observer).await?;
-        let touched = seen.disturbed(second);
+        let touched = seen.downtime_by_host(second);
         let early = touched.values().flatten().any(|span| span.from_ms < resumed_ms);
         ensure!(!early, "the second wave was touched before {resumed_ms}: {touched:?}");
         Ok(())

@@ -31,7 +31,7 @@ async fn a_paused_canary_idles_and_the_next_rollout_removes_its_rows() {
         lab.wait_state(&id, RolloutState::Paused).await?;
         lab.wait_status(&id, "to idle", |it| it.canary.state == "idle").await?;
         let (began, before) = (Instant::now(), rows(lab).await?);
-        let idle = lab.rollout(&id).await?.canary;
+        let idle = lab.rollout_status(&id).await?.canary;
         let more =
             |it: &grayfin_types::rollout::RolloutStatus| it.canary.acknowledged > idle.acknowledged;
         let later = lab.wait_status(&id, "to write an idle row", more).await?.canary;
@@ -41,15 +41,15 @@ async fn a_paused_canary_idles_and_the_next_rollout_removes_its_rows() {
         ensure!(later.longest_gap_ms < idle.longest_gap_ms.max(rest) + 1, "{later:?}");
         lab.steer("abort", &id).await?;
         lab.wait_state(&id, RolloutState::Aborted).await?;
-        ensure!(lab.canary_says().await?.0, "the rows stay until the next rollout");
+        ensure!(lab.verify_canary().await?.0, "the rows stay until the next rollout");
 
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         lab.wait_succeeded(&id, TO, observer).await?;
-        let (canary, rows) = (lab.rollout(&id).await?.canary, rows(lab).await?);
+        let (canary, rows) = (lab.rollout_status(&id).await?.canary, rows(lab).await?);
         ensure!(rows <= canary.sent + canary.duplicates, "{rows} rows: {canary:?}");
-        let (is_content, said) = lab.canary_says().await?;
+        let (is_content, said) = lab.verify_canary().await?;
         ensure!(is_content, "{said}");
         for host in &lab.topology().hosts {
             let journals = lab.paths().agent(&host.name).join("state/canary");

@@ -29,7 +29,7 @@ async fn boot_on_a_volume(lab: &Lab, host: u8) -> anyhow::Result<()> {
     lab.switch_on(&name).await?;
     let size = lab.shell(host, &format!("du -sk {} | cut -f1", folder.display())).await?;
     let kib: u64 = size.trim().parse()?;
-    lab.small_volume(host, &folder, kib * 3 + (64 << 10)).await?;
+    lab.mount_small_volume(host, &folder, kib * 3 + (64 << 10)).await?;
     lab.restart(&Target::Agent(host)).await?;
     lab.start_nodes(host).await
 }
@@ -37,7 +37,7 @@ async fn boot_on_a_volume(lab: &Lab, host: u8) -> anyhow::Result<()> {
 /// Lets a host agent's ledger lie on a small volume, and the host agent stand at a place.
 async fn ledger_on_a_volume(lab: &Lab, host: u8, place: &str) -> anyhow::Result<()> {
     lab.kill(&Target::Agent(host)).await?;
-    lab.small_volume(host, &state(lab, host)?, STATE_KIB).await?;
+    lab.mount_small_volume(host, &state(lab, host)?, STATE_KIB).await?;
     lab.restart_agent_with_stops(host, &[place.to_owned()]).await
 }
 
@@ -60,20 +60,20 @@ async fn full_at_unpack(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     ensure!(status.hosts.iter().all(|it| it.started_ms.is_none()), "{}", suite::summary(&status));
     let left = lab.shell(host, &format!("ls -A {}", folder.display())).await?;
     ensure!(!left.contains(".grayfin-stage"), "something half-unpacked is left: {left}");
-    lab.make_room(host, &folder).await?;
+    lab.free_space(host, &folder).await?;
     lab.retry(id).await
 }
 
 /// The ledger's volume is full from the beginning of a lock on. What the ledger needs was reserved with
 /// the lock; what is only kept beside it has no room, so the host is brought back before it is stopped.
 async fn full_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     lab.fill(host, &state(lab, host)?).await?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     let name = lab.host(host)?.name.clone();
     lab.wait_halted(id, &[&name, "No space left", "state"]).await?;
-    lab.wait_runs(host, FROM).await?;
-    lab.make_room(host, &state(lab, host)?).await?;
+    lab.wait_host_version(host, FROM).await?;
+    lab.free_space(host, &state(lab, host)?).await?;
     lab.retry(id).await?;
     read_only_before_the_stop(lab, id, host).await
 }
@@ -82,15 +82,15 @@ async fn full_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
 /// and says why; its host stays as it is.
 async fn read_only_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     let (name, folder) = (lab.host(host)?.name.clone(), state(lab, host)?);
-    lab.wait_agent_stands(host).await?;
-    lab.read_only(host, &folder).await?;
-    lab.agent_goes_on(host).await?;
+    lab.wait_agent_stopped(host).await?;
+    lab.set_read_only(host, &folder).await?;
+    lab.resume_agent(host).await?;
     lab.wait_halted(id, &[&name, "Read-only file system", "state"]).await?;
-    lab.wait_runs(host, FROM).await?;
+    lab.wait_host_version(host, FROM).await?;
     let agent = Target::Agent(host);
     // It may have ended before anybody saw it run.
     let started = lab.restart(&agent).await.map_err(|error| error.to_string());
-    suite::say(&format!("an agent whose ledger cannot be written: {started:?}"));
+    suite::print_line(&format!("an agent whose ledger cannot be written: {started:?}"));
     let log = lab.paths().agent(&name).join("grayfin-agent.log");
     wait::until("it to end and to say why", NOTICE_LIMIT, || async {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
@@ -102,7 +102,7 @@ async fn read_only_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Res
         if said && runs.is_empty() { Ok(()) } else { Err(format!("{runs:?} {last}")) }
     })
     .await?;
-    lab.writable(host, &folder).await?;
+    lab.set_writable(host, &folder).await?;
     lab.restart(&agent).await?;
     lab.retry(id).await
 }
@@ -110,10 +110,10 @@ async fn read_only_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Res
 /// It is full from the moment on when everything is stopped: the room that was reserved lasts until the
 /// host is up.
 async fn full_while_all_is_stopped(lab: &Lab, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     lab.fill(host, &state(lab, host)?).await?;
-    lab.agent_goes_on(host).await?;
-    lab.wait_runs(host, TO).await
+    lab.resume_agent(host).await?;
+    lab.wait_host_version(host, TO).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,11 +121,11 @@ async fn full_while_all_is_stopped(lab: &Lab, host: u8) -> anyhow::Result<()> {
 async fn a_full_disk_at_unpacking_or_under_the_ledger_of_a_lock_leaves_nothing_half_done() {
     let options = Options { version: FROM.to_owned(), ..Options::default() };
     suite::in_lab(&options, async |lab| {
-        let hosts = lab.order().await?;
+        let hosts = lab.host_order().await?;
         boot_on_a_volume(lab, hosts[0]).await?;
         // Which one leads has changed with it, perhaps.
         let hosts = {
-            let mut order = lab.order().await?;
+            let mut order = lab.host_order().await?;
             order.retain(|host| *host != hosts[0]);
             [hosts[0], order[0], order[1]]
         };
@@ -142,14 +142,14 @@ async fn a_full_disk_at_unpacking_or_under_the_ledger_of_a_lock_leaves_nothing_h
         full_while_all_is_stopped(lab, hosts[2]).await?;
         let name = lab.host(hosts[2])?.name.clone();
         wait::until("the host to be done", NOTICE_LIMIT, || async {
-            let status = lab.rollout(&id).await.map_err(|error| format!("{error:#}"))?;
+            let status = lab.rollout_status(&id).await.map_err(|error| format!("{error:#}"))?;
             let done =
                 status.hosts.iter().any(|it| it.host.as_str() == name && it.ended_ms.is_some());
             if done { Ok(()) } else { Err(suite::summary(&status)) }
         })
         .await?;
-        lab.make_room(hosts[2], &state(lab, hosts[2])?).await?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.free_space(hosts[2], &state(lab, hosts[2])?).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }

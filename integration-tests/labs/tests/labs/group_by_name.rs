@@ -58,7 +58,7 @@ async fn leaders_that_die_in_the_middle_of_promises_and_of_closes_are_replaced_e
         for (number, places) in &left {
             with_stops(lab, *number, places).await?;
         }
-        lab.group_is_whole().await?;
+        lab.wait_group_healthy().await?;
         lab.wait_hosts_connected().await?;
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
@@ -72,14 +72,14 @@ async fn leaders_that_die_in_the_middle_of_promises_and_of_closes_are_replaced_e
                 if stands.is_some() {
                     return Ok(stands);
                 }
-                let asked = tokio::time::timeout(NOTICE_LIMIT / 30, lab.rollout(&id)).await;
+                let asked = tokio::time::timeout(NOTICE_LIMIT / 30, lab.rollout_status(&id)).await;
                 let ended =
                     asked.is_ok_and(|status| status.is_ok_and(|status| status.state.is_final()));
                 if ended { Ok(None) } else { Err("it goes on".to_owned()) }
             });
             let Some(number) = stands.await? else { break };
             let at = place(lab, number)?;
-            suite::say(&format!("coordinator {number} dies at {at}"));
+            suite::print_line(&format!("coordinator {number} dies at {at}"));
             died.push(at);
             let places = left.entry(number).or_default();
             places.retain(|place| *place != at);
@@ -101,18 +101,18 @@ async fn leaders_that_die_in_the_middle_of_promises_and_of_closes_are_replaced_e
 async fn a_recovery_by_force_is_obeyed_while_the_old_majority_lives() {
     suite::in_lab(&options(None), async |lab| {
         let leader = lab.leading_coordinator().await?;
-        let others = lab.coordinators_but(leader);
+        let others = lab.coordinators_except(leader);
         let chosen = *others.first().context("a follower")?;
         lab.kill(&Target::Coordinator(chosen)).await?;
         let folder = lab.paths().machine(&lab.coordinator(chosen)?.name);
         let config = folder.join("coordinator.toml").display().to_string();
         let words = ["coordinator", "force-recover", "--config", &config, "--reason", "a test"];
         let done = lab.cli(&[&words[..], &["--yes"]].concat()).await?;
-        ensure!(done.code == Some(0), "{}", suite::words(&done));
+        ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
         lab.restart(&Target::Coordinator(chosen)).await?;
         // As long as they are with the old majority, host agents know nothing of it: it can do nothing.
         let early = lab.cli_at(chosen, &start_words(lab)).await?;
-        ensure!(early.code != Some(0), "without host agents: {}", suite::words(&early));
+        ensure!(early.code != Some(0), "without host agents: {}", suite::combined_output(&early));
         // The old leader is gone for a moment: they verify the operator's act, and go over for good.
         lab.kill(&Target::Coordinator(leader)).await?;
         wait::until("every host agent to obey the new incarnation", NOTICE_LIMIT, || async {
@@ -128,7 +128,7 @@ async fn a_recovery_by_force_is_obeyed_while_the_old_majority_lives() {
         wait::until("a rollout in the new group", ROLLOUT_LIMIT, || async {
             let done = lab.cli_at(chosen, &start_words(lab)).await;
             let done = done.map_err(|error| format!("{error:#}"))?;
-            if done.code == Some(0) { Ok(()) } else { Err(suite::words(&done)) }
+            if done.code == Some(0) { Ok(()) } else { Err(suite::combined_output(&done)) }
         })
         .await?;
         let seen = observer.stop();
@@ -138,7 +138,7 @@ async fn a_recovery_by_force_is_obeyed_while_the_old_majority_lives() {
         }
         // The old majority lives, leads no host agent and starts nothing.
         let old = lab.cli_at(leader, &start_words(lab)).await?;
-        ensure!(old.code != Some(0), "the old majority: {}", suite::words(&old));
+        ensure!(old.code != Some(0), "the old majority: {}", suite::combined_output(&old));
         // Without its majority whoever is left asks around, is told, and ends.
         let last = Target::Coordinator(*others.last().context("another follower")?);
         if !lab.processes_of(&Target::Coordinator(leader)).await?.is_empty() {
@@ -167,7 +167,7 @@ async fn a_copy_from_before_the_growth_that_comes_back_leads_nobody() {
         let folder = lab.paths().machine(&lab.coordinator(1)?.name);
         let (state, before) = (folder.join("state"), folder.join("state-before"));
         lab.kill(&Target::Coordinator(1)).await?;
-        suite::copy_folder(&state, &before)?;
+        suite::copy_dir(&state, &before)?;
         lab.restart(&Target::Coordinator(1)).await?;
         for number in [2, 3] {
             lab.add_coordinator(number).await?;
@@ -181,12 +181,12 @@ async fn a_copy_from_before_the_growth_that_comes_back_leads_nobody() {
         })
         .await?;
         lab.kill(&Target::Coordinator(1)).await?;
-        let next = lab.leads_other_than(1).await?;
+        let next = lab.wait_new_leader(1).await?;
         // The copy believes that it is a group of one, and leads it; every list still names it.
         std::fs::rename(&state, folder.join("state-after"))?;
         std::fs::rename(&before, &state)?;
         lab.restart(&Target::Coordinator(1)).await?;
-        suite::say(&format!("the copy runs; coordinator {next} leads"));
+        suite::print_line(&format!("the copy runs; coordinator {next} leads"));
         // The others call it as a member of their group.
         wait::until("the copy to end", NOTICE_LIMIT, || async {
             let found = lab.processes_of(&Target::Coordinator(1)).await;
@@ -195,7 +195,7 @@ async fn a_copy_from_before_the_growth_that_comes_back_leads_nobody() {
         })
         .await?;
         let status = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
-        suite::say(&suite::summary(&status));
+        suite::print_line(&suite::summary(&status));
         lab.ensure_succeeded(&id, TO, &observer.stop()).await.map(drop)
     })
     .await;

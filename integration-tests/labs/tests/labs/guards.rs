@@ -52,20 +52,20 @@ fn ensure_controller_untouched(lab: &Lab, seen: &Report, host: u8) -> anyhow::Re
 /// would have no replica. The host agent turns back, and an operator leaves that host out.
 async fn data_node_dies_elsewhere(lab: &Lab, id: &str, hosts: &[u8]) -> anyhow::Result<()> {
     let (held, other) = (hosts[0], hosts[1]);
-    let place = lab.wait_agent_stands(held).await?;
+    let place = lab.wait_agent_stopped(held).await?;
     ensure!(place == "act.execute.quiesce.before", "{place}");
     let victim = lab.alias(other, Role::DataNode)?;
     let observer = lab.observer()?;
     lab.kill(&Target::Node(victim.clone())).await?;
-    lab.agent_goes_on(held).await?;
+    lab.resume_agent(held).await?;
     let why = wait_turned_back(lab, id, held).await?;
     ensure!(why.contains("GF0508") || why.contains("GF0507"), "{why}");
     let seen = observer.stop();
-    ensure!(seen.nodes_that_changed() == [victim.as_str()], "{:?}", seen.nodes_that_changed());
+    ensure!(seen.changed_nodes() == [victim.as_str()], "{:?}", seen.changed_nodes());
     lab.steer_refused("resume", id).await?;
     lab.restart(&Target::Node(victim)).await?;
     lab.wait_healthy().await?;
-    let halted = lab.rollout(id).await?;
+    let halted = lab.rollout_status(id).await?;
     ensure!(halted.hosts.iter().all(|it| it.phase != HostPhase::Done), "{halted:?}");
     lab.steer("skip", id).await
 }
@@ -78,18 +78,18 @@ async fn controller_dies_during_a_slow_stop(
     hosts: &[u8],
 ) -> anyhow::Result<()> {
     let (held, other) = (hosts[1], hosts[2]);
-    let place = lab.wait_agent_stands(held).await?;
+    let place = lab.wait_agent_stopped(held).await?;
     ensure!(place == "act.execute.quiesce.before", "{place}");
     let data = lab.alias(held, Role::DataNode)?;
-    lab.fault(&data, Kind::SlowStop, "3000")?;
+    lab.inject_fault(&data, Kind::SlowStop, "3000")?;
     let observer = lab.observer()?;
     // The data node goes down first.
-    lab.agent_goes_on(held).await?;
-    let place = lab.wait_agent_stands(held).await?;
+    lab.resume_agent(held).await?;
+    let place = lab.wait_agent_stopped(held).await?;
     ensure!(place == GOING_DOWN, "{place}");
     let victim = lab.alias(other, Role::Controller)?;
     lab.kill(&Target::Node(victim.clone())).await?;
-    lab.agent_goes_on(held).await?;
+    lab.resume_agent(held).await?;
     let why = wait_turned_back(lab, id, held).await?;
     lab.clear_fault(&data, Kind::SlowStop)?;
     ensure!(["GF0508", "GF0507", "GF0401"].iter().any(|code| why.contains(code)), "{why}");
@@ -106,7 +106,7 @@ async fn controller_dies_during_a_slow_stop(
 /// The leadership moves away from the host that was to be the last.
 async fn leader_moves(lab: &Lab) -> anyhow::Result<String> {
     let before = lab.leader(lab.cluster()).await?.alias().to_owned();
-    lab.fault(&before, Kind::FlapLeader, "100")?;
+    lab.inject_fault(&before, Kind::FlapLeader, "100")?;
     let after = wait::until("another leader", NOTICE_LIMIT, || async {
         let leader = lab.leader(lab.cluster()).await.map_err(|error| format!("{error:#}"))?;
         if leader.alias() == before {
@@ -129,12 +129,12 @@ async fn second_controller_dies_while_a_host_is_down(
     hosts: &[u8],
 ) -> anyhow::Result<()> {
     let (other, held) = (hosts[1], hosts[2]);
-    let place = lab.wait_agent_stands(held).await?;
+    let place = lab.wait_agent_stopped(held).await?;
     ensure!(place == "act.execute.backup.before", "{place}");
     let victim = lab.alias(other, Role::Controller)?;
     lab.kill(&Target::Node(victim.clone())).await?;
-    lab.agent_goes_on(held).await?;
-    lab.wait_runs(held, TO).await?;
+    lab.resume_agent(held).await?;
+    lab.wait_host_version(held, TO).await?;
     let names = |status: &RolloutStatus| {
         status.waiting.iter().any(|it| it.code == Code::NodeDown && it.subject == victim)
     };
@@ -152,20 +152,20 @@ async fn rows_disappear(lab: &Lab, host: u8) -> anyhow::Result<()> {
     lab.wait_ready(TO, &CANARY).await?;
     let observer = lab.observer()?;
     let id = lab.start_rollout(TO, &CANARY).await?;
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let node = lab.alias(host, Role::DataNode)?;
     let client = lab.ddb(&node)?;
-    lab.deletes_rows();
+    lab.expect_row_loss();
     // A node that is too late for the transaction has it rolled back.
     wait::until("rows to be deleted", NOTICE_LIMIT, || async {
         let done = client.run(&format!("delete from {FIRST_ROWS}")).await;
         done.map(drop).map_err(|error| format!("{error:#}"))
     })
     .await?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     let named = ["GF0901", "acknowledged row(s) are missing: epoch"];
     lab.wait_halted(&id, &named).await?;
-    let (content, said) = lab.canary_says().await?;
+    let (content, said) = lab.verify_canary().await?;
     ensure!(
         !content && said.contains("GF0901"),
         "whoever reads the journals misses nothing: {said}"
@@ -179,7 +179,7 @@ async fn rows_disappear(lab: &Lab, host: u8) -> anyhow::Result<()> {
     loss_is_remembered(lab, &id).await?;
     let seen = observer.stop();
     ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
-    lab.wait_runs(host, TO).await
+    lab.wait_host_version(host, TO).await
 }
 
 /// It stands first on each screen, and blocks the cluster until the command that is named has been typed.
@@ -203,18 +203,18 @@ async fn guards_turn_back_when_others_die_and_a_host_that_is_down_comes_up_alone
     suite::in_lab(&options(), async |lab| {
         let slow = format!("act.execute.quiesce.before,{GOING_DOWN}");
         let places = ["act.execute.quiesce.before", slow.as_str(), "act.execute.backup.before"];
-        let hosts = lab.stand_at(&places).await?;
+        let hosts = lab.arm_stop_points(&places).await?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         data_node_dies_elsewhere(lab, &id, &hosts).await?;
         controller_dies_during_a_slow_stop(lab, &id, &hosts).await?;
         let leader = leader_moves(lab).await?;
-        suite::say(&format!("the leader is {leader} now"));
+        suite::print_line(&format!("the leader is {leader} now"));
         second_controller_dies_while_a_host_is_down(lab, &id, &hosts).await?;
         let status = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
         ensure!(status.state == RolloutState::Incomplete, "{}", suite::summary(&status));
         ensure!(status.canary.lost == 0, "{:?}", status.canary);
         for (host, version) in hosts.iter().zip([FROM, TO, TO]) {
-            lab.wait_runs(*host, version).await?;
+            lab.wait_host_version(*host, version).await?;
         }
         rows_disappear(lab, hosts[0]).await
     })
@@ -225,21 +225,21 @@ async fn guards_turn_back_when_others_die_and_a_host_that_is_down_comes_up_alone
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn the_leaders_host_is_the_last_even_if_the_leader_moves() {
     suite::in_lab(&options(), async |lab| {
-        let hosts = lab.order().await?;
+        let hosts = lab.host_order().await?;
         let place = "act.execute.guard.before".to_owned();
         lab.restart_agent_with_stops(hosts[0], &[place]).await?;
         lab.wait_hosts_connected().await?;
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         // Held is the first; the leader leaves the third, until the second one has it.
         let mut moves = 0;
         while lab.node(lab.leader(lab.cluster()).await?.alias())?.node.host != hosts[1] {
             leader_moves(lab).await?;
             moves += 1;
         }
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
         lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
         let seen = observer.stop();
         let status = lab.ensure_succeeded(&id, TO, &seen).await?;
@@ -248,7 +248,7 @@ async fn the_leaders_host_is_the_last_even_if_the_leader_moves() {
         let changes = seen.leader_changes(&lab.cluster().name);
         ensure!(changes.len() <= moves + 2, "{moves} were ours: {changes:?}");
         let last = status.hosts.iter().max_by_key(|host| host.started_ms).context("hosts")?;
-        let last = lab.number_of(&last.host)?;
+        let last = lab.host_number(&last.host)?;
         ensure!(last == hosts[1], "host {last} was the last, the leader was on host {}", hosts[1]);
         Ok(())
     })

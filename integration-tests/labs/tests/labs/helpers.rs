@@ -43,7 +43,7 @@ impl Stray {
             planted = planted.display(),
             beats = beats.display(),
         );
-        let script = Changed::text(&script, |text| {
+        let script = Changed::edit(&script, |text| {
             text.replace("unzip $name", &format!("{stray}unzip $name"))
         })?;
         Ok(Self { beats, _script: script })
@@ -58,7 +58,11 @@ impl Stray {
             words.iter().any(|word| word.contains("trap") && word.contains(&beats))
                 && Pid::from_raw(*pid).is_some_and(|pid| getsid(Some(pid)) == Ok(pid))
         };
-        processes::all().into_iter().find(ours).and_then(ProcessId::of).filter(|it| it.is_alive())
+        processes::all_pids()
+            .into_iter()
+            .find(ours)
+            .and_then(ProcessId::from_pid)
+            .filter(|it| it.is_alive())
     }
 
     /// Waits until it has written.
@@ -107,14 +111,14 @@ async fn kill_all_but(lab: &Lab, host: u8, stray: ProcessId) -> anyhow::Result<(
 /// next life ends it before it judges how far the upgrade came.
 async fn outlives_everybody(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let stray = Stray::plant(lab, host)?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     let process = stray.writes().await?;
     kill_all_but(lab, host, process).await?;
     ensure!(stray.writes().await? == process, "it is another one");
     lab.restart_agent_with_stops(host, &SETTLING.map(str::to_owned)).await?;
-    ensure!(lab.wait_agent_stands(host).await? == SETTLING[0]);
+    ensure!(lab.wait_agent_stopped(host).await? == SETTLING[0]);
     ensure!(stray.writes().await? == process, "somebody else ended it");
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     wait::until("the host agent to have settled", NOTICE_LIMIT, || async {
         match lab.last_stop(host) {
             Ok(place) if place == SETTLING[1] => Ok(()),
@@ -124,7 +128,7 @@ async fn outlives_everybody(lab: &Lab, host: u8) -> anyhow::Result<()> {
     .await?;
     ensure!(!process.is_alive(), "the host agent looked at the step beside a helper that lives");
     let last = read(&stray.beats);
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     ensure!(read(&stray.beats) == last, "somebody still writes");
     lab.restart_agent(host).await
 }
@@ -132,7 +136,7 @@ async fn outlives_everybody(lab: &Lab, host: u8) -> anyhow::Result<()> {
 /// Only the host agent is killed: the supervisor notices, and ends what it has started at once.
 async fn supervisor_ends_it(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let stray = Stray::plant(lab, host)?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     let process = stray.writes().await?;
     lab.kill(&Target::Agent(host)).await?;
     wait::until_true("the helper to be gone", Duration::from_secs(20), || async {
@@ -148,7 +152,7 @@ async fn what_a_killed_host_agents_helpers_left_is_ended_before_anything_is_judg
     let options = Options { version: FROM.to_owned(), ..Options::default() };
     suite::in_lab(&options, async |lab| {
         let more = [&CANARY[..], &["--mode", "script"]].concat();
-        let hosts = lab.order_to(TO, &more).await?;
+        let hosts = lab.host_order_for(TO, &more).await?;
         let observer = lab.observer()?;
         let places = ["act.execute.guard.before".to_owned()];
         for host in &hosts[..2] {
@@ -157,11 +161,11 @@ async fn what_a_killed_host_agents_helpers_left_is_ended_before_anything_is_judg
         lab.wait_hosts_connected().await?;
         lab.wait_ready(TO, &more).await?;
         let id = lab.start_rollout(TO, &more).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         outlives_everybody(lab, hosts[0]).await?;
-        lab.wait_agent_stands(hosts[1]).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
         supervisor_ends_it(lab, hosts[1]).await?;
-        lab.ensure_good_end(&id, TO, observer).await.map(drop)
+        lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })
     .await;
 }

@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 /// A folder for a lab, in a folder that goes with the test.
 fn folder() -> (tempfile::TempDir, PathBuf) {
-    let outer = integration_tests::lab::temporary("lab").unwrap();
+    let outer = integration_tests::lab::temp_lab_dir("lab").unwrap();
     let inner = outer.path().canonicalize().unwrap().join("lab");
     (outer, inner)
 }
@@ -62,7 +62,7 @@ async fn it_is_healthy_is_observed_and_leaves_nothing() {
     lab.wait_healthy().await.unwrap();
     let report = observer.stop();
     let cluster = lab.cluster().name.clone();
-    let disturbed = report.disturbed(&cluster);
+    let disturbed = report.downtime_by_host(&cluster);
     assert!(disturbed["host43"].is_empty(), "{disturbed:?}");
     assert_eq!((disturbed["host44"].len(), disturbed["host45"].len()), (1, 1), "{disturbed:?}");
     assert_eq!(report.overlaps(), [], "one host after the other");
@@ -107,10 +107,10 @@ async fn host_agents_and_the_coordinator_can_be_killed_and_started_again() {
     let mut words = Vec::new();
     for machine in lab.topology().machines() {
         for process in
-            processes::belonging_to(&lab.paths().machine(machine), &lab.paths().programs())
+            processes::belonging_to(&lab.paths().machine(machine), &lab.paths().bin_dir())
         {
             let arguments = processes::arguments(process.pid).join(" ");
-            if processes::executable(process.pid).unwrap().starts_with(lab.paths().programs()) {
+            if processes::executable(process.pid).unwrap().starts_with(lab.paths().bin_dir()) {
                 words.push(arguments);
             }
         }
@@ -146,7 +146,7 @@ async fn interrupted_on_the_way_up_it_leaves_nothing() {
     for more in [&[][..], &["--no-namespaces"]] {
         let (_outer, folder) = folder();
         let mut child = half_way_up(&folder, more).await;
-        ProcessId::of(child.id().try_into().unwrap()).unwrap().signal(Signal::INT);
+        ProcessId::from_pid(child.id().try_into().unwrap()).unwrap().signal(Signal::INT);
         let code = child.wait().unwrap().code();
         assert_eq!(code, Some(1));
         assert_eq!(processes_under(&folder), []);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, FROM, NOTICE_LIMIT, TO, say};
+use integration_tests::suite::{self, FROM, NOTICE_LIMIT, TO, print_line};
 use integration_tests::{Lab, Options, wait};
 use standin::package::Release;
 use standin::{config::Role, faults::Kind};
@@ -23,10 +23,10 @@ async fn shows(
     words: &str,
 ) -> anyhow::Result<()> {
     let typed = format!("stty cols 80 rows 40; LANG=zh_CN.UTF-8 NO_COLOR=1 {line}; true");
-    let said = lab.type_at_terminal(lab.host(host)?, &typed, answers, LINE_LIMIT).await?;
+    let said = lab.run_interactive(lab.host(host)?, &typed, answers, LINE_LIMIT).await?;
     // A live view clears what is below it each time.
     let last = said.trim_end_matches("\x1b[0J").rsplit("\x1b[0J").next().unwrap_or_default();
-    say(&format!("$ {line}\n{}", last.replace("\x1b[2K", "")));
+    print_line(&format!("$ {line}\n{}", last.replace("\x1b[2K", "")));
     ensure!(last.replace([' ', '\n'], "").contains(words), "`{line}` does not say {words}");
     Ok(())
 }
@@ -52,7 +52,7 @@ async fn a_chinese_terminal_is_spoken_to_in_chinese_from_setup_to_the_end() {
             }
             shows(lab, host, &format!("grayfin-agent join {address}"), &answers, "已接入").await?;
         }
-        let zip = Release::of(TO).context("the target is modelled")?.zip_name();
+        let zip = Release::find(TO).context("the target is modelled")?.zip_name();
         let zip = lab.paths().packages(&lab.host(1)?.name).join(zip);
         shows(lab, 1, &format!("grayfin package add {}", zip.display()), &[], "已添加").await?;
         wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
@@ -63,7 +63,7 @@ async fn a_chinese_terminal_is_spoken_to_in_chinese_from_setup_to_the_end() {
         .await?;
         let failing: Vec<&str> =
             lab.cluster().with_role(Role::DataNode).map(|it| it.alias()).collect();
-        failing.iter().try_for_each(|node| lab.fault(node, Kind::RefuseStartVersion, TO))?;
+        failing.iter().try_for_each(|node| lab.inject_fault(node, Kind::RefuseStartVersion, TO))?;
         shows(
             lab,
             1,

@@ -52,23 +52,23 @@ async fn whole_rollout(lab: &Lab, to: &str) -> anyhow::Result<()> {
 /// may be touched until the agent is back. Then it brings the host up, at the latest when an operator
 /// aborts, and its lock is closed.
 async fn broken_while_it_stands(lab: &Lab) -> anyhow::Result<()> {
-    let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
+    let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
     let name = lab.host(hosts[0])?.name.clone();
     let observer = lab.observer()?;
     let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
-    lab.wait_agent_stands(hosts[0]).await?;
+    lab.wait_agent_stopped(hosts[0]).await?;
     let done = lab.break_lock().await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     let ended = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
     ensure!(ended.state == RolloutState::Failed, "{}", suite::summary(&ended));
     let again = lab.cli(&["rollout", "start", &lab.cluster().name, "--to", TO, "--yes"]).await?;
-    ensure!(again.code == Some(1), "a rollout began: {}", suite::words(&again));
-    ensure!(suite::words(&again).contains(&name), "{}", suite::words(&again));
-    lab.agent_goes_on(hosts[0]).await?;
+    ensure!(again.code == Some(1), "a rollout began: {}", suite::combined_output(&again));
+    ensure!(suite::combined_output(&again).contains(&name), "{}", suite::combined_output(&again));
+    lab.resume_agent(hosts[0]).await?;
     lab.wait_hosts_connected().await?;
     wait::until("the broken lock to be closed", NOTICE_LIMIT, || async {
         let done = lab.cli(&["rollout", "abort", &id, "--reason", "a test"]).await;
-        let said = suite::words(&done.map_err(|error| format!("{error:#}"))?);
+        let said = suite::combined_output(&done.map_err(|error| format!("{error:#}"))?);
         let locks = lab.locks().await.map_err(|error| format!("{error:#}"))?;
         if locks.iter().all(|lock| lock.state == "none") { Ok(()) } else { Err(said) }
     })
@@ -106,7 +106,7 @@ async fn stands_with_its_host_down(
     lab.wait_hosts_connected().await?;
     lab.wait_ready(to, &ACCEPT).await?;
     let id = lab.start_rollout(to, &ACCEPT).await?;
-    let stood = lab.wait_agent_stands(host).await?;
+    let stood = lab.wait_agent_stopped(host).await?;
     ensure!(stood == place, "{stood}");
     Ok(id)
 }
@@ -117,7 +117,7 @@ async fn may_only_look(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     let says = |it: &Reason| it.code == Code::StaleLedger && it.subject == name;
     let waits = |status: &RolloutStatus| status.waiting.iter().any(says);
     let status = lab.wait_status(id, "to wait for a ledger", waits).await?;
-    suite::say(&suite::summary(&status));
+    suite::print_line(&suite::summary(&status));
     for node in lab.cluster().nodes.iter().filter(|node| node.host == host) {
         ensure!(lab.node(node.alias())?.pid().is_none(), "`{}` was started", node.alias());
     }
@@ -130,14 +130,14 @@ async fn older_ledger_with_the_host_down(lab: &Lab, host: u8) -> anyhow::Result<
     let state = lab.paths().agent(&lab.host(host)?.name).join("state");
     let (kept, newest) = (state.with_file_name("kept"), state.with_file_name("newest"));
     lab.kill(&Target::Agent(host)).await?;
-    suite::copy_folder(&state, &kept)?;
+    suite::copy_dir(&state, &kept)?;
     let observer = lab.observer()?;
     let id = stands_with_its_host_down(lab, (host, "act.execute.backup.before"), TO).await?;
-    suite::copy_folder(&state, &newest)?;
-    lab.put_ledger_back(host, &kept).await?;
+    suite::copy_dir(&state, &newest)?;
+    lab.restore_ledger(host, &kept).await?;
     lab.restart_agent(host).await?;
     may_only_look(lab, &id, host).await?;
-    lab.put_ledger_back(host, &newest).await?;
+    lab.restore_ledger(host, &newest).await?;
     lab.restart_agent(host).await?;
     lab.wait_succeeded(&id, TO, observer).await?;
     Ok(kept)
@@ -154,22 +154,22 @@ async fn wiped_ledger_with_the_host_down(lab: &Lab, host: u8) -> anyhow::Result<
     lab.restart_agent(host).await?;
     may_only_look(lab, &id, host).await?;
     let done = lab.break_lock().await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     lab.wait_state(&id, RolloutState::Failed).await?;
     let server = lab.paths().server(&name, lab.cluster());
     let by_hand = "mv .grayfin-held/dolphindb . && rm -r .grayfin-held";
     lab.shell(host, &format!("cd {} && {by_hand}", server.display())).await?;
     lab.start_nodes(host).await?;
     lab.readmit(host).await?;
-    lab.wait_runs(host, FROM).await
+    lab.wait_host_version(host, FROM).await
 }
 
 /// A ledger from before the last rollout is put back: its agent is read-only, and says since when.
 async fn older_ledger(lab: &Lab, host: u8, kept: &Path) -> anyhow::Result<()> {
     let name = lab.host(host)?.name.clone();
-    lab.put_ledger_back(host, kept).await?;
+    lab.restore_ledger(host, kept).await?;
     lab.restart_agent(host).await?;
-    lab.wait_against(NEXT, &ACCEPT, &[&name, "position"]).await
+    lab.wait_preflight_refusal(NEXT, &ACCEPT, &[&name, "position"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,10 +178,10 @@ async fn a_broken_lock_and_a_lost_ledger_hold_everything_until_their_way_out_is_
     suite::in_lab(&options(), async |lab| {
         broken_while_it_stands(lab).await?;
         // Its own host may run the new version by now.
-        let next = lab.due(TO, &CANARY).await?;
+        let next = lab.pending_hosts(TO, &CANARY).await?;
         wiped_ledger_with_the_host_down(lab, *next.first().context("a host is left")?).await?;
         // This rollout upgrades the host that was readmitted as well.
-        let last = *lab.due(TO, &CANARY).await?.last().context("a host is left")?;
+        let last = *lab.pending_hosts(TO, &CANARY).await?.last().context("a host is left")?;
         let kept = older_ledger_with_the_host_down(lab, last).await?;
         older_ledger(lab, last, &kept).await?;
         lab.readmit(last).await?;
@@ -193,7 +193,7 @@ async fn a_broken_lock_and_a_lost_ledger_hold_everything_until_their_way_out_is_
 /// A host is down for longer than DolphinDB waits, with the coordinator dead for some of the time: no
 /// replica is copied.
 async fn down_for_long(lab: &Lab, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     lab.restart(&Target::Coordinator(1)).await?;
     let (began, before) = (std::time::Instant::now(), copies(lab).await?.1);
     wait::until_true("DolphinDB's wait to pass", NOTICE_LIMIT, || async {
@@ -202,10 +202,10 @@ async fn down_for_long(lab: &Lab, host: u8) -> anyhow::Result<()> {
     .await?;
     let (_, after) = copies(lab).await?;
     ensure!(after == before, "{} copies although recovery is suspended", after - before);
-    let debts = lab.debts().await?;
+    let debts = lab.pending_restores().await?;
     let says = debts.iter().any(|debt| debt.contains("recovery is suspended"));
     ensure!(says, "`lock show` does not say that recovery is suspended: {debts:?}");
-    lab.agent_goes_on(host).await
+    lab.resume_agent(host).await
 }
 
 /// Recovery is suspended while a host is down, and only then; then a host dies for good meanwhile:
@@ -218,13 +218,13 @@ async fn recovery_is_suspended_while_a_host_is_down_and_let_go_even_if_it_never_
     let options = Options { hosts: 4, controller_cfg, ..options() };
     let more = [&CANARY[..], &["--recovery", "suspend"]].concat();
     suite::in_lab(&options, async |lab| {
-        let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &more).await?;
         down_for_long(lab, hosts[0]).await?;
-        lab.end_with_retries(&id).await?;
+        lab.finish_with_retries(&id).await?;
         lab.ensure_succeeded(&id, TO, &observer.stop()).await?;
-        lab.ensure_nothing_owed(RESTART_INTERVAL_S).await?;
+        lab.ensure_controllers_restored(RESTART_INTERVAL_S).await?;
 
         // The fourth host has no controller: the others can do without it. To everybody else it is dead:
         // nothing of it runs but its agent, and that one stands still.
@@ -235,24 +235,28 @@ async fn recovery_is_suspended_while_a_host_is_down_and_let_go_even_if_it_never_
         lab.wait_ready(NEXT, &more).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(NEXT, &more).await?;
-        lab.wait_agent_stands(gone).await?;
+        lab.wait_agent_stopped(gone).await?;
         let name = lab.host(gone)?.name.clone();
         let waits =
             |status: &RolloutStatus| status.waiting.iter().any(|it| it.subject.contains(&name));
         let status = lab.wait_status(&id, "to wait for the dead host", waits).await?;
-        suite::say(&suite::summary(&status));
+        suite::print_line(&suite::summary(&status));
         ensure!(sequence(&status, &name).is_some(), "{}", suite::summary(&status));
         let refused = lab.attest(gone).await?;
-        ensure!(refused.code == Some(1), "attested while it is held: {}", suite::words(&refused));
+        ensure!(
+            refused.code == Some(1),
+            "attested while it is held: {}",
+            suite::combined_output(&refused)
+        );
         let done = lab.break_lock().await?;
-        ensure!(done.code == Some(0), "{}", suite::words(&done));
+        ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
         lab.wait_state(&id, RolloutState::Failed).await?;
         wait::until("the attestation to be accepted", NOTICE_LIMIT, || async {
             let done = lab.attest(gone).await.map_err(|error| format!("{error:#}"))?;
-            if done.code == Some(0) { Ok(()) } else { Err(suite::words(&done)) }
+            if done.code == Some(0) { Ok(()) } else { Err(suite::combined_output(&done)) }
         })
         .await?;
-        lab.ensure_nothing_owed(RESTART_INTERVAL_S).await?;
+        lab.ensure_controllers_restored(RESTART_INTERVAL_S).await?;
         // From here on that host is down in the observer's eyes, whatever becomes of the others.
         let seen = observer.stop();
         ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
@@ -267,13 +271,13 @@ async fn recovery_is_suspended_while_a_host_is_down_and_let_go_even_if_it_never_
 /// is enrolled anew.
 async fn it_was_not_dead(lab: &Lab, host: u8) -> anyhow::Result<()> {
     let observer = lab.observer()?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     wait::until("the host to come up", ROLLOUT_LIMIT, || async {
         lab.wait_healthy().await.map_err(|error| format!("{error:#}"))
     })
     .await?;
     let name = lab.host(host)?.name.clone();
-    lab.wait_against(NEXT, &ACCEPT, &[&lab.alias(host, Role::DataNode)?]).await?;
+    lab.wait_preflight_refusal(NEXT, &ACCEPT, &[&lab.alias(host, Role::DataNode)?]).await?;
     let seen = observer.stop();
     let down = seen.nodes.iter().filter(|node| node.host != name && !node.down.is_empty());
     let down: Vec<&str> = down.map(|node| node.alias.as_str()).collect();
@@ -288,7 +292,7 @@ async fn without_it(lab: &Lab, gone: u8) -> anyhow::Result<()> {
     lab.wait_ready(NEXT, &more).await?;
     let id = lab.start_rollout(NEXT, &more).await?;
     let status = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
-    suite::say(&suite::summary(&status));
+    suite::print_line(&suite::summary(&status));
     let ended = [RolloutState::Succeeded, RolloutState::Incomplete].contains(&status.state);
     ensure!(ended && status.canary.lost == 0, "{}", suite::summary(&status));
     for node in lab.cluster().nodes.iter().filter(|node| node.host != gone) {

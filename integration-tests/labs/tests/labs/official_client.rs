@@ -255,7 +255,7 @@ impl<'lab> Client<'lab> {
     async fn crash_after_apply(&mut self) -> anyhow::Result<&'lab str> {
         for _ in 0..CRASHES_MAX {
             let dying = self.rows(CALM_ROWS).await?.alias();
-            self.lab.fault(dying, Kind::CrashAfterApply, "")?;
+            self.lab.inject_fault(dying, Kind::CrashAfterApply, "")?;
             self.rows(CALM_ROWS).await?;
             self.lab.clear_fault(dying, Kind::CrashAfterApply)?;
             if self.lab.node(dying)?.pid().is_none() {

@@ -12,7 +12,9 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO, ensure_untouched, words};
+use integration_tests::suite::{
+    self, CANARY, FROM, NOTICE_LIMIT, TO, combined_output, ensure_untouched,
+};
 use integration_tests::{Lab, Options, Target, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use standin::config::Role;
@@ -44,7 +46,7 @@ async fn waits_for_tool(lab: &Lab, id: &str, host: u8, words: &str) -> anyhow::R
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn no_host_goes_down_while_another_one_has_a_reboot_planned() {
     suite::in_lab(&options(), async |lab| {
-        let other = *lab.order().await?.last().context("a host")?;
+        let other = *lab.host_order().await?.last().context("a host")?;
         with_own_run(lab, other, PLAN_REBOOT).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
@@ -64,11 +66,11 @@ async fn no_host_goes_down_while_another_one_has_a_reboot_planned() {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn no_host_goes_down_while_a_package_manager_works_on_another_one() {
     suite::in_lab(&options(), async |lab| {
-        let hosts = lab.stand_at(&["act.execute.guard.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.guard.before"]).await?;
         let (first, other) = (hosts[0], hosts[2]);
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
-        lab.wait_agent_stands(first).await?;
+        lab.wait_agent_stopped(first).await?;
         with_own_run(lab, other, "setsid sleep 900 > /dev/null 2>&1 & echo $! > /run/yum.pid")
             .await?;
         lab.cli(&["hosts"]).await?;
@@ -83,7 +85,7 @@ async fn no_host_goes_down_while_a_package_manager_works_on_another_one() {
 
 /// Takes a turn for a command that says when it has begun, and ends with its input.
 fn take_turn(lab: &Lab, host: u8) -> anyhow::Result<Child> {
-    take_turn_with(lab, &lab.paths().programs(), host)
+    take_turn_with(lab, &lab.paths().bin_dir(), host)
 }
 
 /// The same with the command line of any build.
@@ -110,8 +112,8 @@ async fn begun(lab: &Lab, host: u8) -> anyhow::Result<String> {
 
 async fn says(lab: &Lab, command: &[&str], code: i32, wanted: &[&str]) -> anyhow::Result<()> {
     let done = lab.cli(command).await?;
-    suite::say(&format!("$ grayfin {}\n{}{}", command.join(" "), done.out, done.err));
-    let said = words(&done).split_whitespace().collect::<Vec<_>>().join(" ");
+    suite::print_line(&format!("$ grayfin {}\n{}{}", command.join(" "), done.out, done.err));
+    let said = combined_output(&done).split_whitespace().collect::<Vec<_>>().join(" ");
     let has_all = wanted.iter().all(|words| said.contains(words));
     ensure!(done.code == Some(code) && has_all && !said.contains("hunter2"), "{wanted:?}: {said}");
     Ok(())
@@ -135,7 +137,7 @@ async fn tools_take_turns_and_a_turn_ends_by_proof() {
                 .await?;
             says(lab, &["turn", "host45", "--wait", "2s", "--", "true"], 3, &["host43", "GF0608"])
                 .await?;
-            lab.ensure_nothing_owed(suite::RESTART_INTERVAL_S).await?;
+            lab.ensure_controllers_restored(suite::RESTART_INTERVAL_S).await?;
             reboot.kill().await?;
             lab.lose_power(1, &[].into()).await?;
             says(lab, &["turn", "host43", "--end"], 0, &[]).await?;
@@ -247,7 +249,7 @@ async fn a_reboot_ends_the_turn_of_a_command_on_that_host_and_on_another_host_it
     suite::in_lab(&options(), async |lab| {
         let access = lab.grayfin_environment().into_iter();
         let access: String = access.map(|(key, value)| format!("{key}={value} ")).collect();
-        let grayfin = format!("{access}{}", lab.paths().programs().join("grayfin").display());
+        let grayfin = format!("{access}{}", lab.paths().bin_dir().join("grayfin").display());
         let root = lab.paths().root().display().to_string();
 
         let job = format!("sh -c ': > {root}/began-2; sleep 900'");

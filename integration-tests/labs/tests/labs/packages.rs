@@ -47,7 +47,7 @@ async fn tell(lab: &Lab) -> anyhow::Result<PathBuf> {
 
 /// Takes every package away from the hosts; returns the one of the target, as if it had just been downloaded.
 fn downloaded(lab: &Lab, desk: &tempfile::TempDir) -> anyhow::Result<String> {
-    let name = Release::of(TO).context("the target is modelled")?.zip_name();
+    let name = Release::find(TO).context("the target is modelled")?.zip_name();
     let zip = desk.path().join(&name);
     for host in &lab.topology().hosts {
         let folder = lab.paths().packages(&host.name);
@@ -66,10 +66,11 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
         let heard = tell(lab).await?;
         let desk = tempfile::tempdir()?;
         let zip = downloaded(lab, &desk)?;
-        lab.wait_against(TO, &CANARY, &[Code::PackageMissing.as_str(), "none was added"]).await?;
+        lab.wait_preflight_refusal(TO, &CANARY, &[Code::PackageMissing.as_str(), "none was added"])
+            .await?;
 
         let added = lab.cli(&["package", "add", &zip, "--json"]).await?;
-        ensure!(added.code == Some(0), "{}", suite::words(&added));
+        ensure!(added.code == Some(0), "{}", suite::combined_output(&added));
         let lines: Vec<PackageLine> = serde_json::from_str(&added.out)?;
         let line = lines.first().context("the package is listed")?;
         ensure!(line.hosts.iter().all(|host| host.arrival == TransferState::There), "{line:?}");
@@ -77,7 +78,7 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
 
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
-        lab.ensure_good_end(&id, TO, observer).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await?;
         for host in &lab.topology().hosts {
             let ran = fs::read_to_string(lab.paths().work(&host.name, lab.cluster()).join(RAN))?;
             ensure!(ran == "before_stop\nafter_join\n", "hooks on `{}`: {ran}", host.name);
@@ -95,7 +96,7 @@ async fn a_package_goes_from_the_desk_to_every_host_and_nobody_has_to_watch() {
 
         let file = line.file.as_str();
         let removed = lab.cli(&["package", "remove", file]).await?;
-        ensure!(removed.code == Some(0), "{}", suite::words(&removed));
+        ensure!(removed.code == Some(0), "{}", suite::combined_output(&removed));
         wait::until_true("it to be gone from every host", NOTICE_LIMIT, || async {
             let hosts = &lab.topology().hosts;
             hosts.iter().all(|host| !lab.paths().packages(&host.name).join(file).exists())

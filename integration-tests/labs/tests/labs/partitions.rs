@@ -77,7 +77,7 @@ impl Rollouts<'_> {
 /// Waits until a rollout works on a host, and tells whether it does: it may be at its end.
 async fn works_on_a_host(lab: &Lab, id: &str) -> anyhow::Result<bool> {
     wait::until("a host to be worked on", ROLLOUT_LIMIT, || async {
-        let status = lab.rollout(id).await.map_err(|error| format!("{error:#}"))?;
+        let status = lab.rollout_status(id).await.map_err(|error| format!("{error:#}"))?;
         let works = |host: &HostStatus| matches!(host.phase, HostPhase::Working { .. });
         let works = status.hosts.iter().any(works);
         if works || status.state.is_final() {
@@ -101,9 +101,9 @@ async fn retry_if_halted(lab: &Lab, id: &str, state: RolloutState) -> anyhow::Re
 
 /// Waits until a rollout has told more, or is at its end.
 async fn goes_on(lab: &Lab, rollout: &str) -> anyhow::Result<()> {
-    let from = lab.rollout(rollout).await?.last_seq.0;
+    let from = lab.rollout_status(rollout).await?.last_seq.0;
     wait::until("the rollout to go on", ROLLOUT_LIMIT, || async {
-        let status = lab.rollout(rollout).await.map_err(|error| format!("{error:#}"))?;
+        let status = lab.rollout_status(rollout).await.map_err(|error| format!("{error:#}"))?;
         let told = status.last_seq.0.saturating_sub(from);
         if told >= EVENTS || status.state.is_final() {
             Ok(())
@@ -116,7 +116,7 @@ async fn goes_on(lab: &Lab, rollout: &str) -> anyhow::Result<()> {
 
 async fn part(lab: &Lab, kind: Kind, rollout: &str) -> anyhow::Result<()> {
     let leader = lab.leading_coordinator().await?;
-    let others = lab.coordinators_but(leader);
+    let others = lab.coordinators_except(leader);
     let follower = *others.first().context("a follower")?;
     let name = |number: u8| format!("coordinator{number}");
     let (first, second) = (name(leader), name(follower));
@@ -139,14 +139,14 @@ async fn part(lab: &Lab, kind: Kind, rollout: &str) -> anyhow::Result<()> {
     }
     match kind {
         Kind::LeaderAlone | Kind::AgentsSplit | Kind::CoordinatorsOnly => {
-            let next = lab.leads_other_than(leader).await?;
-            suite::say(&format!("{kind:?}: coordinator {next} leads instead of {leader}"));
-            lab.ensure_powerless(leader, rollout).await?;
+            let next = lab.wait_new_leader(leader).await?;
+            suite::print_line(&format!("{kind:?}: coordinator {next} leads instead of {leader}"));
+            lab.ensure_read_only(leader, rollout).await?;
         }
         Kind::FollowerAlone => {
             goes_on(lab, rollout).await?;
             ensure!(lab.leading_coordinator().await? != follower, "a lone follower leads");
-            lab.ensure_powerless(follower, rollout).await?;
+            lab.ensure_read_only(follower, rollout).await?;
         }
         Kind::OneWay => {
             goes_on(lab, rollout).await?;
@@ -154,15 +154,15 @@ async fn part(lab: &Lab, kind: Kind, rollout: &str) -> anyhow::Result<()> {
             ensure!(now != follower, "one that nobody hears leads");
         }
     }
-    lab.join_all()?;
-    lab.group_is_whole().await
+    lab.heal_partitions()?;
+    lab.wait_group_healthy().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn rollouts_survive_partitions_of_every_kind_and_whoever_is_cut_off_decides_nothing() {
     suite::in_lab(&options(), async |lab| {
-        let releases = Release::row().into_iter().map(|it| it.version);
+        let releases = Release::upgrade_chain().into_iter().map(|it| it.version);
         let targets = releases.skip_while(|version| version != FROM).skip(1).collect();
         let mut rollouts = Rollouts { lab, targets, ids: Vec::new() };
         let observer = lab.observer()?;
@@ -172,7 +172,7 @@ async fn rollouts_survive_partitions_of_every_kind_and_whoever_is_cut_off_decide
         }
         let (last, target) = rollouts.ids.last().context("a rollout was started")?;
         wait::until("the last rollout to end", ROLLOUT_LIMIT, || async {
-            let status = lab.rollout(last).await.map_err(|error| format!("{error:#}"))?;
+            let status = lab.rollout_status(last).await.map_err(|error| format!("{error:#}"))?;
             if status.state.is_final() {
                 return Ok(());
             }
@@ -184,11 +184,15 @@ async fn rollouts_survive_partitions_of_every_kind_and_whoever_is_cut_off_decide
         let seen = observer.stop();
         lab.ensure_succeeded(last, target, &seen).await?;
         for (id, _) in &rollouts.ids {
-            let status = lab.rollout(id).await?;
+            let status = lab.rollout_status(id).await?;
             ensure!(status.state == RolloutState::Succeeded, "{}", suite::summary(&status));
             ensure!(status.canary.lost == 0, "{:?}", status.canary);
         }
-        suite::say(&format!("{} rollouts under {} partitions", rollouts.ids.len(), KINDS.len()));
+        suite::print_line(&format!(
+            "{} rollouts under {} partitions",
+            rollouts.ids.len(),
+            KINDS.len()
+        ));
         Ok(())
     })
     .await;

@@ -190,7 +190,7 @@ async fn options_as_printed(lab: &Lab, run: &Run) -> anyhow::Result<Vec<String>>
             Some(_) | None => false,
         };
         printed.borrow_mut().extend(quoted.map(words).filter(is_due));
-        Err(format!("{:?}", suite::against(&answer)))
+        Err(format!("{:?}", suite::blocking_reasons(&answer)))
     })
     .await
 }
@@ -206,7 +206,7 @@ struct Printed {
 /// Returns what a rollout prints now, and its row allows; nothing once it has ended. The outer error says why to look
 /// again.
 async fn printed_now(lab: &Lab, id: &str, run: &Run) -> Result<anyhow::Result<Printed>, String> {
-    let status = lab.rollout(id).await.map_err(|it| format!("{it:#}"))?;
+    let status = lab.rollout_status(id).await.map_err(|it| format!("{it:#}"))?;
     if status.state.is_final() {
         return Ok(Ok(Printed::default()));
     }
@@ -231,7 +231,7 @@ async fn printed_now(lab: &Lab, id: &str, run: &Run) -> Result<anyhow::Result<Pr
     if printed.commands.is_empty() || status.state == RolloutState::Aborting {
         return Err(summary);
     }
-    suite::say(&summary);
+    suite::print_line(&summary);
     Ok(Ok(printed))
 }
 
@@ -248,13 +248,13 @@ async fn finish_as_printed(lab: &Lab, id: &str, run: &Run) -> anyhow::Result<Vec
         }
         options.extend(printed.options);
         for command in printed.commands {
-            suite::say(&command.join(" "));
+            suite::print_line(&command.join(" "));
             let arguments: Vec<&str> = command.iter().skip(1).map(String::as_str).collect();
             // It is refused while the host agent is still at work, or a look is late.
             let accepted =
                 wait::until("the printed command to be accepted", NOTICE_LIMIT, || async {
                     let done = lab.cli(&arguments).await.map_err(|it| format!("{it:#}"))?;
-                    if done.code == Some(0) { Ok(()) } else { Err(suite::words(&done)) }
+                    if done.code == Some(0) { Ok(()) } else { Err(suite::combined_output(&done)) }
                 });
             Box::pin(accepted).await?;
         }
@@ -276,9 +276,9 @@ async fn roll_out(lab: &Lab, run: &Run, rows: &[(Quirk, Since)]) -> anyhow::Resu
         Upgrade => format!("{quirk}@{to}"),
     };
     let switches = rows.iter().map(switch).collect::<Vec<_>>().join(",");
-    suite::say(&format!("with {switches}"));
+    suite::print_line(&format!("with {switches}"));
     for node in &lab.cluster().nodes {
-        // Not `Lab::fault`: that would excuse hosts that are down together.
+        // Not `Lab::inject_fault`: that would excuse hosts that are down together.
         lab.faults(node.alias())?.set(Kind::Quirks, &switches)?;
     }
     // They forget what the nodes answered before.
@@ -311,12 +311,12 @@ async fn roll_out(lab: &Lab, run: &Run, rows: &[(Quirk, Since)]) -> anyhow::Resu
     for node in &lab.cluster().nodes {
         lab.clear_fault(node.alias(), Kind::Quirks)?;
     }
-    let seen = lab.ensure_good_end(&id, to, observer).await.context(switches)?;
+    let seen = lab.ensure_eventual_success(&id, to, observer).await.context(switches)?;
     lab.ensure_restarts(&seen, &[])?;
     for node in lab.cluster().with_role(Role::DataNode) {
         lab.ddb(node.alias())?.eval("objByName(\"kept\", true)").await?;
     }
-    lab.ensure_nothing_owed(if run.restarts { suite::RESTART_INTERVAL_S } else { 0 }).await
+    lab.ensure_controllers_restored(if run.restarts { suite::RESTART_INTERVAL_S } else { 0 }).await
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, FROM, TO, say};
+use integration_tests::suite::{self, FROM, TO, print_line};
 use integration_tests::{Lab, Options, Target};
 use standin::config::Role;
 use standin::package::{BESIDE_SERVER, Release};
@@ -59,7 +59,7 @@ async fn move_into_units(lab: &Lab, number: u8) -> anyhow::Result<()> {
              [Install]\nWantedBy=multi-user.target\n",
             work.display()
         );
-        fs::write(lab.own_root(&host.name).join("etc/systemd/system").join(unit), text)?;
+        fs::write(lab.private_root(&host.name).join("etc/systemd/system").join(unit), text)?;
         works(lab, number, &format!("systemctl enable {unit} && systemctl start {unit}"), "")
             .await?;
     }
@@ -94,24 +94,24 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     };
     for number in HOSTS {
         works(lab, number, &format!("tar xzf {}", tarball.display()), "").await?;
-        lab.type_at_terminal(lab.host(number)?, install, &[], LINE_LIMIT).await?;
+        lab.run_interactive(lab.host(number)?, install, &[], LINE_LIMIT).await?;
     }
-    lab.type_at_terminal(desk, setup, &[("Which address", address.as_str())], LINE_LIMIT).await?;
+    lab.run_interactive(desk, setup, &[("Which address", address.as_str())], LINE_LIMIT).await?;
     for number in HOSTS {
         let token = token(lab, number).await?;
         let mut answers = vec![("Token", token.as_str())];
         answers.extend((number == 1).then_some(("What do you call this cluster", "trade")));
         answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
-        lab.type_at_terminal(lab.host(number)?, join, &answers, LINE_LIMIT).await?;
+        lab.run_interactive(lab.host(number)?, join, &answers, LINE_LIMIT).await?;
     }
 
-    let zip = Release::of(TO).context("the target is modelled")?.zip_name();
+    let zip = Release::find(TO).context("the target is modelled")?.zip_name();
     let download = lab.paths().packages(&desk.name).join(&zip);
     let archive = zip::ZipArchive::new(fs::File::open(&download)?)?;
     ensure!(BESIDE_SERVER.iter().all(|name| archive.index_for_name(name).is_some()));
     put(lab, 1, &zip, &fs::read(download)?)?;
-    lab.type_at_terminal(desk, add, &[], LINE_LIMIT).await?;
-    let said = lab.type_at_terminal(desk, start, &[("[y/N]", "y")], LINE_LIMIT).await?;
+    lab.run_interactive(desk, add, &[], LINE_LIMIT).await?;
+    let said = lab.run_interactive(desk, start, &[("[y/N]", "y")], LINE_LIMIT).await?;
     ensure!(said.contains(&format!("trade to {TO}: done")), "{said}");
     Ok(())
 }
@@ -126,7 +126,7 @@ async fn its_lines_upgrade_a_cluster_on_centos_7_while_the_official_client_write
     suite::in_lab(&options, async |lab| {
         let in_service = fs::read_to_string("/proc/self/cgroup")?.contains(".service");
         let why = "the test runs in a service, which host agents would take for the nodes' unit";
-        if let Some(why) = lab.not_fresh().or_else(|| in_service.then_some(why)) {
+        if let Some(why) = lab.fresh_unsupported_reason().or_else(|| in_service.then_some(why)) {
             suite::skip(why);
             return Ok(());
         }
@@ -155,7 +155,7 @@ async fn its_lines_upgrade_a_cluster_on_centos_7_while_the_official_client_write
         client.rows(ROWS).await?;
         let rows = client.finish().await?;
         let twice = client.ensure_rows_stored(rows).await?;
-        say(&format!(
+        print_line(&format!(
             "{} nodes run {TO}; all {rows} rows are there, {} twice",
             versions.len(),
             twice.len()

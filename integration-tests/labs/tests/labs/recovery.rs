@@ -44,9 +44,9 @@ async fn recovers(lab: &Lab, id: &str, host: &str) -> anyhow::Result<()> {
     ensure!(begun == [host], "{}", suite::summary(&status));
     // Which chunks recover changes from look to look: both must come to name the same one.
     wait::until("`explain` to name the chunk", NOTICE_LIMIT, || async {
-        let status = lab.rollout(id).await.map_err(|error| format!("{error:#}"))?;
+        let status = lab.rollout_status(id).await.map_err(|error| format!("{error:#}"))?;
         let explained = lab.cli(&["explain", id]).await.map_err(|error| format!("{error:#}"))?;
-        let explained = suite::words(&explained);
+        let explained = suite::combined_output(&explained);
         let named = status
             .waiting
             .iter()
@@ -67,7 +67,7 @@ async fn ends_and_begins_again(lab: &Lab, id: &str, data: &str) -> anyhow::Resul
     lab.wait_status(id, "to soak", soaks).await?;
     lab.kill(&Target::Node(data.to_owned())).await?;
     lab.wait_status(id, "to miss the data node", |it| waits_for(it, Code::NodeDown)).await?;
-    lab.fault(data, Kind::NeverFinishRecovery, "")?;
+    lab.inject_fault(data, Kind::NeverFinishRecovery, "")?;
     lab.restart(&Target::Node(data.to_owned())).await
 }
 
@@ -82,7 +82,7 @@ async fn a_recovery_that_begins_again_and_again_is_waited_for_until_it_is_quiet(
         // Which host is the first is sure only when it has begun: the leading controller may change.
         let all = lab.cluster().with_role(Role::DataNode);
         let all: Vec<String> = all.map(|node| node.alias().to_owned()).collect();
-        all.iter().try_for_each(|alias| lab.fault(alias, Kind::NeverFinishRecovery, ""))?;
+        all.iter().try_for_each(|alias| lab.inject_fault(alias, Kind::NeverFinishRecovery, ""))?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         let begun = |status: &RolloutStatus| {
@@ -91,7 +91,7 @@ async fn a_recovery_that_begins_again_and_again_is_waited_for_until_it_is_quiet(
         };
         let status = lab.wait_status(&id, "to begin", |it| begun(it).is_some()).await?;
         let name = begun(&status).context("just seen")?;
-        let first = lab.number_of(&name)?;
+        let first = lab.host_number(&name)?;
         let data = lab.cluster().on_host(first, Role::DataNode).context("a data node")?;
         let data = data.alias().to_owned();
         let others = all.iter().filter(|alias| **alias != data);
@@ -102,11 +102,11 @@ async fn a_recovery_that_begins_again_and_again_is_waited_for_until_it_is_quiet(
         for round in 1..=ROUNDS {
             ends_and_begins_again(lab, &id, &data).await?;
             recovers(lab, &id, &name).await?;
-            suite::say(&format!("it began again, {round} of {ROUNDS}"));
+            suite::print_line(&format!("it began again, {round} of {ROUNDS}"));
         }
         let seen = observer.report();
         let disturbed: BTreeSet<&str> = seen
-            .nodes_that_changed()
+            .changed_nodes()
             .iter()
             .filter_map(|alias| seen.node(alias))
             .map(|node| node.host.as_str())
@@ -146,18 +146,18 @@ async fn copies_that_wait_until_recovery_goes_on_are_told_and_waited_for() {
     let options = Options { version: FROM.to_owned(), controller_cfg, ..Options::default() };
     suite::in_lab(&options, async |lab| {
         let rows = lab.write_rows().await?;
-        let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
         lab.wait_ready(TO, &CANARY).await?;
         let (made, begun) = copies(lab).await?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         wait::until("DolphinDB to want copies", NOTICE_LIMIT, || async {
             let now = copies(lab).await.map_err(|error| format!("{error:#}"))?;
             if now.0 > made { Ok(()) } else { Err(format!("{now:?}")) }
         })
         .await?;
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
         let seen = lab.wait_succeeded(&id, TO, observer).await?;
         lab.ensure_restarts(&seen, &[])?;
         drop(rows);
@@ -165,7 +165,7 @@ async fn copies_that_wait_until_recovery_goes_on_are_told_and_waited_for() {
         let watched = lab.cli(&["rollout", "watch", &id, "--json"]).await?;
         let told = watched.out.contains("copies of chunks to other hosts wait");
         ensure!(told && watched.out.contains("cancelRecoveryTask"), "{}", watched.out);
-        lab.ensure_nothing_owed(0).await
+        lab.ensure_controllers_restored(0).await
     })
     .await;
 }
@@ -184,13 +184,13 @@ async fn a_site_that_raised_its_replication_factor_upgrades_without_an_override(
             let file = work.join("config/controller.cfg");
             let three =
                 |text: &str| text.replace("dfsReplicationFactor=2", "dfsReplicationFactor=3");
-            raised.push(Changed::text(&file, three)?);
+            raised.push(Changed::edit(&file, three)?);
             lab.restart(&Target::Node(node.alias().to_owned())).await?;
             lab.wait_healthy().await?;
         }
         lab.wait_ready(TO, &CANARY).await?;
         let checked = lab.cli(&["preflight", &lab.cluster().name, "--to", TO]).await?;
-        let said = suite::words(&checked);
+        let said = suite::combined_output(&checked);
         ensure!(said.contains("have fewer than 3 replicas"), "{said}");
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;

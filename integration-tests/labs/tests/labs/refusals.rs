@@ -27,7 +27,7 @@ fn refusal(code: Code, names: &'static [&'static str]) -> Refusal<'static> {
 
 /// The zip of the target on a host.
 fn zip(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
-    let release = Release::of(TO).context("the target is modelled")?;
+    let release = Release::find(TO).context("the target is modelled")?;
     Ok(lab.paths().packages(&lab.host(host)?.name).join(release.zip_name()))
 }
 
@@ -46,28 +46,28 @@ async fn damaged_zips(lab: &Lab) -> anyhow::Result<()> {
     let mut bytes = std::fs::read(zip(lab, 2)?)?;
     let middle = bytes.len() / 2;
     *bytes.get_mut(middle).context("a zip has bytes")? ^= 0x10;
-    let _damaged = Changed::to(&zip(lab, 2)?, Some(&bytes))?;
+    let _damaged = Changed::replace(&zip(lab, 2)?, Some(&bytes))?;
     let half = bytes.get(..middle).context("a zip has bytes")?;
-    let _cut = Changed::to(&zip(lab, 3)?, Some(half))?;
+    let _cut = Changed::replace(&zip(lab, 3)?, Some(half))?;
     let names = &["host44", "host45", "V2.00.8.12.zip"];
     lab.ensure_refused(&refusal(Code::PackageCorrupt, names)).await
 }
 
 async fn missing_zip(lab: &Lab) -> anyhow::Result<()> {
-    let _changed = Changed::to(&zip(lab, 3)?, None)?;
+    let _changed = Changed::replace(&zip(lab, 3)?, None)?;
     lab.ensure_refused(&refusal(Code::PackageMissing, &["host45"])).await
 }
 
 async fn other_version_inside(lab: &Lab) -> anyhow::Result<()> {
-    let other = Release::of("2.00.9.4").context("it is modelled")?;
+    let other = Release::find("2.00.9.4").context("it is modelled")?;
     let other = lab.paths().packages("host44").join(other.zip_name());
-    let _changed = Changed::to(&zip(lab, 2)?, Some(&std::fs::read(other)?))?;
+    let _changed = Changed::replace(&zip(lab, 2)?, Some(&std::fs::read(other)?))?;
     let names = &["host44", "V2.00.8.12.zip", "2.00.9"];
     lab.ensure_refused(&refusal(Code::PackageWrongVersion, names)).await
 }
 
 async fn zips_that_differ(lab: &Lab) -> anyhow::Result<()> {
-    let release = Release::of(TO).context("the target is modelled")?;
+    let release = Release::find(TO).context("the target is modelled")?;
     let mut files = standin::package::files(&release);
     let content = Content::Bytes(b"not in the vendor's package\n".to_vec());
     files.push(PackageFile { path: "server/extra.txt".to_owned(), mode: 0o644, content });
@@ -75,7 +75,7 @@ async fn zips_that_differ(lab: &Lab) -> anyhow::Result<()> {
     let other = folder.path().join("other.zip");
     let packages = tokio::task::spawn_blocking(|| Packages::ensure(&Binaries::ensure()?)).await??;
     packages.builder().write_zip_of(&release, &files, &other)?;
-    let _changed = Changed::to(&zip(lab, 3)?, Some(&std::fs::read(other)?))?;
+    let _changed = Changed::replace(&zip(lab, 3)?, Some(&std::fs::read(other)?))?;
     lab.ensure_refused(&refusal(Code::PackageDiffers, &["host45"])).await
 }
 
@@ -90,7 +90,7 @@ async fn too_little_room(lab: &Lab) -> anyhow::Result<()> {
             })
             .collect()
     };
-    let changed = Changed::text(&path, huge)?;
+    let changed = Changed::edit(&path, huge)?;
     lab.restart(&Target::Coordinator(1)).await?;
     lab.wait_hosts_connected().await?;
     let refused = lab.ensure_refused(&refusal(Code::DiskTooSmall, &["host43", "host45"])).await;
@@ -118,7 +118,7 @@ async fn wrong_password(lab: &Lab) -> anyhow::Result<()> {
     let user = "watchman";
     let client = lab.ddb("node43")?;
     client.run(&format!("createUser(\"{user}\", \"right horse\", , true)")).await?;
-    let _changed = Changed::text(&credentials(lab, 2)?, |_| {
+    let _changed = Changed::edit(&credentials(lab, 2)?, |_| {
         format!(
             "[probe]\nuser = \"{user}\"\npassword = \"wrong horse\"\n\
              [operate]\nuser = \"admin\"\npassword = \"123456\"\n"
@@ -150,12 +150,12 @@ async fn missing_right(lab: &Lab) -> anyhow::Result<()> {
     };
     let (probe, operate) =
         (entry("probe", "admin", "123456"), entry("operate", "porter", "a long word"));
-    let _changed = Changed::text(&credentials(lab, 3)?, |_| format!("{probe}{operate}"))?;
+    let _changed = Changed::edit(&credentials(lab, 3)?, |_| format!("{probe}{operate}"))?;
     lab.ensure_refused(&refusal(Code::RightMissing, &["host45", "porter", "startDataNode"])).await
 }
 
 async fn unreadable_credentials(lab: &Lab) -> anyhow::Result<()> {
-    let _changed = Changed::text(&credentials(lab, 1)?, |text| format!("this is no toml\n{text}"))?;
+    let _changed = Changed::edit(&credentials(lab, 1)?, |text| format!("this is no toml\n{text}"))?;
     let expected = refusal(Code::ConfigUnreadable, &["host43", "credentials.toml", "line 1"]);
     lab.ensure_refused(&Refusal { also: &[Code::FactUnknown], ..expected }).await
 }
@@ -163,7 +163,7 @@ async fn unreadable_credentials(lab: &Lab) -> anyhow::Result<()> {
 async fn unreadable_line(lab: &Lab) -> anyhow::Result<()> {
     let path = config(lab, 2, "cluster.cfg")?;
     let lines = std::fs::read_to_string(&path)?.lines().count();
-    let _changed = Changed::text(&path, |text| format!("{text}what is this\n"))?;
+    let _changed = Changed::edit(&path, |text| format!("{text}what is this\n"))?;
     let place = format!("cluster.cfg:{}", lines + 1);
     let names = ["host44", place.as_str(), "what is this"];
     let expected = Refusal { names: &names, ..refusal(Code::ConfigUnreadable, &[]) };
@@ -171,7 +171,7 @@ async fn unreadable_line(lab: &Lab) -> anyhow::Result<()> {
 }
 
 async fn nodes_that_differ(lab: &Lab) -> anyhow::Result<()> {
-    let _changed = Changed::text(&config(lab, 3, "cluster.nodes")?, |text| {
+    let _changed = Changed::edit(&config(lab, 3, "cluster.nodes")?, |text| {
         text.replace(":8923:node44b,", ":8999:node44b,")
     })?;
     lab.ensure_refused(&refusal(Code::NodesDiffer, &["host45", "cluster.nodes"])).await
@@ -213,7 +213,7 @@ async fn other_variant(lab: &Lab) -> anyhow::Result<()> {
 /// is the file that they need to start again.
 async fn under_licence(lab: &Lab, licence: &License, expected: &Refusal<'_>) -> anyhow::Result<()> {
     let path = lab.paths().server("host44", lab.cluster()).join("dolphindb.lic");
-    let _changed = Changed::to(&path, Some(licence.to_text().as_bytes()))?;
+    let _changed = Changed::replace(&path, Some(licence.to_text().as_bytes()))?;
     lab.ensure_refused(expected).await
 }
 
@@ -235,7 +235,7 @@ async fn plugin_of_another_version(lab: &Lab) -> anyhow::Result<()> {
     let described = std::fs::read_to_string(&path).unwrap_or_default();
     let text = b"mysql,libPluginMySQL.so,1.30.22\n";
     ensure!(!described.starts_with("mysql,libPluginMySQL.so,1.30.22"), "it is so already");
-    let _changed = Changed::to(&path, Some(text))?;
+    let _changed = Changed::replace(&path, Some(text))?;
     let expected = refusal(Code::PluginMismatch, &["host44", "mysql", "1.30.22"]);
     lab.ensure_refused(&expected).await
 }
@@ -258,15 +258,15 @@ async fn controller_down(lab: &Lab) -> anyhow::Result<()> {
     lab.kill(&Target::Node(alias.to_owned())).await?;
     let before = lab.node_processes();
     let arguments = ["rollout", "start", "trade", "--to", TO, "--yes"];
-    let done = lab.refused_by(&arguments, Code::QuorumAtRisk).await?;
-    let (said, after) = (suite::words(&done), lab.node_processes());
+    let done = lab.expect_refusal(&arguments, Code::QuorumAtRisk).await?;
+    let (said, after) = (suite::combined_output(&done), lab.node_processes());
     lab.restart(&Target::Node(alias.to_owned())).await?;
     lab.wait_healthy().await?;
     ensure!(done.code == Some(1), "{said}");
     ensure!(said.contains("GF0401") && said.contains(alias), "{said}");
     ensure!(said.contains("of 3 DolphinDB controllers"), "not of the configured: {said}");
     ensure!(before == after, "nodes were stopped or started: {before:?}, then {after:?}");
-    suite::ensure_page(Code::QuorumAtRisk)
+    suite::ensure_code_page(Code::QuorumAtRisk)
 }
 
 async fn one_replica_host(lab: &Lab) -> anyhow::Result<()> {
@@ -275,7 +275,7 @@ async fn one_replica_host(lab: &Lab) -> anyhow::Result<()> {
                 t = table(1:0, [`part, `x], [INT, INT]); \
                 db.createPartitionedTable(t, `rows, `part)";
     let fill = "tableInsert(loadTable(\"dfs://near\", \"rows\"), table(1..60 as part, 1..60 as x))";
-    let client = lab.ddb("node43")?.within(Duration::from_secs(60));
+    let client = lab.ddb("node43")?.with_timeout(Duration::from_secs(60));
     client.run(make).await?;
     // On a busy machine a node may be too late for the transaction, which is then rolled back.
     wait::until("sixty partitions", NOTICE_LIMIT, || async {
@@ -325,13 +325,13 @@ async fn second_rollout(lab: &Lab) -> anyhow::Result<()> {
     lab.wait_ready(TO, &QUIET).await?;
     let first = lab.start_rollout(TO, &QUIET).await?;
     let done = lab.cli(&["rollout", "start", "trade", "--to", TO, "--yes"]).await?;
-    let said = suite::words(&done);
+    let said = suite::combined_output(&done);
     lab.cli(&["rollout", "abort", &first, "--reason", "the test is over"]).await?;
     let ended = lab.wait_rollout(&first, suite::ROLLOUT_LIMIT).await?;
     ensure!(ended.state == RolloutState::Aborted, "{}", suite::summary(&ended));
     ensure!(done.code == Some(1), "{said}");
     ensure!(said.contains("GF0415") && said.contains(&first), "{said}");
-    suite::ensure_page(Code::ClusterBusy)
+    suite::ensure_code_page(Code::ClusterBusy)
 }
 
 type Case<'lab> =
@@ -390,10 +390,10 @@ async fn what_must_be_refused_is_refused_before_anything_is_stopped() {
             let outcome = case.await;
             let took = began.elapsed().as_secs_f64();
             let Err(error) = outcome else {
-                suite::say(&format!("ok   {name} ({took:.1} s)"));
+                suite::print_line(&format!("ok   {name} ({took:.1} s)"));
                 continue;
             };
-            suite::say(&format!("FAIL {name} ({took:.1} s): {error:#}"));
+            suite::print_line(&format!("FAIL {name} ({took:.1} s): {error:#}"));
             failed.push(error.context(format!("`{name}`, one of the cases that failed")));
             // The others say nothing if it has left something broken.
             if lab.wait_ready(TO, &QUIET).await.is_err() {
@@ -401,7 +401,7 @@ async fn what_must_be_refused_is_refused_before_anything_is_stopped() {
             }
         }
         // One that is wrong says more than one that was late.
-        failed.sort_by_key(|error| Verdict::of(error).is_late());
+        failed.sort_by_key(|error| Verdict::from_error(error).is_late());
         failed.into_iter().next().map_or(Ok(()), Err)
     })
     .await;

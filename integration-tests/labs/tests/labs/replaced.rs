@@ -24,21 +24,21 @@ fn of_a_newer_form(ledger: &Path) -> anyhow::Result<Changed> {
     let mut bytes = fs::read(ledger)?;
     let form = bytes.get_mut(FORM_AT);
     *form.ok_or_else(|| anyhow::anyhow!("the ledger is empty"))? = u8::MAX;
-    Changed::to(ledger, Some(&bytes))
+    Changed::replace(ledger, Some(&bytes))
 }
 
 /// In the middle of a host its agent is replaced by one that cannot read the ledger: that one ends at
 /// once and says why, the rollout waits and the host stays as it is; then the right one goes on.
 async fn under_an_open_lock(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let agent = Target::Agent(host);
-    lab.tell_to_end(&agent).await?;
+    lab.stop_gracefully(&agent).await?;
     let name = lab.host(host)?.name.clone();
     let folder = lab.paths().agent(&name);
     let newer = of_a_newer_form(&folder.join("state/ledger"))?;
     // It may have ended before anybody saw it run.
     let started = lab.restart(&agent).await;
-    suite::say(&format!("an agent that cannot read the ledger: {started:?}"));
+    suite::print_line(&format!("an agent that cannot read the ledger: {started:?}"));
     wait::until("it to end and to say why", NOTICE_LIMIT, || async {
         let log = fs::read_to_string(folder.join("grayfin-agent.log")).unwrap_or_default();
         let said = log.contains("start the newer `grayfin-agent` again");
@@ -62,8 +62,8 @@ async fn under_an_open_lock(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()>
 async fn agents_and_the_coordinator_are_replaced_while_a_rollout_runs() {
     let options = Options { version: FROM.to_owned(), ..Options::default() };
     suite::in_lab(&options, async |lab| {
-        let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
-        let build = lab.paths().programs();
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
+        let build = lab.paths().bin_dir();
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         under_an_open_lock(lab, &id, hosts[0]).await?;
@@ -82,10 +82,10 @@ async fn agents_and_the_coordinator_are_replaced_while_a_rollout_runs() {
         lab.replace(&Target::Coordinator(1), &build).await?;
         lab.replace(&Target::Agent(hosts[0]), &build).await?;
         lab.wait_hosts_connected().await?;
-        let paused = lab.rollout(&id).await?;
+        let paused = lab.rollout_status(&id).await?;
         ensure!(paused.state == RolloutState::Paused, "{}", suite::summary(&paused));
         lab.steer("resume", &id).await?;
-        let seen = lab.ensure_good_end(&id, TO, observer).await?;
+        let seen = lab.ensure_eventual_success(&id, TO, observer).await?;
         // Nobody was turned back, and nothing was done twice.
         lab.ensure_restarts(&seen, &[])
     })

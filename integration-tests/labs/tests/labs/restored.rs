@@ -26,7 +26,7 @@ async fn back_up(lab: &Lab) -> anyhow::Result<()> {
     let config = folder.join("coordinator.toml").display().to_string();
     let file = folder.join("backup").display().to_string();
     let done = lab.cli(&["state", "backup", &file, "--config", &config]).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     Ok(())
 }
 
@@ -45,7 +45,7 @@ async fn restore(lab: &Lab) -> anyhow::Result<()> {
     let asked = lab.cli(&restore).await?;
     ensure!(asked.code == Some(2), "without a terminal it needs --yes: {asked:?}");
     let done = lab.cli(&[&restore[..], &["--yes"]].concat()).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     lab.restart(&Target::Coordinator(1)).await
 }
 
@@ -67,7 +67,7 @@ async fn raised_once_more(lab: &Lab, other: u8) -> anyhow::Result<()> {
     let config = folder(lab)?.join("coordinator.toml").display().to_string();
     let more = ["--config", &config, "--reason", "a test", "--yes"];
     let done = lab.cli(&[&["coordinator", "force-recover"], &more[..]].concat()).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     lab.restart(&Target::Coordinator(1)).await?;
     lab.wait_hosts_connected().await
 }
@@ -78,13 +78,13 @@ async fn raised_once_more(lab: &Lab, other: u8) -> anyhow::Result<()> {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_ledger_put_back_with_the_state_is_told_by_its_mark_and_by_the_others_promises() {
     suite::in_lab(&options(), async |lab| {
-        let order = lab.order().await?;
+        let order = lab.host_order().await?;
         let (host, other) = (order[0], order[1]);
         let name = lab.host(host)?.name.clone();
         let agent = lab.paths().agent(&name);
         let kept = agent.join("kept");
         lab.kill(&Target::Agent(host)).await?;
-        suite::copy_folder(&agent.join("state"), &kept)?;
+        suite::copy_dir(&agent.join("state"), &kept)?;
         lab.restart_agent(host).await?;
         lab.wait_hosts_connected().await?;
         back_up(lab).await?;
@@ -92,18 +92,18 @@ async fn a_ledger_put_back_with_the_state_is_told_by_its_mark_and_by_the_others_
         let first = lab.start_rollout(TO, &more).await?;
         lab.wait_state(&first, RolloutState::Paused).await?;
 
-        lab.put_ledger_back(host, &kept).await?;
+        lab.restore_ledger(host, &kept).await?;
         restore(lab).await?;
         lab.restart_agent(host).await?;
-        lab.wait_against(TO, &[], &[&name, "mark"]).await?;
+        lab.wait_preflight_refusal(TO, &[], &[&name, "mark"]).await?;
 
         let mark = lab.paths().backups(&name, lab.cluster()).join(format!("ledger-{name}.mark"));
-        lab.put_ledger_back(host, &kept).await?;
+        lab.restore_ledger(host, &kept).await?;
         std::fs::remove_file(mark)?;
         restore(lab).await?;
         lab.restart_agent(host).await?;
         raised_once_more(lab, other).await?;
-        lab.wait_against(TO, &[], &[&name, "promised token"]).await?;
+        lab.wait_preflight_refusal(TO, &[], &[&name, "promised token"]).await?;
 
         lab.readmit(host).await?;
         lab.wait_ready(TO, &CANARY).await?;
@@ -149,22 +149,22 @@ async fn a_state_from_before_a_lock_is_put_back_and_a_rollout_runs_again() {
 async fn a_rollout_of_before_is_ended_and_the_next_one_goes_on() {
     suite::in_lab(&options(), async |lab| {
         let places = ["ledger.started.quiesce.before", "act.execute.upgrade.before"];
-        let hosts = lab.stand_at(&places).await?;
+        let hosts = lab.arm_stop_points(&places).await?;
         let observer = lab.observer()?;
         for host in hosts.iter().take(places.len()) {
             lab.wait_ready(TO, &CANARY).await?;
             let id = lab.start_rollout(TO, &CANARY).await?;
-            lab.wait_agent_stands(*host).await?;
+            lab.wait_agent_stopped(*host).await?;
             let backup = folder(lab)?.join("backup");
             if backup.exists() {
                 std::fs::remove_file(backup)?;
             }
             back_up(lab).await?;
             restore(lab).await?;
-            lab.agent_goes_on(*host).await?;
+            lab.resume_agent(*host).await?;
             lab.wait_state(&id, RolloutState::Aborted).await?;
         }
-        lab.wait_runs(hosts[1], TO).await?;
+        lab.wait_host_version(hosts[1], TO).await?;
         lab.wait_ready(TO, &CANARY).await?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         let seen = lab.wait_succeeded(&id, TO, observer).await?;

@@ -4,21 +4,21 @@
 use anyhow::{Context, ensure};
 use benchmarks::scale::{self, Arguments};
 use benchmarks::{Figure, Part};
-use integration_tests::suite::say;
+use integration_tests::suite::print_line;
 use integration_tests::verdict::Verdict;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "three hundred played host agents: `cargo lab suite` runs it"]
 async fn many_hosts_places_and_watchers_disturb_nobody() -> anyhow::Result<()> {
-    in_short().await.inspect_err(|error| Verdict::of(error).tell())
+    in_short().await.inspect_err(|error| Verdict::from_error(error).report())
 }
 
 async fn in_short() -> anyhow::Result<()> {
     for part in scale::PARTS {
-        let folder = integration_tests::lab::temporary("bench-scale-")?;
+        let folder = integration_tests::lab::temp_lab_dir("bench-scale-")?;
         let rows = scale::measure(part, &Arguments::short(), folder.path()).await;
         let rows = rows.with_context(|| format!("{part:?}"))?;
-        say(&format!("{rows:#?}"));
+        print_line(&format!("{rows:#?}"));
         let first = rows.first().context("there are no figures")?;
         ensure!(first.ours.value() > 0.0, "{first:?}");
         if let Some(lost) = rows.iter().find(|row| row.what == scale::LOST) {

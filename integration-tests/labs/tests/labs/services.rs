@@ -23,7 +23,8 @@ async fn start_with_own_mounts(lab: &Lab, number: u8, mount: &str) -> anyhow::Re
     for node in lab.cluster().nodes.iter().filter(|node| node.host == number) {
         lab.kill(&Target::Node(node.alias().to_owned())).await?;
     }
-    let (work, as_database) = (lab.paths().work(&host.name, lab.cluster()), lab.as_database(host));
+    let (work, as_database) =
+        (lab.paths().work(&host.name, lab.cluster()), lab.database_user_prefix(host));
     for script in ["startController.sh", "startAgent.sh"] {
         let service = format!("{mount} && cd {} && {as_database}bash {script}", work.display());
         lab.shell(number, &format!("unshare --mount --propagation slave sh -c '{service}'"))
@@ -66,7 +67,7 @@ async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
         wait_connected(lab, &["host43", "host44", "host45"]).await?;
 
         let desk = lab.host(1)?;
-        let zip = Release::of(TO).context("the target is modelled")?.zip_name();
+        let zip = Release::find(TO).context("the target is modelled")?.zip_name();
         let zip = lab.paths().packages(&desk.name).join(zip);
         works(lab, 1, &format!("grayfin package add {}", zip.display()), "").await?;
         wait::until("a rollout to be possible", NOTICE_LIMIT, || async {
@@ -75,7 +76,7 @@ async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
         })
         .await?;
         let start = format!("grayfin rollout start --to {TO} --yes --watch --soak 2s");
-        let said = lab.type_at_terminal(desk, &start, &[], ROLLOUT_LIMIT).await?;
+        let said = lab.run_interactive(desk, &start, &[], ROLLOUT_LIMIT).await?;
         ensure!(said.contains(&format!("trade to {TO}: done")), "{said}");
         Ok(())
     })
@@ -153,7 +154,7 @@ async fn a_mail_that_a_hardened_service_cannot_send_is_missed_where_people_look(
         ] {
             tell_by(lab, &format!("{spool} && {line}")).await?;
             is_not_told(lab, &id, Some(why)).await?;
-            let tried = suite::words(&lab.cli(&["notify", "test"]).await?);
+            let tried = suite::combined_output(&lab.cli(&["notify", "test"]).await?);
             let tried = tried.split_whitespace().collect::<Vec<_>>().join(" ");
             ensure!(tried.contains(why) && tried.contains("can gain no rights"), "{tried}");
             ensure!(!tried.contains("needs `[notify]`"), "it has that: {tried}");

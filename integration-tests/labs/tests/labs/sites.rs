@@ -54,7 +54,7 @@ async fn own_lines_are_named(lab: &Lab) -> anyhow::Result<()> {
     let server = lab.paths().server(&lab.host(2)?.name, lab.cluster());
     let file = server.join("dolphindb.dos").display().to_string();
     lab.shell(2, &format!("echo 'loadPlugin(\"/opt/site/PluginRates.txt\")' >> {file}")).await?;
-    lab.wait_against(TO, &CANARY, &["GF0326", &file, "`loadPlugin…`"]).await?;
+    lab.wait_preflight_refusal(TO, &CANARY, &["GF0326", &file, "`loadPlugin…`"]).await?;
     lab.shell(2, &format!("sed -i '$d' {file}")).await?;
     lab.wait_ready(TO, &CANARY).await
 }
@@ -64,8 +64,8 @@ async fn typed_command_is_kept(lab: &Lab) -> anyhow::Result<()> {
     let host = lab.host(NEW)?;
     let script = lab.paths().work(&host.name, lab.cluster()).join("startAgent.sh");
     fs::remove_file(script)?;
-    lab.wait_against(TO, &CANARY, &["GF0316", &host.name, "startAgent.sh"]).await?;
-    let against = suite::against(&lab.preflight(TO, &CANARY).await?).join("\n");
+    lab.wait_preflight_refusal(TO, &CANARY, &["GF0316", &host.name, "startAgent.sh"]).await?;
+    let against = suite::blocking_reasons(&lab.preflight(TO, &CANARY).await?).join("\n");
     let told = against.split('`').find(|it| it.starts_with("start_ddb_agent = ["));
     let told = told.with_context(|| format!("no command is told: {against}"))?;
     let config = lab.paths().agent(&host.name).join("agent.toml");
@@ -91,7 +91,7 @@ async fn a_site_that_followed_the_manual_is_understood_and_upgraded() {
         typed_command_is_kept(lab).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
-        lab.ensure_good_end(&id, TO, observer).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await?;
         Ok(())
     })
     .await;
@@ -152,7 +152,8 @@ async fn a_subscription_of_a_node_that_publishes_nothing_is_not_forgotten() {
             let subscribe = format!("subscribeTable(\"{publisher}\", \"trades\", \"sums\")");
             lab.ddb(&subscriber)?.run(&subscribe).await?;
             let lost = format!("{subscriber}/subscription/");
-            lab.wait_against("3.00.5.1", &CANARY, &["memory-loss", &lost, "trades/sums"]).await
+            lab.wait_preflight_refusal("3.00.5.1", &CANARY, &["memory-loss", &lost, "trades/sums"])
+                .await
         },
     )
     .await;
@@ -226,7 +227,7 @@ async fn a_server_for_graphics_processors_is_not_replaced_by_an_ordinary_one() {
         let licence = lab.paths().server(&host.name, lab.cluster()).join("dolphindb.lic");
         let shark = fs::read_to_string(&licence)?.replace("\"DOLPHIN\"", "\"SHARK\"");
         fs::write(licence, shark)?;
-        lab.wait_against(TO, &CANARY, &["variant", &host.name, "Shark"]).await
+        lab.wait_preflight_refusal(TO, &CANARY, &["variant", &host.name, "Shark"]).await
     })
     .await;
 }

@@ -31,7 +31,7 @@ const WRONG_BY_MS: i64 = 5 * 3_600_000;
 async fn second_agent_on_a_host(lab: &Lab) -> anyhow::Result<()> {
     let host = lab.host(1)?;
     let folder = lab.paths().agent(&host.name);
-    let program = lab.paths().programs().join("grayfin-agent").display().to_string();
+    let program = lab.paths().bin_dir().join("grayfin-agent").display().to_string();
     let config = folder.join("agent.toml").display().to_string();
     let argv = [program.as_str(), "run", "--config", &config];
     let done = lab.run_on(&host.name, folder, &argv, SECOND_LIMIT).await?;
@@ -53,7 +53,7 @@ async fn same_name_on_another_machine(lab: &Lab) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(folder.join("ddb"))?;
     std::fs::write(folder.join("agent.toml"), text)?;
     let server = lab.paths().server(&second.name, lab.cluster());
-    let program = lab.paths().programs().join("grayfin-agent");
+    let program = lab.paths().bin_dir().join("grayfin-agent");
     let script = format!(
         "cp -a {} ddb/ && {{ {} run --config agent.toml > double.log 2>&1 & echo $! > pid; }}",
         server.display(),
@@ -89,11 +89,16 @@ async fn started_at_once_and_twice(lab: &Lab) -> anyhow::Result<String> {
     let (one, two) = (one?, two?);
     let (good, bad, again) =
         if one.code == Some(0) { (one, two, one_line) } else { (two, one, two_line) };
-    ensure!(good.code == Some(0), "neither began: {} {}", suite::words(&good), suite::words(&bad));
-    ensure!(bad.code == Some(1), "both began: {}", suite::words(&bad));
-    ensure!(suite::words(&bad).contains("GF0415"), "{}", suite::words(&bad));
+    ensure!(
+        good.code == Some(0),
+        "neither began: {} {}",
+        suite::combined_output(&good),
+        suite::combined_output(&bad)
+    );
+    ensure!(bad.code == Some(1), "both began: {}", suite::combined_output(&bad));
+    ensure!(suite::combined_output(&bad).contains("GF0415"), "{}", suite::combined_output(&bad));
     let repeat = lab.cli(&again).await?;
-    ensure!(repeat.code == Some(0), "{}", suite::words(&repeat));
+    ensure!(repeat.code == Some(0), "{}", suite::combined_output(&repeat));
     let id = |text: &str| -> anyhow::Result<String> {
         let answer: serde_json::Value = serde_json::from_str(text)?;
         Ok(answer["id"].as_str().context("an id")?.to_owned())
@@ -107,7 +112,7 @@ async fn started_at_once_and_twice(lab: &Lab) -> anyhow::Result<String> {
 async fn nothing_started(lab: &Lab, id: &str, host: u8, names: &[&str]) -> anyhow::Result<()> {
     let status = lab.wait_state(id, RolloutState::Halted).await?;
     let said = suite::summary(&status);
-    suite::say(&said);
+    suite::print_line(&said);
     let name = &lab.host(host)?.name;
     let run = status.hosts.iter().find(|it| it.host.as_str() == name).context("the host")?;
     ensure!(
@@ -117,7 +122,7 @@ async fn nothing_started(lab: &Lab, id: &str, host: u8, names: &[&str]) -> anyho
     for name in names {
         ensure!(said.contains(name), "it does not name `{name}`: {said}");
     }
-    let explained = suite::words(&lab.cli(&["explain", id]).await?);
+    let explained = suite::combined_output(&lab.cli(&["explain", id]).await?);
     for way in ["retry", "rollback-host"] {
         ensure!(explained.contains(way), "`explain` does not name `{way}`: {explained}");
     }
@@ -126,12 +131,12 @@ async fn nothing_started(lab: &Lab, id: &str, host: u8, names: &[&str]) -> anyho
 
 /// The new executable has lost its executable bit: no node starts.
 async fn not_executable(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let server = lab.paths().server(&lab.host(host)?.name, lab.cluster());
     let held = server.join(".grayfin-held/dolphindb");
     let mode = std::fs::metadata(&held)?.permissions().mode();
     std::fs::set_permissions(&held, std::fs::Permissions::from_mode(mode & !0o111))?;
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     nothing_started(lab, id, host, &["dolphindb` is not executable"]).await?;
     std::fs::set_permissions(held, std::fs::Permissions::from_mode(mode))?;
     lab.steer("retry", id).await
@@ -139,10 +144,10 @@ async fn not_executable(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
 
 /// The new version starts, and dies a moment later, each time.
 async fn dies_after_its_start(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let data = lab.alias(host, Role::DataNode)?;
-    lab.fault(&data, Kind::StartThenDie, "1500")?;
-    lab.agent_goes_on(host).await?;
+    lab.inject_fault(&data, Kind::StartThenDie, "1500")?;
+    lab.resume_agent(host).await?;
     // It may be seen by the sequence or by the gates after it; nothing goes on either way.
     let waits = |status: &RolloutStatus| {
         status.state == RolloutState::Halted
@@ -153,7 +158,7 @@ async fn dies_after_its_start(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
             })
     };
     let status = lab.wait_status(id, "to miss the node", waits).await?;
-    suite::say(&suite::summary(&status));
+    suite::print_line(&suite::summary(&status));
     ensure!(suite::summary(&status).contains(&data), "{}", suite::summary(&status));
     lab.clear_fault(&data, Kind::StartThenDie)?;
     if status.state == RolloutState::Halted {
@@ -165,13 +170,13 @@ async fn dies_after_its_start(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
 /// With the host up again, the leader gives up again and again: nothing goes on until one stays. The
 /// soak would have ended several times over in this time.
 async fn never_quiet(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
-    lab.wait_agent_stands(host).await?;
+    lab.wait_agent_stopped(host).await?;
     let nodes: Vec<String> =
         lab.cluster().with_role(Role::Controller).map(|it| it.alias().to_owned()).collect();
     for node in &nodes {
-        lab.fault(node, Kind::FlapLeader, "1500")?;
+        lab.inject_fault(node, Kind::FlapLeader, "1500")?;
     }
-    lab.agent_goes_on(host).await?;
+    lab.resume_agent(host).await?;
     let leader = |status: &RolloutStatus| {
         let codes = [Code::LeaderUnclear, Code::NotCaughtUp, Code::FactUnknown];
         status.waiting.iter().any(|it| codes.contains(&it.code))
@@ -198,7 +203,7 @@ async fn new_versions_agents_and_rollouts_that_misbehave_are_named_and_mended() 
         second_agent_on_a_host(lab).await?;
         let double = same_name_on_another_machine(lab).await?;
         let hosts = lab
-            .stand_at(&[
+            .arm_stop_points(&[
                 "act.execute.start.before",
                 "act.execute.start.before",
                 "ledger.ended.up.after",
@@ -217,7 +222,7 @@ async fn new_versions_agents_and_rollouts_that_misbehave_are_named_and_mended() 
         end_double(lab, double).await?;
         dies_after_its_start(lab, &id, hosts[1]).await?;
         never_quiet(lab, &id, hosts[2]).await?;
-        lab.ensure_good_end(&id, TO, observer).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await?;
         finds_everything_done(lab).await
     })
     .await;

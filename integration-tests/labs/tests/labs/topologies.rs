@@ -24,7 +24,7 @@ async fn whole_rollout(lab: &Lab, more: &[&str]) -> anyhow::Result<RolloutStatus
     let seen = observer.stop();
     let status = lab.ensure_succeeded(&id, TO, &seen).await?;
     lab.ensure_restarts(&seen, &[])?;
-    lab.ensure_led(&seen)?;
+    lab.ensure_stable_leader(&seen)?;
     ensure!(
         status.hosts.len() == lab.topology().hosts.len(),
         "{} of {} hosts are in the rollout",
@@ -50,10 +50,12 @@ async fn five_hosts_with_two_data_nodes_and_a_compute_node_each() {
         ..Options::default()
     };
     suite::in_lab(&options, async |lab| {
-        ensure!((lab.count(Role::DataNode), lab.count(Role::ComputeNode)) == (10, 5));
+        ensure!((lab.count_nodes(Role::DataNode), lab.count_nodes(Role::ComputeNode)) == (10, 5));
         let answer = lab.preflight(TO, &[]).await?;
-        let plan =
-            answer.plan.as_ref().with_context(|| format!("{:?}", suite::against(&answer)))?;
+        let plan = answer
+            .plan
+            .as_ref()
+            .with_context(|| format!("{:?}", suite::blocking_reasons(&answer)))?;
         for host in &plan.hosts {
             let stays = &host.stays;
             ensure!((stays.controllers, stays.controllers_of) == (4, 5), "{stays:?}");
@@ -88,7 +90,7 @@ async fn controllers_on_hosts_of_their_own() {
 fn machines_at_once(seen: &Report, clusters: &[&str]) -> Vec<String> {
     let mut spans = Vec::new();
     for cluster in clusters {
-        for (host, downs) in seen.disturbed(cluster) {
+        for (host, downs) in seen.downtime_by_host(cluster) {
             spans.extend(downs.iter().map(|span| (host.clone(), *span)));
         }
     }
@@ -116,7 +118,7 @@ async fn two_clusters_on_the_same_hosts_take_turns() {
         let mut ids = Vec::new();
         for cluster in &clusters {
             let arguments = ["rollout", "start", cluster, "--to", TO, "--yes", "--json"];
-            let answer: serde_json::Value = lab.ask(&arguments).await?;
+            let answer: serde_json::Value = lab.cli_json(&arguments).await?;
             let id = answer.get("id").and_then(serde_json::Value::as_str).context("an id")?;
             ids.push(id.to_owned());
         }
@@ -179,7 +181,8 @@ async fn the_vendors_stop_script_runs_only_if_it_spares_others() {
         let begin = ["sh", "-c", begin];
         let begun = lab.run_as_database(host, work.clone(), &begin, NOTICE_LIMIT).await?;
         ensure!(begun.is_success(), "{begun:?}");
-        lab.wait_against(TO, &CANARY, &["GF0513", &host.name, "would also end process"]).await?;
+        lab.wait_preflight_refusal(TO, &CANARY, &["GF0513", &host.name, "would also end process"])
+            .await?;
         let end = ["sh", "-c", "kill $(cat other.pid)"];
         lab.run_as_database(host, work, &end, NOTICE_LIMIT).await?;
         whole_rollout(lab, &[]).await.map(drop)

@@ -14,7 +14,7 @@ const VERSIONS: [&str; 2] = ["3.00.4.1", "3.00.5"];
 
 /// Types what the page for strangers says. None where there are no networks to be had.
 fn trial(folder: &Path, [old, new]: [PathBuf; 2], more: &[&str]) -> anyhow::Result<Option<Trial>> {
-    if !suite::may_make_networks() {
+    if !suite::can_create_networks() {
         return Ok(None);
     }
     let mut lab = Command::new(Binaries::ensure()?.lab());
@@ -32,13 +32,13 @@ fn trial(folder: &Path, [old, new]: [PathBuf; 2], more: &[&str]) -> anyhow::Resu
 
 fn of_stand_in() -> anyhow::Result<[PathBuf; 2]> {
     let packages = Packages::ensure(&Binaries::ensure()?)?;
-    Ok(VERSIONS.map(|version| packages.zip(&Release::of(version).expect("it is modelled"))))
+    Ok(VERSIONS.map(|version| packages.zip(&Release::find(version).expect("it is modelled"))))
 }
 
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 fn our_beliefs_are_what_the_stand_in_shows() -> anyhow::Result<()> {
-    let folder = lab::temporary("grayfin-")?;
+    let folder = lab::temp_lab_dir("grayfin-")?;
     let Some(trial) = trial(folder.path(), of_stand_in()?, &[])? else { return Ok(()) };
     ensure!(trial.failures.is_empty() && trial.compare() == (vec![], vec![]), "{}", trial.replay());
     Ok(())
@@ -47,7 +47,7 @@ fn our_beliefs_are_what_the_stand_in_shows() -> anyhow::Result<()> {
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 fn one_host_shows_all_but_the_upgrade() -> anyhow::Result<()> {
-    let folder = lab::temporary("grayfin-")?;
+    let folder = lab::temp_lab_dir("grayfin-")?;
     let Some(trial) = trial(folder.path(), of_stand_in()?, &["--one-host"])? else { return Ok(()) };
     ensure!(trial.failures.is_empty() && trial.compare().0.is_empty(), "{}", trial.replay());
     ensure!(trial.questions["outlives-agent"].holds == Some(true), "{}", trial.replay());
@@ -57,7 +57,7 @@ fn one_host_shows_all_but_the_upgrade() -> anyhow::Result<()> {
 #[test]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 fn the_second_package_contradicts_what_its_kept_trial_does() -> anyhow::Result<()> {
-    let folder = lab::temporary("grayfin-")?;
+    let folder = lab::temp_lab_dir("grayfin-")?;
     let packed = Command::new(Binaries::ensure()?.folder.join("second"))
         .arg("pack")
         .arg(folder.path())

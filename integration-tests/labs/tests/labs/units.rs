@@ -97,7 +97,7 @@ async fn install(lab: &Lab) -> anyhow::Result<()> {
                 "LoadState=loaded\nActiveState=active\nUnitFileState=enabled\nMainPID=0\n\
                  ExecStart=cd {} && setsid {}sh {script}\n",
                 work.display(),
-                lab.as_database(host)
+                lab.database_user_prefix(host)
             );
             fs::write(home.join("units").join(unit), text)?;
         }
@@ -167,7 +167,7 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
             "ledger.finished.backup.after",
             "act.execute.upgrade.before",
         ];
-        let hosts = lab.stand_at(&places).await?;
+        let hosts = lab.arm_stop_points(&places).await?;
         let before: BTreeMap<u8, usize> = hosts
             .iter()
             .map(|host| Ok((*host, started(lab, *host)?)))
@@ -175,13 +175,13 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
 
-        lab.wait_agent_stands(hosts[0]).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
         rounds(lab, hosts[0]).await?;
         ensure_down(lab, hosts[0])?;
-        lab.agent_goes_on(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
 
         // With its backup taken the machine loses its power; at the boot the units are masked.
-        lab.wait_agent_stands(hosts[1]).await?;
+        lab.wait_agent_stopped(hosts[1]).await?;
         let name = lab.host(hosts[1])?.name.clone();
         lab.kill(&Target::Host(hosts[1])).await?;
         lab.switch_on(&name).await?;
@@ -190,11 +190,11 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
         ensure_down(lab, hosts[1])?;
         lab.restart_agent(hosts[1]).await?;
 
-        lab.wait_agent_stands(hosts[2]).await?;
+        lab.wait_agent_stopped(hosts[2]).await?;
         rounds(lab, hosts[2]).await?;
         ensure_down(lab, hosts[2])?;
-        lab.agent_goes_on(hosts[2]).await?;
-        lab.ensure_good_end(&id, TO, observer).await?;
+        lab.resume_agent(hosts[2]).await?;
+        lab.ensure_eventual_success(&id, TO, observer).await?;
         for host in &hosts {
             ensure!(
                 before.get(host) == Some(&started(lab, *host)?),

@@ -4,7 +4,7 @@
 use anyhow::{Context, ensure};
 use grayfin_types::{Code, rollout::RolloutState};
 use integration_tests::binaries::Binaries;
-use integration_tests::load::run_somewhere;
+use integration_tests::load::run_on_any;
 use integration_tests::packages::Packages;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, Refusal, TO};
 use integration_tests::{Lab, Options, wait};
@@ -19,7 +19,7 @@ const MORE: [&str; 6] =
 
 /// Puts the package of a build into every host's folder, beside those that labs have anyway.
 pub(crate) async fn put_package(lab: &Lab, version: &str) -> anyhow::Result<()> {
-    let release = Release::of(version).with_context(|| format!("`{version}` is not modelled"))?;
+    let release = Release::find(version).with_context(|| format!("`{version}` is not modelled"))?;
     let packages = tokio::task::spawn_blocking(|| Packages::ensure(&Binaries::ensure()?)).await??;
     for host in &lab.topology().hosts {
         let path = lab.paths().packages(&host.name).join(release.zip_name());
@@ -43,8 +43,8 @@ async fn a_jit_build_takes_no_plain_package_and_the_traps_of_the_path_are_named(
             .await?;
 
         let assessed = lab.cli(&["assess", "--to", JIT]).await?;
-        let said = suite::words(&assessed);
-        suite::say(&said);
+        let said = suite::combined_output(&assessed);
+        suite::print_line(&said);
         ensure!(assessed.code == Some(0), "something must be mended first: {said}");
         for trap in ["RISK", "users and rights", "the way back", "do "] {
             ensure!(said.contains(trap), "`{trap}` is not named: {said}");
@@ -80,21 +80,21 @@ async fn each_engine_in_use_is_tested_and_a_row_that_one_of_them_loses_halts_the
     suite::in_lab(&options, async |lab| {
         let nodes = lab.data_nodes()?;
         for make in SITE {
-            run_somewhere(&nodes, make).await.map_err(anyhow::Error::msg)?;
+            run_on_any(&nodes, make).await.map_err(anyhow::Error::msg)?;
         }
-        let host = *lab.order().await?.first().context("a host")?;
+        let host = *lab.host_order().await?.first().context("a host")?;
         lab.restart_agent_with_stops(host, &["ledger.ended.up.after".to_owned()]).await?;
         lab.wait_hosts_connected().await?;
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
-        lab.wait_agent_stands(host).await?;
-        lab.deletes_rows();
+        lab.wait_agent_stopped(host).await?;
+        lab.expect_row_loss();
         wait::until("rows to be deleted", NOTICE_LIMIT, || async {
-            run_somewhere(&nodes, &format!("delete from {FIRST_ROWS}")).await
+            run_on_any(&nodes, &format!("delete from {FIRST_ROWS}")).await
         })
         .await?;
-        lab.agent_goes_on(host).await?;
+        lab.resume_agent(host).await?;
         lab.wait_halted(&id, &["GF0901", "acknowledged row(s) are missing: epoch", "in TSDB"])
             .await?;
         lab.steer("abort", &id).await?;

@@ -16,7 +16,7 @@ use grayfin_types::{
     host_sequence::SequenceState,
     rollout::{HostPhase, LockStatus, RolloutState, RolloutStatus},
 };
-use integration_tests::load::run_somewhere;
+use integration_tests::load::run_on_any;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, Refusal, TO};
 use integration_tests::{Lab, Options, wait};
 use standin::config::Role;
@@ -78,10 +78,10 @@ fn ensure_chain(lines: &[String]) -> anyhow::Result<Vec<Event>> {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn recovering_chunks_are_waited_for_and_two_watchers_see_the_same() {
     suite::in_lab(&options(), async |lab| {
-        let first = lab.order().await?[0];
+        let first = lab.host_order().await?[0];
         let data = lab.alias(first, Role::DataNode)?;
         let _rows = lab.write_rows().await?;
-        lab.fault(&data, Kind::NeverFinishRecovery, "")?;
+        lab.inject_fault(&data, Kind::NeverFinishRecovery, "")?;
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         let (one, two) = (Watcher::start(lab, &id, 1)?, Watcher::start(lab, &id, 1)?);
@@ -98,7 +98,7 @@ async fn recovering_chunks_are_waited_for_and_two_watchers_see_the_same() {
             "{status:?}"
         );
         ensure!(phase_of(&status, lab, first)? == HostPhase::Recovering, "{status:?}");
-        let explained = suite::words(&lab.cli(&["explain", &id]).await?);
+        let explained = suite::combined_output(&lab.cli(&["explain", &id]).await?);
         ensure!(explained.contains("GF0405") && explained.contains(&reason.subject), "{explained}");
         // Pausing now stops it between two hosts.
         lab.steer("pause", &id).await?;
@@ -108,11 +108,11 @@ async fn recovering_chunks_are_waited_for_and_two_watchers_see_the_same() {
             phase_of(status, lab, first).is_ok_and(|phase| phase == HostPhase::Done)
         })
         .await?;
-        let locks: Vec<LockStatus> = lab.ask(&["lock", "show", "--json"]).await?;
+        let locks: Vec<LockStatus> = lab.cli_json(&["lock", "show", "--json"]).await?;
         ensure!(locks.iter().all(|lock| lock.state == "none"), "{locks:?}");
-        let paused = lab.rollout(&id).await?;
+        let paused = lab.rollout_status(&id).await?;
         ensure!(paused.state == RolloutState::Paused, "{}", suite::summary(&paused));
-        let disturbed = observer.report().disturbed(&lab.cluster().name);
+        let disturbed = observer.report().downtime_by_host(&lab.cluster().name);
         let disturbed: Vec<_> = disturbed.iter().filter(|(_, spans)| !spans.is_empty()).collect();
         ensure!(
             disturbed.len() == 1,
@@ -146,7 +146,7 @@ async fn churn(lab: &Lab, ends: Arc<AtomicBool>, made: Arc<AtomicU64>) -> anyhow
                 t = table(1:0, [`part, `x], [INT, INT]); \
                 db.createPartitionedTable(t, `rows, `part)";
     let mut nodes = lab.data_nodes()?;
-    run_somewhere(&nodes, make).await.map_err(anyhow::Error::msg)?;
+    run_on_any(&nodes, make).await.map_err(anyhow::Error::msg)?;
     let mut part = 0_usize;
     while !ends.load(Ordering::Relaxed) {
         part += 1;
@@ -154,13 +154,13 @@ async fn churn(lab: &Lab, ends: Arc<AtomicBool>, made: Arc<AtomicU64>) -> anyhow
             "tableInsert(loadTable(\"dfs://churn\", \"rows\"), table(take({part}, 5) as part, 1..5 as x))"
         );
         nodes.rotate_left(1);
-        if run_somewhere(&nodes, &rows).await.is_ok() {
+        if run_on_any(&nodes, &rows).await.is_ok() {
             made.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(old) = part.checked_sub(5).filter(|old| *old > 0) {
             let drop = format!("dropPartition(database(\"dfs://churn\"), {old}, \"rows\")");
             // One that was not made, or that nobody dropped now, stays.
-            run_somewhere(&nodes, &drop).await.ok();
+            run_on_any(&nodes, &drop).await.ok();
         }
     }
     Ok(())
@@ -200,7 +200,7 @@ async fn a_stream_table_is_accepted_by_name_and_partitions_come_and_go() {
         lab.ensure_succeeded(&id, TO, &seen).await?;
         lab.ensure_restarts(&seen, &[])?;
         let made = made.load(Ordering::Relaxed);
-        suite::say(&format!("{made} partitions came"));
+        suite::print_line(&format!("{made} partitions came"));
         ensure!(made > 20, "only {made} partitions were made: that is no load");
         Ok(())
     })
@@ -212,7 +212,7 @@ async fn a_stream_table_is_accepted_by_name_and_partitions_come_and_go() {
 async fn a_host_that_is_down_longer_than_the_recovery_wait_is_recovered_from() {
     let controller_cfg = vec![suite::short_recovery_wait()];
     suite::in_lab(&Options { controller_cfg, ..options() }, async |lab| {
-        let hosts = lab.stand_at(&["act.execute.upgrade.before"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.upgrade.before"]).await?;
         let first = hosts[0];
         for host in &hosts {
             chunks_on_a_volume(lab, *host, EMPTY).await?;
@@ -223,14 +223,14 @@ async fn a_host_that_is_down_longer_than_the_recovery_wait_is_recovered_from() {
         let (_, before) = copies(lab).await?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &allow).await?;
-        lab.wait_agent_stands(first).await?;
+        lab.wait_agent_stopped(first).await?;
         let begun = wait::until("DolphinDB to copy replicas", NOTICE_LIMIT, || async {
             let (_, begun) = copies(lab).await.map_err(|error| format!("{error:#}"))?;
             if begun > before { Ok(begun - before) } else { Err("it copies none".to_owned()) }
         })
         .await?;
-        suite::say(&format!("{begun} copies were begun while the host was down"));
-        lab.agent_goes_on(first).await?;
+        suite::print_line(&format!("{begun} copies were begun while the host was down"));
+        lab.resume_agent(first).await?;
         let seen = lab.wait_succeeded(&id, TO, observer).await?;
         lab.ensure_restarts(&seen, &[])
     })
@@ -243,14 +243,14 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
     // What does not start is not tried again and again here, nor for minutes. Others start within seconds.
     let policy_cfg = ["start_attempts=1", "start_timeout_ms=30000"].map(str::to_owned).to_vec();
     suite::in_lab(&Options { policy_cfg, ..options() }, async |lab| {
-        let hosts = lab.stand_at(&["act.execute.backup.after"]).await?;
+        let hosts = lab.arm_stop_points(&["act.execute.backup.after"]).await?;
         let first = hosts[0];
         // Aborted with everything stopped and nothing replaced: the host comes back as it was.
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
-        lab.wait_agent_stands(first).await?;
+        lab.wait_agent_stopped(first).await?;
         lab.steer("abort", &id).await?;
-        lab.agent_goes_on(first).await?;
+        lab.resume_agent(first).await?;
         let ended = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
         ensure!(ended.state == RolloutState::Aborted, "{}", suite::summary(&ended));
         lab.steer_refused("resume", &id).await?;
@@ -258,7 +258,7 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
         let seen = observer.stop();
         ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
         let names: BTreeSet<&str> = seen
-            .nodes_that_changed()
+            .changed_nodes()
             .iter()
             .filter_map(|a| seen.node(a))
             .map(|n| n.host.as_str())
@@ -268,10 +268,10 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
             ensure!(version == FROM, "`{alias}` answers {version} after an abort");
         }
         // A new version that does not start: there is no way back, the lock stays, a person helps.
-        let hosts = lab.order().await?;
+        let hosts = lab.host_order().await?;
         let first = hosts[0];
         let data = lab.alias(first, Role::DataNode)?;
-        lab.fault(&data, Kind::RefuseStartVersion, TO)?;
+        lab.inject_fault(&data, Kind::RefuseStartVersion, TO)?;
         let observer = lab.observer()?;
         let id = lab.start_in_order(&hosts, TO, &CANARY).await?;
         let halted = lab.wait_state(&id, RolloutState::Halted).await?;
@@ -280,21 +280,21 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
         let forward_only =
             matches!(&run.sequence, Some(SequenceState::Failed { first_start: true, .. }));
         ensure!(forward_only, "{}", suite::summary(&halted));
-        let explained = suite::words(&lab.cli(&["explain", &id]).await?);
+        let explained = suite::combined_output(&lab.cli(&["explain", &id]).await?);
         ensure!(explained.contains("retry"), "{explained}");
         let refused = lab.cli(&["rollout", "rollback-host", &id, "--reason", "a test"]).await?;
         ensure!(
             refused.code == Some(1),
             "a rollback after the first start: {}",
-            suite::words(&refused)
+            suite::combined_output(&refused)
         );
         lab.clear_fault(&data, Kind::RefuseStartVersion)?;
         // Given up now, the host comes up with the new version; the next rollout would do the others.
         lab.steer("abort", &id).await?;
         let ended = lab.wait_rollout(&id, ROLLOUT_LIMIT).await?;
         ensure!(ended.state == RolloutState::Aborted, "{}", suite::summary(&ended));
-        lab.wait_runs(first, TO).await?;
-        let due = lab.due(TO, &CANARY).await?;
+        lab.wait_host_version(first, TO).await?;
+        let due = lab.pending_hosts(TO, &CANARY).await?;
         ensure!(!due.contains(&first), "host {first} would be upgraded again: {due:?}");
         let seen = observer.stop();
         ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
@@ -353,16 +353,16 @@ async fn a_member_of_a_raft_group_catches_up_before_the_next_host_goes_down() {
     suite::in_lab(&options, async |lab| {
         lab.wait_ready(TO, &CANARY).await?;
         let nodes = lab.data_nodes()?;
-        wait::until("a table of the group", NOTICE_LIMIT, || run_somewhere(&nodes, KEPT)).await?;
-        let first = lab.order().await?[0];
+        wait::until("a table of the group", NOTICE_LIMIT, || run_on_any(&nodes, KEPT)).await?;
+        let first = lab.host_order().await?[0];
         let data = lab.alias(first, Role::DataNode)?;
-        lab.fault(&data, Kind::SlowCatchUp, "3600000")?;
+        lab.inject_fault(&data, Kind::SlowCatchUp, "3600000")?;
         let written = Arc::new(AtomicU64::new(0));
         let (count, writers) = (Arc::clone(&written), nodes.clone());
         let writer = tokio::spawn(async move {
             loop {
                 // Only the group's leader takes it, and that changes.
-                if run_somewhere(&writers, ORDER).await.is_ok() {
+                if run_on_any(&writers, ORDER).await.is_ok() {
                     count.fetch_add(1, Ordering::Relaxed);
                 }
                 tokio::time::sleep(Duration::from_millis(200)).await;
@@ -384,7 +384,13 @@ async fn a_member_of_a_raft_group_catches_up_before_the_next_host_goes_down() {
         })
         .await?;
         ensure!(
-            lab.rollout(&id).await?.hosts.iter().filter(|it| it.started_ms.is_some()).count() == 1
+            lab.rollout_status(&id)
+                .await?
+                .hosts
+                .iter()
+                .filter(|it| it.started_ms.is_some())
+                .count()
+                == 1
         );
         lab.clear_fault(&data, Kind::SlowCatchUp)?;
         let seen = lab.wait_succeeded(&id, TO, observer).await?;

@@ -22,79 +22,79 @@ fn options() -> Options {
 
 async fn types(lab: &Lab, command: &[&str]) -> anyhow::Result<()> {
     let done = lab.cli(command).await?;
-    ensure!(done.code == Some(0), "{}", suite::words(&done));
+    ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     Ok(())
 }
 
 /// Logs in at one coordinator, and returns the address of its page.
 async fn log_in(lab: &Lab, browser: &Browser, coordinator: u8) -> anyhow::Result<String> {
     let address = &lab.coordinator(coordinator)?.address;
-    let link: Value = lab.ask(&["web", "login", "--json", "--coordinators", address]).await?;
+    let link: Value = lab.cli_json(&["web", "login", "--json", "--coordinators", address]).await?;
     let link = link["url"].as_str().context("a link")?;
     browser.open(link).await?;
     browser.run("document.querySelector('button').click()").await?;
-    browser.shows(&["Clusters", "Log out"]).await?;
+    browser.wait_for_text(&["Clusters", "Log out"]).await?;
     Ok(link.split_once("/login/").context("a secret")?.0.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_browser_follows_a_rollout_that_waits_halts_and_ends_and_says_when_it_is_old() {
-    if !browser::installed(&["chromedriver"]) {
+    if !browser::are_installed(&["chromedriver"]) {
         return;
     }
     suite::in_lab(&Options { coordinators: 3, hosts: 4, ..options() }, async |lab| {
         let browser = Browser::start().await?;
         // It does not lead.
         let page = log_in(lab, &browser, 2).await?;
-        browser.shows(&["11 of 11 nodes up", FROM]).await?;
-        let hosts = lab.order().await?;
+        browser.wait_for_text(&["11 of 11 nodes up", FROM]).await?;
+        let hosts = lab.host_order().await?;
         let (failing, dying) =
             (lab.alias(hosts[2], Role::DataNode)?, lab.alias(hosts[3], Role::DataNode)?);
-        lab.fault(&failing, Kind::RefuseStartVersion, TO)?;
+        lab.inject_fault(&failing, Kind::RefuseStartVersion, TO)?;
         lab.wait_ready(TO, &CANARY).await?;
         let id =
             lab.start_rollout(TO, &[&CANARY[..], &["--pause-after", "first"]].concat()).await?;
-        browser.shows(&[&format!("trade to {TO}")]).await?;
+        browser.wait_for_text(&[&format!("trade to {TO}")]).await?;
         browser.open(&format!("{page}/rollout/{id}")).await?;
         browser.run("window.loadedOnce = true").await?;
-        browser.shows(&["paused", "It can wait until the morning."]).await?;
+        browser.wait_for_text(&["paused", "It can wait until the morning."]).await?;
 
         lab.kill(&Target::Node(dying.clone())).await?;
         types(lab, &["rollout", "resume", &id, "--reason", MARKUP]).await?;
-        browser.shows(&["needs you", "What is wrong", &dying]).await?;
-        browser.look("waits").await?;
+        browser.wait_for_text(&["needs you", "What is wrong", &dying]).await?;
+        browser.check_layout("waits").await?;
         lab.restart(&Target::Node(dying)).await?;
-        browser.shows(&["healthy for"]).await?;
-        browser.look("works").await?;
+        browser.wait_for_text(&["healthy for"]).await?;
+        browser.check_layout("works").await?;
 
         lab.wait_state(&id, RolloutState::Halted).await?;
         let retry = format!("grayfin rollout retry {id}");
         browser
-            .shows(&["halted", "The database serves: test writes go on", &failing, &retry])
+            .wait_for_text(&["halted", "The database serves: test writes go on", &failing, &retry])
             .await?;
-        browser.look("halted").await?;
+        browser.check_layout("halted").await?;
         lab.clear_fault(&failing, Kind::RefuseStartVersion)?;
         lab.steer("retry", &id).await?;
         lab.kill(&Target::Coordinator(1)).await?;
         lab.wait_state(&id, RolloutState::Succeeded).await?;
-        browser.shows(&["succeeded", "0 lost"]).await?;
+        browser.wait_for_text(&["succeeded", "0 lost"]).await?;
         ensure!(browser.run("return window.loadedOnce").await? == true, "it was loaded again");
 
         let file = lab.paths().root().join("report.html").display().to_string();
         types(lab, &["rollout", "report", &id, "--output", &file]).await?;
         browser.open(&format!("file://{file}")).await?;
-        browser.shows(&["succeeded", "Hash of the log", MARKUP]).await?;
-        browser.look("report").await?;
+        browser.wait_for_text(&["succeeded", "Hash of the log", MARKUP]).await?;
+        browser.check_layout("report").await?;
         browser.open(&format!("{page}/cluster/trade")).await?;
-        browser.shows(&["11 of 11 nodes up", TO, &id]).await?;
-        browser.look("cluster").await?;
+        browser.wait_for_text(&["11 of 11 nodes up", TO, &id]).await?;
+        browser.check_layout("cluster").await?;
         ensure!(browser.errors().await? == json!([]), "the browser has complained");
 
         lab.kill(&Target::Coordinator(3)).await?;
-        browser.shows(&["No news from the leading coordinator"]).await?;
+        browser.wait_for_text(&["No news from the leading coordinator"]).await?;
         lab.kill(&Target::Coordinator(2)).await?;
-        browser.shows(&["this page is old"]).await
+        browser.wait_for_text(&["this page is old"]).await
     })
     .await;
 }
@@ -102,7 +102,7 @@ async fn a_browser_follows_a_rollout_that_waits_halts_and_ends_and_says_when_it_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_browser_shows_a_fleet_with_its_waves_windows_and_freezes() {
-    if !browser::installed(&["chromedriver"]) {
+    if !browser::are_installed(&["chromedriver"]) {
         return;
     }
     suite::in_lab(&Options { clusters: 2, ..options() }, async |lab| {
@@ -122,11 +122,11 @@ async fn a_browser_shows_a_fleet_with_its_waves_windows_and_freezes() {
         let browser = Browser::start().await?;
         let page = log_in(lab, &browser, 1).await?;
         types(lab, &["fleet", "start", "--to", TO, "--strategy", "careful", "--yes"]).await?;
-        browser.shows(&["running", "host 2 of 3"]).await?;
-        browser.look("clusters").await?;
+        browser.wait_for_text(&["running", "host 2 of 3"]).await?;
+        browser.check_layout("clusters").await?;
         browser.open(&format!("{page}/fleet")).await?;
-        browser.shows(&["to be approved", "grayfin fleet approve", MARKUP]).await?;
-        browser.look("fleet").await?;
+        browser.wait_for_text(&["to be approved", "grayfin fleet approve", MARKUP]).await?;
+        browser.check_layout("fleet").await?;
         browser.run("document.querySelector('input').value = 'env=prod'; document.querySelector('.find').submit()").await?;
         let clusters = "return location.search && document.querySelectorAll('#list .row').length";
         wait::until_true("one cluster to be found", NOTICE_LIMIT, || async { browser.run(clusters).await.is_ok_and(|it| it == 1) }).await?;
@@ -139,7 +139,7 @@ async fn a_browser_shows_a_fleet_with_its_waves_windows_and_freezes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_browser_follows_a_rollout_over_tls_and_in_chinese() {
-    if !browser::installed(&["chromedriver"]) {
+    if !browser::are_installed(&["chromedriver"]) {
         return;
     }
     suite::in_lab(&options(), async |lab| {
@@ -151,19 +151,21 @@ async fn a_browser_follows_a_rollout_over_tls_and_in_chinese() {
         let page = log_in(lab, &browser, 1).await?;
         ensure!(page.starts_with("https://"), "{page}");
         browser.run("document.querySelector('#language').click()").await?;
-        browser.shows(&["集群", "English"]).await?;
-        let failing = lab.alias(lab.order().await?[1], Role::DataNode)?;
-        lab.fault(&failing, Kind::RefuseStartVersion, TO)?;
+        browser.wait_for_text(&["集群", "English"]).await?;
+        let failing = lab.alias(lab.host_order().await?[1], Role::DataNode)?;
+        lab.inject_fault(&failing, Kind::RefuseStartVersion, TO)?;
         lab.wait_ready(TO, &CANARY).await?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         browser.open(&format!("{page}/rollout/{id}")).await?;
-        browser.shows(&["需要你处理", "第 2 台，共 3 台"]).await?;
-        browser.look("waits-zh").await?;
+        browser.wait_for_text(&["需要你处理", "第 2 台，共 3 台"]).await?;
+        browser.check_layout("waits-zh").await?;
         lab.wait_state(&id, RolloutState::Halted).await?;
-        browser.shows(&["已停住", "可以等到早上", &format!("grayfin rollout retry {id}")]).await?;
-        browser.look("halted-zh").await?;
+        browser
+            .wait_for_text(&["已停住", "可以等到早上", &format!("grayfin rollout retry {id}")])
+            .await?;
+        browser.check_layout("halted-zh").await?;
         browser.open(&format!("{page}/fleet")).await?;
-        browser.look("fleet-zh").await
+        browser.check_layout("fleet-zh").await
     })
     .await;
 }
@@ -178,7 +180,7 @@ async fn promtool(folder: &Path, arguments: &[&str]) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn prometheus_reads_what_the_shipped_rules_and_board_ask_for() {
-    if !browser::installed(&["prometheus", "promtool"]) {
+    if !browser::are_installed(&["prometheus", "promtool"]) {
         return;
     }
     suite::in_lab(&options(), async |lab| {
@@ -198,8 +200,9 @@ async fn prometheus_reads_what_the_shipped_rules_and_board_ask_for() {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let failing = lab.alias(*lab.order().await?.first().context("a host")?, Role::DataNode)?;
-        lab.fault(&failing, Kind::RefuseStartVersion, TO)?;
+        let failing =
+            lab.alias(*lab.host_order().await?.first().context("a host")?, Role::DataNode)?;
+        lab.inject_fault(&failing, Kind::RefuseStartVersion, TO)?;
         lab.wait_ready(TO, &CANARY).await?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         lab.wait_state(&id, RolloutState::Halted).await?;
@@ -215,7 +218,7 @@ async fn prometheus_reads_what_the_shipped_rules_and_board_ask_for() {
             wait::until(&format!("samples of {query}"), NOTICE_LIMIT, || async {
                 let url = format!("http://{host}:7433/api/v1/query?query={form}");
                 let request = Request::get(url).body(String::new()).map_err(|e| e.to_string())?;
-                let answer = browser::ask(request).await.map_err(|e| format!("{e:#}"))?;
+                let answer = browser::send_json(request).await.map_err(|e| format!("{e:#}"))?;
                 answer["data"]["result"].get(0).map(drop).ok_or_else(|| answer.to_string())
             })
             .await?;

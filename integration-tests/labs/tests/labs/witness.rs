@@ -36,7 +36,7 @@ async fn is_mentioned(lab: &Lab, words: &[&str]) -> anyhow::Result<()> {
             .map(|it| format!("{}: {}", it.subject, it.value))
             .collect();
         let told = seen.iter().any(|line| words.iter().all(|word| line.contains(word)));
-        let against = suite::against(&answer);
+        let against = suite::blocking_reasons(&answer);
         if told && answer.ready { Ok(()) } else { Err(format!("{seen:?}; {against:?}")) }
     })
     .await
@@ -143,7 +143,7 @@ async fn an_account_that_su_refuses_is_missed() {
         let command = "start_controller = [\"su\", \"ddb\", \"-c\", \"sh startController.sh\"]";
         std::fs::write(&config, with(command))?;
         lab.restart_agent(1).await?;
-        lab.wait_against(TO, &CANARY, &["GF0316", "starts with `su`"]).await?;
+        lab.wait_preflight_refusal(TO, &CANARY, &["GF0316", "starts with `su`"]).await?;
         std::fs::write(&config, was)?;
         lab.restart_agent(1).await?;
         lab.wait_ready(TO, &CANARY).await?;
@@ -160,7 +160,7 @@ async fn names_and_ports_that_mean_something_else_by_now_are_missed() {
     suite::in_lab(&options, async |lab| {
         lab.wait_ready(TO, &CANARY).await?;
         let observer = lab.observer()?;
-        let usual = lab.usual_names();
+        let usual = lab.default_hosts_file();
         let (own, other) = (lab.host(1)?, lab.host(2)?);
         let controller = lab.alias(1, Role::Controller)?;
         let without = |host: &integration_tests::topology::Host| {
@@ -176,9 +176,9 @@ async fn names_and_ports_that_mean_something_else_by_now_are_missed() {
                 [other.node_name(), "this machine itself".to_owned()],
             ),
         ] {
-            lab.set_names(1, &names)?;
-            lab.wait_against(TO, &CANARY, &["host-checks", &words[0], &words[1]]).await?;
-            lab.set_names(1, &usual)?;
+            lab.write_hosts_file(1, &names)?;
+            lab.wait_preflight_refusal(TO, &CANARY, &["host-checks", &words[0], &words[1]]).await?;
+            lab.write_hosts_file(1, &usual)?;
             lab.wait_ready(TO, &CANARY).await?;
         }
 
@@ -209,7 +209,7 @@ async fn a_dead_address_beside_a_good_one_silences_no_node() {
         }
         for (dead, name) in [(six, own), (six, other), (&four, other)] {
             let name = name.node_name();
-            lab.set_names(1, &format!("{dead} {name}\n{}", lab.usual_names()))?;
+            lab.write_hosts_file(1, &format!("{dead} {name}\n{}", lab.default_hosts_file()))?;
             let all = lab.shell(1, &format!("getent ahosts {name}")).await?;
             ensure!(all.starts_with(&format!("{dead} ")), "the dead address comes first: {all}");
             lab.restart_agent(1).await?;

@@ -167,7 +167,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
                     proof: None,
                     floor: Token(floor.into()),
                     open_lock: None,
-                    readmitted: (taken > 0).then(|| act(taken)),
+                    readmitted: (taken > 0).then(|| enrolment_id(taken)),
                     own: Token(0),
                     promised_for: BTreeMap::new(),
                     lost: None,
@@ -175,7 +175,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
             })
         }
         OperatorAction::Allot(of, to) => {
-            let rollout = state.active(&cluster(of))?.id.clone();
+            let rollout = state.active_rollout(&cluster(of))?.id.clone();
             Cmd::AllotToken { rollout, host: host(to) }
         }
         OperatorAction::Abandon(of) => {
@@ -217,7 +217,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
         OperatorAction::Operator(of, act) => Cmd::Control(control(state, of, act)?),
         OperatorAction::Promise { .. }
         | OperatorAction::Answer { .. }
-        | OperatorAction::Report { .. } => heard(deed)?,
+        | OperatorAction::Report { .. } => agent_command(deed)?,
         OperatorAction::Go(of, by) => {
             let held = held(of)?;
             Cmd::Go(PermitDecision {
@@ -234,7 +234,7 @@ pub(crate) fn command(state: &State, deed: OperatorAction) -> Option<Cmd> {
 }
 
 /// Builds the real command for a host agent's message.
-fn heard(deed: OperatorAction) -> Option<Cmd> {
+fn agent_command(deed: OperatorAction) -> Option<Cmd> {
     Some(match deed {
         OperatorAction::Promise { host: by, of, token, yes, position } => {
             Cmd::RecordPromise(PromiseAnswered {
@@ -259,7 +259,7 @@ fn heard(deed: OperatorAction) -> Option<Cmd> {
                 why: String::new(),
                 ledger_position: position.into(),
                 chain: String::new(),
-                state: told.map(Told::state),
+                state: told.map(Told::to_state),
             })
         }
         OperatorAction::Report { host: of, token, told, position } => Cmd::Reported {
@@ -269,7 +269,7 @@ fn heard(deed: OperatorAction) -> Option<Cmd> {
                 cluster: None,
                 step: Step::Stop,
                 undo: false,
-                happened: ReportKind::State { state: told.state() },
+                happened: ReportKind::State { state: told.to_state() },
                 seen: String::new(),
                 position: position.into(),
                 chain: String::new(),
@@ -293,7 +293,7 @@ fn heard(deed: OperatorAction) -> Option<Cmd> {
 
 fn control(state: &State, of: u8, act: Act) -> Option<Control> {
     let of = cluster(of);
-    let active = state.active(&of).map(|r| r.id.clone());
+    let active = state.active_rollout(&of).map(|r| r.id.clone());
     let action = match act {
         Act::Pause => ControlAction::Pause,
         Act::Resume => ControlAction::Resume,
@@ -304,7 +304,7 @@ fn control(state: &State, of: u8, act: Act) -> Option<Control> {
         Act::Rollback => ControlAction::RollbackHost,
         Act::Break => ControlAction::BreakLock { token: state.locks.get(&of)?.token },
         Act::Attest(gone) => {
-            let token = operator_actions::tokens_of(state, &host(gone)).into_iter().next()?;
+            let token = operator_actions::known_tokens(state, &host(gone)).into_iter().next()?;
             ControlAction::AttestPoweredOff { host: host(gone), token }
         }
         Act::GiveBack => ControlAction::GiveBack,
@@ -334,6 +334,6 @@ fn ledger_id(of: u8, ledger: u8) -> LedgerId {
 }
 
 /// Names an enrolment as the coordinators do.
-pub(crate) fn act(generation: u8) -> String {
+pub(crate) fn enrolment_id(generation: u8) -> String {
     format!("enrolment {generation}")
 }

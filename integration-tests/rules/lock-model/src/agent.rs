@@ -21,10 +21,10 @@ use grayfin_types::{
 };
 
 use crate::{
-    actions::act,
+    actions::enrolment_id,
     display::{
         Asked, CLUSTERS, GROUP, Message, Told, cluster, cluster_number, cluster_of, host, is_turn,
-        plan, rollout, small, turn,
+        plan, rollout, to_u8, turn,
     },
     intern::{Interner, Memo},
     rules::Rule,
@@ -118,12 +118,12 @@ pub enum Reply {
 impl AgentProcess {
     /// Tokens up to this one are refused.
     pub fn floor(&self) -> u8 {
-        small(self.state.floor.0)
+        to_u8(self.state.floor.0)
     }
 
     /// The open lock's token.
-    pub fn open(&self) -> Option<u8> {
-        self.state.open_lock().map(|token| small(token.0))
+    pub fn open_token(&self) -> Option<u8> {
+        self.state.open_token().map(|token| to_u8(token.0))
     }
 
     /// The cluster whose rollout holds it.
@@ -133,7 +133,7 @@ impl AgentProcess {
 
     /// The number of a cluster's last order.
     pub fn last_order(&self, of: u8) -> u8 {
-        small(self.state.last_order(&cluster(of)).0)
+        to_u8(self.state.last_order_number(&cluster(of)).0)
     }
 
     /// The same of every cluster.
@@ -145,11 +145,11 @@ impl AgentProcess {
     /// The highest authority seen.
     pub fn authority(&self) -> (u8, u8) {
         let known = self.state.authority.as_ref();
-        known.map_or((0, 0), |a| (small(a.incarnation.0), small(a.term.0)))
+        known.map_or((0, 0), |a| (to_u8(a.incarnation.0), to_u8(a.term.0)))
     }
 
     /// The enrolment whose floor it has taken over, by its generation; 0 for none.
-    pub fn taken(&self) -> u8 {
+    pub fn floor_generation(&self) -> u8 {
         let act = self.state.readmitted.as_deref().and_then(|act| act.rsplit_once(' '));
         act.and_then(|(_, generation)| generation.parse().ok()).unwrap_or(0)
     }
@@ -169,14 +169,14 @@ impl AgentProcess {
         if self.state.apply(&entry).is_err() {
             return false;
         }
-        let made = entries::report_of(&host(self.host), self.state.position, "", &entry);
+        let made = entries::entry_report(&host(self.host), self.state.position, "", &entry);
         if let Some(made) = made
             && let ReportKind::State { state } = &made.happened
         {
             let next = self.reports.len().saturating_add(1);
             let counted = u16::try_from(next).unwrap_or(u16::MAX);
             let position = if exact { self.position() } else { counted };
-            let (token, told) = (small(made.token.0), Told::of(state));
+            let (token, told) = (to_u8(made.token.0), Told::from_state(state));
             self.reports.push(Reported { token, told, position });
         }
         if !exact {
@@ -186,7 +186,7 @@ impl AgentProcess {
     }
 
     fn event(&mut self, event: Event, exact: bool) -> bool {
-        let Some(token) = self.state.open_lock() else { return false };
+        let Some(token) = self.state.open_token() else { return false };
         self.write(EntryBody::Sequence { token, event }, exact)
     }
 }
@@ -208,35 +208,35 @@ impl Agents {
     }
 
     /// A host agent with a new ledger.
-    pub fn first(&self, of: u8) -> u32 {
-        self.keep(made(of, 1))
+    pub fn initial(&self, of: u8) -> u32 {
+        self.intern(fresh_agent(of, 1))
     }
 
     /// Returns an interned ledger.
-    pub fn life(&self, number: u32) -> Arc<AgentProcess> {
+    pub fn get(&self, number: u32) -> Arc<AgentProcess> {
         self.lives.value(number)
     }
 
     /// Returns how many distinct ledgers were reached.
-    pub fn met(&self) -> usize {
+    pub fn state_count(&self) -> usize {
         self.lives.len()
     }
 
     /// Applies an input.
-    pub fn happen(&self, life: u32, input: Input) -> (u32, Reply) {
+    pub fn step(&self, life: u32, input: Input) -> (u32, Reply) {
         self.done.get((life, input), || {
-            let before = self.life(life);
+            let before = self.get(life);
             let mut next = AgentProcess::clone(&before);
-            let reply = self.take(&mut next, input);
-            (if next == *before { life } else { self.keep(next) }, reply)
+            let reply = self.handle_input(&mut next, input);
+            (if next == *before { life } else { self.intern(next) }, reply)
         })
     }
 
-    fn keep(&self, life: AgentProcess) -> u32 {
-        self.lives.number(format!("{life:?}"), || life)
+    fn intern(&self, life: AgentProcess) -> u32 {
+        self.lives.intern(format!("{life:?}"), || life)
     }
 
-    fn take(&self, life: &mut AgentProcess, input: Input) -> Reply {
+    fn handle_input(&self, life: &mut AgentProcess, input: Input) -> Reply {
         match input {
             Input::Welcome { incarnation, term } => self.welcome(life, incarnation, term),
             Input::Message(message) => match message.asked {
@@ -246,7 +246,7 @@ impl Agents {
                 }
             },
             Input::Begin => {
-                self.go_on(life, SequenceOutcome::Well, true);
+                self.run_sequence(life, SequenceOutcome::Well, true);
                 Reply::Nothing
             }
             Input::Down => {
@@ -258,7 +258,7 @@ impl Agents {
                 if fate == SequenceOutcome::Restart {
                     life.boot = life.boot.saturating_add(1);
                 }
-                self.go_on(life, fate, false);
+                self.run_sequence(life, fate, false);
                 Reply::Nothing
             }
             Input::TakeFloor { floor, generation, incarnation, term } => {
@@ -266,7 +266,7 @@ impl Agents {
                 Reply::Nothing
             }
             Input::Lose(ledger) => {
-                *life = AgentProcess { boot: life.boot, ..made(life.host, ledger) };
+                *life = AgentProcess { boot: life.boot, ..fresh_agent(life.host, ledger) };
                 Reply::Nothing
             }
         }
@@ -283,7 +283,7 @@ impl Agents {
             reason: String::new(),
             at_ms: 0,
         });
-        match fence::welcome(&life.state, &by, 0, recovery_act.as_ref()) {
+        match fence::check_welcome(&life.state, &by, 0, recovery_act.as_ref()) {
             Ok(None) => Reply::Welcome(true),
             Ok(Some(news)) => Reply::Welcome(life.write(news, self.exact)),
             Err(_) => Reply::Welcome(false),
@@ -292,14 +292,14 @@ impl Agents {
 
     fn take_floor(&self, life: &mut AgentProcess, floor: u8, generation: u8, by: &Authority) {
         let readmit = Readmit {
-            act: act(generation),
+            act: enrolment_id(generation),
             floor: Token(floor.into()),
             closes: None,
             orders: BTreeMap::new(),
             forget: false,
         };
         if let ReadmissionVerdict::Record(body) =
-            fence::readmission(&life.state, by, &readmit, true, &life.boot_id())
+            fence::check_readmission(&life.state, by, &readmit, true, &life.boot_id())
         {
             life.write(*body, self.exact);
         }
@@ -308,7 +308,7 @@ impl Agents {
     fn promise(&self, life: &mut AgentProcess, message: Message, of: u8) -> bool {
         let by = authority(message.incarnation, message.term);
         let token = Token(message.token.into());
-        match fence::promise(&life.state, &by, &cluster(of), token, None) {
+        match fence::check_promise(&life.state, &by, &cluster(of), token, None) {
             PromiseVerdict::Record(_) if self.rule == Some(Rule::PromiseKept) => true,
             PromiseVerdict::Record(body) => life.write(body, self.exact),
             PromiseVerdict::Already => true,
@@ -334,7 +334,7 @@ impl Agents {
             rollout: rollout(of),
             task: task(kind, of, life.host, self.tool),
         };
-        match fence::order(&life.state, &order, &life.boot_id()) {
+        match fence::check_order(&life.state, &order, &life.boot_id()) {
             OrderVerdict::Record(body, answer) => {
                 let (floor, lock) = (life.state.floor, life.state.lock.clone());
                 if !life.write(*body, self.exact) {
@@ -348,11 +348,11 @@ impl Agents {
                     life.state.floor = floor;
                     life.state.lock = lock;
                 }
-                let told = answer.state.as_ref().map(Told::of);
+                let told = answer.state.as_ref().map(Told::from_state);
                 Reply::Order { yes: answer.accepted, told, fresh: answer.accepted }
             }
             OrderVerdict::Repeat(answer) => {
-                let told = answer.state.as_ref().map(Told::of);
+                let told = answer.state.as_ref().map(Told::from_state);
                 Reply::Order { yes: answer.accepted, told, fresh: false }
             }
             OrderVerdict::Refuse(_) => Reply::Order { yes: false, told: None, fresh: false },
@@ -360,14 +360,14 @@ impl Agents {
     }
 
     /// Lets the real sequence run: until it needs a permit, or until it rests.
-    fn go_on(&self, life: &mut AgentProcess, fate: SequenceOutcome, until_go: bool) {
+    fn run_sequence(&self, life: &mut AgentProcess, fate: SequenceOutcome, until_go: bool) {
         let mut outcome = None;
         for _ in 0..TURNS_MAX {
             let boot_id = life.boot_id();
             let Some(lock) = &life.state.lock else { return };
             let seen = Circumstances { boot_id: &boot_id, outcome: outcome.take() };
-            let (down, is_turn) = (lock.disturbed(), lock.is_turn());
-            match host_sequence::next(lock, &seen) {
+            let (down, is_turn) = (lock.is_disturbed(), lock.is_turn());
+            match host_sequence::next_action(lock, &seen) {
                 NextAction::Rest => return,
                 NextAction::Write(event) => {
                     if !life.event(event, self.exact) {
@@ -414,7 +414,7 @@ impl Agents {
     }
 }
 
-fn made(of: u8, ledger: u8) -> AgentProcess {
+fn fresh_agent(of: u8, ledger: u8) -> AgentProcess {
     let id = format!("ledger-{of}-{ledger}").parse().expect("a word is a ledger's id");
     let mut life =
         AgentProcess { host: of, ledger, boot: 1, state: State::default(), reports: Vec::new() };

@@ -5,18 +5,18 @@ use grayfin_coordinator_core::state::LockStage;
 use crate::{
     actions::{Act, OperatorAction},
     agent::{Input, Reply, SequenceOutcome},
-    display::{Told, cluster_number, host_number, small},
+    display::{Told, cluster_number, host_number, to_u8},
     model::{ModelEvent, Protocol},
     rules::Rule,
     world::World,
 };
 
 impl Protocol {
-    pub(crate) fn carry_out(&self, world: &mut World, action: ModelEvent) {
+    pub(crate) fn apply_event(&self, world: &mut World, action: ModelEvent) {
         match action {
             ModelEvent::Deed(group, deed) => {
                 let Some(life) = world.group(group) else { return };
-                let done = self.coordinators.deed(life, deed);
+                let done = self.coordinators.step(life, deed);
                 world.set_group(group, done.life);
                 if let OperatorAction::Operator(_, act) = deed {
                     world.left.acts = world.left.acts.saturating_sub(1);
@@ -32,11 +32,11 @@ impl Protocol {
                 let withdrawn = u8::from(deed == OperatorAction::Withdraw);
                 world.left.withdrawals = world.left.withdrawals.saturating_sub(withdrawn);
                 let Some(life) = world.group(group) else { return };
-                world.set_group(group, self.coordinators.deed(life, deed).life);
+                world.set_group(group, self.coordinators.step(life, deed).life);
             }
             ModelEvent::Lead(group) => {
                 world.left.leads = world.left.leads.saturating_sub(1);
-                self.lead(world, group);
+                self.change_leader(world, group);
             }
             ModelEvent::Hello(group, host) => {
                 let generation = world.host(host).generation;
@@ -50,12 +50,12 @@ impl Protocol {
                 (known.generation, known.disturbed, known.opened_by) = (generation, false, 0);
                 self.hello(world, group, host, generation);
             }
-            ModelEvent::Deliver(message, heard) => *world = self.delivered(world, message, heard),
+            ModelEvent::Deliver(message, heard) => *world = self.deliver(world, message, heard),
             ModelEvent::Report(group, host) => self.report(world, group, host),
             ModelEvent::Go(group, host) => {
                 let Some(life) = world.group(group) else { return };
-                let Some(of) = self.agents.life(world.host(host).life).held_for() else { return };
-                let done = self.coordinators.deed(life, OperatorAction::Go(of, host));
+                let Some(of) = self.agents.get(world.host(host).life).held_for() else { return };
+                let done = self.coordinators.step(life, OperatorAction::Go(of, host));
                 world.set_group(group, done.life);
                 world.host_mut(host).go = done.yes;
             }
@@ -69,11 +69,11 @@ impl Protocol {
                 world.set_group(1, copy);
                 if action == ModelEvent::Restore {
                     world.left.restores = world.left.restores.saturating_sub(1);
-                    world.set_group(1, self.coordinators.deed(copy, OperatorAction::Raise).life);
+                    world.set_group(1, self.coordinators.step(copy, OperatorAction::Raise).life);
                 } else {
                     world.left.clones = world.left.clones.saturating_sub(1);
                 }
-                self.lead(world, 1);
+                self.change_leader(world, 1);
             }
             ModelEvent::Down(_)
             | ModelEvent::Begin(_)
@@ -82,22 +82,22 @@ impl Protocol {
             | ModelEvent::CopyLedger(_)
             | ModelEvent::PutBackLedger(_)
             | ModelEvent::LoseLedger(_)
-            | ModelEvent::PowerOff(_) => self.carry_out_at_host(world, action),
+            | ModelEvent::PowerOff(_) => self.apply_host_event(world, action),
         }
     }
 
-    fn carry_out_at_host(&self, world: &mut World, action: ModelEvent) {
+    fn apply_host_event(&self, world: &mut World, action: ModelEvent) {
         match action {
             ModelEvent::Down(number) => {
                 let host = world.host_mut(number);
                 host.go = false;
-                let (life, _) = self.agents.happen(host.life, Input::Down);
+                let (life, _) = self.agents.step(host.life, Input::Down);
                 host.disturbed |= life != host.life;
                 host.life = life;
             }
             ModelEvent::Begin(number) => {
                 let host = world.host_mut(number);
-                host.life = self.agents.happen(host.life, Input::Begin).0;
+                host.life = self.agents.step(host.life, Input::Begin).0;
             }
             ModelEvent::Finish(number, fate) => {
                 if fate != SequenceOutcome::Well {
@@ -105,7 +105,7 @@ impl Protocol {
                 }
                 let host = world.host_mut(number);
                 host.go = false;
-                host.life = self.agents.happen(host.life, Input::Finish(fate)).0;
+                host.life = self.agents.step(host.life, Input::Finish(fate)).0;
             }
             ModelEvent::Crash(number) => world.host_mut(number).go = false,
             ModelEvent::CopyLedger(number) => {
@@ -146,7 +146,7 @@ impl Protocol {
     fn new_ledger(&self, world: &mut World, number: u8, ledger: u8) {
         Self::end_sessions(world, number);
         let host = world.host_mut(number);
-        host.life = self.agents.happen(host.life, Input::Lose(ledger)).0;
+        host.life = self.agents.step(host.life, Input::Lose(ledger)).0;
     }
 
     /// The host agent's process is another one: what was said to the old one is lost.
@@ -156,9 +156,9 @@ impl Protocol {
         (host.sessions, host.stale_ledger, host.go) = (0, false, false);
     }
 
-    fn lead(&self, world: &mut World, group: u8) {
+    fn change_leader(&self, world: &mut World, group: u8) {
         let Some(life) = world.group(group) else { return };
-        world.set_group(group, self.coordinators.deed(life, OperatorAction::Lead).life);
+        world.set_group(group, self.coordinators.step(life, OperatorAction::Lead).life);
         for host in &mut world.hosts {
             host.sessions &= !(1 << group);
         }
@@ -166,20 +166,20 @@ impl Protocol {
 
     fn report(&self, world: &mut World, group: u8, number: u8) {
         let Some(life) = world.group(group) else { return };
-        let committed = self.coordinators.life(life).committed(number);
-        let agent = self.agents.life(world.host(number).life);
+        let committed = self.coordinators.get(life).committed(number);
+        let agent = self.agents.get(world.host(number).life);
         let next = agent.reports.iter().find(|report| report.position > committed);
         if let Some(report) = next {
             let (token, told, position) = (report.token, report.told, report.position);
             let deed = OperatorAction::Report { host: number, token, told, position };
-            world.set_group(group, self.coordinators.deed(life, deed).life);
+            world.set_group(group, self.coordinators.step(life, deed).life);
         }
     }
 
     fn hello(&self, world: &mut World, group: u8, number: u8, generation: u8) {
         let Some(life) = world.group(group) else { return };
         let host = *world.host(number);
-        let agent = self.agents.life(host.life);
+        let agent = self.agents.get(host.life);
         let (mut ledger, mut position) = (agent.ledger, agent.position());
         if self.rule == Some(Rule::Amnesia) && ledger > 1 {
             (ledger, position) = (1, u16::MAX);
@@ -192,41 +192,42 @@ impl Protocol {
             position: if self.rule == Some(Rule::Amnesia) { u16::MAX } else { position },
             last_orders: agent.last_orders(),
             floor: agent.floor(),
-            taken: agent.taken(),
+            taken: agent.floor_generation(),
         };
-        let done = self.coordinators.deed(life, deed);
+        let done = self.coordinators.step(life, deed);
         world.set_group(group, done.life);
         if !done.yes {
             return;
         }
-        let after = self.coordinators.life(done.life);
+        let after = self.coordinators.get(done.life);
         let (incarnation, term) = after.authority();
-        let (welcomed, reply) = self.agents.happen(host.life, Input::Welcome { incarnation, term });
+        let (welcomed, reply) = self.agents.step(host.life, Input::Welcome { incarnation, term });
         let known = world.host_mut(number);
         known.life = welcomed;
         if reply == Reply::Welcome(true)
             && self.rule != Some(Rule::FloorTaken)
             && let Some((floor, generation)) = after.floor_for(number)
-            && agent.taken() != generation
+            && agent.floor_generation() != generation
         {
             // Taken in durably, and then it says hello again: see the next `Hello`.
             let take = Input::TakeFloor { floor, generation, incarnation, term };
-            known.life = self.agents.happen(welcomed, take).0;
+            known.life = self.agents.step(welcomed, take).0;
             return;
         }
         if reply == Reply::Welcome(true) {
             known.sessions |= 1 << group;
-            known.stale_ledger = after.stale_ledger(number) || after.committed(number) > position;
+            known.stale_ledger =
+                after.has_stale_ledger(number) || after.committed(number) > position;
             known.stale_ledger &= !matches!(self.rule, Some(Rule::Amnesia | Rule::FloorTaken));
         }
     }
 
     /// Breaks the rule that is left out on the coordinators' side.
     pub(crate) fn break_rule(&self, life: u32) -> u32 {
-        let known = self.coordinators.life(life);
+        let known = self.coordinators.get(life);
         let mut deeds = Vec::new();
         for held in known.state.locks.values() {
-            let token = small(held.token.0);
+            let token = to_u8(held.token.0);
             if held.stage != LockStage::Asking {
                 if self.rule == Some(Rule::ReleaseByEvidence) {
                     let (host, told) = (host_number(&held.host), Told::Closed);
@@ -247,6 +248,6 @@ impl Protocol {
                 position: 0,
             }));
         }
-        deeds.into_iter().fold(life, |life, deed| self.coordinators.deed(life, deed).life)
+        deeds.into_iter().fold(life, |life, deed| self.coordinators.step(life, deed).life)
     }
 }

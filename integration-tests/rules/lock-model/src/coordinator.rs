@@ -17,7 +17,7 @@ use crate::{
     actions::{Act, OperatorAction, command},
     display::{
         self, Asked, CLUSTERS, GROUP, Told, cluster, cluster_number, cluster_of, host, host_number,
-        rollout, rollout_number, rollout_of, small,
+        rollout, rollout_number, rollout_of, to_u8,
     },
     intern::{Interner, Memo},
     rules::{Bounds, Rule},
@@ -44,14 +44,14 @@ impl CoordinatorProcess {
     /// The incarnation and term of its orders.
     pub fn authority(&self) -> (u8, u8) {
         let term = self.state.lease.as_ref().map_or(0, |lease| lease.term.0);
-        (small(self.state.incarnation.0), small(term))
+        (to_u8(self.state.incarnation.0), to_u8(term))
     }
 
     /// A cluster's lock: token, host, and whether it is in force or being closed.
     pub fn lock(&self, of: u8) -> Option<(u8, u8, bool)> {
         let held = self.state.locks.get(&cluster(of))?;
         let in_force = held.stage != LockStage::Asking;
-        Some((small(held.token.0), host_number(&held.host), in_force))
+        Some((to_u8(held.token.0), host_number(&held.host), in_force))
     }
 
     /// Tells whether this host's token is held in force, or broken and not closed yet.
@@ -64,20 +64,20 @@ impl CoordinatorProcess {
     }
 
     /// Tells whether a waiting client would run its tool now.
-    pub fn lends(&self) -> bool {
-        self.state.unfinished().any(|turn| {
+    pub fn is_turn_granted(&self) -> bool {
+        self.state.unfinished_rollouts().any(|turn| {
             matches!(turn.state, RolloutState::Running | RolloutState::Paused)
                 && turn.hosts.iter().any(|run| run.is_lent())
         })
     }
 
     /// Tells whether an operator attested that this host is powered off.
-    pub fn gone(&self, of: u8) -> bool {
+    pub fn is_attested_off(&self, of: u8) -> bool {
         self.state.hosts.get(&host(of)).is_some_and(|e| e.gone.is_some())
     }
 
     /// Tells whether the host's agent is told that its ledger is an old one.
-    pub fn stale_ledger(&self, of: u8) -> bool {
+    pub fn has_stale_ledger(&self, of: u8) -> bool {
         self.state.hosts.get(&host(of)).is_some_and(|e| e.stale_ledger.is_some())
     }
 
@@ -85,7 +85,7 @@ impl CoordinatorProcess {
     pub fn floor_for(&self, of: u8) -> Option<(u8, u8)> {
         let enrolment = self.state.hosts.get(&host(of))?;
         let readmit = &enrolment.readmission.as_ref()?.readmit;
-        Some((small(readmit.floor.0), small(enrolment.generation.0)))
+        Some((to_u8(readmit.floor.0), to_u8(enrolment.generation.0)))
     }
 
     /// Returns up to which position this host's reports are in the event log.
@@ -118,17 +118,17 @@ pub struct Coordinators {
 impl Coordinators {
     /// Makes an empty collection.
     pub fn new(exact: bool, rule: Option<Rule>) -> Self {
-        let left_out = rule.map(Rule::in_core).unwrap_or_default();
+        let left_out = rule.map(Rule::core_names).unwrap_or_default();
         Self { lives: Interner::default(), done: Memo::default(), exact, left_out }
     }
 
     /// A group with three hosts, and for each cluster a rollout that has staged and taken its baseline.
-    pub fn first(&self, bounds: &Bounds) -> u32 {
+    pub fn initial(&self, bounds: &Bounds) -> u32 {
         let mut state = State::default();
         let mut take = |cmd| drop(run(&mut state, cmd));
         take(Cmd::Found { group: GROUP.to_owned(), incarnation: Incarnation(1) });
         take(Cmd::Lease { coordinator: 1, term: Term(1) });
-        for (number, serves) in (0..).zip(bounds.serves()) {
+        for (number, serves) in (0..).zip(bounds.cluster_masks()) {
             let hello = OperatorAction::Hello {
                 host: number,
                 serves,
@@ -146,31 +146,31 @@ impl Coordinators {
             start(&mut state, rollout_of(of, false), bounds.tool);
         }
         strip(&mut state, self.exact);
-        self.keep(state)
+        self.intern(state)
     }
 
     /// Returns an interned state.
-    pub fn life(&self, number: u32) -> Arc<CoordinatorProcess> {
+    pub fn get(&self, number: u32) -> Arc<CoordinatorProcess> {
         self.lives.value(number)
     }
 
     /// Returns how many distinct states were reached.
-    pub fn met(&self) -> usize {
+    pub fn state_count(&self) -> usize {
         self.lives.len()
     }
 
     /// Tells whether the client gives its turn back after a signal.
     pub fn trusts_signal(&self) -> bool {
-        rule::set(self.left_out);
-        ToolExit::Signalled.is_proof(&display::turn().tool)
+        rule::set_mutants(self.left_out);
+        ToolExit::Signalled.proves_completion(&display::turn().tool)
     }
 
     /// Applies an action.
-    pub fn deed(&self, life: u32, deed: OperatorAction) -> Done {
+    pub fn step(&self, life: u32, deed: OperatorAction) -> Done {
         self.done.get((life, deed), || {
-            let before = self.life(life);
+            let before = self.get(life);
             let mut state = before.state.clone();
-            rule::set(self.left_out);
+            rule::set_mutants(self.left_out);
             let yes = if let OperatorAction::Operator(of, Act::Start) = deed {
                 start(&mut state, rollout_of(of, true), false)
             } else {
@@ -190,15 +190,15 @@ impl Coordinators {
                 strip(&mut state, self.exact);
             }
             // Most deeds change nothing that counts, which is seen sooner than a state is written out.
-            let next = if state == before.state { life } else { self.keep(state) };
+            let next = if state == before.state { life } else { self.intern(state) };
             Done { life: next, yes }
         })
     }
 
-    fn keep(&self, state: State) -> u32 {
+    fn intern(&self, state: State) -> u32 {
         let text = serde_json::to_string(&state).expect("a state has a JSON form");
-        self.lives.number(text, || {
-            let wants = wants(&state);
+        self.lives.intern(text, || {
+            let wants = outgoing_messages(&state);
             CoordinatorProcess { state, wants }
         })
     }
@@ -233,7 +233,7 @@ fn start(state: &mut State, number: u8, tool: bool) -> bool {
         .values()
         .flat_map(|e| e.outboxes.values().flat_map(|o| o.pending.iter()).map(|o| (&e.host, o)))
         .filter(|(_, order)| order.kind == OrderKind::Stage)
-        .map(|(host, order)| (host_number(host), small(order.number.0)))
+        .map(|(host, order)| (host_number(host), to_u8(order.number.0)))
         .collect();
     for (host, number) in orders {
         let told = None;
@@ -281,15 +281,15 @@ fn strip(state: &mut State, exact: bool) {
             run.attempt = 0;
             run.started_ms = None;
             run.last_go = None;
-            if let Some(state) = run.sequence().map(|state| Told::of(state).state()) {
-                run.noted(&state);
+            if let Some(state) = run.sequence().map(|state| Told::from_state(state).to_state()) {
+                run.record_sequence(&state);
             }
         }
     }
 }
 
 /// Asks the real decision what is to be sent while every host agent is connected.
-fn wants(state: &State) -> BTreeSet<Want> {
+fn outgoing_messages(state: &State) -> BTreeSet<Want> {
     let mut view = View::default();
     for enrolment in state.hosts.values() {
         let connection = AgentConnection {
@@ -298,19 +298,19 @@ fn wants(state: &State) -> BTreeSet<Want> {
             ledger_id: enrolment.ledger_id.clone(),
             fences: BTreeMap::new(),
         };
-        view.connected(&enrolment.host, connection);
+        view.on_connected(&enrolment.host, connection);
     }
     let wanted = decide(state, &view, 1).wanted;
     let promises = wanted.promises.iter().map(|p| Want {
         to: host_number(&p.host),
-        token: small(p.token.0),
+        token: to_u8(p.token.0),
         asked: Asked::Promise(cluster_number(&p.cluster)),
     });
     let orders = wanted.orders.iter().map(|o| Want {
         to: host_number(&o.host),
-        token: small(o.order.token.0),
+        token: to_u8(o.order.token.0),
         asked: Asked::Order {
-            number: small(o.order.number.0),
+            number: to_u8(o.order.number.0),
             kind: o.order.kind,
             rollout: rollout_number(&o.order.rollout),
         },

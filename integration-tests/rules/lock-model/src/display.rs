@@ -35,7 +35,7 @@ pub const fn rollout_of(cluster: u8, second: bool) -> u8 {
 }
 
 pub fn cluster_number(cluster: &ClusterId) -> u8 {
-    digit(cluster.as_str())
+    trailing_number(cluster.as_str())
 }
 
 pub fn host(number: u8) -> HostId {
@@ -43,7 +43,7 @@ pub fn host(number: u8) -> HostId {
 }
 
 pub fn host_number(host: &HostId) -> u8 {
-    digit(host.as_str())
+    trailing_number(host.as_str())
 }
 
 pub fn rollout(number: u8) -> RolloutId {
@@ -51,27 +51,27 @@ pub fn rollout(number: u8) -> RolloutId {
 }
 
 pub fn rollout_number(id: &RolloutId) -> u8 {
-    digit(id.as_str())
+    trailing_number(id.as_str())
 }
 
 /// The number at the end of an id.
-fn digit(id: &str) -> u8 {
+fn trailing_number(id: &str) -> u8 {
     id.bytes().last().map_or(0, |digit| digit.saturating_sub(b'0'))
 }
 
 /// A small number of the model; what the bounds allow never comes near 255.
-pub fn small(number: u64) -> u8 {
+pub fn to_u8(number: u64) -> u8 {
     u8::try_from(number).expect("the bounds keep every number small")
 }
 
 /// The plan of a cluster's rollouts: these hosts, nothing else that the protocol looks at.
 pub fn plan(of: u8, hosts: impl Iterator<Item = HostId>) -> Plan {
-    let hosts = hosts.map(HostPlan::bare);
+    let hosts = hosts.map(HostPlan::minimal);
     let target = "2.00.8.12".parse().expect("a version");
     Plan {
         hash: "h".to_owned(),
         policy: Policy { start_attempts: 0, ..Policy::default() },
-        ..Plan::bare(cluster(of), target, hosts.collect())
+        ..Plan::minimal(cluster(of), target, hosts.collect())
     }
 }
 
@@ -109,7 +109,7 @@ pub enum Told {
 
 impl Told {
     /// Drops the text.
-    pub const fn of(state: &SequenceState) -> Self {
+    pub const fn from_state(state: &SequenceState) -> Self {
         match state {
             SequenceState::Running { .. } => Self::Running,
             SequenceState::Lent => Self::Lent,
@@ -122,7 +122,7 @@ impl Told {
     }
 
     /// Fills in the text.
-    pub fn state(self) -> SequenceState {
+    pub fn to_state(self) -> SequenceState {
         let (step, code, message) = (Step::Stop, Code::StopFailed, String::new());
         match self {
             Self::Running => SequenceState::Running { step },

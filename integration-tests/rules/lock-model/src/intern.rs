@@ -25,7 +25,7 @@ impl<T> Default for Interner<T> {
 impl<T> Interner<T> {
     /// Returns the number of a value; `text` must tell it from every other value. Most are known
     /// already, and are not made again.
-    pub fn number(&self, text: String, make: impl FnOnce() -> T) -> u32 {
+    pub fn intern(&self, text: String, make: impl FnOnce() -> T) -> u32 {
         let known = self.kept.read().numbers.get(&text).copied();
         if let Some(known) = known {
             return known;

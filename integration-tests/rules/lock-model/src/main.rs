@@ -17,7 +17,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 fn main() -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
-    let (protocol, threads) = match wanted(std::env::args().skip(1)) {
+    let (protocol, threads) = match parse_args(std::env::args().skip(1)) {
         Ok(wanted) => wanted,
         Err(why) => {
             writeln!(out, "{why}")?;
@@ -39,8 +39,8 @@ fn main() -> io::Result<ExitCode> {
         checker.unique_state_count(),
         checker.state_count(),
         checker.max_depth(),
-        model.coordinators.met(),
-        model.agents.met(),
+        model.coordinators.state_count(),
+        model.agents.state_count(),
         began.elapsed()
     )?;
     let mut good = true;
@@ -62,7 +62,7 @@ fn main() -> io::Result<ExitCode> {
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn wanted(args: impl Iterator<Item = String>) -> Result<(Protocol, usize), String> {
+fn parse_args(args: impl Iterator<Item = String>) -> Result<(Protocol, usize), String> {
     let (mut bounds, mut rule, mut threads, mut only) = (Bounds::PLAIN, None, 2, None);
     for arg in args {
         let (key, value) = arg.split_once('=').ok_or_else(|| format!("`{arg}` is not KEY=N"))?;
@@ -92,7 +92,7 @@ fn wanted(args: impl Iterator<Item = String>) -> Result<(Protocol, usize), Strin
             _ => return Err(format!("no bound `{key}`: {bounds:?}")),
         }
     }
-    if rule.is_some_and(|rule| !rule.in_core().is_empty()) && !BREAKABLE {
+    if rule.is_some_and(|rule| !rule.core_names().is_empty()) && !BREAKABLE {
         return Err("this rule can be left out in debug builds only".to_owned());
     }
     let mut protocol = Protocol::new(bounds, rule);

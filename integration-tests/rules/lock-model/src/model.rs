@@ -9,7 +9,7 @@ use crate::{
     actions::{Act, OperatorAction},
     agent::{Agents, Input, Reply, SequenceOutcome},
     coordinator::Coordinators,
-    display::{Asked, HOSTS, Message, cluster_of, small},
+    display::{Asked, HOSTS, Message, cluster_of, to_u8},
     properties,
     rules::{Bounds, Rule},
     world::{Host, Left, Tool, World},
@@ -98,7 +98,7 @@ impl Protocol {
     }
 
     pub(crate) fn hosts() -> impl Iterator<Item = u8> {
-        (0..HOSTS).map(|number| small(u64::try_from(number).unwrap_or(0)))
+        (0..HOSTS).map(|number| to_u8(u64::try_from(number).unwrap_or(0)))
     }
 
     fn clusters(&self) -> impl Iterator<Item = u8> + use<> {
@@ -106,16 +106,16 @@ impl Protocol {
     }
 
     /// What the group's coordinators decide automatically, and what operators may do.
-    fn deeds(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
+    fn coordinator_events(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let mut offer = |deed| {
-            if self.coordinators.deed(life, deed).life != life {
+            if self.coordinators.step(life, deed).life != life {
                 out.push(ModelEvent::Deed(group, deed));
             }
         };
-        let known = self.coordinators.life(life);
+        let known = self.coordinators.get(life);
         if known.state.last_token.0 < self.bounds.tokens.into() {
-            if self.untouched(world) {
-                let firsts = self.bounds.firsts().iter();
+            if self.is_untouched(world) {
+                let firsts = self.bounds.first_locks().iter();
                 firsts.for_each(|(of, host)| offer(OperatorAction::Allot(*of, *host)));
             } else {
                 let all = self.clusters().flat_map(|of| Self::hosts().map(move |h| (of, h)));
@@ -132,19 +132,19 @@ impl Protocol {
                 offer(deed);
             }
             if world.left.acts > 0 {
-                Self::acts(world, |act| offer(OperatorAction::Operator(of, act)));
+                Self::offer_controls(world, |act| offer(OperatorAction::Operator(of, act)));
             }
         }
     }
 
     /// What the tool and its client do, and what follows its turn. Whether the client, an operator or a reboot of the
     /// tool's own machine gives the host back makes no difference here.
-    fn of_tool(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
+    fn tool_events(&self, world: &World, group: u8, life: u32, out: &mut Vec<ModelEvent>) {
         let gives_back = match world.tool {
             Tool::Absent => return,
             Tool::Waits => {
                 out.push(ModelEvent::Tool(Tool::Ended));
-                if self.coordinators.life(life).lends() {
+                if self.coordinators.get(life).is_turn_granted() {
                     out.push(ModelEvent::Tool(Tool::Lives));
                 }
                 false
@@ -163,12 +163,12 @@ impl Protocol {
         let withdraw = (world.left.withdrawals > 0).then_some(OperatorAction::Withdraw);
         let deeds = [OperatorAction::EndTurn, OperatorAction::Operator(0, Act::Start)];
         let deeds = deeds.into_iter().chain(withdraw).chain(give_back);
-        let possible = deeds.filter(|deed| self.coordinators.deed(life, *deed).life != life);
+        let possible = deeds.filter(|deed| self.coordinators.step(life, *deed).life != life);
         out.extend(possible.map(|deed| ModelEvent::ForTool(group, deed)));
     }
 
     /// What operators may do about a cluster.
-    fn acts(world: &World, mut offer: impl FnMut(Act)) {
+    fn offer_controls(world: &World, mut offer: impl FnMut(Act)) {
         for act in [
             Act::Pause,
             Act::Resume,
@@ -189,22 +189,22 @@ impl Protocol {
         }
     }
 
-    fn untouched(&self, world: &World) -> bool {
+    fn is_untouched(&self, world: &World) -> bool {
         let none = |group: Option<u32>| {
-            group.is_none_or(|life| self.coordinators.life(life).state.last_token.0 == 0)
+            group.is_none_or(|life| self.coordinators.get(life).state.last_token.0 == 0)
         };
         world.groups.iter().all(|group| none(*group))
     }
 
     /// What happens at a host.
-    fn at_host(&self, world: &World, number: u8, out: &mut Vec<ModelEvent>) {
+    fn host_events(&self, world: &World, number: u8, out: &mut Vec<ModelEvent>) {
         let host = world.host(number);
         if host.off {
             return;
         }
-        let life = self.agents.life(host.life);
-        let works = life.open().is_some() && !host.stale_ledger;
-        let changes = |input| self.agents.happen(host.life, input).0 != host.life;
+        let life = self.agents.get(host.life);
+        let works = life.open_token().is_some() && !host.stale_ledger;
+        let changes = |input| self.agents.step(host.life, input).0 != host.life;
         if host.go {
             out.extend([ModelEvent::Down(number), ModelEvent::Crash(number)]);
         }
@@ -223,7 +223,7 @@ impl Protocol {
                 out.push(ModelEvent::Finish(number, fate));
             }
         }
-        if self.untouched(world) {
+        if self.is_untouched(world) {
             return;
         }
         if world.left.ledgers > 0 {
@@ -242,13 +242,20 @@ impl Protocol {
     }
 
     /// What happens between a group and a host.
-    fn between(&self, world: &World, group: u8, life: u32, number: u8, out: &mut Vec<ModelEvent>) {
+    fn session_events(
+        &self,
+        world: &World,
+        group: u8,
+        life: u32,
+        number: u8,
+        out: &mut Vec<ModelEvent>,
+    ) {
         let host = world.host(number);
         if host.off {
             return;
         }
-        let state = self.coordinators.life(life);
-        let agent = self.agents.life(host.life);
+        let state = self.coordinators.get(life);
+        let agent = self.agents.get(host.life);
         if !host.in_session(group) {
             out.push(ModelEvent::Hello(group, number));
             return;
@@ -265,31 +272,31 @@ impl Protocol {
         }
         let waits = agent.state.lock.as_ref().is_some_and(|lock| {
             lock.phase == Phase::Forward
-                && !lock.disturbed()
+                && !lock.is_disturbed()
                 && matches!(lock.steps.get(&Step::Quiesce), Some(StepProgress::Begun(_)))
         });
-        let (Some(of), Some(token)) = (agent.held_for(), agent.open()) else { return };
+        let (Some(of), Some(token)) = (agent.held_for(), agent.open_token()) else { return };
         let known = state.lock(of) == Some((token, number, true));
         if waits
             && !host.go
             && known
-            && self.coordinators.deed(life, OperatorAction::Go(of, number)).yes
+            && self.coordinators.step(life, OperatorAction::Go(of, number)).yes
         {
             out.push(ModelEvent::Go(group, number));
         }
     }
 
-    fn messages(&self, world: &World, out: &mut Vec<ModelEvent>) {
+    fn delivery_events(&self, world: &World, out: &mut Vec<ModelEvent>) {
         for message in &world.net {
             let host = world.host(message.to);
             if host.stale_ledger {
                 continue;
             }
-            let (life, reply) = self.agents.happen(host.life, Input::Message(*message));
+            let (life, reply) = self.agents.step(host.life, Input::Message(*message));
             if life != host.life {
                 out.push(ModelEvent::Deliver(*message, false));
             }
-            let group = self.answered(world, *message, life, reply);
+            let group = self.state_after_reply(world, *message, life, reply);
             if group.is_some() && group != world.group(message.from) {
                 out.push(ModelEvent::Deliver(*message, true));
             }
@@ -297,13 +304,19 @@ impl Protocol {
     }
 
     /// Returns the state of the sending group after the reply; none if it ignores the reply.
-    fn answered(&self, world: &World, message: Message, life: u32, reply: Reply) -> Option<u32> {
+    fn state_after_reply(
+        &self,
+        world: &World,
+        message: Message,
+        life: u32,
+        reply: Reply,
+    ) -> Option<u32> {
         let group = world.group(message.from)?;
-        if self.coordinators.life(group).authority() != (message.incarnation, message.term) {
+        if self.coordinators.get(group).authority() != (message.incarnation, message.term) {
             return None;
         }
         let (host, token) = (message.to, message.token);
-        let position = self.agents.life(life).position();
+        let position = self.agents.get(life).position();
         let deed = match (reply, message.asked) {
             (Reply::Promise(yes), Asked::Promise(of)) => {
                 OperatorAction::Promise { of, host, token, yes, position }
@@ -321,15 +334,15 @@ impl Protocol {
             }
             _ => return None,
         };
-        Some(self.coordinators.deed(group, deed).life)
+        Some(self.coordinators.step(group, deed).life)
     }
 
-    pub(crate) fn delivered(&self, world: &World, message: Message, heard: bool) -> World {
+    pub(crate) fn deliver(&self, world: &World, message: Message, heard: bool) -> World {
         let mut next = world.clone();
         let of = world.host(message.to).life;
-        let before = self.agents.life(of);
-        let (life, reply) = self.agents.happen(of, Input::Message(message));
-        let after = self.agents.life(life);
+        let before = self.agents.get(of);
+        let (life, reply) = self.agents.step(of, Input::Message(message));
+        let after = self.agents.get(life);
         let host = next.host_mut(message.to);
         host.life = life;
         if let (Reply::Order { fresh: true, .. }, Asked::Order { kind, .. }) =
@@ -343,11 +356,11 @@ impl Protocol {
             if kind == OrderKind::Close {
                 host.closed |= token;
             }
-            if before.open().is_some() && after.open().is_none() {
+            if before.open_token().is_some() && after.open_token().is_none() {
                 (host.disturbed, host.opened_by, host.go) = (false, 0, false);
             }
         }
-        if heard && let Some(group) = self.answered(world, message, life, reply) {
+        if heard && let Some(group) = self.state_after_reply(world, message, life, reply) {
             next.set_group(message.from, group);
         }
         next
@@ -357,7 +370,7 @@ impl Protocol {
     fn settle(&self, mut world: World) -> World {
         for group in 0..2 {
             let Some(life) = world.group(group) else { continue };
-            let state = self.coordinators.life(life);
+            let state = self.coordinators.get(life);
             let (incarnation, term) = state.authority();
             let wanted = state.wants.iter().filter(|want| {
                 let host = world.host(want.to);
@@ -377,21 +390,22 @@ impl Protocol {
         world.net.sort_unstable();
         world.net.dedup();
         let net = std::mem::take(&mut world.net);
-        world.net = net.into_iter().filter(|message| self.counts(&world, message)).collect();
+        world.net =
+            net.into_iter().filter(|message| self.can_have_effect(&world, message)).collect();
         world
     }
 
     /// Tells whether a message can still change anything, as long as the ledger is not lost (which
     /// ends every session, and every message with it).
-    fn counts(&self, world: &World, message: &Message) -> bool {
+    fn can_have_effect(&self, world: &World, message: &Message) -> bool {
         let Some(group) = world.group(message.from) else { return false };
         let host = world.host(message.to);
         if host.off {
             return false;
         }
-        let state = self.coordinators.life(group);
+        let state = self.coordinators.get(group);
         let leads = state.authority() == (message.incarnation, message.term);
-        let agent = self.agents.life(host.life);
+        let agent = self.agents.get(host.life);
         let wanted = state.wants.iter().any(|want| {
             (want.to, want.token, want.asked) == (message.to, message.token, message.asked)
         });
@@ -414,8 +428,8 @@ impl Model for Protocol {
 
     fn init_states(&self) -> Vec<World> {
         let mut numbers = Self::hosts();
-        let hosts = self.bounds.serves().map(|serves| Host {
-            life: self.agents.first(numbers.next().unwrap_or(0)),
+        let hosts = self.bounds.cluster_masks().map(|serves| Host {
+            life: self.agents.initial(numbers.next().unwrap_or(0)),
             serves,
             generation: 1,
             sessions: 1,
@@ -430,7 +444,7 @@ impl Model for Protocol {
         });
         let Bounds { acts, faults, leads, restores, clones, ledgers, power, .. } = self.bounds;
         let world = World {
-            groups: [Some(self.coordinators.first(&self.bounds)), None],
+            groups: [Some(self.coordinators.initial(&self.bounds)), None],
             hosts,
             net: Vec::new(),
             state_copy: None,
@@ -453,22 +467,22 @@ impl Model for Protocol {
     fn actions(&self, world: &World, out: &mut Vec<ModelEvent>) {
         for group in 0..2 {
             let Some(life) = world.group(group) else { continue };
-            self.deeds(world, group, life, out);
-            self.of_tool(world, group, life, out);
-            if world.left.leads > 0 && self.coordinators.life(life).state.last_token.0 > 0 {
+            self.coordinator_events(world, group, life, out);
+            self.tool_events(world, group, life, out);
+            if world.left.leads > 0 && self.coordinators.get(life).state.last_token.0 > 0 {
                 out.push(ModelEvent::Lead(group));
             }
             if self.break_rule(life) != life {
                 out.push(ModelEvent::Break(group));
             }
             for number in Self::hosts() {
-                self.between(world, group, life, number, out);
+                self.session_events(world, group, life, number, out);
             }
         }
         for number in Self::hosts() {
-            self.at_host(world, number, out);
+            self.host_events(world, number, out);
         }
-        self.messages(world, out);
+        self.delivery_events(world, out);
         let copies = world.left.restores > 0 || world.left.clones > 0;
         if copies && world.groups.get(1) == Some(&None) {
             match world.state_copy {
@@ -487,7 +501,7 @@ impl Model for Protocol {
 
     fn next_state(&self, last: &World, action: ModelEvent) -> Option<World> {
         let mut world = last.clone();
-        self.carry_out(&mut world, action);
+        self.apply_event(&mut world, action);
         let world = self.settle(world);
         (world != *last).then_some(world)
     }

@@ -3,7 +3,7 @@
 use stateright::Property;
 
 use crate::{
-    display::{Asked, TOOL_HOST, small},
+    display::{Asked, TOOL_HOST, to_u8},
     model::Protocol,
     world::{Host, Tool, World},
 };
@@ -37,7 +37,7 @@ pub fn all() -> Vec<Property<Protocol>> {
         }),
         Property::always(S2_OPEN, one_open),
         Property::always(S2_PROMISED, promised),
-        Property::always(S3_KEPT, kept),
+        Property::always(S3_KEPT, lock_is_remembered),
         Property::always(S3_CLOSED, stays_closed),
         Property::always(ORDERS_END, orders_end),
         Property::sometimes("a host is disturbed after another was closed", |_, world: &World| {
@@ -48,7 +48,8 @@ pub fn all() -> Vec<Property<Protocol>> {
 }
 
 fn tool_is_alone(protocol: &Protocol, world: &World) -> bool {
-    let lives = matches!(world.tool, Tool::Lives | Tool::Orphaned) && counts(world.host(TOOL_HOST));
+    let lives =
+        matches!(world.tool, Tool::Lives | Tool::Orphaned) && is_present(world.host(TOOL_HOST));
     !lives || !another_is_locked(protocol, world)
 }
 
@@ -56,7 +57,7 @@ fn another_is_locked(protocol: &Protocol, world: &World) -> bool {
     let others = Protocol::hosts().filter(|number| *number != TOOL_HOST);
     others.map(|number| world.host(number)).any(|other| {
         other.serves & world.host(TOOL_HOST).serves != 0
-            && protocol.agents.life(other.life).open().is_some()
+            && protocol.agents.get(other.life).open_token().is_some()
     })
 }
 
@@ -70,12 +71,12 @@ fn orders_end(_: &Protocol, world: &World) -> bool {
 }
 
 /// A host that is switched off and attested to be counts as gone.
-const fn counts(host: &Host) -> bool {
+const fn is_present(host: &Host) -> bool {
     !(host.off && host.attested)
 }
 
 /// Tells whether no two of these hosts serve the same cluster.
-fn apart<'a>(mut hosts: impl Iterator<Item = &'a Host>) -> bool {
+fn share_no_cluster<'a>(mut hosts: impl Iterator<Item = &'a Host>) -> bool {
     let mut taken = 0;
     hosts.all(|host| {
         let free = taken & host.serves == 0;
@@ -85,54 +86,52 @@ fn apart<'a>(mut hosts: impl Iterator<Item = &'a Host>) -> bool {
 }
 
 fn one_disturbed(_: &Protocol, world: &World) -> bool {
-    apart(world.hosts.iter().filter(|host| host.disturbed && counts(host)))
+    share_no_cluster(world.hosts.iter().filter(|host| host.disturbed && is_present(host)))
 }
 
 /// A host agent that was told that its ledger is an old one, or has spoken to nobody since it was put
 /// back, promises nothing and takes no order.
-const fn works(host: &Host) -> bool {
+const fn is_operational(host: &Host) -> bool {
     host.sessions != 0 && !host.stale_ledger
 }
 
 fn one_open(protocol: &Protocol, world: &World) -> bool {
     let lost = protocol.bounds.ledgers > 0;
     let open = world.hosts.iter().filter(|host| {
-        let counts = counts(host) && !host.stale_ledger && (works(host) || !lost);
-        counts && protocol.agents.life(host.life).open().is_some()
+        let counts = is_present(host) && !host.stale_ledger && (is_operational(host) || !lost);
+        counts && protocol.agents.get(host.life).open_token().is_some()
     });
-    apart(open)
+    share_no_cluster(open)
 }
 
 fn promised(protocol: &Protocol, world: &World) -> bool {
     let lost = protocol.bounds.ledgers > 0;
-    let mut held = world
-        .hosts
-        .iter()
-        .enumerate()
-        .filter(|(_, host)| host.disturbed && protocol.agents.life(host.life).open().is_some());
+    let mut held = world.hosts.iter().enumerate().filter(|(_, host)| {
+        host.disturbed && protocol.agents.get(host.life).open_token().is_some()
+    });
     held.all(|(of, host)| {
-        let token = protocol.agents.life(host.life).open().unwrap_or(0);
+        let token = protocol.agents.get(host.life).open_token().unwrap_or(0);
         let mut others = world
             .hosts
             .iter()
             .enumerate()
             .filter(|(other, _)| *other != of)
             .filter(|(_, other)| other.serves & host.serves != 0)
-            .filter(|(_, other)| counts(other) && (works(other) || !lost));
-        others.all(|(_, other)| protocol.agents.life(other.life).floor() >= token)
+            .filter(|(_, other)| is_present(other) && (is_operational(other) || !lost));
+        others.all(|(_, other)| protocol.agents.get(other.life).floor() >= token)
     })
 }
 
-fn kept(protocol: &Protocol, world: &World) -> bool {
+fn lock_is_remembered(protocol: &Protocol, world: &World) -> bool {
     let mut hosts = world.hosts.iter().enumerate();
     hosts.all(|(number, host)| {
-        let number = small(u64::try_from(number).unwrap_or(0));
-        let agent = protocol.agents.life(host.life);
-        let (Some(token), Some(by)) = (agent.open(), host.opened_by.checked_sub(1)) else {
+        let number = to_u8(u64::try_from(number).unwrap_or(0));
+        let agent = protocol.agents.get(host.life);
+        let (Some(token), Some(by)) = (agent.open_token(), host.opened_by.checked_sub(1)) else {
             return true;
         };
         let Some(group) = world.group(by) else { return true };
-        let group = protocol.coordinators.life(group);
-        group.remembers(number, token) || group.gone(number)
+        let group = protocol.coordinators.get(group);
+        group.remembers(number, token) || group.is_attested_off(number)
     })
 }

@@ -49,7 +49,7 @@ impl Rule {
     ];
 
     /// Returns its names in the coordinator's core; none if the model leaves it out by itself.
-    pub const fn in_core(self) -> &'static [&'static str] {
+    pub const fn core_names(self) -> &'static [&'static str] {
         match self {
             Self::OneLockOverBoth => &["one-lock-over-both-clusters"],
             Self::TurnOutlivesReboot => &["turn-outlives-reboot"],
@@ -114,7 +114,7 @@ impl Bounds {
     }
 
     /// Returns which clusters each machine serves at first, a bit each.
-    pub const fn serves(&self) -> [u8; HOSTS] {
+    pub const fn cluster_masks(&self) -> [u8; HOSTS] {
         match self.shared {
             0 => [1, 1, 1],
             1 => [1, 3, 2],
@@ -125,7 +125,7 @@ impl Bounds {
 
     /// Returns the clusters and hosts of which the first lock can be. All others differ from one of
     /// these in their numbers alone, as long as nothing was held.
-    pub const fn firsts(&self) -> &'static [(u8, u8)] {
+    pub const fn first_locks(&self) -> &'static [(u8, u8)] {
         match self.shared {
             1 => &[(0, 0), (0, 1)],
             2 => &[(0, 0), (0, 1), (1, 1)],

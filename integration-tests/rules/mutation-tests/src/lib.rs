@@ -50,8 +50,8 @@ pub fn every_mutation_is_caught(program: &str) -> Result<(), String> {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
                 while let Some(one) = take() {
-                    let verdict = judge(one);
-                    say(one, verdict.is_ok());
+                    let verdict = check_caught(one);
+                    print_result(one, verdict.is_ok());
                     if let (Err(why), Ok(mut missed)) = (verdict, missed.lock()) {
                         missed.push(format!("{}: {why}", one.name));
                     }
@@ -64,13 +64,13 @@ pub fn every_mutation_is_caught(program: &str) -> Result<(), String> {
 }
 
 #[expect(clippy::print_stderr, reason = "one line for whoever runs it with `--nocapture`")]
-fn say(one: &Judged, caught: bool) {
+fn print_result(one: &Judged, caught: bool) {
     eprintln!("{} {}: {}", if caught { "caught" } else { "MISSED" }, one.name, one.test);
 }
 
 /// Runs one test with its mutation on.
-fn judge(one: &Judged) -> Result<(), String> {
-    let mutation = Mutation::named(one.name).ok_or("there is no such mutation")?;
+fn check_caught(one: &Judged) -> Result<(), String> {
+    let mutation = Mutation::find(one.name).ok_or("there is no such mutation")?;
     let (code, text) = run(one, mutation).map_err(|e| format!("`timeout` and the test: {e}"))?;
     let failed = text.contains(&format!("test {} ... FAILED", one.test));
     if code == Some(FAILED) && failed && text.contains(one.words) {

@@ -241,7 +241,7 @@ impl HostAgent {
         self.chain.get(at).map_or_else(String::new, u64::to_string)
     }
 
-    pub fn ledger(&self) -> String {
+    pub fn ledger_id(&self) -> String {
         self.state.ledger.as_ref().map_or_else(String::new, ToString::to_string)
     }
 
@@ -257,7 +257,7 @@ impl World {
         if !agent.woken {
             agent.woken = true;
             let life = agent.life;
-            self.after(after_ms, SimEvent::Wake { host: h, life });
+            self.schedule(after_ms, SimEvent::Wake { host: h, life });
         }
     }
 
@@ -265,35 +265,35 @@ impl World {
     pub(crate) fn append(&mut self, h: usize, body: EntryBody) -> WriteOutcome {
         let place = self.dies_at_write(h);
         if let Some(place) = place.filter(|place| place.side == Side::Before) {
-            self.tally.note("host agent killed before a write");
-            self.strike_agent(h, place);
+            self.tally.record("host agent killed before a write");
+            self.inject_at_agent(h, place);
             return WriteOutcome::Died;
         }
         let holds = self.agents[h].state.lock.is_some();
         let reserved = matches!(body, EntryBody::Sequence { .. }) && holds;
         if self.cluster.hosts[h].full && !reserved {
-            self.tally.note("ledger full");
+            self.tally.record("ledger full");
             return WriteOutcome::Full;
         }
         let entry = LedgerEntry { at_ms: self.wall_ms(h), body };
         let before = self.agents[h].state.lock.clone();
         if self.agents[h].state.apply(&entry).is_err() {
-            self.tally.note("write refused by the core: an order came between");
+            self.tally.record("write refused by the core: an order came between");
             return WriteOutcome::Illegal;
         }
-        self.say(|w| format!("{} writes {:?}", w.agents[h].id, brief(&entry.body)));
+        self.log_trace(|w| format!("{} writes {:?}", w.agents[h].id, summarize_entry(&entry.body)));
         self.agents[h].entries.push(entry.clone());
         self.agents[h].writes += 1;
         let write = self.agents[h].writes;
         self.agents[h].chain.push(write);
         let proven =
-            matches!(&entry.body, EntryBody::Readmitted { readmit, .. } if readmit.proven());
-        self.agents[h].mark(proven);
-        self.judge_entry(h, before.as_ref(), &entry.body);
+            matches!(&entry.body, EntryBody::Readmitted { readmit, .. } if readmit.is_proven());
+        self.agents[h].advance_mark(proven);
+        self.check_entry(h, before.as_ref(), &entry.body);
         if let Some(place) = place {
-            self.strike_agent(h, place);
+            self.inject_at_agent(h, place);
             if !self.agents[h].up {
-                self.tally.note("host agent killed after a write");
+                self.tally.record("host agent killed after a write");
                 return WriteOutcome::Died;
             }
         }
@@ -313,19 +313,24 @@ impl World {
         let mut out = Vec::new();
         for (at, entry) in agent.entries.iter().enumerate().skip(from) {
             let position = at as u64 + 1;
-            out.extend(entries::report_of(&agent.id, position, &agent.chain_at(position), entry));
+            out.extend(entries::entry_report(
+                &agent.id,
+                position,
+                &agent.chain_at(position),
+                entry,
+            ));
         }
         let upto = agent.entries.len() as u64;
         if let Some(session) = &mut self.agents[h].session {
             session.reported = upto;
         }
         for one in out {
-            self.tell(h, FromHost::Report(one));
+            self.send_to_coordinator(h, FromHost::Report(one));
         }
     }
 
     /// Tells whether a helper process of the host agent copies files.
-    pub(crate) fn copies(&self, h: usize) -> bool {
+    pub(crate) fn is_copying(&self, h: usize) -> bool {
         self.agents[h].call.as_ref().is_some_and(|call| {
             call.what == CallKind::Run
                 && matches!(call.step.effect(), Effect::BacksUp | Effect::ReplacesSoftware)
@@ -338,12 +343,12 @@ impl World {
         if !self.agents[h].up {
             return;
         }
-        self.say(|w| format!("{} agent dies", w.agents[h].id));
-        let copies = self.copies(h);
+        self.log_trace(|w| format!("{} agent dies", w.agents[h].id));
+        let copies = self.is_copying(h);
         self.agents[h].call = None;
         if copies && self.dice.percent(50) {
             self.cluster.hosts[h].helper_until = Some(self.now_ms + self.dice.between(20, 800));
-            self.tally.note("helper outlives its host agent");
+            self.tally.record("helper outlives its host agent");
         }
         let agent = &mut self.agents[h];
         agent.up = false;
@@ -354,7 +359,7 @@ impl World {
         agent.writer.stop();
         self.end_session(h);
         let after = self.dice.between(20, 900);
-        self.after(after, SimEvent::AgentStart { host: h });
+        self.schedule(after, SimEvent::AgentStart { host: h });
     }
 
     /// A new process reads the ledger.
@@ -379,14 +384,14 @@ impl World {
             // What a scenario without other faults wants to fail does so after a death too.
             self.agents[h].faults.clear();
         }
-        self.say(|w| format!("{} agent starts", w.agents[h].id));
+        self.log_trace(|w| format!("{} agent starts", w.agents[h].id));
         let life = self.agents[h].life;
-        self.after(5, SimEvent::Connect { host: h, life });
-        self.after(10, SimEvent::Look { host: h, life });
+        self.schedule(5, SimEvent::Connect { host: h, life });
+        self.schedule(10, SimEvent::Look { host: h, life });
         self.wake(h, 5);
     }
 
-    pub(crate) fn begin(
+    pub(crate) fn begin_call(
         &mut self,
         h: usize,
         what: CallKind,
@@ -413,7 +418,7 @@ impl World {
     }
 
     /// Passes the outcome of a finished call to the core.
-    pub(crate) fn ended(&mut self, h: usize, result: Result<PrecheckResult, (Code, String)>) {
+    pub(crate) fn finish_call(&mut self, h: usize, result: Result<PrecheckResult, (Code, String)>) {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;
         let failed = |(code, message)| StepFailure { step, code, message };
@@ -440,7 +445,7 @@ impl World {
     }
 
     /// The machine's boot id, now.
-    pub(crate) fn boot(&self, h: usize) -> String {
+    pub(crate) fn boot_id(&self, h: usize) -> String {
         self.cluster.hosts[h].boot_id()
     }
 
@@ -451,7 +456,7 @@ impl World {
 }
 
 /// An entry in a few words, for the trace.
-fn brief(body: &EntryBody) -> String {
+fn summarize_entry(body: &EntryBody) -> String {
     match body {
         EntryBody::Ordered { order, answer, .. } => {
             let accepted = if answer.accepted { "accepts" } else { "refuses" };

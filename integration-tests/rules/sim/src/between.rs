@@ -25,7 +25,7 @@ pub(crate) struct Other {
 }
 
 /// Tells whether a command is told to every rollout.
-fn is_for_all(cmd: &Cmd) -> bool {
+fn is_broadcast(cmd: &Cmd) -> bool {
     let readmits = |action: &ControlAction| matches!(action, ControlAction::Readmit { .. });
     matches!(
         cmd,
@@ -93,7 +93,11 @@ impl World {
 
     /// Drops what a coordinator has decided about other clusters. That is carried out where they are simulated, if
     /// anywhere: deciding anew for each of them takes most of a run's time.
-    pub(crate) fn leave_to_others(&mut self, (g, r): (usize, usize), decision: &mut Decision) {
+    pub(crate) fn drop_foreign_decisions(
+        &mut self,
+        (g, r): (usize, usize),
+        decision: &mut Decision,
+    ) {
         if self.fleet.is_none() {
             return;
         }
@@ -114,21 +118,21 @@ impl World {
     }
 
     /// Records the state of the fleet's other clusters.
-    pub(crate) fn look_at_others(&self, g: usize) -> Vec<Other> {
+    pub(crate) fn snapshot_others(&self, g: usize) -> Vec<Other> {
         let Some(among) = &self.fleet else { return Vec::new() };
         let state = &self.groups[g].state;
         let others = among.clusters.iter().filter(|cluster| **cluster != self.cluster.id);
         let look = |cluster: &ClusterId| Other {
             cluster: cluster.clone(),
             lock: state.locks.get(cluster).map(|it| (it.token, it.host.clone(), it.stage)),
-            rollout: state.active(cluster).map(|it| (it.id.clone(), it.state, it.last_seq)),
+            rollout: state.active_rollout(cluster).map(|it| (it.id.clone(), it.state, it.last_seq)),
         };
         others.map(look).collect()
     }
 
     /// Checks what a group has just committed: the other clusters are unchanged, and a rollout that has started has no
     /// partner under way.
-    pub(crate) fn judge_between(
+    pub(crate) fn check_cross_cluster(
         &mut self,
         g: usize,
         before: &[Other],
@@ -138,20 +142,20 @@ impl World {
         if self.fleet.is_none() {
             return;
         }
-        let now = self.look_at_others(g);
-        self.truth.expect("S1", now == before || is_for_all(cmd), || {
+        let now = self.snapshot_others(g);
+        self.truth.expect("S1", now == before || is_broadcast(cmd), || {
             format!("{cmd:?} is about one cluster and changed another: {before:?}, now {now:?}")
         });
         if let Cmd::Fleet(FleetCmd::Advance { to: CampaignStage::Over, .. }) = cmd
             && *answer == Response::Done
         {
-            self.tally.note("campaign ended by itself");
+            self.tally.record("campaign ended by itself");
         }
         self.count_turned_back(cmd, answer);
         if matches!(answer, Response::Started { .. }) {
             let state = &self.groups[g].state;
             let mut partners = state.fleet.partners(&self.cluster.id);
-            let busy = partners.find(|partner| state.active(partner).is_some()).cloned();
+            let busy = partners.find(|partner| state.active_rollout(partner).is_some()).cloned();
             self.truth.expect("S4", busy.is_none(), || {
                 format!("a rollout starts while the partner {busy:?} is upgraded")
             });
@@ -169,23 +173,24 @@ impl World {
             node.spec.role == NodeRole::DataNode && !node.up
         };
         let closed = reasons.iter().any(|why| why.code == Code::WindowClosed);
-        if closed && self.truth.hosts[h].disturbed.is_some() && self.cluster.of_host(h).any(data) {
-            self.tally.note("host turned back for its window with its data node down");
+        if closed && self.truth.hosts[h].disturbed.is_some() && self.cluster.nodes_of(h).any(data) {
+            self.tally.record("host turned back for its window with its data node down");
         }
     }
 
     /// Checks the moment at which a host gets its lock: its window is open, and no partner that began first is under
     /// way. Partners may have been declared when both were.
-    pub(crate) fn judge_turn(&mut self, g: usize, rollout: &RolloutId) {
+    pub(crate) fn check_window_and_partners(&mut self, g: usize, rollout: &RolloutId) {
         if self.fleet.is_none() {
             return;
         }
-        let closed = self.is_closed(g);
+        let closed = self.is_window_closed(g);
         self.truth.expect("S9", !closed, || "a host is locked outside of its window".to_owned());
         let state = &self.groups[g].state;
         let Some(own) = state.rollouts.get(rollout) else { return };
         let place = |it: &Rollout| (it.started_ms, it.id.clone());
-        let partners = state.fleet.partners(&self.cluster.id).filter_map(|it| state.active(it));
+        let partners =
+            state.fleet.partners(&self.cluster.id).filter_map(|it| state.active_rollout(it));
         let first = partners.map(place).find(|partner| *partner < place(own));
         self.truth.expect("S4", first.is_none(), || {
             format!("a host is locked while a partner is upgraded that began first: {first:?}")
@@ -193,7 +198,7 @@ impl World {
     }
 
     /// Tells whether no host of the cluster may be taken down now.
-    pub(crate) fn is_closed(&self, g: usize) -> bool {
+    pub(crate) fn is_window_closed(&self, g: usize) -> bool {
         if self.fleet.is_none() {
             return false;
         }

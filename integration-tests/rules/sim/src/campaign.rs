@@ -7,7 +7,7 @@ use std::{
 
 use grayfin_coordinator_core::{
     Cmd, Response,
-    fleet::{PendingPlan, decide, found},
+    fleet::{PendingPlan, decide, preflight_outcome},
     plan,
     state::{
         Fleet,
@@ -23,7 +23,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    cluster::{NEW, version},
+    cluster::{NEW, parse_version},
     group::hasher,
     operator::policy,
     rng::Rng,
@@ -80,7 +80,7 @@ impl CampaignRequests {
     }
 }
 
-fn declared(clusters: &[ClusterId], partners: bool) -> FleetConfig {
+fn fleet_config(clusters: &[ClusterId], partners: bool) -> FleetConfig {
     let one = |(at, id): (usize, &ClusterId)| {
         let partner = clusters.get(1).filter(|_| partners && at == 0);
         let settings = ClusterSettings {
@@ -90,7 +90,7 @@ fn declared(clusters: &[ClusterId], partners: bool) -> FleetConfig {
         };
         (id.clone(), settings)
     };
-    let wave = Wave { at_once: 2, tolerate: 3, ..Wave::of_all("all") };
+    let wave = Wave { at_once: 2, tolerate: 3, ..Wave::catch_all("all") };
     let settings = FleetConfig {
         clusters: clusters.iter().enumerate().map(one).collect(),
         strategies: BTreeMap::from([(STRATEGY.to_owned(), Strategy { waves: vec![wave] })]),
@@ -100,7 +100,7 @@ fn declared(clusters: &[ClusterId], partners: bool) -> FleetConfig {
 }
 
 /// Returns the times in which hosts of a cluster may be taken down: all but its freezes.
-fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<OpenWindow> {
+fn open_windows(fleet: &Fleet, cluster: &ClusterId) -> Vec<OpenWindow> {
     let mut spans = Vec::new();
     let mut from_ms = 0;
     for freeze in fleet.freezes_of(cluster) {
@@ -114,41 +114,41 @@ fn openings(fleet: &Fleet, cluster: &ClusterId) -> Vec<OpenWindow> {
 
 impl World {
     /// Operators inspect the fleet and act.
-    pub(crate) fn steer_fleet(&mut self) {
+    pub(crate) fn operate_fleet(&mut self) {
         let Some(among) = &self.fleet else { return };
         if among.clusters.first() == Some(&self.cluster.id) {
-            self.look_after_fleet();
+            self.manage_fleet();
         }
-        self.mend_campaign();
+        self.unblock_campaign();
     }
 
     /// Declares the fleet, starts its fleet rollout, and has its windows close.
-    fn look_after_fleet(&mut self) {
+    fn manage_fleet(&mut self) {
         let Some(among) = &self.fleet else { return };
         let (wishes, now_ms) = (among.wishes.clone(), self.now_ms);
         let partners = wishes.partners_ms.is_some_and(|at_ms| now_ms >= at_ms);
-        let settings = declared(&among.clusters, partners);
+        let settings = fleet_config(&among.clusters, partners);
         let state = &self.groups[0].state;
         let all_there = state.hosts.len() >= among.hosts;
         let to_launch = wishes.campaign && state.fleet.newest().is_none() && now_ms < LAUNCHED_MS;
         if state.fleet.settings() != Some(&settings) {
             let what = if partners { "clusters declared to be partners" } else { "fleet declared" };
-            self.fleet_wish(FleetAction::Declare { settings: Box::new(settings) }, what);
+            self.request_fleet_action(FleetAction::Declare { settings: Box::new(settings) }, what);
         } else if to_launch && all_there {
             let launch = CampaignSpec {
                 campaign: CampaignId::new(format!("c{now_ms}")).expect("a short plain name"),
-                target: version(NEW),
+                target: parse_version(NEW),
                 strategy: STRATEGY.to_owned(),
                 terms: RolloutOptions::default(),
             };
-            self.fleet_wish(FleetAction::Launch(Box::new(launch)), "campaign started");
+            self.request_fleet_action(FleetAction::Launch(Box::new(launch)), "campaign started");
         } else if let Some(freeze) = wishes.freeze.filter(|it| now_ms >= it.at_ms) {
             let from_ms = self.clock_ms();
             let until_ms = from_ms + freeze.lasts_ms;
             let name = freeze.cluster.map(|id| format!("name={id}")).unwrap_or_default();
             let select: Selector = name.parse().expect("a label and its value");
             let act = FleetAction::Freeze { from_ms, until_ms, select };
-            if self.fleet_wish(act, "windows closed in the middle")
+            if self.request_fleet_action(act, "windows closed in the middle")
                 && let Some(among) = &mut self.fleet
             {
                 among.wishes.freeze = None;
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// True if the coordinators did it.
-    fn fleet_wish(&mut self, act: FleetAction, what: &'static str) -> bool {
+    fn request_fleet_action(&mut self, act: FleetAction, what: &'static str) -> bool {
         let wish = FleetChangeRequest {
             request_id: format!("{what}, {} at {} ms", self.cluster.id, self.now_ms),
             act,
@@ -166,13 +166,13 @@ impl World {
         };
         let done = self.propose(0, Cmd::Fleet(FleetCmd::Wish(wish))) == Some(Response::Done);
         if done {
-            self.tally.note(what);
+            self.tally.record(what);
         }
         done
     }
 
     /// Operators attend to a stalled fleet rollout. While faults are active they do so only occasionally.
-    fn mend_campaign(&mut self) {
+    fn unblock_campaign(&mut self) {
         let Some(campaign) = self.groups[0].state.fleet.active() else { return };
         let held = campaign.paused || campaign.against.is_some();
         let stands = campaign.members.get(&self.cluster.id).is_some_and(|it| {
@@ -198,7 +198,7 @@ impl World {
         } else {
             (CampaignAction::Retry { cluster }, "cluster taken up again by its campaign")
         };
-        self.fleet_wish(FleetAction::Steer { campaign: None, steer }, what);
+        self.request_fleet_action(FleetAction::Steer { campaign: None, steer }, what);
     }
 
     /// Tells whether a campaign upgrades this cluster, or is about to.
@@ -211,18 +211,18 @@ impl World {
             return self.now_ms < LAUNCHED_MS;
         }
         let member = fleet.active().and_then(|it| it.members.get(&self.cluster.id));
-        member.is_some_and(|it| it.state == ClusterState::Waiting || it.is_under_way())
+        member.is_some_and(|it| it.state == ClusterState::Waiting || it.is_in_progress())
     }
 
     /// Tells a coordinator what time it is, and when hosts may be taken down, as its driver does.
-    pub(crate) fn tell_windows(&mut self, g: usize, r: usize) {
+    pub(crate) fn send_windows(&mut self, g: usize, r: usize) {
         let Some(among) = &self.fleet else { return };
         let wall_ms = self.clock_ms();
         let group = &mut self.groups[g];
         let fleet = &group.state.fleet;
-        let bounded = among.clusters.iter().filter(|id| fleet.is_bounded(id));
+        let bounded = among.clusters.iter().filter(|id| fleet.has_time_limits(id));
         let openings: BTreeMap<ClusterId, Arc<Vec<OpenWindow>>> =
-            bounded.map(|id| (id.clone(), Arc::new(openings(fleet, id)))).collect();
+            bounded.map(|id| (id.clone(), Arc::new(open_windows(fleet, id)))).collect();
         let view = &mut group.replicas[r].view.fleet;
         (view.wall_ms, view.openings) = (wall_ms, openings);
     }
@@ -231,11 +231,11 @@ impl World {
     /// cluster if its turn has come.
     pub(crate) fn drive_campaign(&mut self) {
         let Some(r) = self.groups[0].leader.filter(|_| self.fleet.is_some()) else { return };
-        self.tell_windows(0, r);
+        self.send_windows(0, r);
         let group = &mut self.groups[0];
         let Some(campaign) = group.state.fleet.active().map(|it| it.id.clone()) else { return };
         let view = &mut group.replicas[r].view;
-        view.supervise(&group.state, self.now_ms);
+        view.track_down_nodes(&group.state, self.now_ms);
         let decision = decide(&group.state, view, self.now_ms);
         for command in decision.commands {
             if self.propose(0, command).is_none() {
@@ -244,19 +244,23 @@ impl World {
         }
         let mut wanted = decision.wanted.into_iter();
         if let Some(own) = wanted.find(|it| it.request.cluster == self.cluster.id) {
-            self.attend(campaign, own);
+            self.plan_and_start(campaign, own);
         } else if let Some(among) = &mut self.fleet {
             among.asked_ms = None;
         }
     }
 
     /// Plans for this cluster, and starts its rollout if nothing blocks it.
-    fn attend(&mut self, campaign: CampaignId, PendingPlan { request, start }: PendingPlan) {
+    fn plan_and_start(
+        &mut self,
+        campaign: CampaignId,
+        PendingPlan { request, start }: PendingPlan,
+    ) {
         let Some(r) = self.groups[0].leader else { return };
         let now_ms = self.now_ms;
         let group = &mut self.groups[0];
-        let target = Some(version(NEW));
-        group.replicas[r].view.demand(&self.cluster.id, target, now_ms + 1_000);
+        let target = Some(parse_version(NEW));
+        group.replicas[r].view.request_probes(&self.cluster.id, target, now_ms + 1_000);
         let view = &group.replicas[r].view;
         let answer = plan::build(&group.state, view, &request, &policy(), &hasher, now_ms);
         let Some(among) = &mut self.fleet else { return };
@@ -265,7 +269,7 @@ impl World {
             return;
         }
         among.asked_ms = None;
-        let found = found(&answer);
+        let found = preflight_outcome(&answer);
         let plan = answer.plan.filter(|_| start && answer.ready && !found.done && !found.blocked);
         let cmd = if let Some(plan) = plan {
             let rollout = self.next_rollout();
@@ -281,8 +285,8 @@ impl World {
             FleetCmd::Checked { campaign, cluster: self.cluster.id.clone(), found }
         };
         if matches!(self.propose(0, Cmd::Fleet(cmd)), Some(Response::Started { .. })) {
-            self.tally.note("rollout started");
-            self.tally.note("rollout started by a campaign");
+            self.tally.record("rollout started");
+            self.tally.record("rollout started by a campaign");
         }
     }
 }

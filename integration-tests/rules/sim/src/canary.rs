@@ -56,7 +56,7 @@ impl Writer {
     }
 
     /// Tells whether it has written anything for a rollout.
-    pub fn wrote(&self, rollout: &RolloutId) -> bool {
+    pub fn has_written(&self, rollout: &RolloutId) -> bool {
         self.rows.get(rollout).is_some_and(|rows| rows.len() >= 3)
     }
 
@@ -75,7 +75,7 @@ impl Writer {
     pub fn check(&mut self, rollout: &RolloutId, cluster: &Cluster, blind: bool) -> CanaryStatus {
         let rows = self.rows.get(rollout).map_or(&[][..], Vec::as_slice);
         let readable = |(chunk, _): &&(usize, u64)| {
-            !blind && cluster.leader.is_some() && cluster.readable(&cluster.chunks[*chunk], None)
+            !blind && cluster.leader.is_some() && cluster.is_readable(&cluster.chunks[*chunk], None)
         };
         let read = rows.iter().filter(readable).count() as u64;
         let lost = cluster.lost_rows.min(read);

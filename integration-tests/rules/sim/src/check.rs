@@ -18,9 +18,9 @@ const PERMIT_FRESH_MS: u64 = 200;
 
 impl World {
     /// Checks what a host agent just made durable.
-    pub(crate) fn judge_entry(&mut self, h: usize, before: Option<&HostLock>, body: &EntryBody) {
+    pub(crate) fn check_entry(&mut self, h: usize, before: Option<&HostLock>, body: &EntryBody) {
         let position = self.agents[h].entries.len() as u64;
-        self.judge_authority(h, before, body);
+        self.check_authority(h, before, body);
         let truth = &mut self.truth.hosts[h];
         truth.ledger_max = truth.ledger_max.max(position);
         match body {
@@ -36,7 +36,7 @@ impl World {
                 self.truth.expect("S2", open.is_none(), || {
                     format!("a promise of {token} while {open:?} is open there")
                 });
-                self.tally.note("promise given");
+                self.tally.record("promise given");
             }
             EntryBody::Ordered { order, answer, .. } if answer.accepted => {
                 let new = (order.authority.incarnation.0, order.authority.term.0);
@@ -44,14 +44,14 @@ impl World {
                 let old = std::cmp::max(truth.authority, new);
                 truth.authority = old;
                 self.truth.expect("S2", old == new, || format!("{new:?} obeyed after {old:?}"));
-                let number = (self.agents[h].ledger(), order.number.0);
+                let number = (self.agents[h].ledger_id(), order.number.0);
                 let truth = &mut self.truth.hosts[h];
                 // What an old copy took up before, and a clone does not know of, it cannot know.
                 let again = !truth.orders.insert(number) && !truth.stale_ledger && !truth.untold;
                 self.truth.expect("S8", !again, || format!("order {} ran twice", order.number));
-                self.judge_order(h, before, &order.task, order.token);
+                self.check_order(h, before, &order.task, order.token);
             }
-            EntryBody::Sequence { token, event } => self.judge_event(h, before, *token, event),
+            EntryBody::Sequence { token, event } => self.check_event(h, before, *token, event),
             EntryBody::Raised { authority } | EntryBody::Welcomed { authority, .. } => {
                 let new = (authority.incarnation.0, authority.term.0);
                 let truth = &mut self.truth.hosts[h];
@@ -59,7 +59,7 @@ impl World {
             }
             EntryBody::Readmitted { readmit, authority } => {
                 let (readmit, by) = (readmit.clone(), (authority.incarnation.0, authority.term.0));
-                self.judge_readmitted(h, &readmit, by);
+                self.check_readmitted(h, &readmit, by);
             }
             EntryBody::Made { .. }
             | EntryBody::Ordered { .. }
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    fn judge_order(&mut self, h: usize, before: Option<&HostLock>, task: &Task, token: Token) {
+    fn check_order(&mut self, h: usize, before: Option<&HostLock>, task: &Task, token: Token) {
         if !task.needs_token() {
             return;
         }
@@ -101,12 +101,12 @@ impl World {
                 // A lock that was broken may be closed while a later one is open: that one goes on.
                 let whole = before
                     .filter(|b| b.token == token)
-                    .is_none_or(|b| !b.disturbed() || self.cluster.hosts[h].tree != Tree::Half);
+                    .is_none_or(|b| !b.is_disturbed() || self.cluster.hosts[h].tree != Tree::Half);
                 self.truth.expect("S3", whole, || {
                     format!("token {token} is closed and the host is half-way")
                 });
                 let (ended, now) = (self.truth.hosts[h].ended_boot, self.cluster.hosts[h].boot);
-                let own = before.filter(|b| b.token == token && b.disturbed());
+                let own = before.filter(|b| b.token == token && b.is_disturbed());
                 let proven = own.is_none() || ended == now;
                 self.truth.expect("S3", proven, || {
                     format!("token {token} is closed, and the host was up before its last restart")
@@ -116,21 +116,21 @@ impl World {
                 if truth.disturbed == Some(token) {
                     truth.disturbed = None;
                 }
-                self.tally.note("token closed");
+                self.tally.record("token closed");
             }
             Task::Abort => {
-                if before.is_some_and(|b| !b.begun(Step::Upgrade) && !b.first_start) {
+                if before.is_some_and(|b| !b.has_begun(Step::Upgrade) && !b.first_start) {
                     self.truth.hosts[h].aborted = Some(token);
-                    self.tally.note("abort before the upgrade");
+                    self.tally.record("abort before the upgrade");
                 } else {
-                    self.tally.note("abort after the upgrade began");
+                    self.tally.record("abort after the upgrade began");
                 }
             }
             Task::Retry => {
                 self.truth.hosts[h].aborted = None;
-                self.tally.note("retry taken up");
+                self.tally.record("retry taken up");
             }
-            Task::Undo => self.tally.note("rollback taken up"),
+            Task::Undo => self.tally.record("rollback taken up"),
             Task::Stage { .. }
             | Task::Vouch { .. }
             | Task::CanaryStart { .. }
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    fn judge_event(&mut self, h: usize, before: Option<&HostLock>, token: Token, event: &Event) {
+    fn check_event(&mut self, h: usize, before: Option<&HostLock>, token: Token, event: &Event) {
         match event {
             Event::Started { step: Step::Upgrade, .. } => {
                 let aborted = self.truth.hosts[h].aborted == Some(token);
@@ -150,12 +150,12 @@ impl World {
             }
             Event::FirstStart => {
                 self.truth.hosts[h].first_start = Some(token);
-                self.tally.note("first start");
+                self.tally.record("first start");
             }
             Event::UndoStarted { step: Step::Start, .. } => {}
             Event::Undone { step: Step::Start, .. } => {
                 let host = &self.cluster.hosts[h];
-                let untouched = !host.rewritten && host.interlock && !self.cluster.runs(h);
+                let untouched = !host.rewritten && host.interlock && !self.cluster.any_running(h);
                 self.truth.expect("S12", untouched, || {
                     "a start counts as taken back, and it has changed something".to_owned()
                 });
@@ -167,25 +167,27 @@ impl World {
                 let started = truth.first_start == Some(token) && !old;
                 self.truth
                     .expect("S12", !started, || format!("undo of `{step}` after first start"));
-                self.tally.note("undo begun");
+                self.tally.record("undo begun");
             }
             Event::Captured { key, .. } => {
                 let first = before.and_then(|b| b.captured(key).cloned());
                 let now = self.lock(h).and_then(|b| b.captured(key).cloned());
                 if let Some(first) = first {
-                    self.tally.note("value captured again");
+                    self.tally.record("value captured again");
                     self.truth.expect("S10", Some(&first) == now.as_ref(), || {
                         format!("the original value of `{key}` was captured twice")
                     });
                 }
             }
-            Event::Undone { step: Step::Quiesce, .. } => self.judge_undone(h),
+            Event::Undone { step: Step::Quiesce, .. } => self.check_undone(h),
             Event::Ended { state } => {
                 self.truth.hosts[h].ended_boot = self.cluster.hosts[h].boot;
-                self.judge_ended(h, state);
+                self.check_sequence_end(h, state);
             }
-            Event::Failed { code: Code::Aborted, step, .. } => self.judge_turned(before, *step),
-            Event::HostRestarted { .. } => self.tally.note("host restarted under a lock"),
+            Event::Failed { code: Code::Aborted, step, .. } => {
+                self.check_no_late_reversal(before, *step)
+            }
+            Event::HostRestarted { .. } => self.tally.record("host restarted under a lock"),
             Event::Started { .. }
             | Event::Finished { .. }
             | Event::Failed { .. }
@@ -197,15 +199,15 @@ impl World {
     }
 
     /// Checks a down action at the moment it is taken: S1, S2, S4, S5, S8, Commitment.
-    pub(crate) fn judge_down(&mut self, h: usize, token: Token, nodes: &[usize]) {
-        self.tally.note("down action");
+    pub(crate) fn check_down(&mut self, h: usize, token: Token, nodes: &[usize]) {
+        self.tally.record("down action");
         let id = self.agents[h].id.clone();
         let now_ms = self.now_ms;
         let go = self.truth.hosts[h].go.clone();
         let fresh = go.as_ref().is_some_and(|go| {
             !go.used && go.confirmed && go.token == token && now_ms <= go.at_ms + PERMIT_FRESH_MS
         });
-        self.truth.expect("Commitment", fresh || self.thawed(h), || {
+        self.truth.expect("Commitment", fresh || self.has_thawed(h), || {
             format!("`{id}` takes nodes down without a fresh permit: {go:?}")
         });
         if let Some(go) = &mut self.truth.hosts[h].go {
@@ -219,22 +221,24 @@ impl World {
         let closed = self.truth.hosts[h].closed.contains(&token);
         self.truth
             .expect("S3", !closed, || format!("`{id}` goes down under {token}, closed there"));
-        self.judge_quorum(h);
-        self.judge_known(h);
-        self.judge_promises(h, token);
-        self.judge_protected(h, token);
-        self.judge_startable(h);
+        self.check_quorum(h);
+        self.check_facts_known(h);
+        self.check_promises(h, token);
+        self.check_protected(h, token);
+        self.check_startable(h);
         self.truth.hosts[h].disturbed = Some(token);
-        self.say(|w| format!("{id} takes down {:?} under {token}", w.aliases(nodes)));
+        self.log_trace(|w| format!("{id} takes down {:?} under {token}", w.aliases(nodes)));
     }
 
-    pub(crate) fn thawed(&self, h: usize) -> bool {
+    pub(crate) fn has_thawed(&self, h: usize) -> bool {
         self.chaos.thawed_at(h).is_some_and(|at| self.now_ms.saturating_sub(at) < 100)
     }
 
-    fn judge_promises(&mut self, h: usize, token: Token) {
+    fn check_promises(&mut self, h: usize, token: Token) {
         for other in 0..self.agents.len() {
-            let out = other == h || self.cluster.hosts[other].dead || self.operator.gone(other);
+            let out = other == h
+                || self.cluster.hosts[other].dead
+                || self.operator.is_attested_off(other);
             if out {
                 continue;
             }
@@ -252,7 +256,7 @@ impl World {
     }
 
     /// Checks the moment at which the software begins to be replaced (S6).
-    pub(crate) fn judge_swap(&mut self, h: usize) {
+    pub(crate) fn check_swap(&mut self, h: usize) {
         let host = &self.cluster.hosts[h];
         let ran_ms = host.ran_ms;
         let backup = host.backup;
@@ -266,13 +270,13 @@ impl World {
     }
 
     /// Checks the moment at which the software is rolled back (S12).
-    pub(crate) fn judge_undo(&mut self, h: usize) {
+    pub(crate) fn check_undo(&mut self, h: usize) {
         let rewritten = self.cluster.hosts[h].rewritten;
         self.truth.expect("S12", !rewritten, || "old software on new metadata".to_owned());
     }
 
     /// Checks what must hold after every event.
-    pub(crate) fn judge_all(&mut self) {
+    pub(crate) fn check_invariants(&mut self) {
         for h in 0..self.agents.len() {
             let whole = self.cluster.all_up(h) && self.cluster.hosts[h].tree != Tree::Half;
             let truth = &mut self.truth.hosts[h];
@@ -287,7 +291,7 @@ impl World {
             format!("hosts {disturbed:?} are disturbed at once")
         });
         for h in 0..self.agents.len() {
-            let half = self.cluster.hosts[h].tree == Tree::Half && self.cluster.runs(h);
+            let half = self.cluster.hosts[h].tree == Tree::Half && self.cluster.any_running(h);
             self.truth.expect("S6", !half, || format!("host {h} runs while it is replaced"));
             let up = self.cluster.all_up(h);
             let truth = &mut self.truth.hosts[h];
@@ -295,7 +299,7 @@ impl World {
             truth.down_since_ms = (!up).then(|| truth.down_since_ms.unwrap_or(self.now_ms));
         }
         let now_ms = self.now_ms;
-        if self.cluster.whole(&self.operator.gone) {
+        if self.cluster.is_healthy(&self.operator.gone) {
             self.truth.whole_last_ms = now_ms;
             self.truth.bad_since_ms = None;
         } else {

@@ -35,7 +35,7 @@ const UNDONE_SEEN_MS: u64 = 50;
 
 impl World {
     /// S1, S7, S11, S13: what else must be true when a host is granted.
-    pub(crate) fn judge_granted(&mut self, g: usize, rollout: &RolloutId, host: &HostId) {
+    pub(crate) fn check_grant_clauses(&mut self, g: usize, rollout: &RolloutId, host: &HostId) {
         let Some(h) = self.host_index(host) else { return };
         let now_ms = self.now_ms;
         let stray = self.chaos.unclaimed_since(now_ms).filter(|(node, since)| {
@@ -52,13 +52,15 @@ impl World {
         self.truth.expect("S7", excused || bad_for <= seen_ms, || {
             format!("`{host}` is granted and the cluster has not been whole for {bad_for} ms")
         });
-        self.judge_agreement(h);
+        self.check_leader_agreement(h);
         let Some(run) = self.groups[g].state.rollouts.get(rollout) else { return };
         let writer = run.canary.phase.host().cloned();
         let writes = matches!(run.canary.phase, CanaryPhase::Writing { .. });
         let sound = run.canary.phase == CanaryPhase::Off || writes && writer.as_ref() != Some(host);
-        let lost =
-            self.cluster.unprovided(h).filter(|name| !run.plan.accepted_losses.contains(name));
+        let lost = self
+            .cluster
+            .unrecreated_object(h)
+            .filter(|name| !run.plan.accepted_losses.contains(name));
         let lost = lost.filter(|_| run.plan.turn.is_none());
         self.truth.expect("S11", sound, || {
             format!("`{host}` is granted and the canary writes on {writer:?}")
@@ -77,7 +79,7 @@ impl World {
     }
 
     /// S4, S7: every controller has named the same leader not long ago.
-    fn judge_agreement(&mut self, h: usize) {
+    fn check_leader_agreement(&mut self, h: usize) {
         if self.is_excused(h) {
             return;
         }
@@ -88,8 +90,8 @@ impl World {
     }
 
     /// S11: before a host counts as done, every acknowledged row was read back, or is known to be lost.
-    pub(crate) fn judge_rows_read(&mut self, g: usize) {
-        let Some(run) = self.groups[g].state.active(&self.cluster.id) else { return };
+    pub(crate) fn check_rows_read(&mut self, g: usize) {
+        let Some(run) = self.groups[g].state.active_rollout(&self.cluster.id) else { return };
         let wrote: Vec<usize> =
             run.canary.wrote.iter().filter_map(|host| self.host_index(host)).collect();
         for h in wrote {
@@ -101,7 +103,7 @@ impl World {
     }
 
     /// Commitment and S9: what an operator's request must not do.
-    pub(crate) fn judge_steering(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
+    pub(crate) fn check_control(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
         match (cmd, answer) {
             (Cmd::Go(decided), Response::Go { allowed, .. }) => {
                 let state = self.groups[g].state.rollouts.get(&decided.rollout).map(|r| r.state);
@@ -114,7 +116,7 @@ impl World {
                     "a pause takes the permit away from a held host".to_owned()
                 });
                 if *allowed {
-                    self.judge_observer(g, &decided.host);
+                    self.check_observer(g, &decided.host);
                     let age = self.now_ms.saturating_sub(self.truth.clear_ms);
                     self.truth.expect("S9", age <= policy().fact_age_max_ms + 50, || {
                         format!("a permit, and no clear look for {age} ms")
@@ -134,21 +136,21 @@ impl World {
     }
 
     /// Commitment: an operator's request reverses nothing after the first start.
-    pub(crate) fn judge_turned(&mut self, before: Option<&HostLock>, step: Step) {
+    pub(crate) fn check_no_late_reversal(&mut self, before: Option<&HostLock>, step: Step) {
         let late = before.is_some_and(|lock| lock.first_start);
         self.truth.expect("Commitment", !late, || {
             format!("`{step}` is given up for an operator's wish after the first start")
         });
     }
 
-    pub(crate) fn judge_ended(&mut self, h: usize, state: &SequenceState) {
+    pub(crate) fn check_sequence_end(&mut self, h: usize, state: &SequenceState) {
         if matches!(state, SequenceState::Undone { .. }) {
-            self.judge_undone(h);
+            self.check_undone(h);
         }
-        if *state == SequenceState::Up && self.is_closed(0) {
-            self.tally.note("host brought up after its window had closed");
+        if *state == SequenceState::Up && self.is_window_closed(0) {
+            self.tally.record("host brought up after its window had closed");
         }
-        self.tally.note(match state {
+        self.tally.record(match state {
             SequenceState::Up => "sequence ended up",
             SequenceState::Refused { .. } => "sequence refused",
             SequenceState::Failed { first_start: true, .. } => "sequence failed after first start",
@@ -160,14 +162,15 @@ impl World {
     }
 
     /// S4: a host whose rollback is reported complete has every node up, and none is stopping.
-    pub(crate) fn judge_undone(&mut self, h: usize) {
+    pub(crate) fn check_undone(&mut self, h: usize) {
         let named = |nodes: Vec<usize>| self.aliases(&nodes);
-        let ending =
-            named(self.cluster.of_host(h).filter(|n| self.cluster.nodes[*n].ending()).collect());
+        let ending = named(
+            self.cluster.nodes_of(h).filter(|n| self.cluster.nodes[*n].is_stopping()).collect(),
+        );
         // Somebody may have stopped one since the executor looked, which may have been in an earlier life.
         let down_ms = self.truth.hosts[h].down_since_ms.map_or(0, |since| self.now_ms - since);
         let another_life = self.now_ms - self.agents[h].began_ms < UNDONE_SEEN_MS;
-        let down = down_ms > UNDONE_SEEN_MS && !self.thawed(h) && !another_life;
+        let down = down_ms > UNDONE_SEEN_MS && !self.has_thawed(h) && !another_life;
         self.truth.expect("S4", ending.is_empty(), || {
             format!("host {h} counts as brought back while {ending:?} are on their way down")
         });
@@ -177,7 +180,7 @@ impl World {
     }
 
     /// S9: the observer of the cluster is not on the held host.
-    fn judge_observer(&mut self, g: usize, host: &HostId) {
+    fn check_observer(&mut self, g: usize, host: &HostId) {
         let group = &self.groups[g];
         let held = group.state.locks.get(&self.cluster.id);
         let granted = held.filter(|x| x.stage != LockStage::Asking).and_then(|x| x.granted_ms);
@@ -194,15 +197,15 @@ impl World {
     }
 
     /// S9: no node goes down after a probe that saw nothing.
-    pub(crate) fn judge_known(&mut self, h: usize) {
-        let blur = self.blur_of(h);
+    pub(crate) fn check_facts_known(&mut self, h: usize) {
+        let blur = self.probe_fault_of(h);
         let blind =
             matches!(blur, ProbeFault::NoLeader | ProbeFault::NoChunks | ProbeFault::NoAnswers);
         self.truth.expect("S9", !blind, || format!("host {h} goes down, its looks are {blur:?}"));
     }
 
     /// S2: an incarnation is raised by an operator's act; a newer term turns no sequence round.
-    pub(crate) fn judge_authority(
+    pub(crate) fn check_authority(
         &mut self,
         h: usize,
         before: Option<&HostLock>,
@@ -236,7 +239,7 @@ impl World {
     }
 
     /// S2: nobody listens to coordinators from before a change of their group that it knows of.
-    pub(crate) fn judge_membership(&mut self, h: usize, asked: (u64, u64)) {
+    pub(crate) fn check_membership(&mut self, h: usize, asked: (u64, u64)) {
         let known = self.truth.hosts[h].membership;
         self.truth.hosts[h].membership = known.max(asked);
         self.truth.expect("S2", asked >= known, || {
@@ -247,7 +250,7 @@ impl World {
     }
 
     /// Records the result of a probe that reached a leading coordinator.
-    pub(crate) fn note_seen(&mut self, facts: &ClusterFacts) {
+    pub(crate) fn record_seen_facts(&mut self, facts: &ClusterFacts) {
         let Some(leader) = facts.leader.known() else { return };
         let all = self.cluster.controllers().count();
         let votes = facts.leader_votes.iter().filter(|(_, named)| named == leader).count();
@@ -260,7 +263,7 @@ impl World {
     }
 
     /// S4: with every node of the host gone, what must stay alive does.
-    pub(crate) fn judge_quorum(&mut self, h: usize) {
+    pub(crate) fn check_quorum(&mut self, h: usize) {
         let cluster = &self.cluster;
         let all = cluster.controllers().count();
         let own = cluster.controllers().any(|n| cluster.nodes[n].host == h);
@@ -271,7 +274,7 @@ impl World {
         let at_risk: Vec<_> = cluster
             .chunks
             .iter()
-            .filter(|c| !cluster.readable(c, Some(h)))
+            .filter(|c| !cluster.is_readable(c, Some(h)))
             .map(|c| c.id.clone())
             .collect();
         self.truth.expect("S4", !own || stay * 2 > all, || {
@@ -298,14 +301,14 @@ impl World {
 
     /// S10, at the end: everything is as the site had it. What only a lost ledger, or a dead host's, and
     /// coordinators knew that were put back is known to nobody.
-    pub(crate) fn judge_restored(&mut self) {
-        let changed = self.changed();
+    pub(crate) fn check_restored(&mut self) {
+        let changed = self.changed_controllers();
         let lost = ["ledger wiped", "ledger put back to an older copy"];
         let double = "ledger put back with the coordinators";
         let lost = lost.into_iter().chain([double]).any(|what| self.tally.count(what) > 0)
             || self.cluster.hosts.iter().any(|host| host.dead);
-        if !changed.is_empty() && lost && self.copied() {
-            self.tally.note("temporary settings that nobody alive knows of");
+        if !changed.is_empty() && lost && self.has_coordinator_copies() {
+            self.tally.record("temporary settings that nobody alive knows of");
             return;
         }
         self.truth.expect("S10", changed.is_empty(), || {

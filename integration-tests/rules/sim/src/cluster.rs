@@ -55,7 +55,7 @@ pub struct Node {
 
 impl Node {
     /// Whether the node runs and is due to exit.
-    pub fn ending(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.up && self.stopping_at.is_some()
     }
 }
@@ -182,7 +182,7 @@ impl Cluster {
                     },
                     host,
                     up: true,
-                    version: version(OLD),
+                    version: parse_version(OLD),
                     ticks: 1,
                     since_ms: 0,
                     starting_at: None,
@@ -226,18 +226,18 @@ impl Cluster {
     }
 
     /// Returns the indices of a host's nodes.
-    pub fn of_host(&self, host: usize) -> impl Iterator<Item = usize> {
+    pub fn nodes_of(&self, host: usize) -> impl Iterator<Item = usize> {
         (0..self.nodes.len()).filter(move |n| self.nodes[*n].host == host)
     }
 
     /// Tells whether any process of the host's installation runs.
-    pub fn runs(&self, host: usize) -> bool {
-        self.of_host(host).any(|n| self.nodes[n].up)
+    pub fn any_running(&self, host: usize) -> bool {
+        self.nodes_of(host).any(|n| self.nodes[n].up)
     }
 
     /// Tells whether every node of the host runs.
     pub fn all_up(&self, host: usize) -> bool {
-        self.of_host(host).all(|n| self.nodes[n].up)
+        self.nodes_of(host).all(|n| self.nodes[n].up)
     }
 
     /// Finds a node by its alias.
@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// A node's process is gone.
-    pub fn gone(&mut self, node: usize, now_ms: u64) {
+    pub fn mark_exited(&mut self, node: usize, now_ms: u64) {
         let one = &mut self.nodes[node];
         one.stopping_at = None;
         if !one.up {
@@ -286,8 +286,8 @@ impl Cluster {
 
     /// The machine loses power, for a while or for good.
     pub fn power_off(&mut self, host: usize, now_ms: u64) {
-        for node in self.of_host(host).collect::<Vec<_>>() {
-            self.gone(node, now_ms);
+        for node in self.nodes_of(host).collect::<Vec<_>>() {
+            self.mark_exited(node, now_ms);
             self.nodes[node].starting_at = None;
         }
         let machine = &mut self.hosts[host];
@@ -301,7 +301,7 @@ impl Cluster {
         machine.on = true;
         machine.boot += 1;
         if machine.units_on && !machine.interlock {
-            for node in self.of_host(host).collect::<Vec<_>>() {
+            for node in self.nodes_of(host).collect::<Vec<_>>() {
                 self.start(node, now_ms + 60);
             }
         }
@@ -312,7 +312,7 @@ impl Cluster {
         let mut came = Vec::new();
         for node in 0..self.nodes.len() {
             if self.nodes[node].stopping_at.is_some_and(|at| at <= now_ms) {
-                self.gone(node, now_ms);
+                self.mark_exited(node, now_ms);
             }
             if self.nodes[node].starting_at.is_some_and(|at| at <= now_ms) {
                 self.nodes[node].starting_at = None;
@@ -352,7 +352,7 @@ impl Cluster {
         one.ticks += 1;
         one.since_ms = now_ms;
         one.stopping_at = None;
-        one.version = version(if machine.tree == Tree::New { NEW } else { OLD });
+        one.version = parse_version(if machine.tree == Tree::New { NEW } else { OLD });
         machine.rewritten |= machine.tree == Tree::New;
         machine.ran_ms = now_ms;
         if one.spec.role == NodeRole::DataNode {
@@ -384,10 +384,10 @@ impl Cluster {
     }
 
     /// Puts every replica onto the first two hosts: then it is not replicas that forbid most outages.
-    pub fn narrow(&mut self) {
+    pub fn concentrate_replicas(&mut self) {
         let of_host = |h: usize| {
             let data = |n: &usize| self.nodes[*n].spec.role == NodeRole::DataNode;
-            self.of_host(h).find(data)
+            self.nodes_of(h).find(data)
         };
         let (Some(first), Some(second)) = (of_host(0), of_host(1)) else { return };
         for chunk in &mut self.chunks {
@@ -447,7 +447,7 @@ impl Cluster {
     }
 
     /// Tells whether a chunk has a current replica on a live node, hosts in `without` left out.
-    pub fn readable(&self, chunk: &Chunk, without: Option<usize>) -> bool {
+    pub fn is_readable(&self, chunk: &Chunk, without: Option<usize>) -> bool {
         chunk.replicas.iter().any(|(node, version)| {
             let one = &self.nodes[*node];
             one.up && *version == chunk.version && Some(one.host) != without
@@ -456,7 +456,7 @@ impl Cluster {
 
     /// Tells whether all is well: every node up, except on hosts that were attested as gone, a leader, every
     /// replica current.
-    pub fn whole(&self, gone: &[usize]) -> bool {
+    pub fn is_healthy(&self, gone: &[usize]) -> bool {
         let left_out = |node: usize| gone.contains(&self.nodes[node].host);
         self.leader.is_some()
             && (0..self.nodes.len()).all(|n| self.nodes[n].up || left_out(n))
@@ -491,6 +491,6 @@ fn machine(number: usize, units_on: bool) -> Host {
 }
 
 /// Reads a version that is known to be well-formed.
-pub fn version(text: &str) -> DdbVersion {
+pub fn parse_version(text: &str) -> DdbVersion {
     text.parse().expect("a well-formed version")
 }

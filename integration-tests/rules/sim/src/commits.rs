@@ -8,7 +8,7 @@ use grayfin_types::{HostId, RolloutId, Token, rollout::RolloutState};
 
 use crate::{
     check::SEEN_MS,
-    cluster::{NEW, version},
+    cluster::{NEW, parse_version},
     operator::policy,
     world::World,
 };
@@ -21,9 +21,9 @@ pub(crate) struct Before {
 }
 
 impl World {
-    pub(crate) fn look_before(&self, g: usize, _: &Cmd) -> Before {
+    pub(crate) fn snapshot_pre_commit(&self, g: usize, _: &Cmd) -> Before {
         let state = &self.groups[g].state;
-        let active = state.active(&self.cluster.id);
+        let active = state.active_rollout(&self.cluster.id);
         let lock = state.locks.get(&self.cluster.id);
         Before {
             lock: lock.map(|h| (h.token, h.host.clone(), h.stage)),
@@ -32,35 +32,35 @@ impl World {
     }
 
     /// Checks what a group just committed.
-    pub(crate) fn judge_commit(&mut self, g: usize, before: &Before, cmd: &Cmd, answer: &Response) {
+    pub(crate) fn check_commit(&mut self, g: usize, before: &Before, cmd: &Cmd, answer: &Response) {
         let state = &self.groups[g].state;
         let now = state.locks.get(&self.cluster.id).map(|h| (h.token, h.host.clone(), h.stage));
         if let Some((token, host, stage)) = &before.lock
             && *stage != LockStage::Asking
             && now.as_ref().is_none_or(|(t, _, _)| t != token)
         {
-            self.judge_lock_ended(cmd, *token, host);
+            self.check_lock_ended(cmd, *token, host);
         }
         if let (Cmd::Go(decided), Response::Go { allowed: true, .. }) = (cmd, answer) {
             let state = self.groups[g].state.rollouts.get(&decided.rollout).map(|r| r.state);
             let drives = matches!(state, Some(RolloutState::Running | RolloutState::Paused));
             self.truth.expect("Commitment", drives, || format!("a permit while it is {state:?}"));
         }
-        self.judge_steering(g, cmd, answer);
-        self.judge_turn_commit(g, cmd, answer);
+        self.check_control(g, cmd, answer);
+        self.check_turn_commit(g, cmd, answer);
         if *answer != Response::Done {
             return;
         }
         match cmd {
             Cmd::Grant { rollout, host, token, .. } => {
-                self.judge_grant(g, before, host, *token);
-                self.judge_granted(g, rollout, host);
-                self.judge_turn(g, rollout);
+                self.check_grant(g, before, host, *token);
+                self.check_grant_clauses(g, rollout, host);
+                self.check_window_and_partners(g, rollout);
             }
             Cmd::Close { host, .. } => {
                 self.check_ledger(g, host);
-                self.judge_recovered(g, host);
-                self.judge_rows_read(g);
+                self.check_recovered(g, host);
+                self.check_rows_read(g);
             }
             Cmd::CloseBroken { token } => {
                 let broken = self.groups[g].state.broken.iter().find(|b| b.token == *token);
@@ -68,8 +68,8 @@ impl World {
                     self.check_ledger(g, &host);
                 }
             }
-            Cmd::Finish { rollout, ok: true, .. } => self.judge_success(g, rollout),
-            Cmd::Finish { .. } => self.tally.note("rollout ended without the new version"),
+            Cmd::Finish { rollout, ok: true, .. } => self.check_success(g, rollout),
+            Cmd::Finish { .. } => self.tally.record("rollout ended without the new version"),
             Cmd::Found { .. }
             | Cmd::Coordinators(_)
             | Cmd::Admission(_)
@@ -108,14 +108,14 @@ impl World {
     }
 
     /// S3: a lock ends by its agent's durable close, or by an operator's break, and by nothing else.
-    fn judge_lock_ended(&mut self, cmd: &Cmd, token: Token, host: &HostId) {
+    fn check_lock_ended(&mut self, cmd: &Cmd, token: Token, host: &HostId) {
         let Some(h) = self.host_index(host) else { return };
         let broken = matches!(
             cmd,
             Cmd::Control(c) if matches!(c.action, ControlAction::BreakLock { .. })
         );
         if !broken {
-            self.judge_turn_released(h, token);
+            self.check_turn_released(h, token);
         }
         let closed = self.truth.hosts[h].closed.contains(&token);
         self.truth.expect("S3", broken || closed, || {
@@ -123,7 +123,7 @@ impl World {
         });
     }
 
-    fn judge_grant(&mut self, g: usize, before: &Before, host: &HostId, token: Token) {
+    fn check_grant(&mut self, g: usize, before: &Before, host: &HostId, token: Token) {
         let Some(h) = self.host_index(host) else { return };
         let staged = self.cluster.hosts[h].staged || self.is_turn(g);
         self.truth.expect("S5", staged, || format!("`{host}` is held and has no package"));
@@ -140,12 +140,12 @@ impl World {
         self.truth.expect("S8", !stale_ledger, || {
             format!("`{host}` is granted, and its ledger is stale")
         });
-        self.say(|_| format!("lock {token} granted on {host}"));
-        self.tally.note("lock granted");
+        self.log_trace(|_| format!("lock {token} granted on {host}"));
+        self.tally.record("lock granted");
     }
 
     /// S7, S11, S13: before the lock of a host that is done is closed.
-    fn judge_recovered(&mut self, g: usize, host: &HostId) {
+    fn check_recovered(&mut self, g: usize, host: &HostId) {
         let Some(h) = self.host_index(host) else { return };
         let now_ms = self.now_ms;
         let truth = &self.truth;
@@ -153,7 +153,8 @@ impl World {
         let whole_ago = now_ms.saturating_sub(truth.whole_last_ms);
         let bad_ago = now_ms.saturating_sub(truth.bad_seen_ms);
         let soak_ms = policy().soak_ms;
-        let new = self.cluster.of_host(h).all(|n| self.cluster.nodes[n].version == version(NEW));
+        let new =
+            self.cluster.nodes_of(h).all(|n| self.cluster.nodes[n].version == parse_version(NEW));
         // A look may have been just before.
         let new = new || self.is_turn(g) || now_ms < self.chaos.old_version_ms + SEEN_MS;
         let memory = self.cluster.hosts[h].memory_there || self.is_turn(g);
@@ -176,32 +177,32 @@ impl World {
         self.truth.expect("S10", units || old, || {
             format!("`{host}` is closed and its units are not set as they were")
         });
-        self.tally.note("host done");
+        self.tally.record("host done");
     }
 
     /// Rows that are missing for so long that a canary that wrote any had to find out.
     fn lost_rows(&self) -> u64 {
-        let active = self.groups[0].state.active(&self.cluster.id);
+        let active = self.groups[0].state.active_rollout(&self.cluster.id);
         let wrote = active.is_some_and(|r| {
             let phase = &r.canary.phase;
             *phase != CanaryPhase::Off
                 && self
                     .agents
                     .iter()
-                    .any(|a| r.canary.wrote.contains(&a.id) && a.writer.wrote(&r.id))
+                    .any(|a| r.canary.wrote.contains(&a.id) && a.writer.has_written(&r.id))
         });
         let long = self.now_ms >= self.chaos.rows_lost_ms + SEEN_MS;
         if wrote && long { self.cluster.lost_rows } else { 0 }
     }
 
     /// Every node runs the new version, except on hosts that an operator left out, or attested as gone.
-    fn judge_success(&mut self, g: usize, rollout: &RolloutId) {
+    fn check_success(&mut self, g: usize, rollout: &RolloutId) {
         let run = self.groups[g].state.rollouts.get(rollout);
         if run.is_some_and(|r| r.plan.turn.is_some()) {
             return;
         }
         let complete = run.is_some_and(|r| r.state == RolloutState::Succeeded);
-        let out = run.map(Rollout::left_out).unwrap_or_default();
+        let out = run.map(Rollout::skipped_hosts).unwrap_or_default();
         let told = complete == out.is_empty();
         self.truth.expect("S7", told, || format!("complete: {complete}, left out: {out:?}"));
         let left_out: Vec<usize> = out.iter().filter_map(|host| self.host_index(host)).collect();
@@ -211,8 +212,8 @@ impl World {
             .cluster
             .nodes
             .iter()
-            .filter(|n| !left_out.contains(&n.host) && !self.operator.gone(n.host))
-            .filter(|n| n.version != version(NEW))
+            .filter(|n| !left_out.contains(&n.host) && !self.operator.is_attested_off(n.host))
+            .filter(|n| n.version != parse_version(NEW))
             .map(|n| n.spec.alias.to_string())
             .collect();
         // What began to lie since the last look is beyond anybody.
@@ -220,6 +221,6 @@ impl World {
         self.truth
             .expect("S7", old.is_empty() || !seen, || format!("success, and {old:?} are old"));
         let what = if complete { "rollout succeeded" } else { "rollout ended without every host" };
-        self.tally.note(what);
+        self.tally.record(what);
     }
 }

@@ -14,13 +14,13 @@ impl World {
     /// The coordinators' state is put back from a backup, by an operator who says so.
     pub(crate) fn fault_restored(&mut self) {
         let Some((state, _)) = self.chaos.backup.take() else {
-            self.chaos.backup = Some(self.groups[0].folder());
+            self.chaos.backup = Some(self.groups[0].disk_snapshot());
             let after = self.dice.between(200, 4_000);
-            self.after(after, SimEvent::Fault);
+            self.schedule(after, SimEvent::Fault);
             return;
         };
-        self.say(|_| "FAULT coordinators restored from a backup".to_owned());
-        self.tally.note("coordinators restored from a backup");
+        self.log_trace(|_| "FAULT coordinators restored from a backup".to_owned());
+        self.tally.record("coordinators restored from a backup");
         self.fault_double(&state);
         self.restore(state);
     }
@@ -55,30 +55,30 @@ impl World {
         }
         let (state, membership) = match self.chaos.backup.take() {
             Some(copy) if self.dice.percent(50) => copy,
-            Some(_) | None => self.groups[0].folder(),
+            Some(_) | None => self.groups[0].disk_snapshot(),
         };
         if state.group.is_empty() {
             return;
         }
-        self.say(|_| "FAULT a clone of the coordinators begins".to_owned());
-        self.tally.note("coordinators cloned");
+        self.log_trace(|_| "FAULT a clone of the coordinators begins".to_owned());
+        self.tally.record("coordinators cloned");
         self.fault_double(&state);
         let group = state.group.clone();
         let next = Incarnation(state.incarnation.0 + 1);
         self.groups.push(Group { membership, ..Group::new(1, state) });
         if self.chaos.side.percent(25) {
             // Somebody raised the incarnation without an operator's signature.
-            self.tally.note("clone with an incarnation that nobody signed");
+            self.tally.record("clone with an incarnation that nobody signed");
             self.commit(1, Cmd::Found { group, incarnation: next });
         }
         self.elect_soon(1);
         let after = self.dice.between(500, 4_000);
-        self.after(after, SimEvent::CloneEnds);
+        self.schedule(after, SimEvent::CloneEnds);
     }
 
     pub(crate) fn end_clone(&mut self) {
         if self.groups.len() > 1 && self.groups[1].alive {
-            self.say(|_| "the clone ends".to_owned());
+            self.log_trace(|_| "the clone ends".to_owned());
             for r in 0..self.groups[1].replicas.len() {
                 self.end_sessions_of(1, r);
             }

@@ -35,7 +35,7 @@ use crate::{
     agent::{CallKind, StepFault},
     injected_faults::InjectedFault,
     late::LATE_FROM,
-    run::{Outcome, play},
+    run::{Outcome, run_world},
     tally::Tally,
     world::World,
 };
@@ -83,7 +83,7 @@ pub struct CrashPoint {
 
 impl CrashPoint {
     /// The death of a host agent that was drawn from a seed.
-    pub const fn drawn(before: bool) -> Self {
+    pub const fn from_seed_draw(before: bool) -> Self {
         Self {
             blow: InjectedFault::Agent,
             nth: 0,
@@ -94,7 +94,7 @@ impl CrashPoint {
     fn count(&self) -> Count {
         match self.side {
             Side::Within => Count::Moments,
-            Side::Before | Side::After if self.blow.at_commits() => Count::Commits,
+            Side::Before | Side::After if self.blow.applies_to_commits() => Count::Commits,
             Side::Before | Side::After => Count::Writes,
         }
     }
@@ -122,7 +122,7 @@ impl FromStr for CrashPoint {
         let side = match words.next() {
             Some("before") if blow != InjectedFault::Stopped => Side::Before,
             Some("after") => Side::After,
-            Some("within") if !blow.at_commits() => Side::Within,
+            Some("within") if !blow.applies_to_commits() => Side::Within,
             Some(_) | None => return Err(unclear()),
         };
         Ok(Self { blow, nth, side })
@@ -148,7 +148,7 @@ pub struct Crashes {
 }
 
 impl Crashes {
-    fn pass(&mut self, what: Count) -> Option<CrashPoint> {
+    fn advance(&mut self, what: Count) -> Option<CrashPoint> {
         let count = match what {
             Count::Writes => &mut self.writes,
             Count::Commits => &mut self.commits,
@@ -167,15 +167,15 @@ impl Crashes {
 
 impl World {
     /// A write, a commit or a moment is due. Returns what is planned for it.
-    pub(crate) fn planned(&mut self, what: Count) -> Option<CrashPoint> {
-        let place = self.deaths.pass(what)?;
-        self.say(|_| format!("PLANNED {place}"));
+    pub(crate) fn planned_crash(&mut self, what: Count) -> Option<CrashPoint> {
+        let place = self.deaths.advance(what)?;
+        self.log_trace(|_| format!("PLANNED {place}"));
         Some(place)
     }
 
     /// A commit is due. Says whether whoever makes it dies there, and whether before it.
-    pub(crate) fn planned_at_commit(&mut self) -> Option<bool> {
-        let place = self.planned(Count::Commits)?;
+    pub(crate) fn planned_commit_crash(&mut self) -> Option<bool> {
+        let place = self.planned_crash(Count::Commits)?;
         if place.blow == InjectedFault::CoordinatorAndAgent {
             let held = (0..self.agents.len()).find(|h| self.lock(*h).is_some());
             self.kill_agent(held.unwrap_or(UNDONE));
@@ -207,7 +207,7 @@ pub const SCENARIOS: [Scenario; 5] = [
 
 impl Scenario {
     /// Finds one by its name.
-    pub fn named(name: &str) -> anyhow::Result<Self> {
+    pub fn find(name: &str) -> anyhow::Result<Self> {
         let found = SCENARIOS.into_iter().find(|one| one.name == name);
         found.ok_or_else(|| anyhow::anyhow!("there is no scenario `{name}`"))
     }
@@ -220,7 +220,11 @@ impl Scenario {
             let units = world.cluster.hosts.iter().filter(|host| host.units_on).count();
             world.chaos.faults == 0
                 && matches!(units, 1 | 2)
-                && if self.effects { world.settings.whole() } else { world.settings.none() }
+                && if self.effects {
+                    world.settings.changes_all()
+                } else {
+                    world.settings.changes_none()
+                }
                 && world.agents.len() == 3
                 && world.groups[0].replicas.len() == self.coordinators
                 && world.operator.has_canary()
@@ -230,14 +234,14 @@ impl Scenario {
     }
 
     /// Runs the scenario with these crashes.
-    pub fn play(
+    pub fn run(
         self,
         seed: u64,
         places: &[CrashPoint],
         mutation: Option<&'static str>,
         traced: bool,
     ) -> Outcome {
-        play(seed, mutation, || {
+        run_world(seed, mutation, || {
             let mut world = World::new(seed, traced);
             world.deaths.plan = places.iter().copied().collect();
             world.chaos.steady = true;
@@ -253,7 +257,7 @@ impl Scenario {
 
     /// Replays one run with everything that happens.
     pub fn replay(self, places: &[CrashPoint], mutation: Option<&'static str>) -> Outcome {
-        self.play(self.seed(), places, mutation, true)
+        self.run(self.seed(), places, mutation, true)
     }
 }
 
@@ -308,7 +312,7 @@ pub struct Share {
 /// Tries the deaths of one scenario.
 pub fn explore(scenario: Scenario, share: Share, mutation: Option<&'static str>) -> Explored {
     let seed = scenario.seed();
-    let calm = scenario.play(seed, &[], mutation, false);
+    let calm = scenario.run(seed, &[], mutation, false);
     let mut all = Explored {
         writes: calm.deaths.writes,
         commits: calm.deaths.commits,
@@ -316,35 +320,35 @@ pub fn explore(scenario: Scenario, share: Share, mutation: Option<&'static str>)
         ..Explored::default()
     };
     let mut places: Vec<CrashPoint> =
-        firsts(&calm.deaths).into_iter().step_by(share.first.max(1)).collect();
-    for place in moments(&calm.deaths, share) {
+        first_crash_points(&calm.deaths).into_iter().step_by(share.first.max(1)).collect();
+    for place in mid_step_points(&calm.deaths, share) {
         let at = usize::try_from(place.nth).unwrap_or(usize::MAX);
         all.struck.extend(calm.deaths.within.get(at - 1).map(|(_, step)| (place.blow, *step)));
         places.push(place);
     }
-    all.take(Vec::new(), calm);
+    all.record(Vec::new(), calm);
     for (number, first) in places.into_iter().enumerate() {
         all.once += 1;
-        all.take(vec![first], scenario.play(seed, &[first], mutation, false));
+        all.record(vec![first], scenario.run(seed, &[first], mutation, false));
         if !number.is_multiple_of(share.second.max(1)) {
             continue;
         }
-        for second in seconds(number as u64) {
+        for second in second_crash_points(number as u64) {
             let both = [first, second];
-            let outcome = scenario.play(seed, &both, mutation, false);
+            let outcome = scenario.run(seed, &both, mutation, false);
             if outcome.deaths.died == both.len() {
                 all.twice += 1;
             } else {
                 all.over_before += 1;
             }
-            all.take(both.to_vec(), outcome);
+            all.record(both.to_vec(), outcome);
         }
     }
     all
 }
 
 impl Explored {
-    fn take(&mut self, places: Vec<CrashPoint>, outcome: Outcome) {
+    fn record(&mut self, places: Vec<CrashPoint>, outcome: Outcome) {
         self.tally.add(&outcome.tally);
         if !outcome.broken.is_empty() {
             self.broken.push((places, outcome));
@@ -353,11 +357,13 @@ impl Explored {
 }
 
 /// Before and after each write and commit. A process that is stopped at a write performs it when it resumes.
-fn firsts(calm: &Crashes) -> Vec<CrashPoint> {
+fn first_crash_points(calm: &Crashes) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for (commits, count) in [(false, calm.writes), (true, calm.commits)] {
         for nth in 1..=count {
-            for blow in InjectedFault::ALL.into_iter().filter(|blow| blow.at_commits() == commits) {
+            for blow in
+                InjectedFault::ALL.into_iter().filter(|blow| blow.applies_to_commits() == commits)
+            {
                 let sides = [Side::Before, Side::After].into_iter();
                 let sides =
                     sides.filter(|side| blow != InjectedFault::Stopped || *side == Side::After);
@@ -369,14 +375,14 @@ fn firsts(calm: &Crashes) -> Vec<CrashPoint> {
 }
 
 /// Each moment of each step; or one of each step, not the same one for everything that strikes.
-fn moments(calm: &Crashes, share: Share) -> Vec<CrashPoint> {
+fn mid_step_points(calm: &Crashes, share: Share) -> Vec<CrashPoint> {
     let mut of_step: BTreeMap<(bool, Step), Vec<u64>> = BTreeMap::new();
     for (nth, (what, step)) in (1..).zip(&calm.within) {
         of_step.entry((*what == CallKind::Undo, *step)).or_default().push(nth);
     }
     let mut all = Vec::new();
     for (number, blow) in
-        InjectedFault::ALL.into_iter().filter(|blow| !blow.at_commits()).enumerate()
+        InjectedFault::ALL.into_iter().filter(|blow| !blow.applies_to_commits()).enumerate()
     {
         for (at, nths) in of_step.values().enumerate() {
             let one = (number * 5 + at * 3) % nths.len();
@@ -388,7 +394,7 @@ fn moments(calm: &Crashes, share: Share) -> Vec<CrashPoint> {
 }
 
 /// The next few writes and commits after a first place, and one of the later ones.
-fn seconds(number: u64) -> Vec<CrashPoint> {
+fn second_crash_points(number: u64) -> Vec<CrashPoint> {
     let later = SOON + 1 + number * 7 % LATER;
     let mut all = Vec::new();
     for blow in [InjectedFault::Agent, InjectedFault::Coordinator] {

@@ -58,11 +58,12 @@ impl World {
             order.reverse();
         }
         for role in order {
-            let wave = self.of_role(h, |one| one == role && self.goes_first(one));
+            let wave = self.nodes_with_role(h, |one| one == role && self.stops_early(one));
             if !wave.is_empty() {
                 if self.vendor_order && role == NodeRole::DdbAgent {
-                    let is_last = self.of_role(h, |one| one == NodeRole::DataNode).is_empty();
-                    self.tally.note(if is_last { AGENT_LAST } else { AGENT_FIRST });
+                    let is_last =
+                        self.nodes_with_role(h, |one| one == NodeRole::DataNode).is_empty();
+                    self.tally.record(if is_last { AGENT_LAST } else { AGENT_FIRST });
                 }
                 return self.take_down(h, call, wave);
             }
@@ -71,25 +72,25 @@ impl World {
     }
 
     /// Tells whether nodes of a role go down before `stop`.
-    pub(crate) fn goes_first(&self, role: NodeRole) -> bool {
+    pub(crate) fn stops_early(&self, role: NodeRole) -> bool {
         role == NodeRole::DataNode || (role == NodeRole::DdbAgent && self.agent_first)
     }
 
-    fn of_role(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> Vec<usize> {
+    fn nodes_with_role(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> Vec<usize> {
         let up = |n: &usize| {
             let node = &self.cluster.nodes[*n];
             node.up && role(node.spec.role)
         };
-        self.cluster.of_host(h).filter(up).collect()
+        self.cluster.nodes_of(h).filter(up).collect()
     }
 
     pub(crate) fn stop(&mut self, h: usize, call: &mut Call) -> Flow {
-        let again = self.of_role(h, |role| role == NodeRole::DataNode);
+        let again = self.nodes_with_role(h, |role| role == NodeRole::DataNode);
         if !again.is_empty() {
-            self.tally.note("data node came back while the host was stopped");
+            self.tally.record("data node came back while the host was stopped");
             return self.take_down(h, call, again);
         }
-        let left = self.of_role(h, |_| true);
+        let left = self.nodes_with_role(h, |_| true);
         if left.is_empty() { FINE } else { self.take_down(h, call, left) }
     }
 
@@ -105,13 +106,13 @@ impl World {
             let until_ms = self.now_ms + NO_GO_MS;
             let (sent_ms, answer, answered_ms) = (self.now_ms, None, 0);
             let ask = PendingPermit { request, sent_ms, until_ms, nodes, answer, answered_ms };
-            self.send_go(h, &ask);
+            self.request_permit(h, &ask);
             call.ask = Some(ask);
             return Flow::Wait(10);
         };
         match ask.answer {
             None if self.now_ms >= ask.until_ms => {
-                self.tally.note("no permit in time");
+                self.tally.record("no permit in time");
                 fail(Code::NoGo, "no coordinator that leads answered in time")
             }
             None => {
@@ -119,28 +120,28 @@ impl World {
                     self.agents[h].requests += 1;
                     let request = self.agents[h].requests;
                     let ask = PendingPermit { request, sent_ms: self.now_ms, ..ask };
-                    self.send_go(h, &ask);
+                    self.request_permit(h, &ask);
                     call.ask = Some(ask);
                 }
                 Flow::Wait(10)
             }
             Some(false) => {
-                self.tally.note("go refused");
+                self.tally.record("go refused");
                 fail(Code::NoGo, "the coordinator gave no permit")
             }
             Some(true) if self.now_ms > ask.answered_ms + PERMIT_OLD_MS => {
-                self.tally.note("go too old when it was to be used");
+                self.tally.record("go too old when it was to be used");
                 fail(Code::NoGo, "the permit is too old")
             }
             Some(true) => {
                 call.ask = None;
-                self.act_on_go(h, &ask.nodes)
+                self.act_on_permit(h, &ask.nodes)
             }
         }
     }
 
-    fn act_on_go(&mut self, h: usize, nodes: &[usize]) -> Flow {
-        self.strike(h);
+    fn act_on_permit(&mut self, h: usize, nodes: &[usize]) -> Flow {
+        self.maybe_stop_other_node(h);
         if let Err((code, why)) = self.guard_host(h) {
             return fail(code, &why);
         }
@@ -165,7 +166,7 @@ impl World {
         nodes.iter().map(|n| self.cluster.nodes[*n].spec.alias.clone()).collect()
     }
 
-    fn send_go(&mut self, h: usize, ask: &PendingPermit) {
+    fn request_permit(&mut self, h: usize, ask: &PendingPermit) {
         let Some(token) = self.lock(h).map(|lock| lock.token) else { return };
         let ask = Request {
             cluster: self.cluster.id.clone(),
@@ -174,6 +175,6 @@ impl World {
             request: ask.request,
             nodes: self.aliases(&ask.nodes),
         };
-        self.tell(h, FromHost::Go(ask));
+        self.send_to_coordinator(h, FromHost::Go(ask));
     }
 }

@@ -43,13 +43,13 @@ pub(crate) const FINE: Flow = Flow::Done(Ok(PrecheckResult::Ready));
 
 impl World {
     /// Runs one piece of the current call.
-    pub(crate) fn go_on(&mut self, h: usize) {
+    pub(crate) fn advance_call(&mut self, h: usize) {
         let Some(mut call) = self.agents[h].call.clone() else { return };
         if self.chaos.steady && self.now_ms < call.waits_ms {
             // Something else woke its host agent; its own time comes.
             return;
         }
-        if self.struck_within(h, call.what, call.step) {
+        if self.crashes_mid_step(h, call.what, call.step) {
             if self.agents[h].up {
                 self.agents[h].woken = false;
                 self.wake(h, 1);
@@ -62,15 +62,15 @@ impl World {
         let flow = if gone {
             fail(Code::Aborted, "the lock is gone")
         } else if turned && matches!(call.what, CallKind::Check | CallKind::Run) {
-            self.tally.note("step ended early by an operator");
+            self.tally.record("step ended early by an operator");
             fail(Code::Aborted, "an operator turned the sequence")
         } else if self.now_ms > call.deadline_ms {
-            self.tally.note("step reached its limit");
+            self.tally.record("step reached its limit");
             fail(Code::StepTimeout, "it did not end in time")
         } else {
-            match self.faulty(h, &call) {
+            match self.injected_step_fault(h, &call) {
                 Some(flow) => flow,
-                None => self.piece(h, &mut call),
+                None => self.run_piece(h, &mut call),
             }
         };
         if self.agents[h].life != life || !self.agents[h].up {
@@ -85,13 +85,13 @@ impl World {
             }
             Flow::Done(result) => {
                 self.agents[h].woken = false;
-                self.ended(h, result);
+                self.finish_call(h, result);
             }
             Flow::Died => {}
         }
     }
 
-    fn faulty(&mut self, h: usize, call: &Call) -> Option<Flow> {
+    fn injected_step_fault(&mut self, h: usize, call: &Call) -> Option<Flow> {
         if call.what == CallKind::Check || call.already {
             return None;
         }
@@ -104,26 +104,26 @@ impl World {
                 // Until its limit; the attempt after that goes well.
                 if self.now_ms + 100 >= call.deadline_ms {
                     faults.remove(at);
-                    self.tally.note("step hung");
+                    self.tally.record("step hung");
                 }
                 Some(Flow::Wait(100))
             }
             StepFault::Fail => {
                 faults.remove(at);
-                self.tally.note(if undo { "undo failed" } else { "step failed" });
+                self.tally.record(if undo { "undo failed" } else { "step failed" });
                 Some(fail(Code::StopFailed, "it was made to fail"))
             }
             StepFault::Lie => {
                 faults.remove(at);
-                self.tally.note("step lied");
-                let fine = self.verified(h, call.step, undo);
+                self.tally.record("step lied");
+                let fine = self.is_verified(h, call.step, undo);
                 Some(if fine { FINE } else { fail(Code::VersionNotReached, "nothing changed") })
             }
         }
     }
 
     /// What the verification after a step looks at.
-    fn verified(&self, h: usize, step: Step, undo: bool) -> bool {
+    fn is_verified(&self, h: usize, step: Step, undo: bool) -> bool {
         let host = &self.cluster.hosts[h];
         match (step.effect(), undo) {
             (Effect::Unpacks, _) => host.staged,
@@ -131,9 +131,9 @@ impl World {
                 host.units_on == host.units_before && self.cluster.all_up(h)
             }
             (Effect::ReadOnly, _) | (Effect::BacksUp, true) => true,
-            (Effect::StopsDataNodes, false) => !self.running(h, |role| self.goes_first(role)),
-            (Effect::StopsControllers, false) => !self.cluster.runs(h),
-            (Effect::BacksUp, false) => host.interlock && self.backed_up(h),
+            (Effect::StopsDataNodes, false) => !self.is_running(h, |role| self.stops_early(role)),
+            (Effect::StopsControllers, false) => !self.cluster.any_running(h),
+            (Effect::BacksUp, false) => host.interlock && self.has_backup(h),
             (Effect::ReplacesSoftware, false) => host.tree == Tree::New,
             (Effect::ReplacesSoftware, true) => host.tree == Tree::Old,
             (Effect::StartsNodes, _) => self.cluster.all_up(h),
@@ -142,34 +142,34 @@ impl World {
     }
 
     /// Tells whether there is a backup of this lock that was not undone: its ledger has proof of it.
-    fn backed_up(&self, h: usize) -> bool {
+    fn has_backup(&self, h: usize) -> bool {
         let (host, token) = (&self.cluster.hosts[h], self.lock(h).map(|lock| lock.token));
         host.backup.is_some_and(|b| Some(b.token) == token && b.at_ms >= host.ran_ms)
     }
 
-    fn running(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> bool {
-        self.cluster.of_host(h).any(|n| {
+    fn is_running(&self, h: usize, role: impl Fn(NodeRole) -> bool) -> bool {
+        self.cluster.nodes_of(h).any(|n| {
             let node = &self.cluster.nodes[n];
             node.up && role(node.spec.role)
         })
     }
 
-    fn piece(&mut self, h: usize, call: &mut Call) -> Flow {
+    fn run_piece(&mut self, h: usize, call: &mut Call) -> Flow {
         call.at += 1;
         let is_turn = self.lock(h).is_some_and(HostLock::is_turn);
         match (call.what, call.step.effect()) {
             (CallKind::Check, _) if is_turn => FINE,
             (CallKind::Run, _) if is_turn && call.step == Step::Guard => {
-                self.take_down(h, call, self.cluster.of_host(h).collect())
+                self.take_down(h, call, self.cluster.nodes_of(h).collect())
             }
             (CallKind::Run, _) if is_turn && !self.cluster.all_up(h) => Flow::Wait(30),
-            (CallKind::Check, _) => Flow::Done(self.check(h, call.step)),
+            (CallKind::Check, _) => Flow::Done(self.precheck(h, call.step)),
             (CallKind::Stage, _) | (CallKind::Run, Effect::Unpacks) => self.stage(h, call),
             (CallKind::Run, _) if call.already => {
                 if call.step == Step::Guard {
-                    self.tally.note("host that undoing had left down went on to the new version");
+                    self.tally.record("host that undoing had left down went on to the new version");
                 }
-                if self.verified(h, call.step, false) {
+                if self.is_verified(h, call.step, false) {
                     FINE
                 } else {
                     fail(Code::StopFailed, "it is not done any more")
@@ -190,23 +190,23 @@ impl World {
         }
     }
 
-    fn check(&self, h: usize, step: Step) -> Result<PrecheckResult, (Code, String)> {
+    fn precheck(&self, h: usize, step: Step) -> Result<PrecheckResult, (Code, String)> {
         let host = &self.cluster.hosts[h];
         let done = match step.effect() {
             Effect::Unpacks => host.staged,
             // Nothing is left that a guard could keep from being stopped.
             Effect::ReadOnly => {
-                step == Step::Guard && self.was_left_down(h) && !self.cluster.runs(h)
+                step == Step::Guard && self.was_left_down(h) && !self.cluster.any_running(h)
             }
             Effect::StopsDataNodes => {
                 self.captured_units(h).is_some()
                     && !host.units_on
-                    && !self.running(h, |role| self.goes_first(role))
+                    && !self.is_running(h, |role| self.stops_early(role))
             }
-            Effect::StopsControllers => !self.cluster.runs(h),
-            Effect::BacksUp => host.interlock && !self.cluster.runs(h) && self.backed_up(h),
+            Effect::StopsControllers => !self.cluster.any_running(h),
+            Effect::BacksUp => host.interlock && !self.cluster.any_running(h) && self.has_backup(h),
             Effect::ReplacesSoftware => {
-                if self.cluster.runs(h) {
+                if self.cluster.any_running(h) {
                     let why = "processes run while none may".to_owned();
                     return Ok(PrecheckResult::Refused(
                         grayfin_agent_core::host_sequence::StepFailure {
@@ -228,37 +228,37 @@ impl World {
             return Flow::Wait(self.dice.between(5, 60));
         }
         if self.cluster.hosts[h].full {
-            self.tally.note("no room while staging");
+            self.tally.record("no room while staging");
             return fail(Code::DiskTooSmall, "no room for the package");
         }
         let news = !std::mem::replace(&mut self.cluster.hosts[h].staged, true);
         if news && call.what == CallKind::Stage {
-            self.unpacked_beside(h);
+            self.on_package_unpacked(h);
         }
         FINE
     }
 
     /// Tells whether this lock has stopped nodes here, undoing that has failed, and an operator retries.
     fn was_left_down(&self, h: usize) -> bool {
-        self.lock(h).is_some_and(|lock| lock.left_down().is_some())
+        self.lock(h).is_some_and(|lock| lock.nodes_left_down().is_some())
     }
 
     /// The step `guard`: nothing more is stopped beside a node that undoing has left down.
     fn guard_all(&mut self, h: usize) -> Result<(), (Code, String)> {
         if self.was_left_down(h) && !self.cluster.all_up(h) {
-            self.tally.note("guard saw that undoing had left some nodes down");
+            self.tally.record("guard saw that undoing had left some nodes down");
             return Err((Code::NodeDown, "a node is down since the attempt before".to_owned()));
         }
         self.guard_host(h)
     }
 
     pub(crate) fn guard_now(&mut self, h: usize) -> Result<(), (Code, String)> {
-        let blur = self.blur_of(h);
+        let blur = self.probe_fault_of(h);
         let judged = guard(&self.cluster, h, blur);
         if judged.is_err() {
             let what =
                 if blur == ProbeFault::Clear { "guard refused" } else { "guard saw nothing" };
-            self.tally.note(what);
+            self.tally.record(what);
         }
         judged.map(drop)
     }
@@ -269,14 +269,14 @@ impl World {
 
     fn back_up(&mut self, h: usize, call: &Call) -> Flow {
         self.cluster.hosts[h].interlock = true;
-        if self.cluster.runs(h) {
+        if self.cluster.any_running(h) {
             return fail(Code::ProcessAppeared, "processes run while none may");
         }
         if call.at < 3 {
             return Flow::Wait(self.dice.between(5, 60));
         }
         if self.cluster.hosts[h].full {
-            self.tally.note("no room while backing up");
+            self.tally.record("no room while backing up");
             return fail(Code::DiskTooSmall, "no room for the backup");
         }
         let token = self.lock(h).map_or(Token(0), |lock| lock.token);
@@ -285,15 +285,15 @@ impl World {
     }
 
     fn upgrade(&mut self, h: usize, call: &Call) -> Flow {
-        if self.cluster.runs(h) {
+        if self.cluster.any_running(h) {
             return fail(Code::ProcessAppeared, "processes run while none may");
         }
-        if !self.cluster.hosts[h].interlock && self.is_old(h) {
+        if !self.cluster.hosts[h].interlock && self.has_stale_ledger(h) {
             // An undoing that the ledger forgot has taken it off: the real executor looks each time.
-            self.tally.note("missing interlock refused an upgrade from an old ledger");
+            self.tally.record("missing interlock refused an upgrade from an old ledger");
             return fail(Code::UpgradeFailed, "the interlock is not on");
         }
-        self.judge_swap(h);
+        self.check_swap(h);
         if call.at == 1 {
             self.cluster.hosts[h].tree = Tree::Half;
             return Flow::Wait(self.dice.between(10, 60));
@@ -316,11 +316,11 @@ impl World {
     /// The controller gets its temporary settings again before anything else of its host starts, unless that takes
     /// too long.
     fn awaits_controller(&mut self, h: usize, call: &mut Call) -> bool {
-        if self.settings.none() || self.now_ms + SET_AGAIN_LEFT_MS > call.deadline_ms {
+        if self.settings.changes_none() || self.now_ms + SET_AGAIN_LEFT_MS > call.deadline_ms {
             return false;
         }
         self.start_nodes(h, |role| role == NodeRole::Controller);
-        let awaits = !self.is_set_again(h);
+        let awaits = !self.reapply_settings(h);
         if awaits {
             call.at = 0;
         }
@@ -328,7 +328,7 @@ impl World {
     }
 
     fn start_nodes(&mut self, h: usize, role: impl Fn(NodeRole) -> bool) {
-        for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+        for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
             if role(self.cluster.nodes[node].spec.role) && !self.cluster.nodes[node].up {
                 let at = self.now_ms + self.dice.between(10, 80);
                 let begins = self.cluster.nodes[node].starting_at.is_none();
@@ -346,16 +346,16 @@ impl World {
             let node = &self.cluster.nodes[n];
             node.up || node.starting_at.is_some()
         };
-        if self.cluster.of_host(h).all(coming) {
+        if self.cluster.nodes_of(h).all(coming) {
             return Flow::Wait(20);
         }
-        self.tally.note("node did not start");
+        self.tally.record("node did not start");
         fail(Code::StartFailed, "a node does not start")
     }
 
     fn join(&mut self, h: usize) -> Flow {
         if !self.cluster.all_up(h) {
-            self.tally.note("node died after its start");
+            self.tally.record("node died after its start");
             return fail(Code::StartFailed, "a node is gone again");
         }
         if let Some(units) = self.captured_units(h) {
@@ -368,18 +368,18 @@ impl World {
     }
 
     /// Waits for nodes that were asked to stop; they are started again afterwards (S4).
-    fn told_are_gone(&mut self, h: usize, call: &mut Call) -> Option<Flow> {
-        let ending = self.cluster.of_host(h).any(|n| self.cluster.nodes[n].ending());
+    fn await_stopping_nodes(&mut self, h: usize, call: &mut Call) -> Option<Flow> {
+        let ending = self.cluster.nodes_of(h).any(|n| self.cluster.nodes[n].is_stopping());
         if check_rule("ended-before-up-again", !ending) {
             return None;
         }
-        self.tally.note("undo waited for a node on its way down");
+        self.tally.record("undo waited for a node on its way down");
         call.at = 0;
         Some(Flow::Wait(20))
     }
 
     /// Tells whether the host agent works from an old ledger, whether anybody knows or not.
-    fn is_old(&self, h: usize) -> bool {
+    fn has_stale_ledger(&self, h: usize) -> bool {
         let truth = &self.truth.hosts[h];
         truth.stale_ledger || truth.untold
     }
@@ -387,16 +387,16 @@ impl World {
     fn undo(&mut self, h: usize, step: Step, call: &mut Call) -> Flow {
         match step.effect() {
             Effect::ReplacesSoftware => {
-                if self.cluster.runs(h) {
+                if self.cluster.any_running(h) {
                     return fail(Code::ProcessAppeared, "processes run while none may");
                 }
-                if self.cluster.hosts[h].rewritten && self.is_old(h) {
+                if self.cluster.hosts[h].rewritten && self.has_stale_ledger(h) {
                     // The metadata is not what the backup's manifest says: an old ledger alone is not
                     // believed (the real executor compares every file).
-                    self.tally.note("metadata refused an undo from an old ledger");
+                    self.tally.record("metadata refused an undo from an old ledger");
                     return fail(Code::UndoImpossible, "the metadata was rewritten");
                 }
-                self.judge_undo(h);
+                self.check_undo(h);
                 if call.at == 1 && self.cluster.hosts[h].tree != Tree::Old {
                     self.cluster.hosts[h].tree = Tree::Half;
                     return Flow::Wait(20);
@@ -416,7 +416,7 @@ impl World {
                     self.start_nodes(h, |role| role != NodeRole::DataNode);
                     return Flow::Wait(30);
                 }
-                self.told_are_gone(h, call).unwrap_or(FINE)
+                self.await_stopping_nodes(h, call).unwrap_or(FINE)
             }
             Effect::StopsDataNodes => {
                 if let Some(units) = self.captured_units(h) {
@@ -425,25 +425,25 @@ impl World {
                 if call.at == 1 {
                     self.start_nodes(h, |_| true);
                 }
-                self.told_are_gone(h, call).unwrap_or_else(|| self.wait_for_all(h))
+                self.await_stopping_nodes(h, call).unwrap_or_else(|| self.wait_for_all(h))
             }
-            Effect::StartsNodes => self.take_start_back(h),
+            Effect::StartsNodes => self.undo_start(h),
             Effect::Unpacks | Effect::ReadOnly => FINE,
         }
     }
 
     /// Checks whether a start that failed for good has changed anything.
-    fn take_start_back(&mut self, h: usize) -> Flow {
+    fn undo_start(&mut self, h: usize) -> Flow {
         let comes = |n: usize| self.cluster.nodes[n].starting_at.is_some();
-        if self.cluster.runs(h) || self.cluster.of_host(h).any(comes) {
+        if self.cluster.any_running(h) || self.cluster.nodes_of(h).any(comes) {
             return fail(Code::ProcessAppeared, "processes run while none may");
         }
         if !check_rule("start-changed-nothing", !self.cluster.hosts[h].rewritten) {
-            self.tally.note("failed start had changed the metadata");
+            self.tally.record("failed start had changed the metadata");
             return fail(Code::UndoImpossible, "the metadata was rewritten");
         }
         self.cluster.hosts[h].interlock = true;
-        self.tally.note("failed start had changed nothing");
+        self.tally.record("failed start had changed nothing");
         FINE
     }
 }

@@ -16,7 +16,7 @@ use grayfin_types::{
     reason::Observed,
 };
 
-use crate::cluster::{Cluster, NEW, Node, OLD, Tree, version};
+use crate::cluster::{Cluster, NEW, Node, OLD, Tree, parse_version};
 
 /// Copies of each chunk.
 pub const FACTOR: u32 = 2;
@@ -44,9 +44,9 @@ const UNKNOWN: &str = "no answer in time";
 
 impl Cluster {
     /// Names what lives on a host's data node and no startup script makes again, as it is accepted.
-    pub fn unprovided(&self, host: usize) -> Option<String> {
+    pub fn unrecreated_object(&self, host: usize) -> Option<String> {
         let data = |n: &usize| self.nodes[*n].spec.role == NodeRole::DataNode && self.nodes[*n].up;
-        let node = self.of_host(host).find(data).filter(|_| self.hosts[host].scratch)?;
+        let node = self.nodes_of(host).find(data).filter(|_| self.hosts[host].scratch)?;
         Some(format!("{}/shared_table/scratch", self.nodes[node].spec.alias))
     }
 }
@@ -79,7 +79,7 @@ pub fn cluster_facts(
         replication_factor: Observed::Known(cluster.factor),
         recovery_wait_ms: Observed::Known(if cluster.crowded { 60_000 } else { 0 }),
         recovery_tasks: Observed::Known(
-            cluster.chunks.iter().filter(|c| recovering(cluster, c)).count() as u64,
+            cluster.chunks.iter().filter(|c| is_recovering(cluster, c)).count() as u64,
         ),
         chunks: chunks.map_or_else(|| Observed::Unknown(unknown()), Observed::Known),
         raft_groups: Observed::Known(vec![RaftGroup {
@@ -117,8 +117,8 @@ fn cluster_node(node: &Node, blur: ProbeFault) -> ClusterNode {
     }
 }
 
-fn recovering(cluster: &Cluster, chunk: &crate::cluster::Chunk) -> bool {
-    cluster.readable(chunk, None)
+fn is_recovering(cluster: &Cluster, chunk: &crate::cluster::Chunk) -> bool {
+    cluster.is_readable(chunk, None)
         && chunk.replicas.iter().any(|(n, v)| cluster.nodes[*n].up && *v < chunk.version)
 }
 
@@ -133,7 +133,7 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
             up().filter(|(_, v)| *v == chunk.version).map(|r| alias(&r)).collect();
         let stale: Vec<_> = up().filter(|(_, v)| *v != chunk.version).map(|r| alias(&r)).collect();
         let replica_count = u32::try_from(current.len()).unwrap_or(u32::MAX);
-        let state = if recovering(cluster, chunk) { "RECOVERING" } else { "COMPLETE" };
+        let state = if is_recovering(cluster, chunk) { "RECOVERING" } else { "COMPLETE" };
         if state != "COMPLETE" || replica_count != cluster.factor {
             unsettled.push(UnsettledChunk {
                 id: chunk.id.clone(),
@@ -179,8 +179,8 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
 pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u64) -> HostFacts {
     let machine = &cluster.hosts[host];
     let installed = match machine.tree {
-        Tree::Old => Observed::Known(version(OLD)),
-        Tree::New => Observed::Known(version(NEW)),
+        Tree::Old => Observed::Known(parse_version(OLD)),
+        Tree::New => Observed::Known(parse_version(NEW)),
         Tree::Half => Observed::Unknown("the installation is half-way".to_owned()),
     };
     let volume = |purpose: &str| VolumeFacts {
@@ -197,12 +197,12 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u
         look,
         standing,
         installed,
-        nodes: cluster.of_host(host).map(|n| node_facts(cluster, n)).collect(),
+        nodes: cluster.nodes_of(host).map(|n| node_facts(cluster, n)).collect(),
         configured: cluster.nodes.iter().map(|n| n.spec.clone()).collect(),
         volumes: volumes.chain(cluster.crowded.then_some(data)).collect(),
         packages: vec![PackageFacts {
             file: format!("DolphinDB_Linux64_V{NEW}.zip"),
-            version: version(NEW),
+            version: parse_version(NEW),
             bytes: 1 << 20,
             sha256: Observed::Known("ab".repeat(32)),
             intact: Observed::Known(true),
@@ -216,13 +216,13 @@ pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u
             path: "/ddb/raft".to_owned(),
             bytes: Observed::Known(Some(1 << 20)),
         }],
-        memory: Observed::Known(memory(cluster, host)),
+        memory: Observed::Known(memory_objects(cluster, host)),
         ..fakes::host(&cluster.id, &machine.id)
     }
 }
 
-fn memory(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
-    let data = cluster.of_host(host).find(|n| cluster.nodes[*n].spec.role == NodeRole::DataNode);
+fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
+    let data = cluster.nodes_of(host).find(|n| cluster.nodes[*n].spec.role == NodeRole::DataNode);
     let Some(node) = data.filter(|n| cluster.nodes[*n].up) else { return Vec::new() };
     let object = |name: &str, provided_for| MemoryObject {
         node: cluster.nodes[node].spec.alias.clone(),
@@ -231,7 +231,7 @@ fn memory(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
         provided_for,
     };
     let quotes = cluster.hosts[host].memory_there.then(|| object("quotes", true));
-    let scratch = cluster.unprovided(host).map(|_| object("scratch", false));
+    let scratch = cluster.unrecreated_object(host).map(|_| object("scratch", false));
     quotes.into_iter().chain(scratch).collect()
 }
 
@@ -273,7 +273,7 @@ pub fn guard(
 ) -> Result<String, (grayfin_types::Code, String)> {
     let facts = cluster_facts(cluster, &cluster.hosts[host].id, 1, blur);
     let gone: BTreeSet<NodeAlias> =
-        cluster.of_host(host).map(|n| cluster.nodes[n].spec.alias.clone()).collect();
+        cluster.nodes_of(host).map(|n| cluster.nodes[n].spec.alias.clone()).collect();
     let hosts: BTreeMap<NodeAlias, HostId> = cluster
         .nodes
         .iter()
@@ -282,10 +282,10 @@ pub fn guard(
     let question = grayfin_agent_core::guard::GuardInput {
         facts: &facts,
         gone: &gone,
-        runs: cluster.runs(host),
+        runs: cluster.any_running(host),
         hosts: &hosts,
         fact_age_max_ms: 1_000,
         capacity_overridden: false,
     };
-    grayfin_agent_core::guard::judge(&question).map_err(|r| (r.code, r.message))
+    grayfin_agent_core::guard::check_safety(&question).map_err(|r| (r.code, r.message))
 }

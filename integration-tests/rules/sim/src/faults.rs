@@ -27,7 +27,7 @@ use grayfin_types::{ids::NodeRole, step::Step};
 
 use crate::{
     agent::StepFault,
-    cluster::{NEW, OLD, Tree, version},
+    cluster::{NEW, OLD, Tree, parse_version},
     deaths::{Count, CrashPoint},
     facts::ProbeFault,
     late::LATE_FROM,
@@ -183,7 +183,7 @@ impl Chaos {
     }
 
     /// Draws whether one comes twice.
-    pub fn doubles(&self, dice: &mut Rng, now_ms: u64) -> bool {
+    pub fn duplicates(&self, dice: &mut Rng, now_ms: u64) -> bool {
         now_ms < self.doubling_until && dice.percent(30)
     }
 }
@@ -192,30 +192,32 @@ impl World {
     pub(crate) fn plan_faults(&mut self) {
         for _ in 0..self.chaos.faults {
             let at = self.dice.between(400, self.chaos.until_ms);
-            self.after(at, SimEvent::Fault);
+            self.schedule(at, SimEvent::Fault);
         }
     }
 
     pub(crate) fn dies_at_write(&mut self, h: usize) -> Option<CrashPoint> {
-        let drawn = counts_down(&mut self.chaos.deaths[h]);
-        drawn.map(CrashPoint::drawn).or_else(|| self.planned(Count::Writes))
+        let drawn = count_down(&mut self.chaos.deaths[h]);
+        drawn.map(CrashPoint::from_seed_draw).or_else(|| self.planned_crash(Count::Writes))
     }
 
     pub(crate) fn dies_at_commit(&mut self) -> Option<bool> {
-        counts_down(&mut self.chaos.commit_death).or_else(|| self.planned_at_commit())
+        count_down(&mut self.chaos.commit_death).or_else(|| self.planned_commit_crash())
     }
 
-    pub(crate) fn fault(&mut self) {
+    pub(crate) fn inject_fault(&mut self) {
         if self.chaos.over {
             return;
         }
-        let h = self.target();
+        let h = self.pick_target();
         match self.dice.roll(24) {
             0 => {
                 let until = self.now_ms + self.dice.between(50, 3_000);
                 self.chaos.cut_until[h] = until;
-                self.tally.note("link cut");
-                self.say(|w| format!("FAULT link of {} is cut until {until}", w.agents[h].id));
+                self.tally.record("link cut");
+                self.log_trace(|w| {
+                    format!("FAULT link of {} is cut until {until}", w.agents[h].id)
+                });
                 // The other end finds out by keepalive.
                 self.end_session(h);
             }
@@ -224,36 +226,36 @@ impl World {
                     self.chaos.cut_until[host] = self.now_ms + self.dice.between(50, 2_000);
                     self.end_session(host);
                 }
-                self.tally.note("all links cut");
-                self.say(|_| "FAULT all links are cut".to_owned());
+                self.tally.record("all links cut");
+                self.log_trace(|_| "FAULT all links are cut".to_owned());
             }
             2 => {
                 self.chaos.slow_until = self.now_ms + self.dice.between(200, 3_000);
-                self.tally.note("network slow");
-                self.say(|_| "FAULT the network is slow".to_owned());
+                self.tally.record("network slow");
+                self.log_trace(|_| "FAULT the network is slow".to_owned());
             }
             3 => {
                 self.chaos.lossy_until = self.now_ms + self.dice.between(200, 2_000);
-                self.tally.note("network lossy");
+                self.tally.record("network lossy");
             }
             4 => {
                 self.chaos.doubling_until = self.now_ms + self.dice.between(500, 6_000);
-                self.tally.note("network doubles");
+                self.tally.record("network doubles");
             }
             5..=7 => {
                 let before = self.dice.percent(50);
                 self.chaos.deaths[h] = Some((self.dice.between(1, 25), before));
-                self.tally.note("host agent is to die at a write");
+                self.tally.record("host agent is to die at a write");
             }
             8 => {
-                self.say(|w| format!("FAULT kill -9 agent {}", w.agents[h].id));
+                self.log_trace(|w| format!("FAULT kill -9 agent {}", w.agents[h].id));
                 self.kill_agent(h);
-                self.tally.note("host agent killed at any moment");
+                self.tally.record("host agent killed at any moment");
             }
             9 => {
                 let before = self.dice.percent(50);
                 self.chaos.commit_death = Some((self.dice.between(1, 30), before));
-                self.tally.note("coordinator is to die at a commit");
+                self.tally.record("coordinator is to die at a commit");
             }
             10 => self.fault_coordinator(),
             11 => self.fault_deposed(),
@@ -265,14 +267,14 @@ impl World {
             18 => self.fault_ledger(h),
             19 => self.fault_restored(),
             20 => self.fault_clone(),
-            21 => self.fault_blur(),
+            21 => self.fault_probe(),
             22 => self.fault_node(h),
             _ => self.fault_rare(h),
         }
     }
 
     /// Chooses a host; more often the one that is being worked on.
-    fn target(&mut self) -> usize {
+    fn pick_target(&mut self) -> usize {
         let held = (0..self.agents.len()).find(|h| self.lock(*h).is_some());
         match held {
             Some(h) if self.dice.percent(65) => h,
@@ -284,12 +286,12 @@ impl World {
         let r = self.dice.index(self.groups[0].replicas.len());
         let r = self.groups[0].leader.filter(|_| self.dice.percent(70)).unwrap_or(r);
         self.kill_replica(0, r);
-        self.tally.note("coordinator killed");
+        self.tally.record("coordinator killed");
     }
 
     fn fault_deposed(&mut self) {
         if self.groups[0].replicas.len() > 1 {
-            self.tally.note("lead lost without a crash");
+            self.tally.record("lead lost without a crash");
             self.elect_soon(0);
         }
     }
@@ -302,25 +304,25 @@ impl World {
             1 => StepFault::Hang,
             _ => StepFault::Lie,
         };
-        self.say(|w| format!("FAULT {} {step} undo {undo} will {fault:?}", w.agents[h].id));
+        self.log_trace(|w| format!("FAULT {} {step} undo {undo} will {fault:?}", w.agents[h].id));
         self.agents[h].faults.push((step, undo, fault));
         if undo {
             // Something must go wrong for it to be undone at all.
             self.agents[h].faults.push((Step::Backup, false, StepFault::Fail));
         }
-        self.tally.note("step is to go wrong");
+        self.tally.record("step is to go wrong");
     }
 
     pub(crate) fn fault_reboot(&mut self, h: usize) {
         if !self.cluster.hosts[h].on {
             return;
         }
-        self.say(|w| format!("FAULT {} reboots", w.agents[h].id));
+        self.log_trace(|w| format!("FAULT {} reboots", w.agents[h].id));
         self.kill_agent(h);
         self.cluster.power_off(h, self.now_ms);
-        self.tally.note("machine restarted");
+        self.tally.record("machine restarted");
         let after = self.dice.between(100, 1_500);
-        self.after(after, SimEvent::PowerOn { host: h });
+        self.schedule(after, SimEvent::PowerOn { host: h });
     }
 
     fn fault_stopped_by_hand(&mut self) {
@@ -332,11 +334,11 @@ impl World {
     }
 
     /// A node of another host is stopped by hand just before a down action, if that was drawn.
-    pub(crate) fn strike(&mut self, h: usize) {
+    pub(crate) fn maybe_stop_other_node(&mut self, h: usize) {
         let again = self.chaos.faults > 0 && self.chaos.side.percent(4);
         if (std::mem::take(&mut self.chaos.strike) || again) && !self.chaos.over {
             self.stop_by_hand(Some(h));
-            self.tally.note("node of another host stopped just before a down action");
+            self.tally.record("node of another host stopped just before a down action");
         }
     }
 
@@ -346,32 +348,32 @@ impl World {
             return;
         }
         let alias = self.cluster.nodes[node].spec.alias.clone();
-        self.say(|_| format!("FAULT somebody stops {alias}"));
-        self.cluster.gone(node, self.now_ms);
-        self.tally.note("node stopped by hand");
+        self.log_trace(|_| format!("FAULT somebody stops {alias}"));
+        self.cluster.mark_exited(node, self.now_ms);
+        self.tally.record("node stopped by hand");
     }
 
     pub(crate) fn fault_frozen(&mut self, h: usize) {
         let until = self.now_ms + self.dice.between(200, 5_000);
-        self.stand_still(h, until);
+        self.freeze_agent(h, until);
     }
 
-    pub(crate) fn stand_still(&mut self, h: usize, until: u64) {
+    pub(crate) fn freeze_agent(&mut self, h: usize, until: u64) {
         self.agents[h].frozen_until = until;
         self.chaos.thawed[h] = Some(until);
-        self.say(|w| format!("FAULT {} stands still until {until}", w.agents[h].id));
-        self.tally.note("host agent stood still");
+        self.log_trace(|w| format!("FAULT {} stands still until {until}", w.agents[h].id));
+        self.tally.record("host agent stood still");
         // Keepalive ends its session meanwhile.
         self.end_session(h);
     }
 
     fn fault_disk(&mut self, h: usize) {
         self.cluster.hosts[h].full = true;
-        self.say(|w| format!("FAULT {} has no room", w.agents[h].id));
-        self.tally.note("disk full");
+        self.log_trace(|w| format!("FAULT {} has no room", w.agents[h].id));
+        self.tally.record("disk full");
     }
 
-    fn fault_blur(&mut self) {
+    fn fault_probe(&mut self) {
         let blur = match self.dice.roll(3) {
             0 => ProbeFault::NoLeader,
             1 => ProbeFault::NoChunks,
@@ -391,20 +393,20 @@ impl World {
             agent.blur = blur;
             agent.blur_until = until;
         }
-        self.say(|_| format!("FAULT looks are {blur:?} until {until}"));
-        self.tally.note("facts unknown");
+        self.log_trace(|_| format!("FAULT looks are {blur:?} until {until}"));
+        self.tally.record("facts unknown");
     }
 
     fn fault_node(&mut self, h: usize) {
-        let of_host: Vec<usize> = self.cluster.of_host(h).collect();
+        let of_host: Vec<usize> = self.cluster.nodes_of(h).collect();
         let node = of_host[self.dice.index(of_host.len())];
         if self.dice.percent(50) {
             self.cluster.nodes[node].dud_starts =
                 u32::try_from(self.dice.between(1, 4)).unwrap_or(1);
-            self.tally.note("node is to fail at start");
+            self.tally.record("node is to fail at start");
         } else {
             self.cluster.nodes[node].deaf = true;
-            self.tally.note("node is to ignore a stop");
+            self.tally.record("node is to ignore a stop");
         }
     }
 
@@ -414,24 +416,24 @@ impl World {
             0 => {
                 self.chaos.skew[h] =
                     i64::try_from(self.dice.roll(14_400_000)).unwrap_or(0) - 7_200_000;
-                self.tally.note("clock jumped");
+                self.tally.record("clock jumped");
             }
             1 => {
                 self.cluster.hosts[h].forgets_memory = true;
-                self.tally.note("startup script fails");
+                self.tally.record("startup script fails");
             }
             2 => {
                 self.cluster.lost_rows = 3;
                 self.chaos.rows_lost_ms = self.now_ms;
-                self.tally.note("rows lost by the cluster");
+                self.tally.record("rows lost by the cluster");
             }
             3 => {
                 // A colleague starts a node of a host that is being worked on.
-                for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+                for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
                     if self.cluster.nodes[node].spec.role == NodeRole::DataNode
                         && self.cluster.start(node, self.now_ms + 10)
                     {
-                        self.tally.note("node started by hand");
+                        self.tally.record("node started by hand");
                     }
                 }
             }
@@ -439,11 +441,11 @@ impl World {
                 if self.cluster.hosts.iter().any(|host| host.dead) {
                     return;
                 }
-                self.say(|w| format!("FAULT {} dies for good", w.agents[h].id));
+                self.log_trace(|w| format!("FAULT {} dies for good", w.agents[h].id));
                 self.kill_agent(h);
                 self.cluster.power_off(h, self.now_ms);
                 self.cluster.hosts[h].dead = true;
-                self.tally.note("host died for good");
+                self.tally.record("host died for good");
             }
         }
     }
@@ -457,25 +459,25 @@ impl World {
         };
         let Some(h) = (0..self.agents.len()).find(up) else {
             // Its time comes.
-            self.after(150, SimEvent::Fault);
+            self.schedule(150, SimEvent::Fault);
             return;
         };
-        let first = self.cluster.of_host(h).next();
+        let first = self.cluster.nodes_of(h).next();
         if let Some(node) = first {
-            self.cluster.nodes[node].version = version(OLD);
+            self.cluster.nodes[node].version = parse_version(OLD);
             self.chaos.old_version_ms = self.now_ms;
-            self.tally.note("node answers with the old version");
+            self.tally.record("node answers with the old version");
         }
     }
 
     /// The last fault clears.
-    pub(crate) fn calm(&mut self) {
+    pub(crate) fn clear_faults(&mut self) {
         if self.chaos.over || self.now_ms < self.chaos.until_ms + 200 {
             return;
         }
         self.chaos.over = true;
-        self.site_calms();
-        self.say(|_| "the last fault clears".to_owned());
+        self.clear_site_faults();
+        self.log_trace(|_| "the last fault clears".to_owned());
         self.end_clone();
         self.chaos.deaths.iter_mut().for_each(|death| *death = None);
         self.chaos.commit_death = None;
@@ -493,13 +495,13 @@ impl World {
             node.deaf = false;
             node.dud_starts = 0;
             if node.up && self.cluster.hosts[node.host].tree == Tree::New {
-                node.version = version(NEW);
+                node.version = parse_version(NEW);
             }
         }
     }
 }
 
-fn counts_down(death: &mut Death) -> Option<bool> {
+fn count_down(death: &mut Death) -> Option<bool> {
     let (left, before) = (*death)?;
     if left > 0 {
         *death = Some((left - 1, before));

@@ -46,7 +46,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-fn all() -> impl Iterator<Item = u64> {
+fn all_seeds() -> impl Iterator<Item = u64> {
     RANGES.into_iter().flat_map(|(first, seeds)| first..first + seeds)
 }
 
@@ -55,39 +55,39 @@ fn is_always_run(seed: u64) -> bool {
 }
 
 /// Returns the seeds that are run, and those that are run if these do not suffice.
-pub fn parts() -> (Vec<u64>, Vec<u64>) {
+pub fn split_seeds() -> (Vec<u64>, Vec<u64>) {
     let telling: BTreeSet<u64> = lines(TELLING).filter_map(|line| line.parse().ok()).collect();
-    all().partition(|seed| is_always_run(*seed) || telling.contains(seed))
+    all_seeds().partition(|seed| is_always_run(*seed) || telling.contains(seed))
 }
 
 /// Names what never happened, and the main kinds of faults that never met in a rollout.
-pub fn missing(tally: &Tally) -> Vec<String> {
+pub fn missing_coverage(tally: &Tally) -> Vec<String> {
     let never = lines(SOMETIMES).filter(|what| tally.count(what) == 0).map(str::to_owned);
-    never.chain(tally.pairs.never_of_main()).collect()
+    never.chain(tally.pairs.missing_main_pairs()).collect()
 }
 
 /// Runs every fixed seed and writes `tests/telling.txt`.
 ///
 /// # Errors
 /// If a seed breaks a rule.
-pub fn telling() -> anyhow::Result<String> {
+pub fn covering_seeds() -> anyhow::Result<String> {
     let played = |seed| {
         let Outcome { broken, tally, .. } = run(seed, None, false);
         ensure!(broken.is_empty(), "{broken:?}\nreplay: {}", replay_command(seed, None));
         Ok((seed, tally))
     };
-    let runs: Vec<(u64, Tally)> = all().map(played).collect::<anyhow::Result<_>>()?;
+    let runs: Vec<(u64, Tally)> = all_seeds().map(played).collect::<anyhow::Result<_>>()?;
     let (always, others): (Vec<_>, Vec<_>) =
         runs.into_iter().partition(|(seed, _)| is_always_run(*seed));
     let mut seen = Tally::default();
     always.iter().for_each(|(_, tally)| seen.add(tally));
     let mut text = HEAD.to_owned();
     loop {
-        let left = missing(&seen).len();
+        let left = missing_coverage(&seen).len();
         let worth = |(seed, tally): &&(u64, Tally)| {
             let mut with = seen.clone();
             with.add(tally);
-            let shown = left - missing(&with).len();
+            let shown = left - missing_coverage(&with).len();
             // A fleet has to show a dozen times as much.
             if (FLEETS_FROM..TOOLS_FROM).contains(seed) { shown } else { shown * 12 }
         };

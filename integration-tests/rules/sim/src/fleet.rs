@@ -18,13 +18,13 @@ use crate::{
     cluster::Cluster,
     deaths::Crashes,
     rng::Rng,
-    run::{LIVENESS_MS, Outcome, no_end},
+    run::{LIVENESS_MS, Outcome, describe_stall},
     tally::Tally,
     truth::Violation,
     world::World,
 };
 
-/// The first seed that plays a fleet: see [`crate::run::everywhere`].
+/// The first seed that plays a fleet: see [`crate::run::seed_ranges`].
 pub const FLEETS_FROM: u64 = 20_000_000_000_000;
 
 /// Makes another stream of chance of the same seed.
@@ -101,7 +101,7 @@ impl Fleet {
                 world.groups.clear();
             }
             if wishes.campaign {
-                world.settings.leave_recovery(world.site.crowded);
+                world.settings.use_default_recovery(world.site.crowded);
             }
             world.fleet = Some(Among {
                 clusters: clusters.clone(),
@@ -116,7 +116,7 @@ impl Fleet {
     }
 
     /// Gives the coordinators to a cluster, with what was written down of them.
-    fn turn_to(&mut self, number: usize) -> &mut World {
+    fn switch_to(&mut self, number: usize) -> &mut World {
         if number != self.acts {
             let before = &mut self.worlds[self.acts];
             let (groups, trace) = (take(&mut before.groups), before.trace.take());
@@ -134,32 +134,32 @@ impl Fleet {
         let all = 0..self.worlds.len();
         let due = all.clone().min_by_key(|number| self.worlds[*number].next_ms());
         let Some(number) = due else { return };
-        let world = self.turn_to(number);
+        let world = self.switch_to(number);
         world.step();
         let decided = world.fleet.as_mut().and_then(|among| among.decided.take());
-        self.tell_others(number);
+        self.propagate_session_ends(number);
         let Some((group, replica)) = decided else { return };
         for other in all.filter(|other| *other != number) {
-            let world = self.turn_to(other);
+            let world = self.switch_to(other);
             world.decide(group, replica);
-            world.judge();
+            world.check_rules();
             if let Some(among) = &mut world.fleet {
                 // What follows from this one is decided in a moment.
                 among.decided = None;
             }
-            self.tell_others(other);
+            self.propagate_session_ends(other);
         }
     }
 
     /// Where coordinators have ended the sessions of one cluster, those of the others end, too.
-    fn tell_others(&mut self, number: usize) {
+    fn propagate_session_ends(&mut self, number: usize) {
         let among = self.worlds[number].fleet.as_mut();
         let ended = among.map(|among| take(&mut among.ended)).unwrap_or_default();
         if ended.is_empty() {
             return;
         }
         for other in (0..self.worlds.len()).filter(|other| *other != number) {
-            let world = self.turn_to(other);
+            let world = self.switch_to(other);
             for (group, replica) in &ended {
                 world.end_sessions_of(*group, *replica);
             }
@@ -172,7 +172,7 @@ impl Fleet {
     fn is_finished(&mut self) -> bool {
         let over = self.worlds.iter().all(|world| world.chaos.over);
         over && !self.has_campaign()
-            && (0..self.worlds.len()).all(|number| self.turn_to(number).finished())
+            && (0..self.worlds.len()).all(|number| self.switch_to(number).is_finished())
     }
 
     /// Tells whether a campaign has not ended.
@@ -181,18 +181,18 @@ impl Fleet {
     }
 
     /// Runs the fleet to its end.
-    pub(crate) fn play(mut self, seed: u64) -> Outcome {
+    pub(crate) fn run(mut self, seed: u64) -> Outcome {
         // Clusters that are never upgraded at the same time take turns.
         let limit_ms = self.worlds[0].chaos.until_ms + 2 * LIVENESS_MS;
         while self.worlds.iter().all(|it| it.truth.broken.is_empty()) && !self.is_finished() {
             if self.worlds[self.acts].now_ms > limit_ms {
                 let ended = !self.has_campaign();
                 let what = || "a campaign has not ended".to_owned();
-                self.turn_to(0).truth.expect("Liveness", ended, what);
+                self.switch_to(0).truth.expect("Liveness", ended, what);
                 for number in 0..self.worlds.len() {
-                    let world = self.turn_to(number);
-                    if !world.finished() {
-                        let what = no_end(world);
+                    let world = self.switch_to(number);
+                    if !world.is_finished() {
+                        let what = describe_stall(world);
                         world.truth.expect("Liveness", false, || what);
                     }
                 }
@@ -202,7 +202,7 @@ impl Fleet {
         }
         if self.is_finished() {
             for number in 0..self.worlds.len() {
-                self.turn_to(number).judge_restored();
+                self.switch_to(number).check_restored();
             }
         }
         self.outcome(seed)
@@ -210,7 +210,7 @@ impl Fleet {
 
     /// Puts together what became of each cluster.
     fn outcome(mut self, seed: u64) -> Outcome {
-        let last = self.turn_to(0);
+        let last = self.switch_to(0);
         let mut all = Outcome {
             seed,
             broken: Vec::new(),

@@ -93,12 +93,12 @@ impl Group {
     }
 
     /// Copies what a coordinator's directory holds: the state, and the position of the membership.
-    pub fn folder(&self) -> (State, u64) {
+    pub fn disk_snapshot(&self) -> (State, u64) {
         (self.state.clone(), self.membership)
     }
 
     /// Tells whether a coordinator was taken out; others that it asks tell it so.
-    pub fn is_out(&self, replica: usize) -> bool {
+    pub fn is_removed(&self, replica: usize) -> bool {
         self.replicas.get(replica).is_some_and(|one| one.out)
     }
 
@@ -117,24 +117,24 @@ impl World {
         }
         let place = self.dies_at_commit();
         if place == Some(true) {
-            self.tally.note("coordinator killed before a commit");
+            self.tally.record("coordinator killed before a commit");
             self.kill_replica(g, leader);
             return None;
         }
         let response = self.commit(g, cmd);
         if place == Some(false) {
-            self.tally.note("coordinator killed after a commit");
+            self.tally.record("coordinator killed after a commit");
             self.kill_replica(g, leader);
             return None;
         }
-        self.hurry(g, leader);
+        self.schedule_decision(g, leader);
         Some(response)
     }
 
     pub(crate) fn commit(&mut self, g: usize, cmd: Cmd) -> Response {
         let at_ms = self.clock_ms();
-        let before = self.look_before(g, &cmd);
-        let others = self.look_at_others(g);
+        let before = self.snapshot_pre_commit(g, &cmd);
+        let others = self.snapshot_others(g);
         let stamped = StampedCmd::new(at_ms, cmd);
         let Applied { response, violations, .. } =
             apply(&mut self.groups[g].state, &stamped, &hasher);
@@ -144,11 +144,11 @@ impl World {
         if self.trace.is_some() && !matches!(stamped.cmd, Cmd::CanaryReported(_)) {
             let words: String = format!("{:?}", stamped.cmd).chars().take(200).collect();
             let answer: String = format!("{response:?}").chars().take(120).collect();
-            self.say(|_| format!("group {g} commits {words} -> {answer}"));
+            self.log_trace(|_| format!("group {g} commits {words} -> {answer}"));
         }
-        self.judge_commit(g, &before, &stamped.cmd, &response);
-        self.judge_between(g, &others, &stamped.cmd, &response);
-        self.judge_settings_at(g, &stamped.cmd, &response);
+        self.check_commit(g, &before, &stamped.cmd, &response);
+        self.check_cross_cluster(g, &others, &stamped.cmd, &response);
+        self.check_settings_at_commit(g, &stamped.cmd, &response);
         self.watch_pairs(g, &stamped.cmd);
         response
     }
@@ -159,11 +159,11 @@ impl World {
     }
 
     /// Has a coordinator decide soon.
-    pub(crate) fn hurry(&mut self, group: usize, replica: usize) {
+    pub(crate) fn schedule_decision(&mut self, group: usize, replica: usize) {
         let one = &mut self.groups[group].replicas[replica];
         if one.up && !one.deciding {
             one.deciding = true;
-            self.after(2, SimEvent::Decide { group, replica });
+            self.schedule(2, SimEvent::Decide { group, replica });
         }
     }
 
@@ -171,7 +171,7 @@ impl World {
         if !self.groups[g].replicas[r].up {
             return;
         }
-        self.say(|_| format!("coordinator {g}.{r} dies"));
+        self.log_trace(|_| format!("coordinator {g}.{r} dies"));
         let out = self.groups[g].replicas[r].out;
         self.groups[g].replicas[r] = Replica { out, ..Replica::default() };
         self.end_sessions_of(g, r);
@@ -179,7 +179,7 @@ impl World {
             self.groups[g].leader = None;
         }
         let after = self.dice.between(50, 1_500);
-        self.after(after, SimEvent::ReplicaStart { group: g, replica: r });
+        self.schedule(after, SimEvent::ReplicaStart { group: g, replica: r });
         self.elect_soon(g);
     }
 
@@ -187,7 +187,7 @@ impl World {
         if !self.groups[group].electing {
             self.groups[group].electing = true;
             let after = self.dice.between(30, 300);
-            self.after(after, SimEvent::Elect { group });
+            self.schedule(after, SimEvent::Elect { group });
         }
     }
 
@@ -207,7 +207,7 @@ impl World {
             let until = self.now_ms + self.dice.between(50, 900);
             let state = Box::new(self.groups[g].state.clone());
             self.groups[g].replicas[old].stale = Some((state, until));
-            self.tally.note("deposed coordinator does not know it");
+            self.tally.record("deposed coordinator does not know it");
         }
         let one = &mut self.groups[g].replicas[leader];
         one.view = View::default();
@@ -215,14 +215,14 @@ impl World {
         one.gos.clear();
         one.sent.clear();
         self.groups[g].leader = Some(leader);
-        self.tally.note("coordinator elected");
+        self.tally.record("coordinator elected");
         self.end_sessions_of(g, leader);
         let term = self.groups[g].state.lease.as_ref().map_or(Term(1), |l| l.term.next());
         if self.groups[g].state.group.is_empty() {
             let group = "g".to_owned();
             self.commit(g, Cmd::Found { group, incarnation: Incarnation(1) });
         }
-        let place = self.planned_at_commit();
+        let place = self.planned_commit_crash();
         if place != Some(true) {
             self.commit(g, Cmd::Lease { coordinator: leader as u64, term });
         }
@@ -230,7 +230,7 @@ impl World {
             self.kill_replica(g, leader);
             return;
         }
-        self.hurry(g, leader);
+        self.schedule_decision(g, leader);
     }
 
     /// A coordinator looks what to do.
@@ -245,7 +245,7 @@ impl World {
             self.decide_deposed(g, r);
             return;
         }
-        self.tell_windows(g, r);
+        self.send_windows(g, r);
         for _ in 0..40 {
             let group = &mut self.groups[g];
             let view = &mut group.replicas[r].view;
@@ -253,7 +253,7 @@ impl World {
             let mut decision = decide(&group.state, view, self.now_ms);
             self.send_wanted(g, r, &decision, None);
             self.groups[g].replicas[r].view.debounce(&mut decision, self.now_ms);
-            self.leave_to_others((g, r), &mut decision);
+            self.drop_foreign_decisions((g, r), &mut decision);
             if decision.commands.is_empty() {
                 break;
             }
@@ -276,7 +276,7 @@ impl World {
                 break;
             }
         }
-        self.answer_gos(g, r);
+        self.answer_permit_requests(g, r);
     }
 
     /// It still believes that it leads: it sends what follows from what it knew.
@@ -286,7 +286,7 @@ impl World {
             self.groups[g].replicas[r].view = View::default();
             if self.groups[g].replicas[r].out {
                 self.groups[g].replicas[r].up = false;
-                self.tally.note("coordinator found out that it was taken out, and ended");
+                self.tally.record("coordinator found out that it was taken out, and ended");
             }
             self.end_sessions_of(g, r);
             return;
@@ -295,10 +295,10 @@ impl World {
         view.tick(&state, self.now_ms);
         let mut decision = decide(&state, view, self.now_ms);
         if !decision.wanted.orders.is_empty() || !decision.wanted.promises.is_empty() {
-            self.tally.note("deposed coordinator sent orders or promise requests");
+            self.tally.record("deposed coordinator sent orders or promise requests");
         }
         self.send_wanted(g, r, &decision, Some(&state));
-        self.leave_to_others((g, r), &mut decision);
+        self.drop_foreign_decisions((g, r), &mut decision);
         self.groups[g].replicas[r].stale = Some((state, until));
     }
 
@@ -307,31 +307,31 @@ impl World {
         let by = Group::authority(stale.unwrap_or(&self.groups[g].state));
         for wanted in &decision.wanted.promises {
             if let Some(h) = self.host_index(&wanted.host)
-                && self.due(g, r, &wanted.host, wanted.token.0 << 32)
+                && self.is_due(g, r, &wanted.host, wanted.token.0 << 32)
             {
                 let held = wanted.held.clone();
-                self.send(g, r, h, ToHost::Promise(by.clone(), wanted.token, held));
+                self.send_to_host(g, r, h, ToHost::Promise(by.clone(), wanted.token, held));
             }
         }
         for wanted in &decision.wanted.temporary {
             let Some(h) = self.host_index(&wanted.host) else { continue };
-            if self.due(g, r, &wanted.host, wanted.asked.version << 48) {
-                self.send(g, r, h, ToHost::Temporary(by.clone(), wanted.asked.clone()));
+            if self.is_due(g, r, &wanted.host, wanted.asked.version << 48) {
+                self.send_to_host(g, r, h, ToHost::Temporary(by.clone(), wanted.asked.clone()));
             }
         }
         for wanted in &decision.wanted.orders {
             let Some(h) = self.host_index(&wanted.host) else { continue };
-            if !self.due(g, r, &wanted.host, wanted.order.number.0) {
+            if !self.is_due(g, r, &wanted.host, wanted.order.number.0) {
                 continue;
             }
             let state = stale.unwrap_or(&self.groups[g].state);
-            if let Some(order) = document(state, wanted, &by) {
-                self.send(g, r, h, ToHost::Order(Box::new(order)));
+            if let Some(order) = wire_order(state, wanted, &by) {
+                self.send_to_host(g, r, h, ToHost::Order(Box::new(order)));
             }
         }
     }
 
-    fn due(&mut self, g: usize, r: usize, host: &HostId, what: u64) -> bool {
+    fn is_due(&mut self, g: usize, r: usize, host: &HostId, what: u64) -> bool {
         let now_ms = self.now_ms;
         let sent = &mut self.groups[g].replicas[r].sent;
         let last = sent.entry((host.clone(), what)).or_insert(0);
@@ -342,7 +342,7 @@ impl World {
         due
     }
 
-    fn answer_gos(&mut self, g: usize, r: usize) {
+    fn answer_permit_requests(&mut self, g: usize, r: usize) {
         for (ask, h, until) in std::mem::take(&mut self.groups[g].replicas[r].gos) {
             if self.groups[g].leader != Some(r) {
                 return;
@@ -355,7 +355,7 @@ impl World {
             let group = &self.groups[g];
             let answer = permit(&group.state, &group.replicas[r].view, &ask, self.now_ms);
             if answer.wait {
-                self.tally.note("go waits for facts");
+                self.tally.record("go waits for facts");
                 if self.now_ms < until {
                     self.groups[g].replicas[r].gos.push((ask, h, until));
                 }
@@ -380,21 +380,21 @@ impl World {
             };
             let confirmed = self.groups[g].alive;
             let (token, request) = (ask.token, ask.request);
-            self.send(g, r, h, ToHost::Go { by, token, request, allowed, confirmed });
+            self.send_to_host(g, r, h, ToHost::Go { by, token, request, allowed, confirmed });
         }
     }
 
     /// A request for a permit reached the leader.
-    pub(crate) fn go_asked(&mut self, g: usize, r: usize, h: usize, ask: permit::Request) {
+    pub(crate) fn on_permit_request(&mut self, g: usize, r: usize, h: usize, ask: permit::Request) {
         self.abort_at_a_bad_moment();
         let until = self.now_ms + PERMIT_WAITS_MS;
         self.groups[g].replicas[r].gos.push((ask, h, until));
-        self.hurry(g, r);
+        self.schedule_decision(g, r);
     }
 }
 
 /// Makes an order as it goes over the wire; none if its rollout is gone.
-fn document(state: &State, wanted: &PendingOrder, by: &Authority) -> Option<Order> {
+fn wire_order(state: &State, wanted: &PendingOrder, by: &Authority) -> Option<Order> {
     let order = &wanted.order;
     let plan = || state.rollouts.get(&order.rollout).map(|r| Box::new(r.plan.clone()));
     let canary = || match &order.body {

@@ -55,7 +55,7 @@ impl InjectedFault {
         Self::CoordinatorAndAgent,
     ];
 
-    const fn word(self) -> &'static str {
+    const fn name(self) -> &'static str {
         match self {
             Self::Agent => "agent",
             Self::AgentAndCoordinator => "agent+",
@@ -69,14 +69,14 @@ impl InjectedFault {
     }
 
     /// Tells whether it strikes where coordinators commit, not where host agents work.
-    pub const fn at_commits(self) -> bool {
+    pub const fn applies_to_commits(self) -> bool {
         matches!(self, Self::Coordinator | Self::CoordinatorAndAgent)
     }
 }
 
 impl fmt::Display for InjectedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.name())
     }
 }
 
@@ -84,27 +84,27 @@ impl FromStr for InjectedFault {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let found = Self::ALL.into_iter().find(|blow| blow.word() == text);
+        let found = Self::ALL.into_iter().find(|blow| blow.name() == text);
         found.ok_or_else(|| anyhow::anyhow!("nothing that strikes is called `{text}`"))
     }
 }
 
 impl World {
     /// Called when a host agent is about to continue a step. True if it cannot.
-    pub(crate) fn struck_within(&mut self, h: usize, what: CallKind, step: Step) -> bool {
+    pub(crate) fn crashes_mid_step(&mut self, h: usize, what: CallKind, step: Step) -> bool {
         if what == CallKind::Check {
             // It only looks.
             return false;
         }
         self.deaths.within.push((what, step));
-        let Some(place) = self.planned(Count::Moments) else { return false };
-        self.strike_agent(h, place);
+        let Some(place) = self.planned_crash(Count::Moments) else { return false };
+        self.inject_at_agent(h, place);
         true
     }
 
     /// Injects the fault that is planned for a host agent.
-    pub(crate) fn strike_agent(&mut self, h: usize, place: CrashPoint) {
-        let copies = place.side == Side::Within && self.copies(h);
+    pub(crate) fn inject_at_agent(&mut self, h: usize, place: CrashPoint) {
+        let copies = place.side == Side::Within && self.is_copying(h);
         match place.blow {
             InjectedFault::Agent
             | InjectedFault::Coordinator
@@ -116,7 +116,7 @@ impl World {
             }
             InjectedFault::Machine => self.fault_reboot(h),
             InjectedFault::Stopped => {
-                self.stand_still(h, self.now_ms + STOPPED_MS);
+                self.freeze_agent(h, self.now_ms + STOPPED_MS);
                 self.deaths.stopped = Some(h);
                 return;
             }
@@ -127,7 +127,7 @@ impl World {
         if copies && self.cluster.hosts[h].on {
             let until = self.now_ms + self.dice.between(20, HELPER_MS);
             self.cluster.hosts[h].helper_until = Some(until);
-            self.tally.note("helper outlives its host agent");
+            self.tally.record("helper outlives its host agent");
         }
     }
 
@@ -142,7 +142,7 @@ impl World {
         let held = held.filter(|x| x.host == self.agents[h].id && x.stage != LockStage::Asking);
         let Some((rollout, token)) = held.map(|x| (x.rollout.clone(), x.token)) else { return };
         if self.control(&rollout, ControlAction::BreakLock { token }) == Some(Response::Done) {
-            self.tally.note("lock of a host agent that stands still broken");
+            self.tally.record("lock of a host agent that stands still broken");
             self.deaths.stopped = None;
         }
     }

@@ -5,7 +5,7 @@ use grayfin_types::{Token, temporary_settings::TemporarySetting};
 
 use crate::{message::SimEvent, world::World};
 
-/// The first seed of a range that is played apart: see [`crate::run::everywhere`].
+/// The first seed of a range that is played apart: see [`crate::run::seed_ranges`].
 pub const LATE_FROM: u64 = 1_100_000_000_000;
 
 /// An effect that arrives late.
@@ -42,34 +42,34 @@ impl World {
         let thaws = self.thaws_in(host);
         if thaws > 0 {
             let life = self.agents[host].life;
-            self.after(thaws, SimEvent::Late(Coming::Down { host, life, token, nodes }));
+            self.schedule(thaws, SimEvent::Late(Coming::Down { host, life, token, nodes }));
             return;
         }
-        self.judge_down(host, token, &nodes);
+        self.check_down(host, token, &nodes);
         for node in nodes {
             let loaded = self.dice.percent(20).then(|| self.dice.between(50, 900));
             let idle = self.dice.between(5, 120);
             // Earlier seeds stay the same runs.
             let loaded = loaded.filter(|_| self.agent_first);
             if loaded.is_some() {
-                self.tally.note("node took long to stop");
+                self.tally.record("node took long to stop");
             }
             self.cluster.stop(node, self.now_ms + loaded.unwrap_or(idle));
         }
     }
 
-    pub(crate) fn comes_late(&mut self, what: Coming) {
+    pub(crate) fn apply_delayed(&mut self, what: Coming) {
         match what {
             Coming::Call { node, ticks, effect, undo } => {
                 let one = &self.cluster.nodes[node];
                 if one.up && one.ticks == ticks {
-                    self.tally.note("controller carried out a call that nobody waited for");
-                    self.take_call(node, effect, undo);
+                    self.tally.record("controller carried out a call that nobody waited for");
+                    self.apply_call(node, effect, undo);
                 }
             }
             Coming::Down { host, life, token, nodes } => {
-                if self.lives(host, life) {
-                    self.tally.note("host agent stood still between its intent and the act");
+                if self.is_alive(host, life) {
+                    self.tally.record("host agent stood still between its intent and the act");
                     self.go_down(host, token, nodes);
                 }
             }

@@ -27,7 +27,7 @@ impl Kept {
         Self { rollout, replicas }
     }
 
-    fn beside(&self, short: &[&UnsettledChunk], factor: u32) -> BaselineComparison {
+    fn compare(&self, short: &[&UnsettledChunk], factor: u32) -> BaselineComparison {
         let needed = |id: &String| self.replicas.get(id).copied().unwrap_or(factor);
         let fewer = short.iter().filter(|chunk| chunk.replica_count < needed(&chunk.id));
         let examples: Vec<UnderReplicatedChunk> = fewer
@@ -50,7 +50,12 @@ impl Kept {
 
 impl World {
     /// A host agent that probes the chunks compares them with its list, or creates it.
-    pub(crate) fn add_list(&mut self, h: usize, facts: &mut ClusterFacts, wanted: BaselineRequest) {
+    pub(crate) fn add_baseline(
+        &mut self,
+        h: usize,
+        facts: &mut ClusterFacts,
+        wanted: BaselineRequest,
+    ) {
         let factor = self.cluster.factor;
         let Observed::Known(chunks) = &mut facts.chunks else { return };
         let few =
@@ -60,10 +65,10 @@ impl World {
         machine.list.take_if(|list| list.rollout != wanted.rollout);
         if machine.list.is_none() && wanted.digest.is_none() {
             machine.list = Some(Kept::new(wanted.rollout, &short));
-            self.tally.note("list of chunks made");
+            self.tally.record("list of chunks made");
         }
         let lost = || Observed::Unknown("the list is lost".to_owned());
-        let said = machine.list.as_ref().map(|list| Observed::Known(list.beside(&short, factor)));
+        let said = machine.list.as_ref().map(|list| Observed::Known(list.compare(&short, factor)));
         if let Some(told) = &mut chunks.short {
             told.list = Some(said.unwrap_or_else(lost));
         }

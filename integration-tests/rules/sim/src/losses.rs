@@ -24,13 +24,13 @@ impl World {
         self.kill_agent(h);
         if wiped {
             self.agents[h].new_ledger();
-            self.tally.note("ledger wiped");
+            self.tally.record("ledger wiped");
         } else {
             let keep = 1 + self.dice.index(known - 1);
             self.agents[h].restore(keep);
-            self.tally.note("ledger put back to an older copy");
+            self.tally.record("ledger put back to an older copy");
         }
-        self.lost(h, wiped);
+        self.record_ledger_loss(h, wiped);
     }
 
     /// Coordinators that were put back, or cloned, and a ledger of the same time: nobody but the other
@@ -49,17 +49,17 @@ impl World {
         }
         self.kill_agent(h);
         self.agents[h].restore(keep);
-        self.tally.note("ledger put back with the coordinators");
-        self.lost(h, false);
+        self.tally.record("ledger put back with the coordinators");
+        self.record_ledger_loss(h, false);
     }
 
-    fn lost(&mut self, h: usize, wiped: bool) {
+    fn record_ledger_loss(&mut self, h: usize, wiped: bool) {
         let kept = if wiped { 0 } else { self.agents[h].entries.len() as u64 };
         let marks_too = self.chaos.side.percent(50);
         if marks_too {
             let agent = &mut self.agents[h];
-            agent.mark = if wiped { None } else { Some(agent.reached()) };
-            self.tally.note("mark outside the ledger's folder lost with it");
+            agent.mark = if wiped { None } else { Some(agent.high_water_mark()) };
+            self.tally.record("mark outside the ledger's folder lost with it");
         }
         let truth = &mut self.truth.hosts[h];
         truth.kept = if truth.stale_ledger { truth.kept.min(kept) } else { kept };
@@ -67,7 +67,7 @@ impl World {
         // What its old copy never saw, it cannot know.
         self.truth.hosts[h].authority = (0, 0);
         self.truth.hosts[h].membership = (0, 0);
-        self.say(|w| {
+        self.log_trace(|w| {
             let agent = &w.agents[h];
             format!(
                 "FAULT ledger of {} is {} long, marks too: {marks_too}",
@@ -79,7 +79,7 @@ impl World {
 
     /// Has host agents that another one's hello has shown to have a stale ledger say hello again, as the
     /// coordinator does.
-    pub(crate) fn end_stale(&mut self, g: usize) {
+    pub(crate) fn end_stale_sessions(&mut self, g: usize) {
         for h in 0..self.agents.len() {
             let agent = &self.agents[h];
             let known = self.groups[g].state.hosts.get(&agent.id);
@@ -87,7 +87,7 @@ impl World {
             let works = agent.trust == crate::agent::LedgerTrust::Confirmed
                 && agent.session.as_ref().is_some_and(|s| s.group == g);
             if stale_ledger && works {
-                self.tally.note("another host's promise showed that a ledger is old");
+                self.tally.record("another host's promise showed that a ledger is old");
                 self.end_session(h);
             }
         }
@@ -100,7 +100,9 @@ impl World {
         let state = &self.groups[g].state;
         let allotted = state.hosts.get(id).map_or_else(Default::default, |e| e.allotted);
         let accounted = self.agents[h].state.own.max(allotted);
-        let alive = |o: &usize| *o != h && !self.cluster.hosts[*o].dead && !self.operator.gone(*o);
+        let alive = |o: &usize| {
+            *o != h && !self.cluster.hosts[*o].dead && !self.operator.is_attested_off(*o)
+        };
         let promised = |o: usize| self.agents[o].state.promised_for.get(id).copied();
         let exists = (0..self.agents.len())
             .filter(alive)
@@ -112,10 +114,10 @@ impl World {
 
 impl crate::agent::HostAgent {
     /// Returns how far the ledger reaches, as a mark says it.
-    pub fn reached(&self) -> HighWaterMark {
+    pub fn high_water_mark(&self) -> HighWaterMark {
         let position = self.state.position;
         HighWaterMark {
-            ledger: self.ledger(),
+            ledger: self.ledger_id(),
             position,
             chain: self.chain_at(position),
             generation: self.generation,
@@ -126,15 +128,15 @@ impl crate::agent::HostAgent {
     pub fn compare_mark(&mut self) {
         self.lost = self.mark.as_ref().is_some_and(|mark| {
             mark.generation >= self.generation
-                && (mark.ledger != self.ledger() || self.chain_at(mark.position) != mark.chain)
+                && (mark.ledger != self.ledger_id() || self.chain_at(mark.position) != mark.chain)
         });
     }
 
     /// An entry is durable: the mark follows, unless the ledger is known to be an old one.
-    pub fn mark(&mut self, proven: bool) {
+    pub fn advance_mark(&mut self, proven: bool) {
         self.lost &= !proven;
         if !self.lost {
-            self.mark = Some(self.reached());
+            self.mark = Some(self.high_water_mark());
         }
     }
 }

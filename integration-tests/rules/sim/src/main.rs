@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use grayfin_sim::{
     deaths::{CrashPoint, SCENARIOS, Scenario, Share, explore},
     fixed, mutations,
-    run::{Outcome, everywhere, replay_command, run},
+    run::{Outcome, replay_command, run, seed_ranges},
     tally::Tally,
 };
 
@@ -90,7 +90,7 @@ fn main() -> anyhow::Result<ExitCode> {
                     writeln!(out, "{name:<28} {what}")?;
                     continue;
                 };
-                match mutations::search(mutations::named(name)?, seeds) {
+                match mutations::search(mutations::find(name)?, seeds) {
                     Some(seed) => writeln!(out, "{name} {seed}")?,
                     None => {
                         missed += 1;
@@ -101,34 +101,34 @@ fn main() -> anyhow::Result<ExitCode> {
             Ok(if missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
         }
         Command::Telling => {
-            write!(out, "{}", fixed::telling()?)?;
+            write!(out, "{}", fixed::covering_seeds()?)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Deaths { scenario, first, second, at, mutation } => {
-            let mutation = mutation.map(|name| mutations::named(&name)).transpose()?;
-            let scenario = scenario.map(|name| Scenario::named(&name)).transpose()?;
+            let mutation = mutation.map(|name| mutations::find(&name)).transpose()?;
+            let scenario = scenario.map(|name| Scenario::find(&name)).transpose()?;
             if let Some(scenario) = scenario.filter(|_| !at.is_empty()) {
                 return print(&mut out, &scenario.replay(&at, mutation), mutation);
             }
-            deaths(&mut out, scenario, Share { first, second }, mutation)
+            explore_crashes(&mut out, scenario, Share { first, second }, mutation)
         }
         Command::Run { seeds, from, seed, mutation, failures, pairs } => {
-            let mutation = mutation.map(|name| mutations::named(&name)).transpose()?;
+            let mutation = mutation.map(|name| mutations::find(&name)).transpose()?;
             match seed {
                 Some(seed) => print(&mut out, &run(seed, mutation, true), mutation),
                 None => {
                     let ranges = match from {
                         Some(from) => std::iter::once(from..from.saturating_add(seeds)).collect(),
-                        None => everywhere(seeds),
+                        None => seed_ranges(seeds),
                     };
-                    many(&mut out, &ranges, mutation, failures, pairs)
+                    run_seeds(&mut out, &ranges, mutation, failures, pairs)
                 }
             }
         }
     }
 }
 
-fn deaths(
+fn explore_crashes(
     out: &mut impl Write,
     scenario: Option<Scenario>,
     share: Share,
@@ -160,16 +160,16 @@ fn print(
     for line in &outcome.trace {
         writeln!(out, "{line}")?;
     }
-    table(out, &outcome.tally)?;
+    print_tally(out, &outcome.tally)?;
     if outcome.broken.is_empty() {
         writeln!(out, "seed {seed}: no rule is broken; {} virtual ms", outcome.virtual_ms)?;
         return Ok(ExitCode::SUCCESS);
     }
-    tell(out, outcome, mutation)?;
+    print_outcome(out, outcome, mutation)?;
     Ok(ExitCode::FAILURE)
 }
 
-fn many(
+fn run_seeds(
     out: &mut impl Write,
     ranges: &[Range<u64>],
     mutation: Option<&'static str>,
@@ -191,7 +191,7 @@ fn many(
         tally.add(&outcome.tally);
         if !outcome.broken.is_empty() {
             failures += 1;
-            tell(out, &outcome, mutation)?;
+            print_outcome(out, &outcome, mutation)?;
             if failures >= failures_max {
                 break;
             }
@@ -201,9 +201,9 @@ fn many(
         }
     }
     let seconds = begun.elapsed().as_secs_f64();
-    table(out, &tally)?;
+    print_tally(out, &tally)?;
     if pairs {
-        writeln!(out, "{}never: {:?}", tally.pairs, tally.pairs.never())?;
+        writeln!(out, "{}never: {:?}", tally.pairs, tally.pairs.missing_pairs())?;
     }
     writeln!(
         out,
@@ -215,14 +215,14 @@ fn many(
     Ok(if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn table(out: &mut impl Write, tally: &Tally) -> std::io::Result<()> {
+fn print_tally(out: &mut impl Write, tally: &Tally) -> std::io::Result<()> {
     for (what, count) in tally.all() {
         writeln!(out, "{count:>10}  {what}")?;
     }
     Ok(())
 }
 
-fn tell(
+fn print_outcome(
     out: &mut impl Write,
     outcome: &Outcome,
     mutation: Option<&'static str>,

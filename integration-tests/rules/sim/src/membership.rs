@@ -4,7 +4,7 @@
 //! the engine's business then; only the one that leads makes it, never takes itself out, and never takes
 //! the majority away. Whoever is out is told so when it asks, and ends. It can still lead alone: a copy
 //! of some folders from before the group changed is a majority in its own eyes. Host agents that have
-//! seen a newer membership do not listen to it (`fence::welcome`); for the others there are promises.
+//! seen a newer membership do not listen to it (`fence::check_welcome`); for the others there are promises.
 
 use grayfin_coordinator_core::{
     Cmd, Response, State,
@@ -37,7 +37,7 @@ impl World {
         }
         for _ in 0..self.chaos.members.between(2, 5) {
             let at = self.chaos.members.between(300, self.chaos.until_ms);
-            self.after(at, SimEvent::Members);
+            self.schedule(at, SimEvent::Members);
         }
     }
 
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    fn wish(&mut self, what: GroupAction, r: usize) -> bool {
+    fn request_group_change(&mut self, what: GroupAction, r: usize) -> bool {
         let group = &self.groups[0];
         let before = Before {
             state: group.state.clone(),
@@ -84,10 +84,10 @@ impl World {
 
     fn coordinator_joins(&mut self) {
         let r = self.groups[0].replicas.len();
-        if self.wish(GroupAction::Add, r) {
+        if self.request_group_change(GroupAction::Add, r) {
             self.groups[0].replicas.push(Replica { up: true, ..Replica::default() });
-            self.say(|_| format!("coordinator 0.{r} joins"));
-            self.tally.note("coordinator joined the group");
+            self.log_trace(|_| format!("coordinator 0.{r} joins"));
+            self.tally.record("coordinator joined the group");
         }
     }
 
@@ -100,15 +100,15 @@ impl World {
         let r = others[self.chaos.members.index(others.len())];
         let stay = || self.groups[0].members().filter(|other| *other != r);
         let alive = stay().filter(|other| self.groups[0].replicas[*other].up).count();
-        if alive * 2 <= stay().count() || !self.wish(GroupAction::Remove, r) {
+        if alive * 2 <= stay().count() || !self.request_group_change(GroupAction::Remove, r) {
             return;
         }
         let one = &mut self.groups[0].replicas[r];
         one.out = true;
         // One that led before and does not know better goes on until it asks.
         one.up &= one.stale.is_some();
-        self.say(|_| format!("coordinator 0.{r} is taken out"));
-        self.tally.note("coordinator taken out of the group");
+        self.log_trace(|_| format!("coordinator 0.{r} is taken out"));
+        self.tally.record("coordinator taken out of the group");
     }
 
     /// Starts old folders of a majority of the coordinators again. They do not know of the change of their
@@ -118,13 +118,13 @@ impl World {
             return;
         }
         let Some(before) = self.chaos.before.clone() else { return };
-        self.say(|_| "FAULT coordinators from before the group changed come back".to_owned());
-        self.tally.note("coordinators from before a change of the group came back");
+        self.log_trace(|_| "FAULT coordinators from before the group changed come back".to_owned());
+        self.tally.record("coordinators from before a change of the group came back");
         let voters = before.voters / 2 + 1;
         let membership = before.membership;
         self.groups.push(Group { membership, ..Group::new(voters, before.state) });
         self.elect_soon(1);
         let after = self.chaos.members.between(500, 4_000);
-        self.after(after, SimEvent::CloneEnds);
+        self.schedule(after, SimEvent::CloneEnds);
     }
 }

@@ -3,7 +3,7 @@
 use grayfin_types::rule::{self, BREAKABLE};
 use mutation_tests::{JUDGED, MUTATIONS, Mutation};
 
-use crate::run::{everywhere, run};
+use crate::run::{run, seed_ranges};
 
 /// The mutations that the simulator must find: all that no test is named for. Their names, and what they do.
 pub fn all() -> Vec<(&'static str, &'static str)> {
@@ -14,7 +14,7 @@ pub fn all() -> Vec<(&'static str, &'static str)> {
 
 /// Breaks what one mutation breaks in this thread, or nothing any more.
 pub fn set(mutation: Option<&str>) {
-    rule::set(mutation.and_then(Mutation::named).map(|one| one.breaks).unwrap_or_default());
+    rule::set_mutants(mutation.and_then(Mutation::find).map(|one| one.breaks).unwrap_or_default());
 }
 
 /// The first seed that finds each.
@@ -35,7 +35,7 @@ pub fn is_rare(name: &str) -> bool {
 /// Looks for a seed that finds a mutation: from the one that is written down, then in every range.
 pub fn search(name: &'static str, seeds: u64) -> Option<u64> {
     let first = first_seed(name);
-    let ranges = everywhere(seeds);
+    let ranges = seed_ranges(seeds);
     let all = (first..first + FOUND_WITHIN).chain(ranges.into_iter().flatten());
     all.into_iter().find(|seed| !run(*seed, Some(name), false).broken.is_empty())
 }
@@ -44,7 +44,7 @@ pub fn search(name: &'static str, seeds: u64) -> Option<u64> {
 pub const FOUND_WITHIN: u64 = 8;
 
 /// Finds one by its name.
-pub fn named(name: &str) -> anyhow::Result<&'static str> {
+pub fn find(name: &str) -> anyhow::Result<&'static str> {
     let found = all().into_iter().map(|(known, _)| known).find(|known| *known == name);
     anyhow::ensure!(BREAKABLE, "mutations are compiled into debug builds only");
     found.ok_or_else(|| anyhow::anyhow!("there is no mutation `{name}`: see `cargo sim mutations`"))

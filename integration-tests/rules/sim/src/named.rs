@@ -8,7 +8,11 @@ use crate::world::World;
 impl World {
     /// Returns the tally label if an action is suggested nowhere. It is suggested if its command appears in what
     /// `explain` says of the rollout, or of the active one, or in the reasons that block the next plan.
-    pub(crate) fn unnamed(&self, id: &RolloutId, action: &ControlAction) -> Option<&'static str> {
+    pub(crate) fn missing_suggestion(
+        &self,
+        id: &RolloutId,
+        action: &ControlAction,
+    ) -> Option<&'static str> {
         let (command, what) = match action {
             ControlAction::Pause => ("rollout pause", "not named when it was done: pause"),
             ControlAction::Resume => ("rollout resume", "not named when it was done: resume"),
@@ -35,7 +39,7 @@ impl World {
         };
         let group = &self.groups[0];
         let view = &group.replicas[group.leader?].view;
-        let active = group.state.active(&self.cluster.id).map(|rollout| &rollout.id);
+        let active = group.state.active_rollout(&self.cluster.id).map(|rollout| &rollout.id);
         let told = active.into_iter().chain([id]).filter_map(|of| {
             let told = explain(&group.state, view, of, self.now_ms)?;
             serde_json::to_string(&told).ok()

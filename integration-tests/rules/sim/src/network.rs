@@ -12,7 +12,7 @@ use crate::{
 
 impl World {
     /// Sends to a host agent; perhaps late, perhaps twice, perhaps never.
-    pub(crate) fn send(&mut self, g: usize, r: usize, h: usize, message: ToHost) {
+    pub(crate) fn send_to_host(&mut self, g: usize, r: usize, h: usize, message: ToHost) {
         let Some(session) = &self.agents[h].session else { return };
         if (session.group, session.replica) != (g, r) || self.chaos.is_cut(h, self.now_ms) {
             return;
@@ -21,48 +21,48 @@ impl World {
         let bound = matches!(message, ToHost::Go { .. });
         let session = session.id;
         if self.chaos.loses(&mut self.dice, self.now_ms) {
-            self.tally.note("message lost");
+            self.tally.record("message lost");
             self.end_session(h);
             return;
         }
-        if !bound && self.chaos.doubles(&mut self.dice, self.now_ms) {
+        if !bound && self.chaos.duplicates(&mut self.dice, self.now_ms) {
             let late = self.dice.between(1, 4_000);
-            self.tally.note("order or request doubled, the second one late");
+            self.tally.record("order or request doubled, the second one late");
             let message = message.clone();
-            self.after(late, SimEvent::ToHost { host: h, line, session, bound, message });
+            self.schedule(late, SimEvent::ToHost { host: h, line, session, bound, message });
         }
         let delay = self.chaos.delay(&mut self.dice, self.now_ms);
-        self.after(delay, SimEvent::ToHost { host: h, line, session, bound, message });
+        self.schedule(delay, SimEvent::ToHost { host: h, line, session, bound, message });
     }
 
     /// Sends to the coordinator, in order, as long as the session lasts.
-    pub(crate) fn tell(&mut self, h: usize, message: FromHost) {
+    pub(crate) fn send_to_coordinator(&mut self, h: usize, message: FromHost) {
         if self.agents[h].session.is_none() || self.chaos.is_cut(h, self.now_ms) {
             return;
         }
         if self.chaos.loses(&mut self.dice, self.now_ms) {
-            self.tally.note("message lost");
+            self.tally.record("message lost");
             self.end_session(h);
             return;
         }
         let at = self.now_ms + self.chaos.delay(&mut self.dice, self.now_ms);
         let again =
             matches!(message, FromHost::Promise(_) | FromHost::Answer(_) | FromHost::Report(_))
-                && self.chaos.doubles(&mut self.dice, self.now_ms);
+                && self.chaos.duplicates(&mut self.dice, self.now_ms);
         let Some(session) = &mut self.agents[h].session else { return };
         session.fifo_ms = session.fifo_ms.max(at);
         let (after, session) = (session.fifo_ms - self.now_ms, session.id);
         if again {
-            self.tally.note("answer or report doubled");
+            self.tally.record("answer or report doubled");
             let message = message.clone();
             let late = after + self.dice.between(1, 1_500);
-            self.after(late, SimEvent::FromHost { host: h, session, message });
+            self.schedule(late, SimEvent::FromHost { host: h, session, message });
         }
-        self.after(after, SimEvent::FromHost { host: h, session, message });
+        self.schedule(after, SimEvent::FromHost { host: h, session, message });
     }
 
     /// A message reaches a host agent, if that is still the one that it was meant for.
-    pub(crate) fn reach_host(
+    pub(crate) fn deliver_to_host(
         &mut self,
         h: usize,
         line: u64,
@@ -77,21 +77,21 @@ impl World {
         }
         let thaws = self.thaws_in(h);
         if thaws > 0 {
-            self.after(thaws, SimEvent::ToHost { host: h, line, session, bound, message });
+            self.schedule(thaws, SimEvent::ToHost { host: h, line, session, bound, message });
             return;
         }
         match message {
-            ToHost::Promise(by, token, held) => self.asked_to_promise(h, &by, token, &held),
-            ToHost::Order(order) => self.ordered(h, &order),
-            ToHost::Temporary(by, asked) => self.settings_asked(h, &by, asked),
+            ToHost::Promise(by, token, held) => self.on_promise_request(h, &by, token, &held),
+            ToHost::Order(order) => self.on_order(h, &order),
+            ToHost::Temporary(by, asked) => self.on_settings_request(h, &by, asked),
             ToHost::Go { by, token, request, allowed, confirmed } => {
-                self.go_answered(h, &by, token, request, allowed, confirmed);
+                self.on_permit_reply(h, &by, token, request, allowed, confirmed);
             }
         }
     }
 
     /// A message reaches the coordinator of a session that has not ended.
-    pub(crate) fn reach_coordinator(&mut self, h: usize, session: u64, message: FromHost) {
+    pub(crate) fn deliver_to_coordinator(&mut self, h: usize, session: u64, message: FromHost) {
         let Some((g, r)) = self.agents[h]
             .session
             .as_ref()
@@ -115,24 +115,24 @@ impl World {
             FromHost::Promise(answer) => drop(self.propose(g, Cmd::RecordPromise(answer))),
             FromHost::Answer(answer) => drop(self.propose(g, Cmd::OrderAnswered(answer))),
             FromHost::Report(report) => drop(self.propose(g, Cmd::Reported { report })),
-            FromHost::Go(ask) => self.go_asked(g, r, h, ask),
+            FromHost::Go(ask) => self.on_permit_request(g, r, h, ask),
             FromHost::Canary(report) if report.order.0 == 0 => {
                 let group = &mut self.groups[g];
                 let (id, host, epoch) = (report.rollout, report.host, report.epoch);
                 let view = &mut group.replicas[r].view;
-                view.canary_report(&group.state, &id, &host, epoch, report.status, now_ms);
+                view.record_canary_report(&group.state, &id, &host, epoch, report.status, now_ms);
             }
             FromHost::Canary(report) => drop(self.propose(g, Cmd::CanaryReported(report))),
             FromHost::Host(facts) => {
                 let group = &mut self.groups[g];
-                group.replicas[r].view.host_facts(&group.state, *facts, now_ms);
-                self.hurry(g, r);
+                group.replicas[r].view.ingest_host_facts(&group.state, *facts, now_ms);
+                self.schedule_decision(g, r);
             }
             FromHost::Cluster(facts) => {
-                self.note_seen(&facts);
+                self.record_seen_facts(&facts);
                 let group = &mut self.groups[g];
-                group.replicas[r].view.cluster_facts(&group.state, *facts, now_ms);
-                self.hurry(g, r);
+                group.replicas[r].view.ingest_cluster_facts(&group.state, *facts, now_ms);
+                self.schedule_decision(g, r);
             }
         }
     }
@@ -150,7 +150,7 @@ impl World {
         let group = self.groups.get_mut(session.group);
         // In a fleet another cluster may have put back a group that was smaller.
         if let Some(replica) = group.and_then(|group| group.replicas.get_mut(session.replica)) {
-            replica.view.disconnected(&host, session.id, now_ms);
+            replica.view.on_disconnected(&host, session.id, now_ms);
             replica.gos.retain(|(ask, _, _)| ask.host != host);
         }
     }
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    fn go_answered(
+    fn on_permit_reply(
         &mut self,
         h: usize,
         by: &Authority,
@@ -176,7 +176,7 @@ impl World {
         allowed: bool,
         confirmed: bool,
     ) {
-        if fence::authority(&self.agents[h].state, by).is_err() {
+        if fence::check_authority(&self.agents[h].state, by).is_err() {
             return;
         }
         if self.lock(h).is_none_or(|lock| lock.token != token) {

@@ -10,7 +10,7 @@
 //!
 //! An old ledger that none of these can notice does no harm: nothing goes down under a lock from before the coordinators'
 //! state was restored (`apply::restore`), nor while another host agent says that it has a lock open or knows a later
-//! token (`locks::outdated`). The simulator counts such ledgers. It excuses what they repeat, but never that a node was
+//! token (`locks::outdated_reason`). The simulator counts such ledgers. It excuses what they repeat, but never that a node was
 //! stopped.
 
 use grayfin_types::{HostId, LedgerId, Token, lost_state::Readmit};
@@ -26,7 +26,7 @@ impl World {
     }
 
     /// The largest token that anybody else can tell of: the coordinators, and the ledgers of the other hosts.
-    fn largest_known(&self, h: usize) -> Token {
+    fn largest_known_token(&self, h: usize) -> Token {
         let others = self.agents.iter().enumerate().filter(|(other, _)| *other != h);
         let tokens = others.flat_map(|(_, agent)| {
             let state = &agent.state;
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// S8: a host that goes on is proven, and refuses all that its lost ledger had promised away.
-    pub(crate) fn judge_readmitted(&mut self, h: usize, readmit: &Readmit, by: (u64, u64)) {
+    pub(crate) fn check_readmitted(&mut self, h: usize, readmit: &Readmit, by: (u64, u64)) {
         let id = self.agents[h].id.clone();
         let operators = !readmit.act.starts_with("enrolment");
         let (up, half) = (self.cluster.all_up(h), self.cluster.hosts[h].tree == Tree::Half);
@@ -44,7 +44,7 @@ impl World {
             format!("`{id}` is readmitted while it is not up, or half-way")
         });
         let floor = self.agents[h].state.floor;
-        let told = self.largest_known(h);
+        let told = self.largest_known_token(h);
         let truth = &mut self.truth.hosts[h];
         let promised = truth.promised;
         // What a copy of the coordinators had allotted is known to nobody, once that has ended and all who promised it
@@ -62,16 +62,25 @@ impl World {
         self.truth.expect("S8", all, || {
             format!("`{id}` goes on with floor {floor} after it promised {promised} away")
         });
-        self.tally.note(if operators { "host readmitted" } else { "floor taken at an enrolment" });
+        self.tally.record(if operators {
+            "host readmitted"
+        } else {
+            "floor taken at an enrolment"
+        });
         if readmit.closes.is_some() {
-            self.tally.note("lock closed by a readmission");
+            self.tally.record("lock closed by a readmission");
         }
     }
 
     /// S8: a ledger that is an old copy is not taken for the newest by coordinators that could know: by
     /// its mark, by what they have heard of it, or by what others promised away for the host. Where the
     /// others have yet to speak, it stays an old one, and nothing may come of it.
-    pub(crate) fn judge_whole(&mut self, g: usize, h: usize, known: Option<(LedgerId, u64)>) {
+    pub(crate) fn check_ledger_intact(
+        &mut self,
+        g: usize,
+        h: usize,
+        known: Option<(LedgerId, u64)>,
+    ) {
         if !self.truth.hosts[h].stale_ledger {
             return;
         }
@@ -85,14 +94,14 @@ impl World {
         let id = self.agents[h].id.clone();
         self.truth.expect("S8", !told, || format!("the old ledger of `{id}` is taken for whole"));
         if witness {
-            self.tally.note("old ledger that another host agent will tell");
+            self.tally.record("old ledger that another host agent will tell");
             return;
         }
         self.truth.hosts[h].stale_ledger = false;
         let truth = &mut self.truth.hosts[h];
         truth.untold = true;
         truth.forgotten.clone_from(&truth.closed);
-        self.tally.note(if g == 0 {
+        self.tally.record(if g == 0 {
             "old ledger that nobody alive can tell: its mark and the coordinators were put back too"
         } else {
             "old ledger that an undeclared clone cannot tell, its mark put back too"

@@ -18,7 +18,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    cluster::{NEW, OLD, version},
+    cluster::{NEW, OLD, parse_version},
     group::hasher,
     message::SimEvent,
     rng::Rng,
@@ -95,7 +95,7 @@ impl Operator {
     }
 
     /// Tells whether the host was attested as powered off.
-    pub fn gone(&self, h: usize) -> bool {
+    pub fn is_attested_off(&self, h: usize) -> bool {
         self.gone.contains(&h)
     }
 }
@@ -103,19 +103,20 @@ impl Operator {
 impl World {
     /// The operator looks and acts.
     pub(crate) fn operate(&mut self) {
-        self.after(LOOK_MS, SimEvent::Operator);
-        self.calm();
+        self.schedule(LOOK_MS, SimEvent::Operator);
+        self.clear_faults();
         self.break_stopped();
         if self.groups[0].leader.is_none() {
             return;
         }
         self.acknowledge_losses();
-        self.steer_fleet();
-        let left_alone = self.tend_turns();
-        let active = self.groups[0].state.active(&self.cluster.id).map(|r| (r.id.clone(), r.state));
-        if self.chaos.over && !self.tools.works(self.now_ms) {
-            self.mend_hosts();
-            self.mend_coordinators();
+        self.operate_fleet();
+        let left_alone = self.end_abandoned_turns();
+        let active =
+            self.groups[0].state.active_rollout(&self.cluster.id).map(|r| (r.id.clone(), r.state));
+        if self.chaos.over && !self.tools.has_live_job(self.now_ms) {
+            self.repair_hosts();
+            self.repair_coordinators();
         }
         match active {
             None if self.is_left_to_campaign() => {}
@@ -123,15 +124,15 @@ impl World {
             None => self.start_rollout(),
             Some((id, _)) if left_alone => {
                 if self.tools.are_disturbed() {
-                    self.act_rashly(&id);
+                    self.act_at_random(&id);
                 }
             }
-            Some((id, state)) if self.chaos.over => self.lead_on(&id, state),
+            Some((id, state)) if self.chaos.over => self.follow_suggestions(&id, state),
             Some((id, state)) => {
                 if self.dice.percent(self.operator.rash) {
-                    self.act_rashly(&id);
+                    self.act_at_random(&id);
                 } else if self.dice.percent(15) {
-                    self.lead_on(&id, state);
+                    self.follow_suggestions(&id, state);
                 }
             }
         }
@@ -145,7 +146,7 @@ impl World {
         if let Some(id) = lost.filter(|_| self.chaos.over || self.dice.percent(20))
             && self.control(&id, ControlAction::AcknowledgeLoss) == Some(Response::Done)
         {
-            self.tally.note("remedy: acknowledge-loss");
+            self.tally.record("remedy: acknowledge-loss");
         }
     }
 
@@ -153,25 +154,25 @@ impl World {
         let Some(r) = self.groups[0].leader else { return };
         let now_ms = self.now_ms;
         let until_ms = now_ms + 1_000;
-        let target = Some(version(NEW));
+        let target = Some(parse_version(NEW));
         let canary = if self.operator.canary {
             CanarySpec::New { rows_per_second: 100 }
         } else {
             CanarySpec::Off
         };
-        let (accept_losses, mut overrides) = self.wishes();
-        overrides.extend(self.word_for_the_dead());
+        let (accept_losses, mut overrides) = self.requested_overrides();
+        overrides.extend(self.dead_host_override());
         let request = PlanRequest {
             accept_losses,
             overrides,
             canary,
             pause_after: self.operator.pause_after,
-            recovery: self.recovery_wish(),
+            recovery: self.requested_recovery(),
             by: "ann".to_owned(),
             ..PlanRequest::new(self.cluster.id.clone(), NEW)
         };
         let group = &mut self.groups[0];
-        group.replicas[r].view.demand(&self.cluster.id, target, until_ms);
+        group.replicas[r].view.request_probes(&self.cluster.id, target, until_ms);
         let view = &group.replicas[r].view;
         let answer = plan::build(&group.state, view, &request, &policy(), &hasher, now_ms);
         self.operator.against = if answer.ready {
@@ -182,7 +183,7 @@ impl World {
         };
         let Some(plan) = answer.plan.filter(|_| answer.ready) else { return };
         let nothing_to_do = plan.hosts.iter().all(|host| host.already_done);
-        if self.finished() || (nothing_to_do && !self.chaos.over && self.dice.percent(95)) {
+        if self.is_finished() || (nothing_to_do && !self.chaos.over && self.dice.percent(95)) {
             return;
         }
         let rollout = self.next_rollout();
@@ -194,7 +195,7 @@ impl World {
             by: "ann".to_owned(),
         };
         if matches!(self.propose(0, Cmd::Start(Box::new(start))), Some(Response::Started { .. })) {
-            self.tally.note("rollout started");
+            self.tally.record("rollout started");
         }
     }
 
@@ -214,19 +215,20 @@ impl World {
             reason: "because".to_owned(),
             by: "ann".to_owned(),
         };
-        let unnamed = if self.chaos.over { self.unnamed(id, &control.action) } else { None };
+        let unnamed =
+            if self.chaos.over { self.missing_suggestion(id, &control.action) } else { None };
         if self.dice.percent(5) {
             // The client asks again with the same request.
             drop(self.propose(0, Cmd::Control(control.clone())));
         }
         let answer = self.propose(0, Cmd::Control(control));
         if let Some(what) = unnamed.filter(|_| answer == Some(Response::Done)) {
-            self.tally.note(what);
+            self.tally.record(what);
         }
         answer
     }
 
-    fn act_rashly(&mut self, id: &RolloutId) {
+    fn act_at_random(&mut self, id: &RolloutId) {
         let lock = self.groups[0].state.locks.get(&self.cluster.id).map(|h| h.token);
         let (action, what) = match self.dice.roll(8) {
             0 | 1 => (ControlAction::Pause, "operator paused"),
@@ -261,7 +263,7 @@ impl World {
             | ControlAction::Readmit { .. } => None,
         };
         if self.control(id, action) == Some(Response::Done) {
-            self.tally.note(what);
+            self.tally.record(what);
             self.truth.expect("S3", named.is_none() || named == lock, || {
                 format!("a break of {named:?} worked while {lock:?} was open")
             });
@@ -271,16 +273,16 @@ impl World {
     /// A go is just being asked for.
     pub(crate) fn abort_at_a_bad_moment(&mut self) {
         let rash = !self.chaos.over && self.operator.rash > 0 && self.dice.percent(5);
-        let active = self.groups[0].state.active(&self.cluster.id).map(|r| r.id.clone());
+        let active = self.groups[0].state.active_rollout(&self.cluster.id).map(|r| r.id.clone());
         if let Some(id) = active.filter(|_| rash)
             && self.control(&id, ControlAction::Abort) == Some(Response::Done)
         {
-            self.tally.note("operator aborted while a permit was asked for");
+            self.tally.record("operator aborted while a permit was asked for");
         }
     }
 
     /// Does what `explain` says, first the mildest, and the next one if nothing comes of it.
-    fn lead_on(&mut self, id: &RolloutId, state: RolloutState) {
+    fn follow_suggestions(&mut self, id: &RolloutId, state: RolloutState) {
         let seq = self.groups[0].state.rollouts.get(id).map_or(0, |r| r.last_seq.0);
         // Rows that went with a dead host are read again for ever, and each time is an event.
         let seq = if state == RolloutState::Verifying { 0 } else { seq };
@@ -296,7 +298,7 @@ impl World {
         match state {
             RolloutState::Paused => {
                 if self.control(id, ControlAction::Resume) == Some(Response::Done) {
-                    self.tally.note("remedy: resume");
+                    self.tally.record("remedy: resume");
                 }
             }
             RolloutState::Halted => self.remedy(id),
@@ -354,7 +356,7 @@ impl World {
             Some(_) | None => return,
         };
         if self.control(id, action) == Some(Response::Done) {
-            self.tally.note(what);
+            self.tally.record(what);
         }
     }
 
@@ -365,13 +367,15 @@ impl World {
         let held = lock.filter(|h| h.stage != LockStage::Asking).map(|h| h.token);
         let state = self.groups[0].state.rollouts.get(id).map(|r| r.state);
         let breaks = state == Some(RolloutState::Aborting)
-            || self.unnamed(id, &ControlAction::Abort).is_some();
+            || self.missing_suggestion(id, &ControlAction::Abort).is_some();
         let (action, what, stuck) = match held.filter(|_| breaks) {
             Some(token) => (ControlAction::BreakLock { token }, "remedy: lock break", 0),
             None => (ControlAction::Abort, "remedy: abort at last", 12),
         };
-        if self.unnamed(id, &action).is_none() && self.control(id, action) == Some(Response::Done) {
-            self.tally.note(what);
+        if self.missing_suggestion(id, &action).is_none()
+            && self.control(id, action) == Some(Response::Done)
+        {
+            self.tally.record(what);
             self.operator.stuck = stuck;
         }
     }
@@ -383,13 +387,13 @@ impl World {
     }
 
     /// Tells whether all that can be reached is reached.
-    pub fn finished(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         // Asked after everything that happens: what costs least and fails most comes first.
         if !self.chaos.over || self.groups[0].leader.is_none() {
             return false;
         }
         let state = &self.groups[0].state;
-        if state.active(&self.cluster.id).is_some() || !self.settings_settled() {
+        if state.active_rollout(&self.cluster.id).is_some() || !self.settings_settled() {
             return false;
         }
         if self.tools.are_busy(self.now_ms) {
@@ -400,11 +404,11 @@ impl World {
             return (0..self.agents.len())
                 .all(|h| self.cluster.hosts[h].dead || self.truth.hosts[h].disturbed.is_none());
         }
-        let last = state.newest(Some(&self.cluster.id)).map(|r| r.state);
+        let last = state.newest_rollout(Some(&self.cluster.id)).map(|r| r.state);
         if last != Some(RolloutState::Succeeded) {
             return false;
         }
-        let old = version(OLD);
+        let old = parse_version(OLD);
         self.cluster.nodes.iter().all(|n| n.up && n.version != old)
             && self.agents.iter().all(|a| a.state.lock.is_none())
     }

@@ -15,7 +15,7 @@ use crate::{
 
 impl World {
     /// Answers a promise request.
-    pub(crate) fn asked_to_promise(
+    pub(crate) fn on_promise_request(
         &mut self,
         h: usize,
         by: &Authority,
@@ -27,7 +27,7 @@ impl World {
         let decided = if stale_ledger {
             Err((Code::StaleLedger, "an old copy".to_owned()))
         } else {
-            match fence::promise(&self.agents[h].state, by, &cluster, token, Some(held)) {
+            match fence::check_promise(&self.agents[h].state, by, &cluster, token, Some(held)) {
                 PromiseVerdict::Record(body) => match self.append(h, body) {
                     WriteOutcome::Yes => Ok(()),
                     WriteOutcome::Full => Err((Code::DiskTooSmall, "no room".to_owned())),
@@ -39,10 +39,10 @@ impl World {
             }
         };
         if decided.is_err() {
-            self.tally.note("promise refused");
+            self.tally.record("promise refused");
         }
         let (code, why) = decided.as_ref().err().cloned().unzip();
-        self.tell(
+        self.send_to_coordinator(
             h,
             FromHost::Promise(PromiseAnswered {
                 host: self.agents[h].id.clone(),
@@ -58,10 +58,12 @@ impl World {
     }
 
     /// Answers an order that was sent in a session; one about the cluster as a whole when it is carried out.
-    pub(crate) fn ordered(&mut self, h: usize, order: &Order) {
+    pub(crate) fn on_order(&mut self, h: usize, order: &Order) {
         let Some(answer) = self.decide_order(h, order) else { return };
-        self.say(|w| format!("{} answers order {}: {answer:?}", w.agents[h].id, order.number));
-        self.tell(
+        self.log_trace(|w| {
+            format!("{} answers order {}: {answer:?}", w.agents[h].id, order.number)
+        });
+        self.send_to_coordinator(
             h,
             FromHost::Answer(OrderAnswered {
                 host: self.agents[h].id.clone(),
@@ -84,8 +86,8 @@ impl World {
         Some(if self.agents[h].trust == LedgerTrust::StaleLedger {
             no(Code::StaleLedger, "an old copy".to_owned())
         } else {
-            let boot = self.boot(h);
-            match fence::order(&self.agents[h].state, order, &boot) {
+            let boot = self.boot_id(h);
+            match fence::check_order(&self.agents[h].state, order, &boot) {
                 OrderVerdict::Record(body, answer) => match self.append(h, *body) {
                     WriteOutcome::Yes => answer,
                     WriteOutcome::Full => {
@@ -95,11 +97,11 @@ impl World {
                     WriteOutcome::Died => return None,
                 },
                 OrderVerdict::Repeat(answer) => {
-                    self.tally.note("order came twice");
+                    self.tally.record("order came twice");
                     answer
                 }
                 OrderVerdict::Refuse(refusal) => {
-                    self.tally.note("stale order refused");
+                    self.tally.record("stale order refused");
                     no(refusal.code, refusal.why)
                 }
             }

@@ -72,7 +72,7 @@ pub struct Pairs {
 
 impl Pairs {
     /// Something happened; it may be a fault.
-    pub(crate) fn note(&mut self, what: &str) {
+    pub(crate) fn record(&mut self, what: &str) {
         let Some(now) = &mut self.now else { return };
         let kind = KINDS.iter().position(|(_, words)| words.contains(&what));
         now.extend(kind.filter(|kind| !now.contains(kind)).into_iter().collect::<Vec<_>>());
@@ -81,7 +81,7 @@ impl Pairs {
     /// A rollout begins, with what is wrong already.
     fn begin(&mut self, wrong: &[&str]) {
         self.now = Some(Vec::new());
-        wrong.iter().for_each(|what| self.note(what));
+        wrong.iter().for_each(|what| self.record(what));
     }
 
     /// The rollout is over, or the run.
@@ -103,12 +103,12 @@ impl Pairs {
     }
 
     /// Names the pairs that never met.
-    pub fn never(&self) -> Vec<String> {
+    pub fn missing_pairs(&self) -> Vec<String> {
         self.missing(KINDS.len())
     }
 
     /// Names the pairs of main kinds that never met.
-    pub fn never_of_main(&self) -> Vec<String> {
+    pub fn missing_main_pairs(&self) -> Vec<String> {
         self.missing(MAIN)
     }
 
@@ -148,10 +148,10 @@ impl World {
         if g != 0 || !counts {
             return;
         }
-        let runs = self.groups[0].state.active(&self.cluster.id).is_some();
+        let runs = self.groups[0].state.active_rollout(&self.cluster.id).is_some();
         match (self.tally.pairs.now.is_some(), runs) {
             (false, true) => {
-                let wrong = self.wrong_now();
+                let wrong = self.active_faults();
                 self.tally.pairs.begin(&wrong);
             }
             (true, false) => self.tally.pairs.end(),
@@ -160,14 +160,14 @@ impl World {
     }
 
     /// Faults that began earlier and still last.
-    fn wrong_now(&self) -> Vec<&'static str> {
+    fn active_faults(&self) -> Vec<&'static str> {
         let hosts = 0..self.agents.len();
         let any = |is: &dyn Fn(usize) -> bool| hosts.clone().any(is);
         let all = [
             (any(&|h| self.chaos.is_cut(h, self.now_ms)), "link cut"),
             (any(&|h| self.agents[h].frozen_until > self.now_ms), "host agent stood still"),
             (any(&|h| self.cluster.hosts[h].full), "disk full"),
-            (any(&|h| self.blur_of(h) != ProbeFault::Clear), "facts unknown"),
+            (any(&|h| self.probe_fault_of(h) != ProbeFault::Clear), "facts unknown"),
             (self.chaos.is_slow(self.now_ms), "network slow"),
             (self.groups.get(1).is_some_and(|clone| clone.alive), "coordinators cloned"),
         ];

@@ -12,7 +12,7 @@ use crate::{agent::LedgerTrust, cluster::Tree, site::Starts, world::World};
 
 impl World {
     /// People start what they stopped, attest what is dead, readmit what has a stale ledger.
-    pub(crate) fn mend_hosts(&mut self) {
+    pub(crate) fn repair_hosts(&mut self) {
         for h in 0..self.agents.len() {
             let id = self.agents[h].id.clone();
             if self.cluster.hosts[h].dead {
@@ -21,19 +21,19 @@ impl World {
             }
             let stale_ledger =
                 self.groups[0].state.hosts.get(&id).is_some_and(|e| e.stale_ledger.is_some());
-            if stale_ledger || self.locks_unknown(h) {
+            if stale_ledger || self.has_unknown_lock(h) {
                 self.readmit(h);
                 continue;
             }
             self.remove_forgotten_interlock(h);
-            self.stop_what_appeared(h);
-            self.start_what_nobody_remembers(h);
+            self.stop_unexpected_nodes(h);
+            self.start_forgotten_nodes(h);
             let free = self.lock(h).is_none() && self.truth.hosts[h].disturbed.is_none();
             if free && !self.cluster.all_up(h) && self.cluster.hosts[h].on {
-                for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+                for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
                     self.cluster.start(node, self.now_ms + 50);
                 }
-                self.tally.note("nodes started by people");
+                self.tally.record("nodes started by people");
             }
             let broken = self.groups[0].state.broken.iter().find(|b| b.host == id && !b.settled);
             if let Some(rollout) = broken.map(|b| b.rollout.clone())
@@ -50,11 +50,11 @@ impl World {
                 );
                 let act = if rewritten { ControlAction::Retry } else { ControlAction::Abort };
                 if self.control(&rollout, act) == Some(Response::Done) {
-                    self.tally.note("remedy: a broken lock is ended");
+                    self.tally.record("remedy: a broken lock is ended");
                 }
             }
         }
-        if self.groups[0].state.active(&self.cluster.id).is_none() {
+        if self.groups[0].state.active_rollout(&self.cluster.id).is_none() {
             self.restore_memory();
             self.cluster.lost_rows = 0;
         }
@@ -65,7 +65,7 @@ impl World {
     fn remove_forgotten_interlock(&mut self, h: usize) {
         let forgot = self.lock(h).is_some_and(|lock| {
             matches!(lock.phase, Phase::Ended(SequenceState::Failed { .. }))
-                && !lock.begun(Step::Backup)
+                && !lock.has_begun(Step::Backup)
         });
         let host = &mut self.cluster.hosts[h];
         if forgot && host.interlock {
@@ -76,32 +76,32 @@ impl World {
                 Tree::New => drop(self.truth.hosts[h].first_start.get_or_insert(Token(0))),
                 Tree::Old => {}
             }
-            self.tally.note("interlock that an old ledger forgot removed by a person");
+            self.tally.record("interlock that an old ledger forgot removed by a person");
         }
     }
 
     /// Somebody started nodes while their software was being replaced: the failed step names them, and a
     /// person stops them again.
-    fn stop_what_appeared(&mut self, h: usize) {
+    fn stop_unexpected_nodes(&mut self, h: usize) {
         let appeared = self.lock(h).is_some_and(|lock| {
             matches!(&lock.phase, Phase::Ended(SequenceState::Failed { message, .. })
                 if message.contains("processes run while none may"))
         });
         if appeared {
-            for node in self.cluster.of_host(h).collect::<Vec<_>>() {
-                self.cluster.gone(node, self.now_ms);
+            for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
+                self.cluster.mark_exited(node, self.now_ms);
             }
-            self.tally.note("nodes that appeared stopped by people");
+            self.tally.record("nodes that appeared stopped by people");
         }
     }
 
     /// An old ledger and coordinators that were put back know nothing of a host that is down: the next
     /// plan names its nodes, and a person starts them.
-    fn start_what_nobody_remembers(&mut self, h: usize) {
+    fn start_forgotten_nodes(&mut self, h: usize) {
         let state = &self.groups[0].state;
         let forgotten = self.truth.hosts[h].disturbed.is_some()
             && self.lock(h).is_none()
-            && state.active(&self.cluster.id).is_none()
+            && state.active_rollout(&self.cluster.id).is_none()
             && !state.locks.contains_key(&self.cluster.id)
             && !state.broken.iter().any(|broken| broken.cluster == self.cluster.id);
         if !forgotten {
@@ -120,17 +120,17 @@ impl World {
         if host.tree == Tree::New {
             self.truth.hosts[h].first_start.get_or_insert(Token(0));
         }
-        for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+        for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
             self.cluster.start(node, self.now_ms + 50);
         }
-        self.tally.note("host that nobody remembered started by people");
+        self.tally.record("host that nobody remembered started by people");
     }
 
     /// Tells whether a lock is open at a host that the coordinators, whose state was restored, know
     /// nothing of: nobody can close it any more.
-    fn locks_unknown(&self, h: usize) -> bool {
+    fn has_unknown_lock(&self, h: usize) -> bool {
         let state = &self.groups[0].state;
-        let Some(token) = self.agents[h].state.open_lock() else { return false };
+        let Some(token) = self.agents[h].state.open_token() else { return false };
         let held = state.locks.values().any(|lock| lock.token == token);
         let broken = state.broken.iter().any(|broken| broken.token == token);
         let known = held
@@ -152,17 +152,17 @@ impl World {
         let held = lock.filter(|x| &x.host == id && x.stage != LockStage::Asking).map(|x| x.token);
         if let Some(token) = held {
             if self.control(&rollout, ControlAction::BreakLock { token }) == Some(Response::Done) {
-                self.tally.note("lock of a dead host broken");
+                self.tally.record("lock of a dead host broken");
             }
             return;
         }
-        let Some(token) = operator_actions::tokens_of(&self.groups[0].state, id).last().copied()
+        let Some(token) = operator_actions::known_tokens(&self.groups[0].state, id).last().copied()
         else {
             return;
         };
         let action = ControlAction::AttestPoweredOff { host: id.clone(), token };
         if self.control(&rollout, action) == Some(Response::Done) {
-            self.tally.note("dead host attested");
+            self.tally.record("dead host attested");
             self.operator.gone.push(h);
             self.truth.hosts[h].disturbed = None;
         }
@@ -179,7 +179,7 @@ impl World {
         if let Some(held) = held.filter(|_| !replaced) {
             let (token, rollout) = (held.token, held.rollout.clone());
             if self.control(&rollout, ControlAction::BreakLock { token }) == Some(Response::Done) {
-                self.tally.note("lock of a host with a stale ledger broken");
+                self.tally.record("lock of a host with a stale ledger broken");
             }
             return;
         }
@@ -187,7 +187,7 @@ impl World {
             && self.lock(h).is_some_and(|lock| !matches!(lock.phase, Phase::Ended(_)))
         {
             // Its ledger is whole: the host agent finishes the host, or takes it back, by itself.
-            self.tally.note("host under an unknown lock left alone until its agent is through");
+            self.tally.record("host under an unknown lock left alone until its agent is through");
             return;
         }
         let host = &mut self.cluster.hosts[h];
@@ -199,15 +199,15 @@ impl World {
         }
         if host.starts == Starts::OnlyNew && host.tree == Tree::Old {
             host.tree = Tree::New;
-            self.tally.note("new version installed by hand where the old one cannot start");
+            self.tally.record("new version installed by hand where the old one cannot start");
         }
         if !self.cluster.all_up(h) {
             let down_since = self.truth.hosts[h].down_since_ms.unwrap_or(self.now_ms);
             if self.now_ms > down_since + 900 && self.chaos.side.percent(30) {
-                self.tally.note("readmission asked for while nodes are down");
+                self.tally.record("readmission asked for while nodes are down");
                 self.readmit_proven(h);
             }
-            for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+            for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
                 // A person may start the new version: that it is proven is the point.
                 if self.cluster.hosts[h].tree == Tree::New {
                     self.truth.hosts[h].first_start.get_or_insert(Token(0));
@@ -218,7 +218,7 @@ impl World {
         }
         if wiped && self.lock(h).is_none() && (replaced || self.dice.percent(30)) {
             if replaced {
-                self.tally.note("held host enrolled anew");
+                self.tally.record("held host enrolled anew");
             }
             self.enrol_anew(h);
             return;
@@ -228,7 +228,8 @@ impl World {
 
     /// What is about a host is told in any rollout: there may be none yet.
     fn any_rollout(&self) -> Option<RolloutId> {
-        let newest = self.groups[0].state.newest(Some(&self.cluster.id)).map(|r| r.id.clone());
+        let newest =
+            self.groups[0].state.newest_rollout(Some(&self.cluster.id)).map(|r| r.id.clone());
         newest.or_else(|| RolloutId::new("none").ok())
     }
 
@@ -237,9 +238,10 @@ impl World {
         let Some(r) = self.groups[0].leader else { return };
         let (group, now_ms) = (&self.groups[0], self.now_ms);
         let view = &group.replicas[r].view;
-        let Ok(action) = lost_state::prove(&group.state, view, &self.cluster.id, &id, now_ms)
+        let Ok(action) =
+            lost_state::check_readmission(&group.state, view, &self.cluster.id, &id, now_ms)
         else {
-            self.tally.note("readmission waits for proof");
+            self.tally.record("readmission waits for proof");
             return;
         };
         let pending = group.state.hosts.get(&id).and_then(|e| e.readmission.as_ref());
@@ -251,7 +253,7 @@ impl World {
         }
         let Some(rollout) = self.any_rollout() else { return };
         if self.control(&rollout, action) == Some(Response::Done) {
-            self.say(|_| format!("{id} is readmitted by the operator"));
+            self.log_trace(|_| format!("{id} is readmitted by the operator"));
             // As the coordinator does, so that it says hello again.
             self.end_session(h);
         }
@@ -268,13 +270,13 @@ impl World {
         (truth.stale_ledger, truth.disturbed) = (false, None);
         // What only an undeclared clone had given, nobody alive knows of.
         truth.orders.retain(|(_, number)| *number <= sent);
-        self.say(|w| format!("{} is enrolled anew", w.agents[h].id));
-        self.tally.note("host enrolled anew");
+        self.log_trace(|w| format!("{} is enrolled anew", w.agents[h].id));
+        self.tally.record("host enrolled anew");
     }
 
     /// Host agents that refuse an older authority show that the group was cloned: its incarnation is
     /// raised by an operator's act (S2).
-    pub(crate) fn mend_coordinators(&mut self) {
+    pub(crate) fn repair_coordinators(&mut self) {
         if self.operator.refused == 0 {
             self.operator.refusals = 0;
             return;
@@ -285,7 +287,7 @@ impl World {
             self.operator.refusals = 0;
             let state = self.groups[0].state.clone();
             self.restore(state);
-            self.tally.note("remedy: incarnation raised");
+            self.tally.record("remedy: incarnation raised");
         }
     }
 }

@@ -60,7 +60,7 @@ pub fn replay_command(seed: u64, mutation: Option<&str>) -> String {
 /// | 10^13 | what goes wrong at sites |
 /// | 2 · 10^13 | fleets, with all of that |
 /// | 3 · 10^13 | one cluster, in which other tools take turns; nothing goes wrong at its site |
-pub fn everywhere(seeds: u64) -> Vec<Range<u64>> {
+pub fn seed_ranges(seeds: u64) -> Vec<Range<u64>> {
     let firsts = [
         0,
         PLAYED_FROM,
@@ -79,22 +79,26 @@ pub fn everywhere(seeds: u64) -> Vec<Range<u64>> {
 /// Runs one seed; with a mutation, if one is named.
 pub fn run(seed: u64, mutation: Option<&'static str>, traced: bool) -> Outcome {
     if (FLEETS_FROM..TOOLS_FROM).contains(&seed) {
-        return caught(seed, mutation, || Fleet::new(seed, traced).play(seed));
+        return with_mutation(seed, mutation, || Fleet::new(seed, traced).run(seed));
     }
-    play(seed, mutation, || World::new(seed, traced))
+    run_world(seed, mutation, || World::new(seed, traced))
 }
 
 /// Runs a world that was created from a seed to its end.
-pub(crate) fn play(
+pub(crate) fn run_world(
     seed: u64,
     mutation: Option<&'static str>,
     make: impl FnOnce() -> World,
 ) -> Outcome {
-    caught(seed, mutation, || to_the_end(seed, make()))
+    with_mutation(seed, mutation, || run_to_end(seed, make()))
 }
 
 /// Runs with a mutation active. A panic counts as a broken rule.
-fn caught(seed: u64, mutation: Option<&'static str>, run: impl FnOnce() -> Outcome) -> Outcome {
+fn with_mutation(
+    seed: u64,
+    mutation: Option<&'static str>,
+    run: impl FnOnce() -> Outcome,
+) -> Outcome {
     mutations::set(mutation);
     let ran = catch_unwind(AssertUnwindSafe(run));
     mutations::set(None);
@@ -117,8 +121,8 @@ fn caught(seed: u64, mutation: Option<&'static str>, run: impl FnOnce() -> Outco
 }
 
 /// Says where a run stands that should have ended.
-pub(crate) fn no_end(world: &World) -> String {
-    let newest = world.groups[0].state.newest(Some(&world.cluster.id));
+pub(crate) fn describe_stall(world: &World) -> String {
+    let newest = world.groups[0].state.newest_rollout(Some(&world.cluster.id));
     format!(
         "not at an end {} s after the last fault: rollout {:?}, waiting {:?}, halted {:?}, against {:?}",
         (world.now_ms - world.chaos.until_ms) / 1_000,
@@ -129,18 +133,18 @@ pub(crate) fn no_end(world: &World) -> String {
     )
 }
 
-fn to_the_end(seed: u64, mut world: World) -> Outcome {
+fn run_to_end(seed: u64, mut world: World) -> Outcome {
     let limit_ms = world.chaos.until_ms + LIVENESS_MS;
-    while world.truth.broken.is_empty() && !world.finished() {
+    while world.truth.broken.is_empty() && !world.is_finished() {
         if world.now_ms > limit_ms {
-            let what = no_end(&world);
+            let what = describe_stall(&world);
             world.truth.expect("Liveness", false, || what);
             break;
         }
         world.step();
     }
-    if world.finished() {
-        world.judge_restored();
+    if world.is_finished() {
+        world.check_restored();
     }
     world.tally.pairs.end();
     let trace = world.trace.take().unwrap_or_default();

@@ -28,7 +28,7 @@ impl Service {
 
 impl World {
     /// What takes a host down after its nodes have all been up again is another fault.
-    pub(crate) fn forget_restarts(&mut self) {
+    pub(crate) fn clear_restarts(&mut self) {
         let cluster = &self.cluster;
         self.service.restarts.retain(|host| !cluster.all_up(*host));
     }
@@ -36,26 +36,26 @@ impl World {
     /// A package was unpacked beside an installation. Whatever runs there is restarted, and nobody else's nodes
     /// may be down for the same reason (S15). Coordinators that are copies of each other do not know what the
     /// others have prepared.
-    pub(crate) fn unpacked_beside(&mut self, h: usize) {
+    pub(crate) fn on_package_unpacked(&mut self, h: usize) {
         if !self.service.there || self.chaos.over {
             return;
         }
         let others = self.service.restarts.clone();
-        let copied = self.copied();
+        let copied = self.has_coordinator_copies();
         self.truth.expect("S15", others.is_empty() || copied, || {
             format!(
                 "preparing host {h} restarts its nodes while those of {others:?} are down for that"
             )
         });
         let back_ms = self.now_ms + self.service.dice.between(80, 400);
-        for node in self.cluster.of_host(h).collect::<Vec<_>>() {
+        for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
             if self.cluster.nodes[node].up {
-                self.cluster.gone(node, self.now_ms);
+                self.cluster.mark_exited(node, self.now_ms);
                 self.cluster.start(node, back_ms);
             }
         }
         self.service.restarts.push(h);
-        self.say(|w| format!("FAULT a service restarts the nodes of {}", w.agents[h].id));
-        self.tally.note("nodes restarted where a host was prepared");
+        self.log_trace(|w| format!("FAULT a service restarts the nodes of {}", w.agents[h].id));
+        self.tally.record("nodes restarted where a host was prepared");
     }
 }

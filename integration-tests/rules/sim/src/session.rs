@@ -52,8 +52,8 @@ impl World {
         let hello = self.hello(h, g);
         let fence = Fence {
             floor: self.agents[h].state.floor,
-            open_lock: self.agents[h].state.open_lock(),
-            last_order: self.agents[h].state.last_order(&self.cluster.id),
+            open_lock: self.agents[h].state.open_token(),
+            last_order: self.agents[h].state.last_order_number(&self.cluster.id),
         };
         let ledger_id = hello.ledger_id.clone();
         let known = self.groups[g].state.hosts.get(&hello.host);
@@ -71,22 +71,22 @@ impl World {
             return;
         };
         if stale_ledger.is_none() {
-            self.judge_whole(g, h, known);
+            self.check_ledger_intact(g, h, known);
         }
-        self.end_stale(g);
-        if !self.welcomed(h, g) {
+        self.end_stale_sessions(g);
+        if !self.accept_welcome(h, g) {
             return;
         }
         let old = stale_ledger.is_some() || committed_position > position || self.agents[h].lost;
         if let Some(readmit) = readmit
-            && self.readmitted(h, g, &readmit, old)
+            && self.accept_readmission(h, g, &readmit, old)
         {
             // The session ends, and it says hello again.
             return;
         }
         let trust = if old { LedgerTrust::StaleLedger } else { LedgerTrust::Confirmed };
         if trust == LedgerTrust::StaleLedger {
-            self.tally.note("host agent told that its ledger is old");
+            self.tally.record("host agent told that its ledger is old");
         }
         self.agents[h].trust = trust;
         let id = self.next_session();
@@ -97,30 +97,30 @@ impl World {
             fences: BTreeMap::from([(self.cluster.id.clone(), fence)]),
         };
         let host = self.agents[h].id.clone();
-        self.groups[g].replicas[r].view.connected(&host, connection);
+        self.groups[g].replicas[r].view.on_connected(&host, connection);
         let session =
             Session { id, group: g, replica: r, fifo_ms: 0, reported: committed_position };
         self.agents[h].session = Some(session);
         let answered: Vec<_> = self.agents[h].writer.answered.values().cloned().collect();
         for report in answered {
-            self.tell(h, FromHost::Canary(report));
+            self.send_to_coordinator(h, FromHost::Canary(report));
         }
         self.send_reports(h);
-        self.look(h);
+        self.probe_host(h);
         self.wake(h, 2);
-        self.hurry(g, r);
+        self.schedule_decision(g, r);
     }
 
     /// The host agent accepts an operator's readmission. False if it does not, or not now.
-    fn readmitted(&mut self, h: usize, g: usize, readmit: &Readmit, old: bool) -> bool {
+    fn accept_readmission(&mut self, h: usize, g: usize, readmit: &Readmit, old: bool) -> bool {
         let by = Group::authority(&self.groups[g].state);
         let state = &self.agents[h].state;
-        let body = match fence::readmission(state, &by, readmit, old, &self.boot(h)) {
+        let body = match fence::check_readmission(state, &by, readmit, old, &self.boot_id(h)) {
             ReadmissionVerdict::Record(body) => *body,
             ReadmissionVerdict::Already => return true,
             ReadmissionVerdict::Refuse(refusal) => {
-                self.say(|w| format!("{} refuses: {}", w.agents[h].id, refusal.why));
-                self.tally.note("readmission not taken in yet");
+                self.log_trace(|w| format!("{} refuses: {}", w.agents[h].id, refusal.why));
+                self.tally.record("readmission not taken in yet");
                 return false;
             }
         };
@@ -139,7 +139,7 @@ impl World {
             chain: agent.chain_at(agent.state.position),
             proof: mark.map(|position| LedgerMark { position, chain: agent.chain_at(position) }),
             floor: agent.state.floor,
-            open_lock: agent.state.open_lock(),
+            open_lock: agent.state.open_token(),
             readmitted: agent.state.readmitted.clone(),
             own: agent.state.own,
             promised_for: agent.state.promised_for.clone(),
@@ -154,34 +154,34 @@ impl World {
             agent_version: "0.1.0".to_owned(),
             last_orders: BTreeMap::from([(
                 self.cluster.id.clone(),
-                agent.state.last_order(&self.cluster.id),
+                agent.state.last_order_number(&self.cluster.id),
             )]),
             ledger: Some(said),
         }
     }
 
     /// The host agent validates the coordinator's welcome. False if it refuses.
-    fn welcomed(&mut self, h: usize, g: usize) -> bool {
+    fn accept_welcome(&mut self, h: usize, g: usize) -> bool {
         let state = &self.groups[g].state;
         let by = Group::authority(state);
         let recovery_act = state.coordinators.recovery_act.as_ref().and_then(verify);
         let membership = self.groups[g].membership;
         let asked = (by.incarnation.0, membership);
-        match fence::welcome(&self.agents[h].state, &by, membership, recovery_act.as_ref()) {
+        match fence::check_welcome(&self.agents[h].state, &by, membership, recovery_act.as_ref()) {
             Ok(None) => {
-                self.judge_membership(h, asked);
+                self.check_membership(h, asked);
                 true
             }
             // Written before the session exists, so that nothing is reported into the void.
             Ok(Some(body)) => {
                 let written = self.append(h, body) == WriteOutcome::Yes;
                 if written {
-                    self.judge_membership(h, asked);
+                    self.check_membership(h, asked);
                 }
                 written
             }
             Err(_) => {
-                self.tally.note(if membership < self.agents[h].state.membership {
+                self.tally.record(if membership < self.agents[h].state.membership {
                     "host agent refused an older membership"
                 } else {
                     "host agent refused an older authority"

@@ -9,7 +9,7 @@ use grayfin_types::{Code, Token, host::Problem, plan::RecoveryPolicy};
 
 use crate::{cluster::Tree, rng::Rng, world::World};
 
-/// The first seed of a range that is played apart: see [`crate::run::everywhere`].
+/// The first seed of a range that is played apart: see [`crate::run::seed_ranges`].
 pub const SITES_FROM: u64 = 10_000_000_000_000;
 
 /// Makes another stream of chance of the same seed.
@@ -79,7 +79,7 @@ impl Site {
 
 impl World {
     /// What was drawn happens when its time has come.
-    pub(crate) fn site_changes(&mut self) {
+    pub(crate) fn apply_site_faults(&mut self) {
         if !self.site.there || self.chaos.over {
             return;
         }
@@ -88,8 +88,8 @@ impl World {
         if let Some((h, _)) = unfit.filter(|(h, _)| calm(self, *h)) {
             self.site.unfit = None;
             self.cluster.hosts[h].starts = Starts::Never { since_ms: self.now_ms };
-            self.say(|w| format!("FAULT {} could not start again", w.agents[h].id));
-            self.tally.note("host that could not start again");
+            self.log_trace(|w| format!("FAULT {} could not start again", w.agents[h].id));
+            self.tally.record("host that could not start again");
         }
         let old = |h: &usize| self.cluster.hosts[*h].tree == Tree::Old;
         let old: Vec<usize> = (0..self.agents.len()).filter(old).collect();
@@ -98,22 +98,24 @@ impl World {
         if self.site.saves && old.len() < self.agents.len() {
             self.site.saves = false;
             self.site.saved = Some((h, None));
-            self.say(|w| format!("FAULT somebody saves a setting on {}", w.agents[h].id));
-            self.tally.note("setting saved between two hosts");
+            self.log_trace(|w| format!("FAULT somebody saves a setting on {}", w.agents[h].id));
+            self.tally.record("setting saved between two hosts");
         }
         if self.site.dies && old.len() == 1 {
             self.site.dies = false;
             self.cluster.hosts[h].starts = Starts::OnlyNew;
-            for node in self.cluster.of_host(h).collect::<Vec<_>>() {
-                self.cluster.gone(node, self.now_ms);
+            for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
+                self.cluster.mark_exited(node, self.now_ms);
             }
-            self.say(|w| format!("FAULT {} dies, and the new ones refuse it", w.agents[h].id));
-            self.tally.note("old host died among new ones");
+            self.log_trace(|w| {
+                format!("FAULT {} dies, and the new ones refuse it", w.agents[h].id)
+            });
+            self.tally.record("old host died among new ones");
         }
     }
 
     /// The last fault clears: operators have fixed what kept a host from starting, except what only an upgrade fixes.
-    pub(crate) fn site_calms(&mut self) {
+    pub(crate) fn clear_site_faults(&mut self) {
         self.site.saved = None;
         for host in &mut self.cluster.hosts {
             if matches!(host.starts, Starts::Never { .. }) {
@@ -127,7 +129,7 @@ impl World {
         if !self.site.there || !self.site.dice.percent(10) {
             return 0;
         }
-        self.tally.note("start took very long");
+        self.tally.record("start took very long");
         self.site.dice.between(1_000, 6_000)
     }
 
@@ -135,12 +137,12 @@ impl World {
     /// that they could start again.
     pub(crate) fn guard_host(&mut self, h: usize) -> Result<(), (Code, String)> {
         self.guard_now(h)?;
-        if self.lock(h).is_some_and(HostLock::disturbed) {
+        if self.lock(h).is_some_and(HostLock::is_disturbed) {
             return Ok(());
         }
         let unproven = grayfin_types::rule::mutant_active("next-start-proven");
         if matches!(self.cluster.hosts[h].starts, Starts::Never { .. }) && !unproven {
-            self.tally.note("guard spared a host that could not start again");
+            self.tally.record("guard spared a host that could not start again");
             return Err((Code::MayNotRestart, "a node could not start again".to_owned()));
         }
         let token = self.lock(h).map(|lock| lock.token).unwrap_or_default();
@@ -163,26 +165,26 @@ impl World {
     }
 
     /// S14, when the first node of a host goes down.
-    pub(crate) fn judge_startable(&mut self, h: usize) {
+    pub(crate) fn check_startable(&mut self, h: usize) {
         let Starts::Never { since_ms } = self.cluster.hosts[h].starts else { return };
         let first = self.truth.hosts[h].disturbed.is_none();
-        let known = first && self.now_ms > since_ms + PROVEN_MS && !self.thawed(h);
+        let known = first && self.now_ms > since_ms + PROVEN_MS && !self.has_thawed(h);
         self.truth.expect("S14", !known, || format!("host {h} goes down and cannot start again"));
     }
 
     /// The recovery policy that the operator requests. Where other hosts lack disk space, nobody has thought of it, or
     /// somebody wants the copies anyway.
-    pub(crate) fn recovery_wish(&mut self) -> Option<RecoveryPolicy> {
+    pub(crate) fn requested_recovery(&mut self) -> Option<RecoveryPolicy> {
         if !self.site.crowded {
             return self.settings.recovery();
         }
         let rash = !self.chaos.over && self.site.dice.percent(10);
-        self.tally.note("others had no room for copies");
+        self.tally.record("others had no room for copies");
         rash.then_some(RecoveryPolicy::Allow)
     }
 
     /// Overrides `nodes-up` for an old host that only its upgrade can start, once the plan has suggested that.
-    pub(crate) fn word_for_the_dead(&mut self) -> Option<(String, String)> {
+    pub(crate) fn dead_host_override(&mut self) -> Option<(String, String)> {
         let dead = |h: usize| {
             let host = &self.cluster.hosts[h];
             host.starts == Starts::OnlyNew && host.tree == Tree::Old && !self.cluster.all_up(h)
@@ -192,7 +194,7 @@ impl World {
         };
         let any = (0..self.agents.len()).any(dead) && self.operator.against.iter().any(named);
         any.then(|| {
-            self.tally.note("remedy: a dead old host is upgraded next");
+            self.tally.record("remedy: a dead old host is upgraded next");
             ("nodes-up".to_owned(), "the new ones refuse it".to_owned())
         })
     }

@@ -16,7 +16,7 @@ impl World {
         }
         for _ in 0..self.chaos.steps.between(1, 3) {
             let at = self.chaos.steps.between(300, self.chaos.until_ms);
-            self.after(at, SimEvent::Step);
+            self.schedule(at, SimEvent::Step);
         }
     }
 
@@ -26,9 +26,9 @@ impl World {
             return;
         }
         let held = (0..self.agents.len())
-            .find_map(|h| self.lock(h).and_then(|lock| Some((h, lock.current()?))));
+            .find_map(|h| self.lock(h).and_then(|lock| Some((h, lock.current_step()?))));
         let Some((h, now)) = held else {
-            self.after(AGAIN_MS, SimEvent::Step);
+            self.schedule(AGAIN_MS, SimEvent::Step);
             return;
         };
         let dice = &mut self.chaos.steps;
@@ -38,11 +38,11 @@ impl World {
         let fault = faults[dice.index(faults.len())];
         let undoable: Vec<Step> = Step::rollback_order().collect();
         let undo = dice.percent(30).then(|| undoable[dice.index(undoable.len())]);
-        self.say(|w| {
+        self.log_trace(|w| {
             format!("FAULT {} {step} will {fault:?}, undo of {undo:?} too", w.agents[h].id)
         });
         self.agents[h].faults.push((step, false, fault));
         self.agents[h].faults.extend(undo.map(|step| (step, true, fault)));
-        self.tally.note("step of a held host is to go wrong");
+        self.tally.record("step of a held host is to go wrong");
     }
 }

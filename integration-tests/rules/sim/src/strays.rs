@@ -16,7 +16,7 @@ impl World {
     pub(crate) fn fault_stray(&mut self, until_ms: u64) {
         let node = self.chaos.side.index(self.cluster.nodes.len());
         self.chaos.stray = Some((node, self.now_ms, until_ms));
-        self.tally.note("live node that no host agent claims");
+        self.tally.record("live node that no host agent claims");
     }
 
     /// Leaves it out of what the host's agent says.
@@ -33,29 +33,29 @@ impl World {
         if self.chaos.side.percent(20) {
             let h = self.chaos.side.index(self.cluster.hosts.len());
             self.cluster.hosts[h].scratch = true;
-            self.tally.note("table in memory that no script makes");
+            self.tally.record("table in memory that no script makes");
         }
         if self.chaos.side.percent(15) {
-            self.cluster.narrow();
-            self.tally.note("all replicas on two hosts");
+            self.cluster.concentrate_replicas();
+            self.tally.record("all replicas on two hosts");
         }
     }
 
     /// Returns what the operator requests in addition to the plan: accepted losses, overridden checks.
-    pub(crate) fn wishes(&mut self) -> (Vec<String>, Vec<(String, String)>) {
+    pub(crate) fn requested_overrides(&mut self) -> (Vec<String>, Vec<(String, String)>) {
         let accepts = self.chaos.over || self.chaos.side.percent(60);
         let hosts = 0..self.cluster.hosts.len();
         let losses: Vec<String> =
-            hosts.filter(|_| accepts).filter_map(|h| self.cluster.unprovided(h)).collect();
+            hosts.filter(|_| accepts).filter_map(|h| self.cluster.unrecreated_object(h)).collect();
         if !losses.is_empty() {
-            self.tally.note("loss accepted by name");
+            self.tally.record("loss accepted by name");
         }
         let mut gates = Vec::new();
         if !self.chaos.over && self.chaos.side.percent(10) {
             let all = ["controller-quorum", "nodes-claimed", "holds-closed", "replica-elsewhere"];
             let gate = all[self.chaos.side.index(all.len())];
             gates.push((gate.to_owned(), "because".to_owned()));
-            self.tally.note("operator wants a gate set aside");
+            self.tally.record("operator wants a gate set aside");
         }
         (losses, gates)
     }

@@ -14,9 +14,9 @@ pub struct Tally {
 
 impl Tally {
     /// Counts one more occurrence.
-    pub fn note(&mut self, what: &'static str) {
+    pub fn record(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
-        self.pairs.note(what);
+        self.pairs.record(what);
     }
 
     /// Adds another run's counts.

@@ -13,7 +13,7 @@ use grayfin_agent_core::{
     entries::Authority,
     fence,
     state::RecordedSettings,
-    temporary_settings::{calls_left, changes},
+    temporary_settings::{may_have_pending_calls, planned_changes},
 };
 use grayfin_coordinator_core::{Cmd, Response, State, state::LockStage};
 use grayfin_types::{
@@ -108,22 +108,22 @@ impl Settings {
         }
     }
 
-    const fn played(&self) -> bool {
+    const fn is_simulated(&self) -> bool {
         self.site_s > 0 || self.suspends
     }
 
     /// Tells whether everything that can be changed is.
-    pub const fn whole(&self) -> bool {
+    pub const fn changes_all(&self) -> bool {
         self.site_s > 0 && self.suspends
     }
 
     /// Tells whether nothing is changed.
-    pub const fn none(&self) -> bool {
-        !self.played()
+    pub const fn changes_none(&self) -> bool {
+        !self.is_simulated()
     }
 
     /// Nobody asks for anything: recovery is suspended where the others have no room for copies.
-    pub(crate) fn leave_recovery(&mut self, crowded: bool) {
+    pub(crate) fn use_default_recovery(&mut self, crowded: bool) {
         self.suspends = crowded;
     }
 
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// What a controller has set now; none if it does not run.
-    fn set(&self, node: usize) -> Option<Memory> {
+    fn current_settings(&self, node: usize) -> Option<Memory> {
         let one = self.cluster.nodes.get(node).filter(|one| one.up)?;
         let own = Memory { ticks: one.ticks, interval_s: self.settings.site_s, suspended: false };
         let memory = self.settings.memory.get(&node).filter(|memory| memory.ticks == one.ticks);
@@ -148,26 +148,28 @@ impl World {
 
     /// Tells whether every controller confirms that it starts no stopped node.
     pub(crate) fn restarts_are_off(&self) -> bool {
-        self.cluster.controllers().all(|node| self.set(node).is_some_and(|it| it.interval_s == 0))
+        self.cluster
+            .controllers()
+            .all(|node| self.current_settings(node).is_some_and(|it| it.interval_s == 0))
     }
 
     /// Whether a controller runs and lacks the settings that a host's downtime needs.
-    fn lacks(&self, node: usize) -> bool {
+    fn lacks_settings(&self, node: usize) -> bool {
         let lacks = |it: Memory| it.interval_s > 0 || it.suspended != self.settings.suspends;
-        self.set(node).is_some_and(lacks)
+        self.current_settings(node).is_some_and(lacks)
     }
 
     /// Names the controllers in which something is not as the site had it.
-    pub(crate) fn changed(&self) -> Vec<String> {
+    pub(crate) fn changed_controllers(&self) -> Vec<String> {
         let own = |it: Memory| it.interval_s == self.settings.site_s && !it.suspended;
-        let changed = |node: &usize| self.set(*node).is_some_and(|it| !own(it));
+        let changed = |node: &usize| self.current_settings(*node).is_some_and(|it| !own(it));
         let nodes = self.cluster.controllers().filter(changed);
         nodes.map(|node| self.cluster.nodes[node].spec.alias.to_string()).collect()
     }
 
     /// A controller carries a call out.
-    pub(crate) fn take_call(&mut self, node: usize, effect: TemporarySetting, undo: bool) {
-        let Some(mut memory) = self.set(node) else { return };
+    pub(crate) fn apply_call(&mut self, node: usize, effect: TemporarySetting, undo: bool) {
+        let Some(mut memory) = self.current_settings(node) else { return };
         match effect {
             TemporarySetting::SuspendedRecovery => memory.suspended = !undo,
             TemporarySetting::RestartInterval { original_s } => {
@@ -175,11 +177,13 @@ impl World {
             }
         }
         self.settings.memory.insert(node, memory);
-        self.tally.note(if undo { "controller restored" } else { "controller told" });
-        self.say(|w| format!("{}: {effect:?}, undo: {undo}", w.cluster.nodes[node].spec.alias));
+        self.tally.record(if undo { "controller restored" } else { "controller told" });
+        self.log_trace(|w| {
+            format!("{}: {effect:?}, undo: {undo}", w.cluster.nodes[node].spec.alias)
+        });
     }
 
-    fn keeper(&mut self, h: usize) -> &mut Keeper {
+    fn reconciler(&mut self, h: usize) -> &mut Keeper {
         let life = self.agents[h].life;
         let keeper = self.settings.keepers.entry(h).or_default();
         if keeper.life != life {
@@ -189,70 +193,77 @@ impl World {
     }
 
     /// A coordinator asks for settings.
-    pub(crate) fn settings_asked(&mut self, h: usize, by: &Authority, asked: TemporarySettings) {
-        let counts = fence::authority(&self.agents[h].state, by).is_ok();
+    pub(crate) fn on_settings_request(
+        &mut self,
+        h: usize,
+        by: &Authority,
+        asked: TemporarySettings,
+    ) {
+        let counts = fence::check_authority(&self.agents[h].state, by).is_ok();
         if !counts || self.agents[h].trust == LedgerTrust::StaleLedger {
             return;
         }
-        if asked.version > self.keeper(h).asked.version {
-            self.keeper(h).asked = asked;
-            self.keep(h);
+        if asked.version > self.reconciler(h).asked.version {
+            self.reconciler(h).asked = asked;
+            self.reconcile_settings(h);
         }
     }
 
     /// A host agent reconciles its controller's settings, unless it is doing so already.
-    pub(crate) fn keep(&mut self, h: usize) {
-        if self.settings.played() && !replace(&mut self.keeper(h).busy, true) {
+    pub(crate) fn reconcile_settings(&mut self, h: usize) {
+        if self.settings.is_simulated() && !replace(&mut self.reconciler(h).busy, true) {
             let life = self.agents[h].life;
-            self.after(1, SimEvent::Settings { host: h, life });
+            self.schedule(1, SimEvent::Settings { host: h, life });
         }
     }
 
-    pub(crate) fn keep_on(&mut self, h: usize, life: u64) {
-        if !self.lives(h, life) {
+    pub(crate) fn continue_reconcile(&mut self, h: usize, life: u64) {
+        if !self.is_alive(h, life) {
             return;
         }
         let next = match self.thaws_in(h) {
-            0 => self.tell_controller(h),
+            0 => self.advance_settings_call(h),
             thaws => Some(thaws),
         };
         match next {
-            Some(after) => self.after(after, SimEvent::Settings { host: h, life }),
-            None if self.lives(h, life) => {
-                self.keeper(h).busy = false;
-                self.look(h);
+            Some(after) => self.schedule(after, SimEvent::Settings { host: h, life }),
+            None if self.is_alive(h, life) => {
+                self.reconciler(h).busy = false;
+                self.probe_host(h);
             }
             None => {}
         }
     }
 
     /// Returns the delay until it continues; none when there is nothing more to do now.
-    fn tell_controller(&mut self, h: usize) -> Option<u64> {
-        let Some(mut telling) = self.keeper(h).telling.take() else { return self.begin_telling(h) };
+    fn advance_settings_call(&mut self, h: usize) -> Option<u64> {
+        let Some(mut telling) = self.reconciler(h).telling.take() else {
+            return self.begin_settings_call(h);
+        };
         let undo = telling.asked.lock.is_none();
         if let (Some(effect), Some(node)) = (telling.left.pop_front(), self.controller(h)) {
             if let Some(waits) = self.call_fails(h, node, effect, undo) {
                 return waits;
             }
-            self.take_call(node, effect, undo);
-            self.keeper(h).telling = Some(telling);
-            return Some(self.mishap(h, node));
+            self.apply_call(node, effect, undo);
+            self.reconciler(h).telling = Some(telling);
+            return Some(self.fault_settings_call(h, node));
         }
         if undo && !self.write_settings(h, &telling.asked, Vec::new()) {
             return None;
         }
-        self.keeper(h).taken = (telling.asked.version, telling.process);
+        self.reconciler(h).taken = (telling.asked.version, telling.process);
         // It looks once more: the controller may have been restarted meanwhile.
         Some(1)
     }
 
-    fn begin_telling(&mut self, h: usize) -> Option<u64> {
+    fn begin_settings_call(&mut self, h: usize) -> Option<u64> {
         let (cluster, node) = (self.cluster.id.clone(), self.controller(h)?);
-        let process = self.set(node).map(|memory| memory.ticks);
+        let process = self.current_settings(node).map(|memory| memory.ticks);
         let agent = &self.agents[h];
-        let known = agent.state.temporary(&cluster).asked;
+        let known = agent.state.recorded_settings(&cluster).asked;
         let (trusted, began_ms) = (agent.trust == LedgerTrust::Confirmed, agent.began_ms);
-        let keeper = self.keeper(h);
+        let keeper = self.reconciler(h);
         let asked = if keeper.asked.version > known.version { keeper.asked.clone() } else { known };
         keeper.problem = None;
         let undo = asked.lock.is_none();
@@ -260,20 +271,22 @@ impl World {
             return None;
         }
         if !trusted && self.lock(h).is_none() || process.is_none() && !undo {
-            self.keeper(h).problem = Some("it does not run, or nobody is known to ask".to_owned());
+            self.reconciler(h).problem =
+                Some("it does not run, or nobody is known to ask".to_owned());
             return None;
         }
         let over_ms = began_ms + CALL_LIVES_MS;
-        if calls_left(&self.agents[h].state, &cluster, &asked) && self.now_ms < over_ms {
+        if may_have_pending_calls(&self.agents[h].state, &cluster, &asked) && self.now_ms < over_ms
+        {
             return Some(over_ms - self.now_ms);
         }
-        let interval_s = self.set(node).map(|memory| memory.interval_s);
-        let changed = changes(&self.agents[h].state, &cluster, &asked, interval_s);
+        let interval_s = self.current_settings(node).map(|memory| memory.interval_s);
+        let changed = planned_changes(&self.agents[h].state, &cluster, &asked, interval_s);
         if !self.write_settings(h, &asked, changed.clone()) {
             return None;
         }
         let left = if process.is_some() { changed.into() } else { VecDeque::new() };
-        self.keeper(h).telling = Some(Telling { asked, process, left });
+        self.reconciler(h).telling = Some(Telling { asked, process, left });
         Some(self.settings.dice.between(1, 20))
     }
 
@@ -285,14 +298,14 @@ impl World {
         changed: Vec<TemporarySetting>,
     ) -> bool {
         let (cluster, asked) = (self.cluster.id.clone(), asked.clone());
-        if self.agents[h].state.temporary(&cluster)
+        if self.agents[h].state.recorded_settings(&cluster)
             == (RecordedSettings { asked: asked.clone(), changed: changed.clone() })
         {
             return true;
         }
         let written = self.append(h, EntryBody::Temporary { cluster, asked, changed });
         if matches!(written, WriteOutcome::Full | WriteOutcome::Illegal) {
-            self.keeper(h).problem = Some("the ledger takes nothing".to_owned());
+            self.reconciler(h).problem = Some("the ledger takes nothing".to_owned());
         }
         written == WriteOutcome::Yes
     }
@@ -305,47 +318,51 @@ impl World {
         effect: TemporarySetting,
         undo: bool,
     ) -> Option<Option<u64>> {
-        let fails = self.set(node).is_none() || !self.chaos.over && self.settings.dice.percent(5);
+        let fails = self.current_settings(node).is_none()
+            || !self.chaos.over && self.settings.dice.percent(5);
         if !fails {
             return None;
         }
-        self.keeper(h).problem = Some("its controller does not answer".to_owned());
-        self.tally.note("controller did not answer");
-        if let Some(memory) = self.set(node).filter(|_| self.settings.dice.percent(70)) {
+        self.reconciler(h).problem = Some("its controller does not answer".to_owned());
+        self.tally.record("controller did not answer");
+        if let Some(memory) = self.current_settings(node).filter(|_| self.settings.dice.percent(70))
+        {
             // It stands still with the call, and carries it out when nobody waits for it any more.
             let after = self.settings.dice.between(1, CALL_LIVES_MS);
             let call = Coming::Call { node, ticks: memory.ticks, effect, undo };
-            self.after(after, SimEvent::Late(call));
+            self.schedule(after, SimEvent::Late(call));
             if self.settings.dice.percent(40) {
                 self.kill_agent(h);
-                self.tally.note("host agent killed while a controller had its call");
+                self.tally.record("host agent killed while a controller had its call");
             }
         }
         Some(Some(CALL_LIVES_MS))
     }
 
     /// Injects a fault into a call to a controller. Returns when the host agent continues.
-    fn mishap(&mut self, h: usize, node: usize) -> u64 {
+    fn fault_settings_call(&mut self, h: usize, node: usize) -> u64 {
         match self.settings.dice.roll(40) {
             _ if self.chaos.over => {}
             0 | 1 => {
                 self.fault_frozen(h);
-                self.tally.note("host agent stood still while it told its controller");
+                self.tally.record("host agent stood still while it told its controller");
             }
             2 | 3 => {
                 self.kill_agent(h);
-                self.tally.note("host agent killed while it told its controller");
+                self.tally.record("host agent killed while it told its controller");
             }
             4..=6 if self.lock(h).is_none() && self.cluster.nodes[node].up => {
-                self.cluster.gone(node, self.now_ms);
+                self.cluster.mark_exited(node, self.now_ms);
                 self.cluster.start(node, self.now_ms + 60);
-                self.tally.note("controller restarted, and forgot");
+                self.tally.record("controller restarted, and forgot");
             }
             7 if self.settings.dice.percent(50) => {
                 if let Some(state) = self.settings.before.take() {
-                    self.say(|_| "FAULT coordinators put back to before the settings".to_owned());
+                    self.log_trace(|_| {
+                        "FAULT coordinators put back to before the settings".to_owned()
+                    });
                     self.restore(state);
-                    self.tally.note("coordinators put back to before temporary settings");
+                    self.tally.record("coordinators put back to before temporary settings");
                 }
             }
             _ => {}
@@ -354,21 +371,21 @@ impl World {
     }
 
     /// Has the controller of a host that comes up set again. True when it is, or when there is nothing to set.
-    pub(crate) fn is_set_again(&mut self, h: usize) -> bool {
+    pub(crate) fn reapply_settings(&mut self, h: usize) -> bool {
         let Some(node) = self.controller(h) else { return true };
-        let process = self.set(node).map(|memory| memory.ticks);
-        let known = self.agents[h].state.temporary(&self.cluster.id).asked;
-        let taken = self.keeper(h).taken;
-        self.keep(h);
+        let process = self.current_settings(node).map(|memory| memory.ticks);
+        let known = self.agents[h].state.recorded_settings(&self.cluster.id).asked;
+        let taken = self.reconciler(h).taken;
+        self.reconcile_settings(h);
         process.is_some() && (known.lock.is_none() || taken == (known.version, process))
     }
 
     /// What a host agent says of its controller.
     pub(crate) fn temporary_facts(&mut self, h: usize) -> TemporaryFacts {
         let node = self.controller(h);
-        let set = node.and_then(|node| self.set(node));
-        let known = self.agents[h].state.temporary(&self.cluster.id);
-        let keeper = self.keeper(h);
+        let set = node.and_then(|node| self.current_settings(node));
+        let known = self.agents[h].state.recorded_settings(&self.cluster.id);
+        let keeper = self.reconciler(h);
         let asked =
             if keeper.asked.version > known.asked.version { &keeper.asked } else { &known.asked };
         let taken = keeper.taken == (asked.version, set.map(|memory| memory.ticks));
@@ -390,37 +407,37 @@ impl World {
     /// Tells whether nobody has anything left to restore.
     pub(crate) fn settings_settled(&self) -> bool {
         let idle = |h: usize| {
-            let changed = &self.agents[h].state.temporary(&self.cluster.id).changed;
+            let changed = &self.agents[h].state.recorded_settings(&self.cluster.id).changed;
             self.cluster.hosts[h].dead || changed.is_empty()
         };
-        let asked = self.groups[0].state.asked(&self.cluster.id);
+        let asked = self.groups[0].state.requested_settings(&self.cluster.id);
         asked.changes.is_empty() && (0..self.agents.len()).all(idle)
     }
 
-    pub(crate) fn copied(&self) -> bool {
+    pub(crate) fn has_coordinator_copies(&self) -> bool {
         self.truth.raised > 0 || self.groups.len() > 1
     }
 
     /// Names a controller that lacks something and has run for so long that its host agent must have set it.
-    fn unprotected(&self) -> Option<String> {
+    fn unprotected_controller(&self) -> Option<String> {
         let long = |node: &usize| {
             let since = self.settings.up_since.get(node);
             since.is_some_and(|(_, since_ms)| self.now_ms > since_ms + SEEN_MS + CALL_LIVES_MS)
         };
         let mut all = self.cluster.controllers().filter(long);
-        let lacks = all.find(|node| self.lacks(*node))?;
+        let lacks = all.find(|node| self.lacks_settings(*node))?;
         Some(self.cluster.nodes[lacks].spec.alias.to_string())
     }
 
     /// S10, when a group has agreed on something: every controller has what is needed before a host is held, and
     /// is restored before the host counts as done.
-    pub(crate) fn judge_settings_at(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
-        if !self.settings.played() || g != 0 {
+    pub(crate) fn check_settings_at_commit(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
+        if !self.settings.is_simulated() || g != 0 {
             return;
         }
         let state = &self.groups[0].state;
         if matches!(answer, Response::Allotted { .. })
-            && state.asked(&self.cluster.id).changes.is_empty()
+            && state.requested_settings(&self.cluster.id).changes.is_empty()
         {
             self.settings.before = Some(state.clone());
         }
@@ -431,15 +448,15 @@ impl World {
             && self.groups.len() == 1
             && !self.is_turn(0)
         {
-            let lacks = self.unprotected();
+            let lacks = self.unprotected_controller();
             self.truth.expect("S10", lacks.is_none(), || {
                 format!("`{host}` is granted and {lacks:?} does not have the settings")
             });
         }
         if let Cmd::Close { host, .. } = cmd
-            && !self.copied()
+            && !self.has_coordinator_copies()
         {
-            let changed = self.changed();
+            let changed = self.changed_controllers();
             self.truth.expect("S10", changed.is_empty(), || {
                 format!("`{host}` counts as done and {changed:?} are still changed")
             });
@@ -447,12 +464,12 @@ impl World {
     }
 
     /// S10: when the first node of a host goes down, every controller has what is needed.
-    pub(crate) fn judge_protected(&mut self, h: usize, token: Token) {
+    pub(crate) fn check_protected(&mut self, h: usize, token: Token) {
         let held = self.groups[0].state.locks.get(&self.cluster.id);
         let ours = held.is_some_and(|held| held.token == token) && self.groups.len() == 1;
         let first = self.truth.hosts[h].disturbed.is_none();
-        if self.settings.played() && first && ours && !self.thawed(h) {
-            let lacks = self.unprotected();
+        if self.settings.is_simulated() && first && ours && !self.has_thawed(h) {
+            let lacks = self.unprotected_controller();
             self.truth.expect("S10", lacks.is_none(), || {
                 format!("host {h} goes down and {lacks:?} does not have the settings")
             });
@@ -460,8 +477,8 @@ impl World {
     }
 
     /// S10, after everything that happens: what is needed stays in force while a host is down.
-    pub(crate) fn judge_settings(&mut self) {
-        if !self.settings.played() {
+    pub(crate) fn check_settings(&mut self) {
+        if !self.settings.is_simulated() {
             return;
         }
         for node in self.cluster.controllers() {
@@ -471,7 +488,7 @@ impl World {
                 *since = (one.ticks, self.now_ms);
             }
         }
-        let lacks = self.works() && self.unprotected().is_some();
+        let lacks = self.is_host_in_progress() && self.unprotected_controller().is_some();
         let since_ms = lacks.then(|| self.settings.lacks_ms.unwrap_or(self.now_ms));
         self.settings.lacks_ms = since_ms;
         let long = since_ms.is_some_and(|since| self.now_ms > since + AGAIN_MS);
@@ -479,10 +496,14 @@ impl World {
     }
 
     /// Tells whether a host is down under its lock, and nothing else is wrong any more.
-    fn works(&self) -> bool {
+    fn is_host_in_progress(&self) -> bool {
         // A host agent can stand still for longer than the last fault lasts, and sets nothing meanwhile.
         let still = (0..self.agents.len()).any(|h| self.thaws_in(h) > 0);
-        if !self.chaos.over || still || self.copied() || !self.cluster.hosts.iter().all(|h| h.on) {
+        if !self.chaos.over
+            || still
+            || self.has_coordinator_copies()
+            || !self.cluster.hosts.iter().all(|h| h.on)
+        {
             return false;
         }
         let state = &self.groups[0].state;

@@ -23,7 +23,7 @@ use grayfin_types::{
 
 use crate::{group::hasher, operator::policy, rng::Rng, world::World};
 
-/// The first seed with tools: see [`crate::run::everywhere`].
+/// The first seed with tools: see [`crate::run::seed_ranges`].
 pub const TOOLS_FROM: u64 = 30_000_000_000_000;
 
 /// Makes another random stream of the same seed.
@@ -94,13 +94,13 @@ impl Tools {
     }
 
     /// Tells whether a job lives. Nobody vouches for a host meanwhile.
-    pub(crate) fn works(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_live_job(&self, now_ms: u64) -> bool {
         self.all.iter().any(|tool| tool.job_ends_ms > now_ms)
     }
 
     /// Tells whether a client or a job is still there.
     pub(crate) fn are_busy(&self, now_ms: u64) -> bool {
-        self.works(now_ms) || self.all.iter().any(|tool| tool.client != Client::Gone)
+        self.has_live_job(now_ms) || self.all.iter().any(|tool| tool.client != Client::Gone)
     }
 
     /// Draws whether a colleague steers a turn that needs nobody.
@@ -116,7 +116,7 @@ impl Tools {
 
 impl World {
     /// Every tool does what is due.
-    pub(crate) fn play_tools(&mut self) {
+    pub(crate) fn step_tools(&mut self) {
         if self.tools.all.is_empty() || self.now_ms < self.tools.next_poll_ms {
             return;
         }
@@ -124,7 +124,7 @@ impl World {
         for at in 0..self.tools.all.len() {
             let mut tool = self.tools.all[at].clone();
             self.end_with_machine(&mut tool);
-            self.play_job(&tool);
+            self.step_job(&tool);
             self.tools.all[at] = tool.clone();
             match tool.client {
                 Client::Asks => self.ask_for_turn(&mut tool),
@@ -146,17 +146,17 @@ impl World {
         }
     }
 
-    fn play_job(&mut self, tool: &Tool) {
+    fn step_job(&mut self, tool: &Tool) {
         let (h, now_ms) = (tool.host, self.now_ms);
-        let nodes: Vec<usize> = self.cluster.of_host(h).collect();
+        let nodes: Vec<usize> = self.cluster.nodes_of(h).collect();
         let lives = tool.job_ends_ms > now_ms;
         let starts = if lives {
             match self.tools.dice.roll(50) {
                 0 => {
-                    self.tally.note("tool rebooted its host");
+                    self.tally.record("tool rebooted its host");
                     self.fault_reboot(h);
                 }
-                1 => nodes.iter().for_each(|node| self.cluster.gone(*node, now_ms)),
+                1 => nodes.iter().for_each(|node| self.cluster.mark_exited(*node, now_ms)),
                 _ => {}
             }
             self.tools.dice.percent(30)
@@ -178,7 +178,7 @@ impl World {
         let runs = now_ms >= tool.begins_ms && self.cluster.hosts[h].on;
         let Some(leader) = self.groups[0].leader.filter(|_| runs) else { return };
         tool.local = tool.local.map(|_| self.cluster.hosts[h].boot);
-        let boot_id = if tool.local.is_some() { self.boot(h) } else { "laptop".to_owned() };
+        let boot_id = if tool.local.is_some() { self.boot_id(h) } else { "laptop".to_owned() };
         let turn = MaintenanceTurn {
             host: self.agents[h].id.clone(),
             tool: NAME.to_owned(),
@@ -189,8 +189,8 @@ impl World {
             PlanRequest { turn: Some(turn), ..PlanRequest::new(self.cluster.id.clone(), "") };
         let group = &mut self.groups[0];
         let view = &mut group.replicas[leader].view;
-        let Ok(target) = plan::target_of(&group.state, view, &request) else { return };
-        view.demand(&self.cluster.id, Some(target), now_ms + 1_000);
+        let Ok(target) = plan::resolve_target(&group.state, view, &request) else { return };
+        view.request_probes(&self.cluster.id, Some(target), now_ms + 1_000);
         let answer = plan::build(&group.state, view, &request, &policy(), &hasher, now_ms);
         let Some(plan) = answer.plan.filter(|_| answer.ready) else { return };
         let rollout = self.next_rollout();
@@ -225,7 +225,9 @@ impl World {
     fn wait_for_turn(&mut self, tool: &mut Tool) {
         let now_ms = self.now_ms;
         if self.tools.dice.percent(4) {
-            self.say(|w| format!("FAULT the client for {} is killed", w.agents[tool.host].id));
+            self.log_trace(|w| {
+                format!("FAULT the client for {} is killed", w.agents[tool.host].id)
+            });
             tool.client = Client::Gone;
             return;
         }
@@ -241,8 +243,8 @@ impl World {
             return;
         };
         if run.is_lent() {
-            self.say(|w| format!("a tool begins on {}", w.agents[tool.host].id));
-            self.tally.note("tool had its turn");
+            self.log_trace(|w| format!("a tool begins on {}", w.agents[tool.host].id));
+            self.tally.record("tool had its turn");
             (tool.client, tool.token) = (Client::Runs, run.token);
             tool.job_ends_ms = now_ms + self.tools.dice.between(300, 7_000);
             let late_ms = if self.tools.dice.percent(30) { 3_000 } else { 0 };
@@ -258,7 +260,7 @@ impl World {
         let exit = match self.tools.dice.roll(200) {
             _ if tool.job_ends_ms <= self.now_ms => ToolExit::Code(0),
             0 => {
-                self.tally.note("client killed while its job went on");
+                self.tally.record("client killed while its job went on");
                 tool.client = Client::Gone;
                 return;
             }
@@ -267,11 +269,11 @@ impl World {
             2 if !tool.older => ToolExit::Code(255),
             _ => return,
         };
-        self.say(|w| format!("the command for {} ends: {exit:?}", w.agents[tool.host].id));
-        if exit.is_proof(NAME) {
+        self.log_trace(|w| format!("the command for {} ends: {exit:?}", w.agents[tool.host].id));
+        if exit.proves_completion(NAME) {
             tool.client = Client::Releases;
         } else {
-            self.tally.note("turn stayed taken after a signal or a lost connection");
+            self.tally.record("turn stayed taken after a signal or a lost connection");
             tool.client = Client::Gone;
         }
     }
@@ -285,7 +287,7 @@ impl World {
             if self.control(&id, ControlAction::GiveBack).is_some() {
                 tool.client = Client::Gone;
             }
-        } else if state.is_final() || state == RolloutState::Aborting || run.disturbed() {
+        } else if state.is_final() || state == RolloutState::Aborting || run.is_disturbed() {
             tool.client = Client::Gone;
         } else {
             self.control(&id, ControlAction::Abort);
@@ -293,7 +295,7 @@ impl World {
     }
 
     /// The operator ends turns whose tools are gone, with `--end`. True while the active turn is left to Grayfin.
-    pub(crate) fn tend_turns(&mut self) -> bool {
+    pub(crate) fn end_abandoned_turns(&mut self) -> bool {
         if self.tools.all.is_empty() {
             return false;
         }
@@ -309,12 +311,12 @@ impl World {
         if let Some(id) = abandoned
             && self.control(&id, ControlAction::GiveBack) == Some(Response::Done)
         {
-            self.tally.note("remedy: turn --end");
+            self.tally.record("remedy: turn --end");
         }
-        let active = self.groups[0].state.active(&self.cluster.id);
+        let active = self.groups[0].state.active_rollout(&self.cluster.id);
         active.filter(|it| it.plan.turn.is_some()).is_some_and(|turn| {
             let waits = |run: &HostRun| {
-                turn.state == RolloutState::Running && !run.disturbed() && !run.ended()
+                turn.state == RolloutState::Running && !run.is_disturbed() && !run.has_ended()
             };
             turn.hosts.iter().any(|run| run.is_lent() || waits(run))
         })
@@ -330,11 +332,14 @@ impl World {
 
     /// Tells whether the unfinished rollout of a group is the turn of a tool.
     pub(crate) fn is_turn(&self, g: usize) -> bool {
-        self.groups[g].state.active(&self.cluster.id).is_some_and(|it| it.plan.turn.is_some())
+        self.groups[g]
+            .state
+            .active_rollout(&self.cluster.id)
+            .is_some_and(|it| it.plan.turn.is_some())
     }
 
     /// S1: while a tool lives, no other host is locked. A ledger that was lost or put back proves nothing either way.
-    pub(crate) fn judge_tools(&mut self) {
+    pub(crate) fn check_tools(&mut self) {
         for tool in self.tools.all.iter().filter(|tool| tool.job_ends_ms > self.now_ms) {
             let counts =
                 |h: &usize| !self.truth.hosts[*h].stale_ledger && !self.truth.hosts[*h].untold;
@@ -349,17 +354,17 @@ impl World {
     }
 
     /// A turn is granted only while its client asks, and no timeout halts it after the tool.
-    pub(crate) fn judge_turn_commit(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
-        let active = self.groups[g].state.active(&self.cluster.id);
+    pub(crate) fn check_turn_commit(&mut self, g: usize, cmd: &Cmd, answer: &Response) {
+        let active = self.groups[g].state.active_rollout(&self.cluster.id);
         let Some(turn) = active.filter(|it| it.plan.turn.is_some()) else { return };
-        let returned = turn.hosts.iter().any(|run| run.loan() == Some(TurnHandover::Returned));
+        let returned = turn.hosts.iter().any(|run| run.handover() == Some(TurnHandover::Returned));
         let timed_out = matches!(cmd, Cmd::Halt { .. })
             || turn.halted.as_ref().is_some_and(|why| why.code == Code::StepTimeout);
         self.truth.expect("S3", !(returned && timed_out), || {
             format!("a timeout halts a turn that was given back: {:?}", turn.halted)
         });
-        if turn.hosts.iter().any(|run| run.loan() == Some(TurnHandover::Rebooted)) {
-            self.tally.note("host stayed lent after a reboot");
+        if turn.hosts.iter().any(|run| run.handover() == Some(TurnHandover::Rebooted)) {
+            self.tally.record("host stayed lent after a reboot");
         }
         if *answer != Response::Done {
             return;
@@ -372,7 +377,7 @@ impl World {
             self.truth.expect("S3", asks, || format!("`{rollout}` is granted to nobody"));
         }
         if let Cmd::Turn { change, .. } = cmd {
-            self.tally.note(match change {
+            self.tally.record(match change {
                 TurnChange::Track => "turn began",
                 TurnChange::Withdraw => "turn withdrawn that nobody waited for",
                 TurnChange::Rebooted => "reboot proved the end of a tool",
@@ -381,19 +386,20 @@ impl World {
     }
 
     /// S7: a lock under which a tool has worked is released no sooner than a soak after its end.
-    pub(crate) fn judge_turn_released(&mut self, h: usize, token: Token) {
+    pub(crate) fn check_turn_released(&mut self, h: usize, token: Token) {
         let ran = self.tools.all.iter().find(|tool| tool.host == h && tool.token == Some(token));
         // One that still lives is for S1 to judge.
-        let ended = |tool: &&Tool| tool.job_ends_ms <= self.now_ms && !self.copied();
+        let ended =
+            |tool: &&Tool| tool.job_ends_ms <= self.now_ms && !self.has_coordinator_copies();
         let Some(tool) = ran.filter(ended) else { return };
         let passed_ms = self.now_ms.saturating_sub(tool.job_ends_ms);
         // The end of a job by a reboot is noted with the next poll.
         self.truth.expect("S7", passed_ms + POLL_MS >= policy().soak_ms, || {
             format!("the lock of host {h} is released {passed_ms} ms after its tool")
         });
-        let aborted = self.groups[0].state.active(&self.cluster.id).map(|turn| turn.state);
+        let aborted = self.groups[0].state.active_rollout(&self.cluster.id).map(|turn| turn.state);
         if aborted == Some(RolloutState::Aborting) {
-            self.tally.note("aborted turn soaked");
+            self.tally.record("aborted turn soaked");
         }
     }
 }

@@ -20,13 +20,13 @@ use crate::{
 const RESUME_WAIT_MS: u64 = 300;
 
 impl World {
-    pub(crate) fn turn(&mut self, h: usize) {
+    pub(crate) fn step_runner(&mut self, h: usize) {
         self.agents[h].woken = false;
         if self.agents[h].trust == LedgerTrust::StaleLedger {
             return;
         }
         if self.agents[h].call.is_some() {
-            self.go_on(h);
+            self.advance_call(h);
             return;
         }
         let agent = &self.agents[h];
@@ -35,16 +35,16 @@ impl World {
             self.wake(h, 50);
             return;
         }
-        self.canary_turn(h);
-        if !self.agents[h].up || self.staging_turn(h) {
+        self.step_canary(h);
+        if !self.agents[h].up || self.step_staging(h) {
             return;
         }
         if self.agents[h].up {
-            self.sequence_turn(h);
+            self.step_sequence(h);
         }
     }
 
-    fn canary_turn(&mut self, h: usize) {
+    fn step_canary(&mut self, h: usize) {
         let Some(known) = self.agents[h].state.cluster(&self.cluster.id) else { return };
         let (start, owed) = (known.canary.clone(), known.canary_owed.clone());
         for (number, task) in owed {
@@ -62,7 +62,7 @@ impl World {
                     let writer = &mut self.agents[h].writer;
                     let status = writer.check(&order.rollout, &self.cluster, blind);
                     if blind {
-                        self.tally.note("rows that could not be read back in time");
+                        self.tally.record("rows that could not be read back in time");
                     }
                     (order, status)
                 }
@@ -75,7 +75,7 @@ impl World {
                 status,
             };
             self.agents[h].writer.answered.insert(number, report.clone());
-            self.tell(h, FromHost::Canary(report));
+            self.send_to_coordinator(h, FromHost::Canary(report));
         }
         if let Some((number, order)) = start
             && self.agents[h].writer.runs != Some(number)
@@ -84,14 +84,14 @@ impl World {
         }
     }
 
-    fn staging_turn(&mut self, h: usize) -> bool {
+    fn step_staging(&mut self, h: usize) -> bool {
         let cluster = self.cluster.id.clone();
         let Some(now) = self.agents[h].state.cluster(&cluster).and_then(|c| c.staging.clone())
         else {
             return false;
         };
         let done = self.agents[h].staged.take().filter(|(number, _)| *number == now.number);
-        let action = staging::next(&now, done.as_ref().map(|(_, outcome)| outcome));
+        let action = staging::next_action(&now, done.as_ref().map(|(_, outcome)| outcome));
         let write =
             |event| EntryBody::Staging { cluster: cluster.clone(), number: now.number, event };
         match action {
@@ -103,7 +103,7 @@ impl World {
             staging::StagingAction::Run { intent, .. } => {
                 match self.append(h, write(intent)) {
                     WriteOutcome::Yes => {
-                        self.begin(h, CallKind::Stage, Step::Stage, false, now.number);
+                        self.begin_call(h, CallKind::Stage, Step::Stage, false, now.number);
                     }
                     // No room: looked at again when there is.
                     WriteOutcome::Full => self.wake(h, 100),
@@ -114,13 +114,13 @@ impl World {
         }
     }
 
-    fn sequence_turn(&mut self, h: usize) {
-        let boot = self.boot(h);
+    fn step_sequence(&mut self, h: usize) {
+        let boot = self.boot_id(h);
         let agent = &mut self.agents[h];
         let outcome = agent.outcome.take();
         let Some(lock) = agent.state.lock.as_ref() else { return };
         let token = lock.token;
-        let action = host_sequence::next(lock, &Circumstances { boot_id: &boot, outcome });
+        let action = host_sequence::next_action(lock, &Circumstances { boot_id: &boot, outcome });
         match action {
             NextAction::Rest => {}
             NextAction::Write(event) => {
@@ -128,21 +128,23 @@ impl World {
                     self.wake(h, 1);
                 }
             }
-            NextAction::Check(step) => self.begin(h, CallKind::Check, step, false, OrderNumber(0)),
+            NextAction::Check(step) => {
+                self.begin_call(h, CallKind::Check, step, false, OrderNumber(0))
+            }
             NextAction::Run { intents, step, already, .. } => {
-                if self.intents(h, token, intents) {
-                    self.begin(h, CallKind::Run, step, already, OrderNumber(0));
+                if self.write_intents(h, token, intents) {
+                    self.begin_call(h, CallKind::Run, step, already, OrderNumber(0));
                 }
             }
             NextAction::Undo { intent, step, .. } => {
-                if self.intents(h, token, vec![intent]) {
-                    self.begin(h, CallKind::Undo, step, false, OrderNumber(0));
+                if self.write_intents(h, token, vec![intent]) {
+                    self.begin_call(h, CallKind::Undo, step, false, OrderNumber(0));
                 }
             }
         }
     }
 
-    fn intents(&mut self, h: usize, token: Token, intents: Vec<Event>) -> bool {
+    fn write_intents(&mut self, h: usize, token: Token, intents: Vec<Event>) -> bool {
         for event in intents {
             match self.append(h, EntryBody::Sequence { token, event }) {
                 WriteOutcome::Yes => {}

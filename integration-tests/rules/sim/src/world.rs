@@ -134,28 +134,28 @@ impl World {
             sessions: 0,
         };
         world.vary();
-        world.set_going();
+        world.schedule_initial_events();
         world
     }
 
-    fn set_going(&mut self) {
+    fn schedule_initial_events(&mut self) {
         self.elect_soon(0);
-        self.after(TICK_MS, SimEvent::Tick);
-        self.after(50, SimEvent::CoordinatorTick);
+        self.schedule(TICK_MS, SimEvent::Tick);
+        self.schedule(50, SimEvent::CoordinatorTick);
         for host in 0..self.agents.len() {
             let life = self.agents[host].life;
             let at = self.dice.between(1, 100);
-            self.after(at, SimEvent::Connect { host, life });
-            self.after(at + 20, SimEvent::Look { host, life });
+            self.schedule(at, SimEvent::Connect { host, life });
+            self.schedule(at + 20, SimEvent::Look { host, life });
         }
-        self.after(200, SimEvent::Operator);
+        self.schedule(200, SimEvent::Operator);
         self.plan_faults();
         self.plan_members();
         self.plan_steps();
     }
 
     /// Adds a line to the trace.
-    pub(crate) fn say(&mut self, what: impl FnOnce(&Self) -> String) {
+    pub(crate) fn log_trace(&mut self, what: impl FnOnce(&Self) -> String) {
         if self.trace.is_some() {
             let of = self.fleet.as_ref().map(|_| format!("{}: ", self.cluster.id));
             let line = format!("{:>7} ms  {}{}", self.now_ms, of.unwrap_or_default(), what(self));
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Schedules an event after a delay.
-    pub(crate) fn after(&mut self, ms: u64, what: SimEvent) {
+    pub(crate) fn schedule(&mut self, ms: u64, what: SimEvent) {
         self.queued += 1;
         self.queue.insert((self.now_ms + ms, self.queued), what);
     }
@@ -186,15 +186,15 @@ impl World {
         let Some(((at, _), what)) = self.queue.pop_first() else { return };
         self.now_ms = self.now_ms.max(at);
         self.happenings += 1;
-        self.happen(what);
-        self.judge();
+        self.handle_event(what);
+        self.check_rules();
     }
 
     /// Checks what must hold after every event.
-    pub(crate) fn judge(&mut self) {
-        self.judge_tools();
-        self.judge_all();
-        self.judge_settings();
+    pub(crate) fn check_rules(&mut self) {
+        self.check_tools();
+        self.check_invariants();
+        self.check_settings();
     }
 
     /// When the next thing happens.
@@ -202,22 +202,22 @@ impl World {
         self.queue.first_key_value().map_or(u64::MAX, |((at, _), _)| *at)
     }
 
-    fn happen(&mut self, what: SimEvent) {
+    fn handle_event(&mut self, what: SimEvent) {
         match what {
             SimEvent::Tick => self.tick(),
             SimEvent::CoordinatorTick => {
                 for group in 0..self.groups.len() {
                     for replica in 0..self.groups[group].replicas.len() {
-                        self.hurry(group, replica);
+                        self.schedule_decision(group, replica);
                     }
                 }
                 self.drive_campaign();
-                self.after(COORDINATOR_TICK_MS, SimEvent::CoordinatorTick);
+                self.schedule(COORDINATOR_TICK_MS, SimEvent::CoordinatorTick);
             }
             SimEvent::Decide { group, replica } => self.decide(group, replica),
             SimEvent::Elect { group } => self.elect(group),
-            SimEvent::ReplicaStart { group, replica } if self.groups[group].is_out(replica) => {
-                self.tally.note("coordinator that was taken out was started, and ended");
+            SimEvent::ReplicaStart { group, replica } if self.groups[group].is_removed(replica) => {
+                self.tally.record("coordinator that was taken out was started, and ended");
             }
             SimEvent::ReplicaStart { group, replica } => {
                 if let Some(one) = self.groups[group].replicas.get_mut(replica) {
@@ -228,34 +228,34 @@ impl World {
                 }
             }
             SimEvent::ToHost { host, line, session, bound, message } => {
-                self.reach_host(host, line, (session, bound), message);
+                self.deliver_to_host(host, line, (session, bound), message);
             }
             SimEvent::FromHost { host, session, message } => {
-                self.reach_coordinator(host, session, message);
+                self.deliver_to_coordinator(host, session, message);
             }
             SimEvent::Wake { host, life } => {
-                if self.lives(host, life) {
+                if self.is_alive(host, life) {
                     match self.thaws_in(host) {
-                        0 => self.turn(host),
-                        ms => self.after(ms, SimEvent::Wake { host, life }),
+                        0 => self.step_runner(host),
+                        ms => self.schedule(ms, SimEvent::Wake { host, life }),
                     }
                 }
             }
             SimEvent::Connect { host, life } => {
-                if self.lives(host, life) {
+                if self.is_alive(host, life) {
                     if self.thaws_in(host) == 0 {
                         self.connect(host);
                     }
-                    self.after(CONNECT_MS, SimEvent::Connect { host, life });
+                    self.schedule(CONNECT_MS, SimEvent::Connect { host, life });
                 }
             }
             SimEvent::Look { host, life } => {
-                if self.lives(host, life) {
+                if self.is_alive(host, life) {
                     if self.thaws_in(host) == 0 {
-                        self.keep(host);
-                        self.look(host);
+                        self.reconcile_settings(host);
+                        self.probe_host(host);
                     }
-                    self.after(LOOK_MS, SimEvent::Look { host, life });
+                    self.schedule(LOOK_MS, SimEvent::Look { host, life });
                 }
             }
             SimEvent::AgentStart { host } => self.start_agent(host),
@@ -265,9 +265,9 @@ impl World {
                     self.start_agent(host);
                 }
             }
-            SimEvent::Settings { host, life } => self.keep_on(host, life),
-            SimEvent::Late(what) => self.comes_late(what),
-            SimEvent::Fault => self.fault(),
+            SimEvent::Settings { host, life } => self.continue_reconcile(host, life),
+            SimEvent::Late(what) => self.apply_delayed(what),
+            SimEvent::Fault => self.inject_fault(),
             SimEvent::Members => self.change_members(),
             SimEvent::Step => self.next_step_fails(),
             SimEvent::Heal { host } => self.chaos.heal(host),
@@ -276,7 +276,7 @@ impl World {
         }
     }
 
-    pub(crate) fn lives(&self, h: usize, life: u64) -> bool {
+    pub(crate) fn is_alive(&self, h: usize, life: u64) -> bool {
         self.agents[h].up && self.agents[h].life == life
     }
 
@@ -287,12 +287,12 @@ impl World {
     fn tick(&mut self) {
         let came = self.cluster.tick(self.now_ms);
         for up in came {
-            self.judge_start(up);
+            self.check_node_start(up);
         }
-        self.forget_restarts();
-        self.helpers();
-        self.site_changes();
-        self.play_tools();
+        self.clear_restarts();
+        self.step_helpers();
+        self.apply_site_faults();
+        self.step_tools();
         for h in 0..self.agents.len() {
             let writes = self.agents[h].up && self.thaws_in(h) == 0;
             if writes && self.agents[h].writer.runs.is_some() && self.dice.percent(30) {
@@ -306,28 +306,28 @@ impl World {
                         order: grayfin_types::OrderNumber(0),
                         status,
                     };
-                    self.tell(h, FromHost::Canary(report));
+                    self.send_to_coordinator(h, FromHost::Canary(report));
                 }
             }
         }
-        self.after(TICK_MS, SimEvent::Tick);
+        self.schedule(TICK_MS, SimEvent::Tick);
     }
 
     /// A helper that nobody ended goes on with the copy that it was started for.
-    fn helpers(&mut self) {
+    fn step_helpers(&mut self) {
         for h in 0..self.cluster.hosts.len() {
             if self.cluster.hosts[h].helper_until.is_some_and(|until| until <= self.now_ms) {
                 self.cluster.hosts[h].helper_until = None;
                 if self.cluster.hosts[h].tree == Tree::Half {
                     self.cluster.hosts[h].tree = Tree::New;
-                    self.tally.note("helper of a dead host agent changed the installation");
+                    self.tally.record("helper of a dead host agent changed the installation");
                 }
             }
         }
     }
 
     /// A host agent probes and reports.
-    pub(crate) fn look(&mut self, h: usize) {
+    pub(crate) fn probe_host(&mut self, h: usize) {
         let Some(session) = self.agents[h].session.clone() else { return };
         self.agents[h].looks += 1;
         let look = self.agents[h].looks;
@@ -338,40 +338,41 @@ impl World {
             ledger_id: agent.state.ledger.clone().expect("every ledger begins with its id"),
             ledger_position: agent.state.position,
             floor: agent.state.floor,
-            open_lock: agent.state.open_lock(),
+            open_lock: agent.state.open_token(),
         };
         let mut facts = host_facts(&self.cluster, h, standing, look);
         self.hide_stray(&mut facts);
         facts.temporary = Some(self.temporary_facts(h));
         facts.problems = self.start_problems(h);
-        self.tell(h, FromHost::Host(Box::new(facts)));
+        self.send_to_coordinator(h, FromHost::Host(Box::new(facts)));
         let replica = &self.groups[session.group].replicas[session.replica];
         let observer =
             replica.view.clusters.get(&self.cluster.id).and_then(|c| c.observer.as_ref());
         let asked = observer.is_some_and(|o| o.host == self.agents[h].id);
         if asked {
-            let blur = self.blur_of(h);
+            let blur = self.probe_fault_of(h);
             let state = &self.groups[session.group].state;
-            let rollout = state.active(&self.cluster.id);
-            let wanted = rollout.and_then(|it| replica.view.list_wanted(it, &self.agents[h].id));
+            let rollout = state.active_rollout(&self.cluster.id);
+            let wanted =
+                rollout.and_then(|it| replica.view.baseline_request(it, &self.agents[h].id));
             let mut facts = cluster_facts(&self.cluster, &self.agents[h].id, look, blur);
             if let Some(wanted) = wanted {
-                self.add_list(h, &mut facts, wanted);
+                self.add_baseline(h, &mut facts, wanted);
             }
-            self.tell(h, FromHost::Cluster(Box::new(facts)));
+            self.send_to_coordinator(h, FromHost::Cluster(Box::new(facts)));
         }
     }
 
-    pub(crate) fn blur_of(&self, h: usize) -> ProbeFault {
+    pub(crate) fn probe_fault_of(&self, h: usize) -> ProbeFault {
         let agent = &self.agents[h];
         if agent.blur_until > self.now_ms { agent.blur } else { ProbeFault::Clear }
     }
 
     /// A DolphinDB node came up.
-    fn judge_start(&mut self, up: CameUp) {
+    fn check_node_start(&mut self, up: CameUp) {
         let node = &self.cluster.nodes[up.node];
         let (host, alias, role) = (node.host, node.spec.alias.clone(), node.spec.role);
-        self.say(|_| format!("{alias} comes up from {:?}", up.tree));
+        self.log_trace(|_| format!("{alias} comes up from {:?}", up.tree));
         let first_start = self.truth.hosts[host].first_start;
         let words = || format!("`{alias}` came up from {:?}", up.tree);
         self.truth.expect("S6", up.tree != Tree::Half && !up.interlock, words);
@@ -382,7 +383,7 @@ impl World {
             format!("`{alias}` runs the new version and no first start was recorded")
         });
         if role == NodeRole::Controller {
-            self.tally.note("controller came up");
+            self.tally.record("controller came up");
         }
     }
 }

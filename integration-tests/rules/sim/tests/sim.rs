@@ -19,7 +19,7 @@ use grayfin_sim::{
     injected_faults::InjectedFault,
     late::LATE_FROM,
     mutations,
-    run::{everywhere, replay_command, run},
+    run::{replay_command, run, seed_ranges},
     site::SITES_FROM,
     tally::Tally,
     temporary::PLAYED_FROM,
@@ -80,14 +80,14 @@ fn all_good(seeds: impl Iterator<Item = u64>) -> Tally {
 
 #[test]
 fn no_rule_is_broken_over_the_fixed_seeds_and_everything_interesting_happens() {
-    let (some, others) = fixed::parts();
+    let (some, others) = fixed::split_seeds();
     let mut tally = all_good(some.into_iter());
-    if !fixed::missing(&tally).is_empty() {
+    if !fixed::missing_coverage(&tally).is_empty() {
         let hint = b"`cargo sim telling` names fewer seeds that show everything\n";
         std::io::stdout().write_all(hint).unwrap();
         tally.add(&all_good(others.into_iter()));
     }
-    let never = fixed::missing(&tally);
+    let never = fixed::missing_coverage(&tally);
     assert!(never.is_empty(), "these never happened or met over the fixed seeds: {never:?}");
 }
 
@@ -118,14 +118,14 @@ fn seeds_that_failed_once_are_good_now() {
 #[test]
 fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_in_the_recovery() {
     let share = Share { first: 31, second: 60 };
-    let within = |blow: &InjectedFault| !blow.at_commits();
+    let within = |blow: &InjectedFault| !blow.applies_to_commits();
     let every: BTreeSet<(InjectedFault, Step)> = InjectedFault::ALL
         .into_iter()
         .filter(within)
         .flat_map(|blow| Step::ALL.map(|step| (blow, step)))
         .collect();
     let mut tally = Tally::default();
-    for scenario in STRUCK_IN.map(|name| Scenario::named(name).unwrap()) {
+    for scenario in STRUCK_IN.map(|name| Scenario::find(name).unwrap()) {
         let all = explore(scenario, share, None);
         let told = format!("{}: {all}\n", scenario.name);
         std::io::stdout().write_all(told.as_bytes()).unwrap();
@@ -141,7 +141,7 @@ fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_i
 
 #[test]
 fn a_long_run_without_a_first_seed_goes_through_every_range() {
-    let ranges = everywhere(160);
+    let ranges = seed_ranges(160);
     assert_eq!(ranges.iter().map(|range| range.end - range.start).sum::<u64>(), 160);
     assert!(ranges.iter().all(|range| range.end - range.start == 20), "{ranges:?}");
     let firsts: Vec<u64> = ranges.iter().map(|range| range.start).collect();

@@ -122,7 +122,7 @@ impl Faults {
     /// The faults of the node with this home: `<home>/<alias>` for controllers and DolphinDB agents, `-home` for data
     /// and compute nodes. Both are `clusterDemo/data/<alias>`.
     #[must_use]
-    pub fn of(home: impl Into<PathBuf>) -> Self {
+    pub fn for_home(home: impl Into<PathBuf>) -> Self {
         Self { home: home.into() }
     }
 
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn faults_are_set_listed_taken_and_cleared() {
         let folder = tempfile::tempdir().unwrap();
-        let faults = Faults::of(folder.path());
+        let faults = Faults::for_home(folder.path());
         assert_eq!(faults.list().unwrap(), []);
         faults.set(Kind::SlowStop, "1500").unwrap();
         faults.set(Kind::Hang, "").unwrap();

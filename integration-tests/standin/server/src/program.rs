@@ -14,12 +14,12 @@ pub fn run(words: impl IntoIterator<Item = String>) -> ExitCode {
     let options = match Options::parse(words.into_iter().chain(hidden.lines().map(str::to_owned))) {
         Ok(options) => options,
         Err(Error::Help) => {
-            say(&Error::Help.to_string());
+            print_line(&Error::Help.to_string());
             return ExitCode::SUCCESS;
         }
         Err(error) => return refuse(&error.to_string()),
     };
-    let trailer = match trailer::of_this_process() {
+    let trailer = match trailer::read_own() {
         Ok(Some(trailer)) => trailer,
         Ok(None) => {
             return refuse(
@@ -43,14 +43,14 @@ pub fn run(words: impl IntoIterator<Item = String>) -> ExitCode {
         let started = match start::start(&options, trailer).await {
             Ok(started) => started,
             Err(refused) => {
-                complain(&refused.0);
+                print_error(&refused.0);
                 return ExitCode::FAILURE;
             }
         };
-        match stop::run_to_the_end(started).await {
+        match stop::run_until_exit(started).await {
             Ok(code) => code,
             Err(error) => {
-                complain(&error.to_string());
+                print_error(&error.to_string());
                 ExitCode::FAILURE
             }
         }
@@ -58,16 +58,16 @@ pub fn run(words: impl IntoIterator<Item = String>) -> ExitCode {
 }
 
 fn refuse(text: &str) -> ExitCode {
-    complain(text);
+    print_error(text);
     ExitCode::from(2)
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     // Whoever reads it may have had enough.
     drop(writeln!(std::io::stdout(), "{text}"));
 }
 
 /// The package's scripts keep standard error in a file.
-fn complain(text: &str) {
+fn print_error(text: &str) {
     drop(writeln!(std::io::stderr(), "{text}"));
 }

@@ -62,7 +62,7 @@ impl Version {
 
     /// Servers from 2.00.9 on run a request that a client sent twice only once.
     #[must_use]
-    pub fn runs_once(&self) -> bool {
+    pub fn deduplicates_requests(&self) -> bool {
         self.is_at_least([2, 0, 9, 0])
     }
 
@@ -75,7 +75,7 @@ impl Version {
     /// Whether a controller of a cluster with several exits when asked to. By the release notes, followers with
     /// `lanCluster=0` do so again from 3.00.3.3 and 3.00.4.1 on, and all with `lanCluster=1` from 3.00.4.3 on.
     #[must_use]
-    pub fn controller_ends(&self, lan_cluster: bool, leads: bool) -> bool {
+    pub fn controller_exits(&self, lan_cluster: bool, leads: bool) -> bool {
         match (self.series(), lan_cluster) {
             ([3, 0, 3], false) => leads || self.is_at_least([3, 0, 3, 3]),
             ([3, 0, 4], false) => leads || self.is_at_least([3, 0, 4, 1]),
@@ -92,7 +92,7 @@ impl Version {
 
     /// From 2.00.10 on recovery tasks are `Finished` and `Aborted`, before `Finish` and `Abort`.
     #[must_use]
-    pub fn has_new_recovery_words(&self) -> bool {
+    pub fn has_new_recovery_statuses(&self) -> bool {
         self.is_at_least([2, 0, 10, 0])
     }
 
@@ -167,7 +167,7 @@ mod tests {
             ("3.00.4.3", true, true, true),
             ("2.00.8.12", false, false, true),
         ] {
-            assert_eq!(version(text).controller_ends(lan, leads), ends, "{text} {lan} {leads}");
+            assert_eq!(version(text).controller_exits(lan, leads), ends, "{text} {lan} {leads}");
         }
     }
 

@@ -7,7 +7,9 @@ use std::{
 
 use grayfin_language::{
     Language,
-    catalogue::{CatalogueFile, FILES, PlaceholderKind, TemplateSegment, Translation, pieces},
+    catalogue::{
+        CatalogueFile, FILES, PlaceholderKind, TemplateSegment, Translation, parse_template,
+    },
 };
 use grayfin_types::Code;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
@@ -89,7 +91,7 @@ fn bare(line: &str) -> &str {
 
 /// Returns a template without the names of its facts, and without the capital of a sentence.
 fn shape(template: &str) -> String {
-    let parts = pieces(template).into_iter().map(|piece| match piece {
+    let parts = parse_template(template).into_iter().map(|piece| match piece {
         TemplateSegment::Letters(letters) => letters,
         TemplateSegment::Fact(..) => "§".to_owned(),
     });
@@ -168,7 +170,7 @@ fn the_catalogue_has_each_text_of_the_product_once_and_no_other() {
 }
 
 fn named(template: &str) -> BTreeSet<String> {
-    let facts = pieces(template).into_iter().filter_map(|piece| match piece {
+    let facts = parse_template(template).into_iter().filter_map(|piece| match piece {
         TemplateSegment::Fact(PlaceholderKind::Grammar, _) | TemplateSegment::Letters(_) => None,
         TemplateSegment::Fact(_, name) => Some(name),
     });
@@ -201,7 +203,7 @@ fn filled(template: &str, english: &[TemplateSegment], language: Language) -> St
         TemplateSegment::Letters(letters) => letters,
         TemplateSegment::Fact(_, name) => value(&name).unwrap_or_default(),
     };
-    pieces(template).into_iter().map(fill).collect()
+    parse_template(template).into_iter().map(fill).collect()
 }
 
 /// Among all other templates, and beside other texts, each fact must come to its own place.
@@ -218,8 +220,8 @@ fn each_translation_says_every_fact_and_command_and_is_found() {
             Translation::None(_) => continue,
         };
         let names = named(&english);
-        let text = filled(&english, &pieces(&english), Language::English);
-        let meant = filled(&chinese, &pieces(&english), Language::Chinese);
+        let text = filled(&english, &parse_template(&english), Language::English);
+        let meant = filled(&chinese, &parse_template(&english), Language::Chinese);
         if names != named(&chinese) || names.contains("") || quoted(&text) != quoted(&meant) {
             wrong.push(format!("other facts or commands: {english:?} = {chinese:?}"));
         }

@@ -51,7 +51,8 @@ fn every_gate_is_in_the_table_of_checks() {
     let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| `")).collect();
     for gate in Gate::ALL {
         let begins = format!("| `{}` |", gate.name());
-        let ends = format!("| {} | {}|", gate.rule(), if gate.overridable() { "yes " } else { "" });
+        let ends =
+            format!("| {} | {}|", gate.rule(), if gate.is_overridable() { "yes " } else { "" });
         let fits = |row: &&str| row.starts_with(&begins) && row.ends_with(&ends);
         assert!(rows.iter().any(fits), "docs/rules.md lacks a row `{begins} … {ends}`");
     }

@@ -19,11 +19,11 @@ pub(crate) const HOST: &str = "host43";
 pub(crate) const CLUSTER: &str = "trade";
 
 pub(crate) fn plan() -> Box<Plan> {
-    let hosts = vec![HostPlan::bare(HOST.parse().unwrap())];
+    let hosts = vec![HostPlan::minimal(HOST.parse().unwrap())];
     Box::new(Plan {
         hash: "h".to_owned(),
         policy: Policy { start_attempts: 2, ..Policy::default() },
-        ..Plan::bare(CLUSTER.parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts)
+        ..Plan::minimal(CLUSTER.parse().unwrap(), "2.00.8.12".parse().unwrap(), hosts)
     })
 }
 
@@ -109,7 +109,7 @@ impl Driver {
     /// A driver whose sequence has done every step before `step`, with nodes down from `stop` on.
     pub(crate) fn at(step: Step) -> Self {
         let mut driver = Self::running();
-        while driver.lock().current() != Some(step) {
+        while driver.lock().current_step() != Some(step) {
             driver.turn(&mut |_| None);
         }
         driver
@@ -139,7 +139,7 @@ impl Driver {
     }
 
     pub(crate) fn event(&mut self, event: Event) {
-        let token = self.state.open_lock().unwrap();
+        let token = self.state.open_token().unwrap();
         self.write(EntryBody::Sequence { token, event });
     }
 
@@ -147,7 +147,7 @@ impl Driver {
     pub(crate) fn order(&mut self, token: u64, task: Task) -> bool {
         self.number += 1;
         let order = order(self.number, token, task);
-        match fence::order(&self.state, &order, &self.boot_id()) {
+        match fence::check_order(&self.state, &order, &self.boot_id()) {
             OrderVerdict::Record(body, _) => {
                 let EntryBody::Ordered { answer, .. } = &*body else { unreachable!("{body:?}") };
                 let accepted = answer.accepted;
@@ -162,7 +162,10 @@ impl Driver {
     pub(crate) fn next(&self) -> NextAction {
         let boot_id = self.boot_id();
         let seen = Circumstances { boot_id: &boot_id, outcome: self.outcome.clone() };
-        self.state.lock.as_ref().map_or(NextAction::Rest, |lock| host_sequence::next(lock, &seen))
+        self.state
+            .lock
+            .as_ref()
+            .map_or(NextAction::Rest, |lock| host_sequence::next_action(lock, &seen))
     }
 
     /// Crash of the process: what was not written is forgotten.

@@ -24,13 +24,13 @@ pub(crate) fn enrol(host: Host) -> Cmd {
 }
 
 pub(crate) fn start(number: u64) -> Cmd {
-    let hosts = (1..=HOSTS).map(|host| HostPlan::bare(host_id(host))).collect();
+    let hosts = (1..=HOSTS).map(|host| HostPlan::minimal(host_id(host))).collect();
     Cmd::Start(Box::new(RolloutStart {
         request_id: format!("start-{number}"),
         rollout: RolloutId::new(format!("r-{number}")).unwrap(),
         plan: Plan {
             hash: "0".repeat(64),
-            ..Plan::bare(cluster(), "2.00.8.12".parse().unwrap(), hosts)
+            ..Plan::minimal(cluster(), "2.00.8.12".parse().unwrap(), hosts)
         },
         findings: Vec::new(),
         by: "ann".to_owned(),

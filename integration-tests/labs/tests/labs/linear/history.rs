@@ -93,7 +93,7 @@ impl Locks {
     }
 
     /// Returns the lock if it is this one at this stage.
-    fn at(&mut self, host: Host, token: u64, stage: Stage) -> Option<&mut Held> {
+    fn lock_at_stage(&mut self, host: Host, token: u64, stage: Stage) -> Option<&mut Held> {
         self.held.as_mut().filter(|h| h.host == host && h.token == token && h.stage == stage)
     }
 
@@ -104,14 +104,15 @@ impl Locks {
 
     fn grant(&mut self, host: Host, token: u64) -> bool {
         let others = usize::from(self.hosts - 1);
-        let ready = self.at(host, token, Stage::Asking).filter(|h| h.promised.len() == others);
+        let ready =
+            self.lock_at_stage(host, token, Stage::Asking).filter(|h| h.promised.len() == others);
         ready.map(|h| h.stage = Stage::Held).is_some()
     }
 
     /// A host may go down under a lock that is in force; one that was broken after the permit is in force
     /// for its own host until it is closed, because everybody else's next lock needs that promise.
-    fn goes_down(&mut self, host: Host, token: u64) -> bool {
-        let its_own = self.at(host, token, Stage::Held).is_some();
+    fn go_down(&mut self, host: Host, token: u64) -> bool {
+        let its_own = self.lock_at_stage(host, token, Stage::Held).is_some();
         let may = self.down.is_none() && (its_own || self.broken.contains(&(host, token)));
         if may {
             self.down = Some((host, token));
@@ -119,7 +120,7 @@ impl Locks {
         may
     }
 
-    fn closed(&mut self, host: Host, token: u64) -> bool {
+    fn close(&mut self, host: Host, token: u64) -> bool {
         if self.down == Some((host, token)) {
             return false;
         }
@@ -134,7 +135,7 @@ impl Locks {
         true
     }
 
-    fn breaks(&mut self, token: u64) -> bool {
+    fn break_lock(&mut self, token: u64) -> bool {
         let Some(held) = self.held.take_if(|h| h.token == token) else { return false };
         if held.stage != Stage::Asking {
             self.broken.insert((held.host, token));
@@ -164,16 +165,16 @@ impl SequentialSpec for Locks {
             }
             Op::Promise(host, token) => self.promise(host, token),
             Op::Grant(host, token) => self.grant(host, token),
-            Op::Go(host, token) => self.at(host, token, Stage::Held).is_some(),
-            Op::Down(host, token) => self.goes_down(host, token),
+            Op::Go(host, token) => self.lock_at_stage(host, token, Stage::Held).is_some(),
+            Op::Down(host, token) => self.go_down(host, token),
             Op::Up(host, token) => self.down.take_if(|down| *down == (host, token)).is_some(),
             Op::Close(host, token) => {
                 let not_down = self.down.is_none();
-                let held = self.at(host, token, Stage::Held).filter(|_| not_down);
+                let held = self.lock_at_stage(host, token, Stage::Held).filter(|_| not_down);
                 held.map(|h| h.stage = Stage::Closing).is_some()
             }
-            Op::Closed(host, token) => self.closed(host, token),
-            Op::Break(token) => self.breaks(token),
+            Op::Closed(host, token) => self.close(host, token),
+            Op::Break(token) => self.break_lock(token),
         };
         if done { Ret::Done } else { Ret::No }
     }
@@ -208,13 +209,13 @@ pub(super) struct History {
 }
 
 impl History {
-    fn recorded(&self) -> MutexGuard<'_, Recorded> {
+    fn recording(&self) -> MutexGuard<'_, Recorded> {
         self.recorded.lock()
     }
 
     /// Records the beginning of an operation, before anything of it is sent.
     pub(super) fn begin(&self, op: Op) -> Pending {
-        let mut recorded = self.recorded();
+        let mut recorded = self.recording();
         let number = recorded.operations;
         recorded.operations += 1;
         recorded.entries.push(Entry::Began(number, op));
@@ -223,23 +224,23 @@ impl History {
 
     /// Records its end, after the answer has come.
     pub(super) fn end(&self, pending: Pending, ret: Ret) {
-        self.recorded().entries.push(Entry::Ended(pending.0, ret));
+        self.recording().entries.push(Entry::Ended(pending.0, ret));
     }
 
     /// Records an operation that takes no time.
-    pub(super) fn happened(&self, op: Op) {
+    pub(super) fn record_instant(&self, op: Op) {
         let pending = self.begin(op);
         self.end(pending, Ret::Done);
     }
 
     /// How many operations have begun.
-    pub(super) fn operations(&self) -> usize {
-        self.recorded().operations
+    pub(super) fn operation_count(&self) -> usize {
+        self.recording().operations
     }
 
     /// The completed operations with their results.
-    pub(super) fn ended(&self) -> Vec<(Op, Ret)> {
-        let recorded = self.recorded();
+    pub(super) fn completed(&self) -> Vec<(Op, Ret)> {
+        let recorded = self.recording();
         let mut begun = BTreeMap::new();
         let mut ended = Vec::new();
         for entry in &recorded.entries {
@@ -285,8 +286,9 @@ impl History {
         hosts: Host,
         mut took: impl FnMut(usize, &Op) -> bool,
     ) -> Result<LinearizabilityTester<usize, Locks>, String> {
-        let recorded = self.recorded();
-        let ended: BTreeSet<usize> = recorded.entries.iter().filter_map(Entry::ends).collect();
+        let recorded = self.recording();
+        let ended: BTreeSet<usize> =
+            recorded.entries.iter().filter_map(Entry::completed_index).collect();
         // Operations that follow each other share a thread, which keeps the checker's maps small.
         // Unknown ones have threads of their own behind all others: they are tried last.
         let mut free: BTreeSet<usize> = BTreeSet::new();
@@ -319,7 +321,7 @@ impl History {
 }
 
 impl Entry {
-    const fn ends(&self) -> Option<usize> {
+    const fn completed_index(&self) -> Option<usize> {
         match self {
             Self::Began(..) => None,
             Self::Ended(number, _) => Some(*number),

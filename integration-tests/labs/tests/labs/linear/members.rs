@@ -112,7 +112,7 @@ impl Members {
     /// Forms a group of three.
     pub(crate) async fn form() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        certificates::make_ca(dir.path()).unwrap();
+        certificates::create_ca(dir.path()).unwrap();
         let mut all = Vec::new();
         for id in 1..=3 {
             let (listen, address) = (free(), free());

@@ -96,7 +96,7 @@ async fn harm(members: &Members, parties: &Parties, seed: u64) -> BTreeMap<&'sta
 async fn settled(members: &Members) -> BTreeMap<RolloutId, Vec<Event>> {
     wait::until("the three to come to the same state", REST_LIMIT, || async {
         let leader = members.leading().ok_or("nobody leads")?;
-        leader.linearizable().await.map_err(|refused| refused.to_string())?;
+        leader.ensure_linearizable().await.map_err(|refused| refused.to_string())?;
         let stores = members.stores();
         let mut all: Vec<_> = stores.iter().map(|store| (store.state(), events(store))).collect();
         if all.len() < 3 || all.windows(2).any(|pair| pair[0] != pair[1]) {
@@ -170,14 +170,14 @@ fn under_faults_every_history_of_locks_is_linearizable_and_every_event_comes_onc
         let faults = harm(members, &parties, seed).await;
         let (history, followed, tags) = parties.rest().await;
         let all = settled(members).await;
-        check_events(&all, &history.ended());
+        check_events(&all, &history.completed());
         for (id, seen) in &followed {
             let whole = all.get(id).map_or(&[][..], |events| events);
             assert!(whole.starts_with(seen), "who followed `{id}` saw something else");
         }
         let took = tags.took(&all);
         let checked = history.check(HOSTS, REST_LIMIT, |pending, _| took.contains(pending));
-        let ended = history.ended();
+        let ended = history.completed();
         let of = |wanted: fn(&Op, &Ret) -> bool| {
             ended.iter().filter(|(op, ret)| wanted(op, ret)).count()
         };
@@ -185,10 +185,10 @@ fn under_faults_every_history_of_locks_is_linearizable_and_every_event_comes_onc
             of(|op, _| matches!(op, Op::Down(..))),
             of(|op, ret| matches!(op, Op::Break(_)) && *ret == Ret::Done),
         );
-        suite::say(&format!(
+        suite::print_line(&format!(
             "seed {seed}: {checked:?} operations checked, {} of unknown outcome (of which {} took \
              effect), {downs} hosts down and up, {breaks} holds broken, {} rollouts; faults: {faults:?}",
-            history.operations() - ended.len(),
+            history.operation_count() - ended.len(),
             took.len(),
             all.len()
         ));

@@ -107,13 +107,13 @@ impl Parties {
 
     /// How many operations have begun.
     pub(crate) fn operations(&self) -> usize {
-        self.shared.history.operations()
+        self.shared.history.operation_count()
     }
 
     /// The largest token that somebody was told; 0 for none.
     pub(crate) fn last_token_told(&self) -> u64 {
         let told = |(_, ret)| if let Ret::Token(token) = ret { Some(token) } else { None };
-        self.shared.history.ended().into_iter().filter_map(told).max().unwrap_or(0)
+        self.shared.history.completed().into_iter().filter_map(told).max().unwrap_or(0)
     }
 
     /// Lets everybody come to the end of what they are at.
@@ -217,7 +217,7 @@ async fn drive(shared: Arc<Shared>) {
         if let Some(broken) = state.broken.iter().find(|broken| broken.settled) {
             shared.propose(Cmd::CloseBroken { token: broken.token }).await;
         }
-        match state.active(&cluster()) {
+        match state.active_rollout(&cluster()) {
             None => drop(shared.propose(start(shared.number())).await),
             Some(rollout) => drive_rollout(&shared, &state, rollout).await,
         }
@@ -313,7 +313,7 @@ async fn look(shared: Arc<Shared>) {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(store) = shared.members.leading() else { continue };
         let pending = shared.history.begin(Op::Look);
-        if matches!(tokio::time::timeout(PATIENCE, store.linearizable()).await, Ok(Ok(()))) {
+        if matches!(tokio::time::timeout(PATIENCE, store.ensure_linearizable()).await, Ok(Ok(()))) {
             shared.history.end(pending, seen_in(&store.state()));
         }
     }
@@ -404,7 +404,7 @@ impl Agent {
     }
 
     async fn stage(&mut self, state: &State) {
-        let active = state.active(&cluster());
+        let active = state.active_rollout(&cluster());
         let run = active.and_then(|rollout| rollout.host(&host_id(self.host)));
         if run.is_some_and(|run| run.staging == StagingProgress::Ordered) {
             let done = self.report(0, Step::Stage, ReportKind::finished(1));
@@ -442,10 +442,10 @@ impl Agent {
         };
         let (op, tag) = (Op::Go(self.host, token), format!("go {tag}"));
         if self.shared.once(op, Cmd::Go(go), tag).await {
-            self.shared.history.happened(Op::Down(self.host, token));
+            self.shared.history.record_instant(Op::Down(self.host, token));
             let down_ms = rand::rng().random_range(5..60);
             tokio::time::sleep(Duration::from_millis(down_ms)).await;
-            self.shared.history.happened(Op::Up(self.host, token));
+            self.shared.history.record_instant(Op::Up(self.host, token));
         }
         let up = self.report(token, Step::Join, ReportKind::State { state: SequenceState::Up });
         self.shared.surely(up).await;

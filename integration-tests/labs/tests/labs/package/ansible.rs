@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use integration_tests::ddb::{PASSWORD, USER};
-use integration_tests::suite::{self, say};
+use integration_tests::suite::{self, print_line};
 use integration_tests::{Lab, Options};
 
 use super::packed;
@@ -53,7 +53,7 @@ fn ansible() -> anyhow::Result<PathBuf> {
 
 /// Writes the inventory, the accounts and a door to each host into the folder in which lines are typed on the first one.
 fn prepare(lab: &Lab, programs: &Path, tarball: &Path) -> anyhow::Result<()> {
-    let home = |number: u8| anyhow::Ok(lab.own_root(&lab.host(number)?.name).join("home"));
+    let home = |number: u8| anyhow::Ok(lab.private_root(&lab.host(number)?.name).join("home"));
     let (place, python) = (home(1)?, programs.join("python"));
     let door = place.join("door.py");
     fs::write(&door, DOOR)?;
@@ -105,8 +105,8 @@ async fn play(lab: &Lab, programs: &Path, option: &str) -> anyhow::Result<(Strin
     );
     // The doors read nothing from their input.
     let variables = [("ANSIBLE_PIPELINING", "False"), ("PYTHONDONTWRITEBYTECODE", "1")];
-    let done = lab.type_on(lab.host(1)?, &line, &variables, PLAY_LIMIT).await?;
-    say(&done.output);
+    let done = lab.run_shell(lab.host(1)?, &line, &variables, PLAY_LIMIT).await?;
+    print_line(&done.output);
     ensure!(done.is_success(), "`{line}`: {done:?}");
     let mut changes = Vec::new();
     for number in HOSTS {
@@ -136,7 +136,7 @@ async fn the_playbook_sets_servers_up_and_changes_nothing_when_it_is_played_agai
     let (_folder, tarball) = packed().expect("a tarball can be made");
     let (options, before) = (Options { no_grayfin: true, ..Options::default() }, traces());
     suite::in_lab(&options, async |lab| {
-        if let Some(why) = lab.not_fresh() {
+        if let Some(why) = lab.fresh_unsupported_reason() {
             suite::skip(why);
             return Ok(());
         }

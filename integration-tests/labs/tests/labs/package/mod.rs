@@ -76,7 +76,7 @@ fn real_tarball() -> anyhow::Result<Option<PathBuf>> {
 /// The released programs, unpacked, if there are any.
 fn released() -> anyhow::Result<Option<(tempfile::TempDir, PathBuf)>> {
     let Some(tarball) = real_tarball()? else { return Ok(None) };
-    let folder = integration_tests::lab::temporary("released-")?;
+    let folder = integration_tests::lab::temp_lab_dir("released-")?;
     let mut tar = Command::new("tar");
     tar.arg("xzf").arg(&tarball).args(["--strip-components=1", "-C"]).arg(folder.path());
     ensure!(tar.status()?.success(), "unpack `{}`", tarball.display());
@@ -86,7 +86,7 @@ fn released() -> anyhow::Result<Option<(tempfile::TempDir, PathBuf)>> {
 
 /// A tarball of this workspace's programs, unless somebody names another one; it goes with its folder.
 pub(crate) fn packed() -> anyhow::Result<(tempfile::TempDir, PathBuf)> {
-    let folder = integration_tests::lab::temporary("programs-")?;
+    let folder = integration_tests::lab::temp_lab_dir("programs-")?;
     if let Some(named) = std::env::var_os(TARBALL) {
         return Ok((folder, named.into()));
     }
@@ -334,7 +334,7 @@ fn the_released_programs_need_no_newer_glibc_than_that_of_centos_7() {
             ensure!(versions.len() > 50, "`{name}` has only {} symbols of glibc", versions.len());
             let newest = versions.into_iter().max().unwrap_or_default();
             ensure!(newest.as_slice() <= &OLDEST[..], "`{name}` needs glibc {newest:?}");
-            suite::say(&format!("`{name}` needs glibc {newest:?}"));
+            suite::print_line(&format!("`{name}` needs glibc {newest:?}"));
         }
         Ok(())
     }));

@@ -38,7 +38,7 @@ pub(super) struct Said {
 impl Server {
     /// A server with an unpacked tarball in `/root`.
     pub(super) fn with(tarball: &Path) -> anyhow::Result<Self> {
-        let server = Self { folder: integration_tests::lab::temporary("package-")? };
+        let server = Self { folder: integration_tests::lab::temp_lab_dir("package-")? };
         for name in ["changes/root/bin", "work", "root"] {
             fs::create_dir_all(server.folder.path().join(name))?;
         }
@@ -73,7 +73,7 @@ impl Server {
             .context("make a server; this needs root")?;
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
-        integration_tests::suite::say(&format!("$ {script}\n{text}"));
+        integration_tests::suite::print_line(&format!("$ {script}\n{text}"));
         Ok(Said { code: output.status.code(), text })
     }
 

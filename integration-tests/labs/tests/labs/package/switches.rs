@@ -28,7 +28,7 @@ fn the_released_programs_do_not_even_contain_their_names() {
             let bytes = fs::read(programs.join(name))?;
             let text = String::from_utf8_lossy(&bytes);
             ensure!(text.contains("GRAYFIN_LOG"), "names cannot be found in `{name}` at all");
-            for variable in TestSwitch::ALL.map(TestSwitch::variable) {
+            for variable in TestSwitch::ALL.map(TestSwitch::env_var) {
                 ensure!(!text.contains(variable), "`{name}` knows {variable}");
             }
         }
@@ -57,7 +57,7 @@ async fn the_released_programs_roll_out_as_ever_with_all_of_them_set() {
         }
         TestSwitch::ClockOffset => YEAR_MS.to_string(),
     };
-    let variables = BTreeMap::from(TestSwitch::ALL.map(|it| (it.variable().to_owned(), value(it))));
+    let variables = BTreeMap::from(TestSwitch::ALL.map(|it| (it.env_var().to_owned(), value(it))));
     suite::in_lab(&options, async |lab| {
         for part in &parts {
             lab.restart_with(part, &variables).await?;
@@ -69,8 +69,13 @@ async fn the_released_programs_roll_out_as_ever_with_all_of_them_set() {
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         lab.wait_succeeded(&id, TO, observer).await?;
-        let mut times: Vec<u64> =
-            lab.rollout(&id).await?.hosts.iter().filter_map(|host| host.started_ms).collect();
+        let mut times: Vec<u64> = lab
+            .rollout_status(&id)
+            .await?
+            .hosts
+            .iter()
+            .filter_map(|host| host.started_ms)
+            .collect();
         let newest = "exec long(max(sent)) from loadTable(\"dfs://grayfin_canary\", \"rows\")";
         times.push(lab.data_nodes()?[0].number(newest).await?.try_into()?);
         let is_now = |at: &u64| at.abs_diff(system_ms()) < YEAR_MS / 2;

@@ -11,8 +11,8 @@ const NESTING: usize = 32;
 ///
 /// # Errors
 /// If it nests too deep or is too big.
-pub(super) fn weigh(value: &Value) -> Result<usize, String> {
-    let weight = weight(value, 0)?;
+pub(super) fn checked_size(value: &Value) -> Result<usize, String> {
+    let weight = value_size(value, 0)?;
     if weight > VALUE_BYTES {
         return Err(too_big());
     }
@@ -23,25 +23,25 @@ fn too_big() -> String {
     format!("a value of more than {VALUE_BYTES} bytes")
 }
 
-fn weight(value: &Value, depth: usize) -> Result<usize, String> {
+fn value_size(value: &Value, depth: usize) -> Result<usize, String> {
     if depth > NESTING {
         return Err(format!("values nested deeper than {NESTING}"));
     }
     let parts = match value {
         Value::Nothing | Value::TableHandle(_) | Value::Database(_) | Value::Reference(_) => 0,
-        Value::Scalar(scalar) => cell_weight(&scalar.cell, depth)?,
+        Value::Scalar(scalar) => cell_size(&scalar.cell, depth)?,
         Value::Vector(vector) | Value::Pair(vector) | Value::Set(vector) => {
-            vector_weight(vector, depth)?
+            vector_size(vector, depth)?
         }
-        Value::Matrix(matrix) => vector_weight(&matrix.cells, depth)?,
+        Value::Matrix(matrix) => vector_size(&matrix.cells, depth)?,
         Value::Dictionary(dictionary) => {
-            vector_weight(&dictionary.keys, depth)? + vector_weight(&dictionary.values, depth)?
+            vector_size(&dictionary.keys, depth)? + vector_size(&dictionary.values, depth)?
         }
-        Value::Table(table) => table_weight(table, depth)?,
+        Value::Table(table) => table_size(table, depth)?,
         Value::Function(function) => {
             let mut sum = function.source.as_deref().map_or(0, str::len);
             for bound in function.bound.iter().flatten() {
-                sum += weight(bound, depth + 1)?;
+                sum += value_size(bound, depth + 1)?;
             }
             sum
         }
@@ -49,24 +49,24 @@ fn weight(value: &Value, depth: usize) -> Result<usize, String> {
     Ok(size_of::<Value>() + parts)
 }
 
-fn table_weight(table: &Table, depth: usize) -> Result<usize, String> {
+fn table_size(table: &Table, depth: usize) -> Result<usize, String> {
     table
         .columns()
         .iter()
-        .try_fold(0, |sum, (name, column)| Ok(sum + name.len() + vector_weight(column, depth)?))
+        .try_fold(0, |sum, (name, column)| Ok(sum + name.len() + vector_size(column, depth)?))
 }
 
-fn vector_weight(vector: &Vector, depth: usize) -> Result<usize, String> {
+fn vector_size(vector: &Vector, depth: usize) -> Result<usize, String> {
     let fixed = vector.len() * size_of::<Cell>();
-    vector.cells.iter().try_fold(fixed, |sum, cell| Ok(sum + cell_weight(cell, depth)?))
+    vector.cells.iter().try_fold(fixed, |sum, cell| Ok(sum + cell_size(cell, depth)?))
 }
 
-fn cell_weight(cell: &Cell, depth: usize) -> Result<usize, String> {
+fn cell_size(cell: &Cell, depth: usize) -> Result<usize, String> {
     Ok(match cell {
         Cell::Null | Cell::Int(_) | Cell::Real(_) | Cell::Decimal(_) => 0,
         Cell::Text(text) => text.len(),
         Cell::Bytes(bytes) => bytes.len(),
-        Cell::Value(value) => weight(value, depth + 1)?,
+        Cell::Value(value) => value_size(value, depth + 1)?,
     })
 }
 
@@ -79,7 +79,7 @@ pub(super) fn collect(
     let mut sum = 0;
     for cell in cells {
         let cell = cell?;
-        sum += size_of::<Cell>() + cell_weight(&cell, 0)?;
+        sum += size_of::<Cell>() + cell_size(&cell, 0)?;
         if sum > VALUE_BYTES {
             return Err(too_big());
         }
@@ -112,8 +112,8 @@ mod tests {
         for _ in 0..NESTING + 1 {
             deep = Value::any([deep]);
         }
-        assert!(weigh(&deep).is_err());
-        assert!(weigh(&Value::any([Value::int(1)])).is_ok());
+        assert!(checked_size(&deep).is_err());
+        assert!(checked_size(&Value::any([Value::int(1)])).is_ok());
         let text = Vector::strings(["x".repeat(1 << 20)]);
         assert!(pick(&text, &[0; 1000]).is_err());
         assert_eq!(pick(&text, &[0, 0]).map(|v| v.len()), Ok(2));

@@ -128,7 +128,7 @@ impl Interpreter<'_> {
                     return Err(Fault::Text("a plain argument behind a named one".to_owned()));
                 };
                 let filled = function.bound.iter().filter(|place| place.is_some()).count();
-                let place = self.parameter(function, name)?.saturating_sub(filled);
+                let place = self.parameter_index(function, name)?.saturating_sub(filled);
                 while values.len() <= place {
                     values.push(Value::Nothing);
                 }
@@ -142,7 +142,7 @@ impl Interpreter<'_> {
     }
 
     /// Returns the position of a named argument.
-    fn parameter(&self, function: &Function, wanted: &str) -> Result<usize> {
+    fn parameter_index(&self, function: &Function, wanted: &str) -> Result<usize> {
         let place = match &function.source {
             Some(source) => {
                 let definition = parser::definition(source, self.limits.depth)
@@ -248,16 +248,16 @@ impl Interpreter<'_> {
             // A table in memory that all sessions share has a name, and is perhaps more than a value.
             let shared = MUTATORS.contains(&name)
                 && matches!(values.first(), Some(Value::Table(table)) if !table.name.is_empty());
-            if (remote || shared) && self.host.knows(name) {
+            if (remote || shared) && self.host.has_function(name) {
                 let fallback = shared || name == "schema";
                 let kept = if fallback { values.clone() } else { Vec::new() };
                 return match self.host_call(name, values).await {
-                    Err(Fault::Function(_)) if fallback => self.special(name, kept).await,
+                    Err(Fault::Function(_)) if fallback => self.call_special(name, kept).await,
                     outcome => outcome,
                 };
             }
             if is_special(name) {
-                return self.special(name, values).await;
+                return self.call_special(name, values).await;
             }
             let host = self.host;
             let regex_loop = move || host.regex_loop();
@@ -282,7 +282,7 @@ impl Interpreter<'_> {
         })
     }
 
-    fn special<'e>(
+    fn call_special<'e>(
         &'e mut self,
         name: &'e str,
         values: Vec<Value>,

@@ -21,7 +21,7 @@ pub(super) fn index(target: &Value, index: &Value) -> Outcome {
         _ => {
             let vector =
                 target.to_vector().ok_or_else(|| format!("{} has no elements", kind(target)))?;
-            match places(index, vector.len())? {
+            match resolve_index(index, vector.len())? {
                 Places::One(place) => Ok(vector.get(place)),
                 Places::Many(places) => Ok(bounds::pick(&vector, &places)?.into()),
             }
@@ -35,7 +35,7 @@ fn index_table(target: &Value, index: &Value) -> Outcome {
         let column = table.column(name).ok_or_else(|| format!("no column `{name}`"))?;
         return Ok(Value::Vector(column.clone()));
     }
-    match places(index, table.rows())? {
+    match resolve_index(index, table.rows())? {
         Places::Many(places) => Ok(Value::Table(bounds::pick_rows(table, &places)?)),
         Places::One(row) => {
             let names = table.columns().iter().map(|(name, _)| name.clone());
@@ -51,7 +51,7 @@ enum Places {
     Many(Vec<usize>),
 }
 
-fn places(index: &Value, length: usize) -> Result<Places, String> {
+fn resolve_index(index: &Value, length: usize) -> Result<Places, String> {
     let beyond = usize::MAX;
     let place = |cell: &Cell| cell.as_i64().and_then(|n| usize::try_from(n).ok()).unwrap_or(beyond);
     match index {

@@ -18,26 +18,26 @@ const SIGN_LEVEL: u8 = 9;
 impl Parser<'_> {
     /// Reads an expression.
     pub(super) fn expr(&mut self) -> Result<Expr> {
-        self.binding(0)
+        self.expr_with_precedence(0)
     }
 
     /// Reads an expression of operators that bind at least so tightly.
-    fn binding(&mut self, level: u8) -> Result<Expr> {
-        let mut left = self.deeper(Self::operand)?;
-        while let Some((operator, strength)) = self.binary() {
+    fn expr_with_precedence(&mut self, level: u8) -> Result<Expr> {
+        let mut left = self.nested(Self::operand)?;
+        while let Some((operator, strength)) = self.peek_binary() {
             if strength < level {
                 break;
             }
             self.advance();
             self.skip_newlines();
-            let right = self.deeper(|parser| parser.binding(strength + 1))?;
+            let right = self.nested(|parser| parser.expr_with_precedence(strength + 1))?;
             left = Expr::Binary(operator, Box::new(left), Box::new(right));
         }
         Ok(left)
     }
 
     /// Returns the binary operator that comes next and how tightly it binds.
-    fn binary(&self) -> Option<(Binary, u8)> {
+    fn peek_binary(&self) -> Option<(Binary, u8)> {
         let compare = |operator| Some((Binary::Compare(operator), 4));
         match self.peek() {
             Kind::Op(op) => match *op {
@@ -80,17 +80,23 @@ impl Parser<'_> {
     fn operand(&mut self) -> Result<Expr> {
         // `not(x)` is the operator with a bracketed operand, so both spellings are one.
         if self.take_word("not") {
-            return Ok(Expr::Unary(Unary::Not, Box::new(self.binding(NOT_LEVEL + 1)?)));
+            return Ok(Expr::Unary(
+                Unary::Not,
+                Box::new(self.expr_with_precedence(NOT_LEVEL + 1)?),
+            ));
         }
         if self.take_op("!") {
-            return Ok(Expr::Unary(Unary::Not, Box::new(self.binding(SIGN_LEVEL)?)));
+            return Ok(Expr::Unary(Unary::Not, Box::new(self.expr_with_precedence(SIGN_LEVEL)?)));
         }
         if self.take_op("-") {
-            return Ok(Expr::Unary(Unary::Negate, Box::new(self.binding(SIGN_LEVEL)?)));
+            return Ok(Expr::Unary(
+                Unary::Negate,
+                Box::new(self.expr_with_precedence(SIGN_LEVEL)?),
+            ));
         }
         let mut expr = self.primary()?;
         loop {
-            let touches = self.touches();
+            let touches = self.is_adjacent();
             if self.is_op("(") {
                 let args = self.args("(", ")")?;
                 expr = Expr::Call { callee: Box::new(expr), args };
@@ -121,7 +127,7 @@ impl Parser<'_> {
 
     /// Tells whether the next token follows the last one without a blank: `f{a}` binds an
     /// argument, `f {` opens a block; `x[1]` is an element, `x [1]` are two things.
-    fn touches(&self) -> bool {
+    fn is_adjacent(&self) -> bool {
         self.text_from(0).len() == self.start()
     }
 
@@ -260,7 +266,7 @@ impl Parser<'_> {
 
     fn select(&mut self) -> Result<Expr> {
         let sql = std::mem::replace(&mut self.sql, true);
-        let select = self.deeper(Self::select_clauses);
+        let select = self.nested(Self::select_clauses);
         self.sql = sql;
         select.map(|select| Expr::Select(Box::new(select)))
     }
@@ -301,10 +307,10 @@ impl Parser<'_> {
             if self.take_word("where") {
                 select.conditions = self.comma_separated(Self::expr)?;
             } else if self.take_word("group") {
-                self.by()?;
+                self.expect_by()?;
                 select.groups = self.aliased()?;
             } else if self.take_word("order") {
-                self.by()?;
+                self.expect_by()?;
                 select.order = self.comma_separated(Self::order_key)?;
             } else if self.take_word("limit") {
                 select.limit = Some(self.expr()?);
@@ -351,7 +357,7 @@ impl Parser<'_> {
         Ok(Expr::Binary(Binary::Pair, Box::new(count), Box::new(end)))
     }
 
-    fn by(&mut self) -> Result<()> {
+    fn expect_by(&mut self) -> Result<()> {
         if self.take_word("by") { Ok(()) } else { Err(self.unexpected()) }
     }
 

@@ -51,7 +51,7 @@ pub enum RegexLoop {
 pub trait Host: Send + Sync {
     /// Tells whether `call` has a function of this name. A name that is neither a variable nor
     /// known here nor known to the evaluator is a syntax error, as on the server.
-    fn knows(&self, name: &str) -> bool;
+    fn has_function(&self, name: &str) -> bool;
 
     /// Calls a function that the evaluator itself does not have. A missing argument (`f(a,,b)`) is
     /// `Value::Nothing`; a function given by name or with bound arguments is `Value::Function`.
@@ -90,7 +90,7 @@ pub trait Host: Send + Sync {
     }
 
     /// Records something that a script wanted and the simulated server lacks, so that a test can see it.
-    fn unmodelled(&self, what: &str);
+    fn record_unmodelled(&self, what: &str);
 
     /// Returns the node's local time in milliseconds since 1970.
     fn now_ms(&self) -> i64;

@@ -216,13 +216,13 @@ impl<'h> Interpreter<'h> {
 
     /// Counts the work a value stands for.
     pub(super) fn charge(&mut self, value: &Value) -> Result<()> {
-        self.charge_bytes(bounds::weigh(value)?)
+        self.charge_bytes(bounds::checked_size(value)?)
     }
 
     /// Counts the work that a variable's value stands for.
     pub(super) fn charge_variable(&mut self, name: &str) -> Result<()> {
         let bytes = match self.variable(name) {
-            Some(value) => bounds::weigh(value)?,
+            Some(value) => bounds::checked_size(value)?,
             None => 0,
         };
         self.charge_bytes(bytes)
@@ -321,7 +321,7 @@ impl<'h> Interpreter<'h> {
 
     /// Tells whether a name is a function that can be called.
     pub(super) fn is_function(&self, name: &str) -> bool {
-        super::calls::is_special(name) || functions::is_known(name) || self.host.knows(name)
+        super::calls::is_special(name) || functions::is_known(name) || self.host.has_function(name)
     }
 
     fn name(&self, name: &str, line: usize) -> Result<Value> {
@@ -358,10 +358,10 @@ impl<'h> Interpreter<'h> {
             Expr::Name { name, line } => self.name(name, *line),
             Expr::Star => self.every_row(),
             Expr::List(items) => {
-                let values = self.all(items).await?;
+                let values = self.eval_all(items).await?;
                 Ok(Vector::collect(values).into())
             }
-            Expr::Tuple(items) => Ok(Value::any(self.all(items).await?)),
+            Expr::Tuple(items) => Ok(Value::any(self.eval_all(items).await?)),
             Expr::Unary(operator, operand) => {
                 let operand = self.eval(operand).await?;
                 Ok(ops::unary(*operator, &operand)?)
@@ -392,7 +392,7 @@ impl<'h> Interpreter<'h> {
         }
     }
 
-    fn all<'e>(&'e mut self, items: &'e [Expr]) -> BoxFuture<'e, Result<Vec<Value>>> {
+    fn eval_all<'e>(&'e mut self, items: &'e [Expr]) -> BoxFuture<'e, Result<Vec<Value>>> {
         Box::pin(async move {
             let mut values = Vec::with_capacity(items.len());
             for item in items {

@@ -47,7 +47,7 @@ const OPERATORS: &[&str] = &[
 ];
 
 /// Splits a source into tokens; the last is `End`.
-pub(super) fn tokens(source: &str) -> Result<Vec<Token>, Unreadable> {
+pub(super) fn tokenize(source: &str) -> Result<Vec<Token>, Unreadable> {
     let mut lexer = Lexer { source, at: 0, line: 1, tokens: Vec::new(), open: Vec::new() };
     while lexer.step()? {}
     lexer.push(Kind::End, lexer.at);
@@ -77,7 +77,7 @@ impl Lexer<'_> {
     }
 
     /// Returns the error for what stands here: the word, or the single character.
-    fn unreadable(&self) -> Unreadable {
+    fn error_here(&self) -> Unreadable {
         let rest = self.rest();
         let word: String = rest.chars().take_while(|c| is_name(*c)).take(40).collect();
         let token = if word.is_empty() { rest.chars().take(1).collect() } else { word };
@@ -99,7 +99,7 @@ impl Lexer<'_> {
         } else if self.rest().starts_with("//") {
             self.at += self.rest().find('\n').unwrap_or_else(|| self.rest().len());
         } else if self.rest().starts_with("/*") {
-            let Some(length) = self.rest().find("*/") else { return Err(self.unreadable()) };
+            let Some(length) = self.rest().find("*/") else { return Err(self.error_here()) };
             self.line += self.rest().bytes().take(length).filter(|byte| *byte == b'\n').count();
             self.at += length + 2;
         } else if first.is_ascii_digit() {
@@ -119,7 +119,7 @@ impl Lexer<'_> {
     fn operator(&mut self) -> Result<(), Unreadable> {
         let rest = self.rest();
         let Some(operator) = OPERATORS.iter().copied().find(|op| rest.starts_with(op)) else {
-            return Err(self.unreadable());
+            return Err(self.error_here());
         };
         let start = self.at;
         self.at += operator.len();
@@ -178,7 +178,7 @@ impl Lexer<'_> {
                 None => break,
             }
         }
-        Err(self.unreadable())
+        Err(self.error_here())
     }
 
     fn backtick(&mut self) {
@@ -208,7 +208,7 @@ impl Lexer<'_> {
         let start = self.at;
         if let Some(length) = self.temporal_length() {
             let text = self.source.get(start..start + length).unwrap_or("");
-            let Some((ty, cell)) = parse::temporal(text) else { return Err(self.unreadable()) };
+            let Some((ty, cell)) = parse::temporal(text) else { return Err(self.error_here()) };
             self.at += length;
             self.push(Kind::Literal(Scalar::new(ty, cell)), start);
             return Ok(());
@@ -234,11 +234,11 @@ impl Lexer<'_> {
         let text = self.rest().get(..length).unwrap_or("").to_owned();
         let suffix = char::from(self.byte(length));
         let suffix = Some(suffix).filter(|c| is_name(*c));
-        let Some(scalar) = number_of(&text, real, suffix) else { return Err(self.unreadable()) };
+        let Some(scalar) = parse_number(&text, real, suffix) else { return Err(self.error_here()) };
         self.at += length + usize::from(suffix.is_some());
         if is_name(char::from(self.byte(0))) {
             self.at = start;
-            return Err(self.unreadable());
+            return Err(self.error_here());
         }
         self.push(Kind::Literal(scalar), start);
         Ok(())
@@ -286,7 +286,7 @@ fn matches(bytes: &[u8], from: usize, pattern: &str) -> bool {
 }
 
 /// Returns the number that a text with a type suffix is.
-fn number_of(text: &str, real: bool, suffix: Option<char>) -> Option<Scalar> {
+fn parse_number(text: &str, real: bool, suffix: Option<char>) -> Option<Scalar> {
     let ty = match suffix {
         None if real => Type::Double,
         None => Type::Int,
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     fn kinds(source: &str) -> Vec<Kind> {
-        let mut kinds: Vec<_> = tokens(source).unwrap().into_iter().map(|t| t.kind).collect();
+        let mut kinds: Vec<_> = tokenize(source).unwrap().into_iter().map(|t| t.kind).collect();
         assert_eq!(kinds.pop(), Some(Kind::End));
         kinds
     }
@@ -370,16 +370,16 @@ mod tests {
         assert_eq!(lines("a\nb"), 1);
         assert_eq!(lines("f(a,\nb)\n[1,\n2]"), 1);
         assert_eq!(lines("def f(){\na\n}"), 2);
-        let all = tokens("a // x\n/* \n */ b").unwrap();
+        let all = tokenize("a // x\n/* \n */ b").unwrap();
         let last = all.iter().rfind(|token| token.kind != Kind::End).unwrap();
         assert_eq!((last.line, &last.kind), (3, &Kind::Name("b".into())));
     }
 
     #[test]
     fn what_is_no_token_is_named_with_its_line() {
-        assert_eq!(tokens("1\n#x"), Err(Unreadable { line: 2, token: "#".into() }));
-        assert_eq!(tokens("12abc"), Err(Unreadable { line: 1, token: "12abc".into() }));
-        assert!(tokens("\"open").is_err());
-        assert!(tokens("2023.13.01").is_err());
+        assert_eq!(tokenize("1\n#x"), Err(Unreadable { line: 2, token: "#".into() }));
+        assert_eq!(tokenize("12abc"), Err(Unreadable { line: 1, token: "12abc".into() }));
+        assert!(tokenize("\"open").is_err());
+        assert!(tokenize("2023.13.01").is_err());
     }
 }

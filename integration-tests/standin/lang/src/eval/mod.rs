@@ -6,7 +6,7 @@
 //!
 //! What cannot be parsed or is not known gets the real server's error
 //! (`Syntax Error: [line #1] Cannot recognize the token foo`, `Can't recognize function name f`) and is reported to
-//! [`Host::unmodelled`].
+//! [`Host::record_unmodelled`].
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -62,10 +62,12 @@ pub async fn run_script(
         Ok(statements) => statements,
         Err(error) => {
             let unknown = error.before.filter(|(_, name)| {
-                !is_builtin(name) && !host.knows(name) && !session.variables.contains_key(name)
+                !is_builtin(name)
+                    && !host.has_function(name)
+                    && !session.variables.contains_key(name)
             });
             let (line, token) = unknown.unwrap_or((error.line, error.token));
-            host.unmodelled(source);
+            host.record_unmodelled(source);
             return Err(unrecognized(line, &token));
         }
     };
@@ -92,7 +94,7 @@ pub async fn run_function(
     session.nesting = 0;
     let limits = host.limits();
     let unknown = || {
-        host.unmodelled(name);
+        host.record_unmodelled(name);
         format!("{UNKNOWN_FUNCTION} {name}")
     };
     if name.len() > limits.source_bytes {
@@ -171,15 +173,15 @@ fn explain(host: &dyn Host, source: &str, fault: Fault) -> String {
         Fault::Text(text) => interpreter::quote(source, &text),
         Fault::Verbatim(text) => text,
         Fault::Token { line, token } => {
-            host.unmodelled(source);
+            host.record_unmodelled(source);
             unrecognized(line, &token)
         }
         Fault::Function(name) => {
-            host.unmodelled(source);
+            host.record_unmodelled(source);
             format!("{UNKNOWN_FUNCTION} {name}")
         }
         Fault::Unmodelled(what) => {
-            host.unmodelled(&what);
+            host.record_unmodelled(&what);
             format!("the stand-in does not model {what}")
         }
         Fault::Return(_) => "return outside of a function".to_owned(),

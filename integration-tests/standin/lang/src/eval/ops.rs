@@ -18,7 +18,7 @@ pub(super) fn binary(operator: Binary, left: &Value, right: &Value, cells: usize
     match operator {
         Binary::Range => range(left, right, cells),
         Binary::Pair => pair(left, right),
-        Binary::In => contained(left, right),
+        Binary::In => is_in(left, right),
         Binary::Between => between(left, right, cells),
         Binary::Add
         | Binary::Subtract
@@ -29,14 +29,14 @@ pub(super) fn binary(operator: Binary, left: &Value, right: &Value, cells: usize
         | Binary::Compare(_)
         | Binary::And
         | Binary::Or
-        | Binary::Like => spread(operator, left, right),
+        | Binary::Like => broadcast(operator, left, right),
     }
 }
 
 /// Applies an operator of one operand.
 pub(super) fn unary(operator: Unary, operand: &Value) -> Outcome {
     match operator {
-        Unary::Negate => spread(Binary::Subtract, &Value::int(0), operand),
+        Unary::Negate => broadcast(Binary::Subtract, &Value::int(0), operand),
         Unary::Not => {
             let not = |cell: &Cell| match truth(cell) {
                 Some(flag) => Cell::bool(!flag),
@@ -90,7 +90,7 @@ enum Side {
 }
 
 impl Side {
-    fn of(value: &Value) -> Option<Self> {
+    fn from_value(value: &Value) -> Option<Self> {
         if value.is_null() && matches!(value, Value::Nothing) {
             return Some(Self::One(Scalar::new(Type::Void, Cell::Null)));
         }
@@ -130,8 +130,8 @@ impl Side {
     }
 }
 
-fn spread(operator: Binary, left: &Value, right: &Value) -> Outcome {
-    let (Some(l), Some(r)) = (Side::of(left), Side::of(right)) else {
+fn broadcast(operator: Binary, left: &Value, right: &Value) -> Outcome {
+    let (Some(l), Some(r)) = (Side::from_value(left), Side::from_value(right)) else {
         return Err(format!("{} cannot be combined with {}", kind(left), kind(right)));
     };
     let length = match (l.len(), r.len()) {
@@ -142,7 +142,8 @@ fn spread(operator: Binary, left: &Value, right: &Value) -> Outcome {
         (Some(length), _) | (None, Some(length)) => Some(length),
     };
     if l.ty() == Type::Any || r.ty() == Type::Any {
-        let each = (0..length.unwrap_or(1)).map(|at| spread(operator, &l.value(at), &r.value(at)));
+        let each =
+            (0..length.unwrap_or(1)).map(|at| broadcast(operator, &l.value(at), &r.value(at)));
         return Ok(Vector::collect(each.collect::<Result<_, _>>()?).into());
     }
     let ty = result_type(operator, l.ty(), r.ty())?;
@@ -318,18 +319,18 @@ fn like(text: &str, pattern: &str) -> bool {
 }
 
 /// Returns for each left element whether it is among the right ones.
-fn contained(left: &Value, right: &Value) -> Outcome {
+fn is_in(left: &Value, right: &Value) -> Outcome {
     let among = match right {
         Value::Dictionary(dictionary) => dictionary.keys.clone(),
         other => {
             other.to_vector().ok_or_else(|| format!("in needs a vector, not {}", kind(other)))?
         }
     };
-    let members = Members::of(left.data_type(), &among);
+    let members = Members::new(left.data_type(), &among);
     if matches!(members, Members::Any(_)) && left.len().saturating_mul(among.len()) > COMPARISONS {
         return Err(format!("more than {COMPARISONS} comparisons"));
     }
-    let found = |scalar: &Scalar| Cell::bool(members.contain(scalar));
+    let found = |scalar: &Scalar| Cell::bool(members.contains(scalar));
     match left {
         Value::Scalar(scalar) => Ok(Value::scalar(Type::Bool, found(scalar))),
         Value::Vector(vector) => {
@@ -350,7 +351,7 @@ enum Members<'v> {
 }
 
 impl<'v> Members<'v> {
-    fn of(left: Type, among: &'v Vector) -> Self {
+    fn new(left: Type, among: &'v Vector) -> Self {
         let integer = |ty: Type| matches!(ty.storage(), Storage::Integer(_));
         let alike = left == among.ty || (left.is_number() && among.ty.is_number());
         if alike && integer(left) && integer(among.ty) {
@@ -363,7 +364,7 @@ impl<'v> Members<'v> {
         Self::Any(among)
     }
 
-    fn contain(&self, scalar: &Scalar) -> bool {
+    fn contains(&self, scalar: &Scalar) -> bool {
         match self {
             Self::Numbers(numbers) => numbers.contains(&scalar.cell.as_i64()),
             Self::Texts(texts) => texts.contains(scalar.cell.as_str().unwrap_or("")),

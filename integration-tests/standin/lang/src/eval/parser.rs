@@ -73,7 +73,7 @@ pub(super) struct Parser<'s> {
 
 impl<'s> Parser<'s> {
     fn new(source: &'s str, limit: usize) -> Result<Self> {
-        let tokens = lexer::tokens(source)?;
+        let tokens = lexer::tokenize(source)?;
         Ok(Self { source, tokens, at: 0, depth: 0, limit, sql: false })
     }
 
@@ -173,7 +173,7 @@ impl<'s> Parser<'s> {
     }
 
     /// Runs a part of the parser one level deeper.
-    pub(super) fn deeper<T>(&mut self, part: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+    pub(super) fn nested<T>(&mut self, part: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         if self.depth >= self.limit {
             return Err(self.unexpected());
         }
@@ -208,7 +208,7 @@ impl<'s> Parser<'s> {
 
     fn statement(&mut self) -> Result<Statement> {
         let start = self.start();
-        let kind = self.deeper(Self::statement_kind)?;
+        let kind = self.nested(Self::statement_kind)?;
         Ok(Statement { kind, text: self.text_from(start).to_owned() })
     }
 
@@ -338,7 +338,7 @@ impl<'s> Parser<'s> {
             return self.statement().map(|statement| vec![statement]);
         }
         let sql = std::mem::replace(&mut self.sql, false);
-        let statements = self.deeper(Self::statements)?;
+        let statements = self.nested(Self::statements)?;
         self.expect_op("}")?;
         self.sql = sql;
         Ok(statements)
@@ -363,7 +363,7 @@ impl<'s> Parser<'s> {
             }
         }
         self.skip_newlines();
-        let body = if self.take_op(":") { self.returned()? } else { self.block()? };
+        let body = if self.take_op(":") { self.expression_body()? } else { self.block()? };
         Ok((name, Definition { parameters, body }, self.text_from(start)))
     }
 
@@ -373,12 +373,12 @@ impl<'s> Parser<'s> {
         let start = self.start();
         self.at += length;
         let parameters = parameters.into_iter().map(|name| (name, None)).collect();
-        let body = if self.is_op("{") { self.block()? } else { self.returned()? };
+        let body = if self.is_op("{") { self.block()? } else { self.expression_body()? };
         Ok(Some((Definition { parameters, body }, self.text_from(start))))
     }
 
     /// Reads an expression as the body of a function that returns it.
-    fn returned(&mut self) -> Result<Vec<Statement>> {
+    fn expression_body(&mut self) -> Result<Vec<Statement>> {
         let start = self.start();
         let value = self.expr()?;
         let text = self.text_from(start).to_owned();

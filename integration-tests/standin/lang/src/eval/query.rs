@@ -40,7 +40,7 @@ impl Interpreter<'_> {
                 let (result, scalar) = self.projected(select, &table).await?;
                 aggregated = scalar;
                 let order = if result.rows() == table.rows() {
-                    beside(&result, table)
+                    merge_columns(&result, table)
                 } else {
                     result.clone()
                 };
@@ -51,11 +51,11 @@ impl Interpreter<'_> {
                 result = bounds::pick_rows(&result, &rows)?;
             }
             if select.distinct {
-                result = bounds::pick_rows(&result, &different_rows(&result))?;
+                result = bounds::pick_rows(&result, &distinct_rows(&result))?;
             }
             if let Some(limit) = &select.limit {
                 let limit = self.eval(limit).await?;
-                let wanted = rows_within(&limit)
+                let wanted = row_range(&limit)
                     .ok_or_else(|| "the limit must be a number or a range".to_owned())?;
                 let rows: Vec<_> = (0..result.rows()).filter(|row| wanted.contains(row)).collect();
                 result = bounds::pick_rows(&result, &rows)?;
@@ -89,7 +89,7 @@ impl Interpreter<'_> {
     }
 
     /// Evaluates an expression over the columns of a table, which is given back.
-    fn over<'e>(
+    fn eval_over<'e>(
         &'e mut self,
         table: Table,
         expr: &'e Expr,
@@ -106,7 +106,7 @@ impl Interpreter<'_> {
 
     fn filter<'e>(&'e mut self, table: Table, condition: &'e Expr) -> BoxFuture<'e, Result<Table>> {
         Box::pin(async move {
-            let (value, table) = self.over(table, condition).await?;
+            let (value, table) = self.eval_over(table, condition).await?;
             match value {
                 Value::Vector(flags) if flags.len() == table.rows() => {
                     let kept =
@@ -133,7 +133,7 @@ impl Interpreter<'_> {
             let mut columns = Vec::with_capacity(select.columns.len());
             let mut source = table.clone();
             for (place, (expr, alias)) in select.columns.iter().enumerate() {
-                let (value, back) = self.over(source, expr).await?;
+                let (value, back) = self.eval_over(source, expr).await?;
                 source = back;
                 columns.push((column_name(expr, alias.as_ref(), place), value));
             }
@@ -153,7 +153,7 @@ impl Interpreter<'_> {
             let mut keys = Vec::with_capacity(select.groups.len());
             let mut source = table.clone();
             for (place, (expr, alias)) in select.groups.iter().enumerate() {
-                let (value, back) = self.over(source, expr).await?;
+                let (value, back) = self.eval_over(source, expr).await?;
                 source = back;
                 let key = value.to_vector().filter(|key| key.len() == table.rows());
                 let key = key.ok_or_else(|| "group by needs a column".to_owned())?;
@@ -169,7 +169,7 @@ impl Interpreter<'_> {
                 let mut values = Vec::with_capacity(groups.len());
                 for rows in &groups {
                     let part = bounds::pick_rows(table, rows)?;
-                    let (value, _) = self.over(part, expr).await?;
+                    let (value, _) = self.eval_over(part, expr).await?;
                     if value.as_vector().is_some() {
                         return Err(Fault::Text(format!("{name} is no aggregate")));
                     }
@@ -197,7 +197,7 @@ impl Interpreter<'_> {
             let mut keys = Vec::with_capacity(select.order.len());
             let mut source = table;
             for (expr, descending) in &select.order {
-                let (value, back) = self.over(source, expr).await?;
+                let (value, back) = self.eval_over(source, expr).await?;
                 source = back;
                 let key = value.to_vector().filter(|key| key.len() == source.rows());
                 keys.push((key.ok_or_else(|| "order by needs a column".to_owned())?, *descending));
@@ -216,7 +216,7 @@ impl Interpreter<'_> {
 }
 
 /// Reads the number of rows that are wanted, or their range: `2:4` are the third and the fourth.
-fn rows_within(limit: &Value) -> Option<Range<usize>> {
+fn row_range(limit: &Value) -> Option<Range<usize>> {
     let number = |value: Value| value.as_i64().and_then(|number| usize::try_from(number).ok());
     if let Value::Pair(range) = limit {
         return Some(number(range.get(0))?..number(range.get(1))?);
@@ -257,14 +257,14 @@ fn groups(keys: &[(String, Vector)], rows: usize) -> Vec<Vec<usize>> {
 }
 
 /// Returns the first occurrence of each distinct row.
-fn different_rows(table: &Table) -> Vec<usize> {
+fn distinct_rows(table: &Table) -> Vec<usize> {
     let mut seen = BTreeSet::new();
     let fresh = |row: &usize| seen.insert(format!("{:?}", table.row(*row).collect::<Vec<_>>()));
     (0..table.rows()).filter(fresh).collect()
 }
 
 /// Returns a table of both tables' columns; the first one's win.
-fn beside(result: &Table, source: Table) -> Table {
+fn merge_columns(result: &Table, source: Table) -> Table {
     let mut columns = result.columns().to_vec();
     for (name, column) in source.into_columns() {
         if result.column(&name).is_none() {
@@ -323,7 +323,8 @@ fn scan(select: &Select) -> Scan {
     let all = plain.chain(&select.conditions).chain(select.order.iter().map(|(expr, _)| expr));
     all.for_each(|expr| collect_names(expr, &mut names));
     let columns = if select.columns.is_empty() { None } else { Some(names) };
-    let conditions = select.conditions.iter().flat_map(conjuncts).filter_map(simple).collect();
+    let conditions =
+        select.conditions.iter().flat_map(conjuncts).filter_map(simple_condition).collect();
     Scan { columns, conditions, schema_only: false }
 }
 
@@ -373,7 +374,7 @@ fn conjuncts(expr: &Expr) -> Vec<&Expr> {
 }
 
 /// Returns a condition of the form `column operator constant`.
-fn simple(expr: &Expr) -> Option<Condition> {
+fn simple_condition(expr: &Expr) -> Option<Condition> {
     let Expr::Binary(Binary::Compare(operator), left, right) = expr else { return None };
     let (column, operator, value) = match (&**left, &**right) {
         (Expr::Name { name, .. }, value) => (name, *operator, constant(value)?),

@@ -72,8 +72,8 @@ impl Cell {
     pub fn as_i64(&self) -> Option<i64> {
         match self {
             Self::Int(number) => Some(*number),
-            Self::Real(number) => whole(*number),
-            Self::Decimal(number) => whole(number.to_f64()),
+            Self::Real(number) => exact_i64(*number),
+            Self::Decimal(number) => exact_i64(number.to_f64()),
             Self::Value(value) => value.as_i64(),
             Self::Null | Self::Text(_) | Self::Bytes(_) => None,
         }
@@ -133,7 +133,7 @@ impl Cell {
 }
 
 /// Returns a double's integer if it is one that an `i64` can hold.
-fn whole(number: f64) -> Option<i64> {
+fn exact_i64(number: f64) -> Option<i64> {
     // 2^63 is the first double above `i64::MAX`.
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     if number.fract() != 0.0 || !(-LIMIT..LIMIT).contains(&number) {

@@ -7,12 +7,12 @@ use super::{Cell, Type, time};
 #[must_use]
 pub fn temporal(text: &str) -> Option<(Type, Cell)> {
     if let Some((date, clock)) = text.split_once(['T', ' ']) {
-        let day = date_of(date)?;
+        let day = parse_date(date)?;
         if clock.len() == 2 {
             let hour: i64 = clock.parse().ok()?;
             return (0..24).contains(&hour).then_some((Type::DateHour, Cell::Int(day * 24 + hour)));
         }
-        let (nanos, digits) = clock_of(clock)?;
+        let (nanos, digits) = parse_time_of_day(clock)?;
         let seconds = day.checked_mul(86_400)?.checked_add(nanos / 1_000_000_000)?;
         return match digits {
             0 => Some((Type::DateTime, Cell::Int(seconds))),
@@ -37,18 +37,18 @@ pub fn temporal(text: &str) -> Option<(Type, Cell)> {
         return fits.then_some((Type::Minute, Cell::Int(hour * 60 + minute)));
     }
     if text.contains(':') {
-        let (nanos, digits) = clock_of(text)?;
+        let (nanos, digits) = parse_time_of_day(text)?;
         return Some(match digits {
             0 => (Type::Second, Cell::Int(nanos / 1_000_000_000)),
             1..=3 => (Type::Time, Cell::Int(nanos / 1_000_000)),
             _ => (Type::NanoTime, Cell::Int(nanos)),
         });
     }
-    date_of(text).map(|day| (Type::Date, Cell::Int(day)))
+    parse_date(text).map(|day| (Type::Date, Cell::Int(day)))
 }
 
 /// Reads `2023.01.01`.
-fn date_of(text: &str) -> Option<i64> {
+fn parse_date(text: &str) -> Option<i64> {
     let mut parts = text.split('.');
     let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
     if parts.next().is_some() || year.len() != 4 || month.len() != 2 || day.len() != 2 {
@@ -58,7 +58,7 @@ fn date_of(text: &str) -> Option<i64> {
 }
 
 /// Reads `hh:mm:ss[.fraction]` as nanoseconds of the day, with the number of fraction digits.
-fn clock_of(text: &str) -> Option<(i64, usize)> {
+fn parse_time_of_day(text: &str) -> Option<(i64, usize)> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let mut parts = whole.split(':');
     let (hour, minute, second) =

@@ -100,7 +100,7 @@ pub fn text(ty: Type, number: i64) -> Option<String> {
         if ty == Type::Minute {
             return Some(format!("{:02}:{:02}m", number / 60 % 24, number % 60));
         }
-        return Some(clock(nanos, digits(ty)));
+        return Some(format_time_of_day(nanos, fraction_digits(ty)));
     }
     let nanos = moment_nanos(ty, number)?;
     let day = i64::try_from(nanos.div_euclid(DAY_NANOS)).ok()?;
@@ -116,11 +116,15 @@ pub fn text(ty: Type, number: i64) -> Option<String> {
     if ty == Type::DateHour {
         return Some(format!("{date}T{:02}", of_day / 3_600_000_000_000));
     }
-    Some(if ty == Type::Date { date } else { format!("{date}T{}", clock(of_day, digits(ty))) })
+    Some(if ty == Type::Date {
+        date
+    } else {
+        format!("{date}T{}", format_time_of_day(of_day, fraction_digits(ty)))
+    })
 }
 
 /// Returns the digits behind the second of a type.
-fn digits(ty: Type) -> u32 {
+fn fraction_digits(ty: Type) -> u32 {
     if matches!(ty, Type::Second | Type::DateTime) {
         0
     } else if matches!(ty, Type::Time | Type::Timestamp) {
@@ -131,7 +135,7 @@ fn digits(ty: Type) -> u32 {
 }
 
 /// Writes nanoseconds of a day as hh:mm:ss with so many digits behind the point.
-fn clock(nanos: i64, digits: u32) -> String {
+fn format_time_of_day(nanos: i64, digits: u32) -> String {
     let seconds = nanos.div_euclid(1_000_000_000);
     let fraction = nanos.rem_euclid(1_000_000_000);
     let head = format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);

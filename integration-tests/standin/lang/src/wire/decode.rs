@@ -75,10 +75,10 @@ impl<'r, R: AsyncBufRead + Unpin + Send> Decoder<'r, R> {
         let [ty, form] =
             if self.little_endian { word } else { u16::from_be_bytes(word).to_le_bytes() };
         // Boxed here, so that nesting costs heap and not stack.
-        Box::pin(self.formed(ty, form, depth, bases)).await
+        Box::pin(self.object_of_form(ty, form, depth, bases)).await
     }
 
-    async fn formed(
+    async fn object_of_form(
         &mut self,
         code: u8,
         form: u8,
@@ -86,7 +86,7 @@ impl<'r, R: AsyncBufRead + Unpin + Send> Decoder<'r, R> {
         bases: &mut Bases,
     ) -> Result<Value, Error> {
         match form {
-            form::SCALAR => self.scalar(known(code)?, depth).await,
+            form::SCALAR => self.scalar(decode_type(code)?, depth).await,
             form::VECTOR => Ok(Value::Vector(self.vector(code, depth, bases).await?)),
             form::PAIR => {
                 let pair = self.vector(code, depth, bases).await?;
@@ -166,7 +166,7 @@ impl<'r, R: AsyncBufRead + Unpin + Send> Decoder<'r, R> {
         if columns > 1 && code != Type::Any.code() {
             return Err(Error::Object(format!("a vector of {columns} columns")));
         }
-        let ty = known(code)?;
+        let ty = decode_type(code)?;
         Ok(Vector::new(ty, self.cells(ty, rows, depth).await?))
     }
 
@@ -230,7 +230,7 @@ impl<'r, R: AsyncBufRead + Unpin + Send> Decoder<'r, R> {
             if labels & 2 == 0 { None } else { Some(self.inner_vector(depth).await?) };
         let word: [u8; 2] = self.array().await?;
         let code = if self.little_endian { word[0] } else { word[1] };
-        let ty = known(code)?;
+        let ty = decode_type(code)?;
         let rows = self.rows().await?;
         let columns = self.rows().await?;
         let size = rows.saturating_mul(columns);
@@ -341,25 +341,25 @@ impl<'r, R: AsyncBufRead + Unpin + Send> Decoder<'r, R> {
                 if number == -f32::MAX { Cell::Null } else { Cell::Real(f64::from(number)) }
             }
             Storage::Real(_) => {
-                let bytes = self.ordered::<8>().await?;
+                let bytes = self.little_endian::<8>().await?;
                 let number = f64::from_le_bytes(bytes);
                 if number == -f64::MAX { Cell::Null } else { Cell::Real(number) }
             }
             Storage::Text => Cell::Text(self.text().await?),
             Storage::Bytes16 => {
-                let mut bytes: [u8; 16] = self.ordered().await?;
+                let mut bytes: [u8; 16] = self.little_endian().await?;
                 bytes.reverse();
                 self.charge(16, 1)?;
                 if bytes == [0; 16] { Cell::Null } else { Cell::Bytes(bytes.to_vec()) }
             }
             Storage::TwoDoubles => {
-                let pair = [self.ordered::<8>().await?, self.ordered::<8>().await?];
+                let pair = [self.little_endian::<8>().await?, self.little_endian::<8>().await?];
                 self.charge(16, 1)?;
                 let null = pair.iter().all(|bytes| f64::from_le_bytes(*bytes) == -f64::MAX);
                 if null { Cell::Null } else { Cell::Bytes(pair.concat()) }
             }
             Storage::Duration => {
-                let words = [self.ordered::<4>().await?, self.ordered::<4>().await?];
+                let words = [self.little_endian::<4>().await?, self.little_endian::<4>().await?];
                 self.charge(8, 1)?;
                 let null = words.first().is_some_and(|word| i32::from_le_bytes(*word) == i32::MIN);
                 if null { Cell::Null } else { Cell::Bytes(words.concat()) }
@@ -395,6 +395,6 @@ impl<'r, R: AsyncBufRead + Unpin + Send> Decoder<'r, R> {
 }
 
 /// Returns the type of a code from the wire.
-fn known(code: u8) -> Result<Type, Error> {
+fn decode_type(code: u8) -> Result<Type, Error> {
     Type::from_code(code).ok_or_else(|| Error::Object(format!("unknown type {code}")))
 }

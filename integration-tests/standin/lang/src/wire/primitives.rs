@@ -29,7 +29,7 @@ impl<R: AsyncBufRead + Unpin + Send> Decoder<'_, R> {
     }
 
     /// Reads bytes of one number and returns them in little-endian order.
-    pub(super) async fn ordered<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+    pub(super) async fn little_endian<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let mut bytes = self.array::<N>().await?;
         if !self.little_endian {
             bytes.reverse();
@@ -38,26 +38,26 @@ impl<R: AsyncBufRead + Unpin + Send> Decoder<'_, R> {
     }
 
     pub(super) async fn bits(&mut self) -> Result<u32, Error> {
-        Ok(u32::from_le_bytes(self.ordered().await?))
+        Ok(u32::from_le_bytes(self.little_endian().await?))
     }
 
     pub(super) async fn u16(&mut self) -> Result<u16, Error> {
-        Ok(u16::from_le_bytes(self.ordered().await?))
+        Ok(u16::from_le_bytes(self.little_endian().await?))
     }
 
     pub(super) async fn i32(&mut self) -> Result<i32, Error> {
-        Ok(i32::from_le_bytes(self.ordered().await?))
+        Ok(i32::from_le_bytes(self.little_endian().await?))
     }
 
     /// Reads a signed integer; `None` for the width's minimum, which is null.
     pub(super) async fn integer(&mut self, width: u8) -> Result<Option<i128>, Error> {
         let (number, null) = match width {
             1 => {
-                let number = i8::from_le_bytes(self.ordered().await?);
+                let number = i8::from_le_bytes(self.little_endian().await?);
                 (i128::from(number), number == i8::MIN)
             }
             2 => {
-                let number = i16::from_le_bytes(self.ordered().await?);
+                let number = i16::from_le_bytes(self.little_endian().await?);
                 (i128::from(number), number == i16::MIN)
             }
             4 => {
@@ -65,11 +65,11 @@ impl<R: AsyncBufRead + Unpin + Send> Decoder<'_, R> {
                 (i128::from(number), number == i32::MIN)
             }
             8 => {
-                let number = i64::from_le_bytes(self.ordered().await?);
+                let number = i64::from_le_bytes(self.little_endian().await?);
                 (i128::from(number), number == i64::MIN)
             }
             _ => {
-                let number = i128::from_le_bytes(self.ordered().await?);
+                let number = i128::from_le_bytes(self.little_endian().await?);
                 (number, number == i128::MIN)
             }
         };

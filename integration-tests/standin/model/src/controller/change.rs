@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::txn::place_of;
+use super::txn::partition_key;
 use super::{Controller, Waiting};
 use crate::ids::{Alias, ChunkId, Millis, NodeRole, RequestId};
 use crate::message::{Answer, Ask, Readable, TableView};
@@ -10,7 +10,7 @@ use crate::meta::{Chunk, Command};
 
 impl Controller {
     pub(super) fn on_change(&mut self, now: Millis, request: RequestId, command: Command) {
-        if let Err(refusal) = self.may_change(&command) {
+        if let Err(refusal) = self.check_change(&command) {
             return self.reply(request, refusal);
         }
         let mut victims: BTreeMap<Alias, Vec<ChunkId>> = BTreeMap::new();
@@ -29,7 +29,7 @@ impl Controller {
 
     /// A table or a database is dropped only while all data nodes are up, a partition only while all its replicas are,
     /// and none of them while a transaction writes to it.
-    fn may_change(&self, command: &Command) -> Result<(), Answer> {
+    fn check_change(&self, command: &Command) -> Result<(), Answer> {
         let chunks = self.meta.chunks_dropped_by(command);
         let mut needed: Vec<&Alias> = chunks
             .iter()
@@ -45,10 +45,9 @@ impl Controller {
             return Err(Answer::Failed(text));
         }
         let leading = self.leading.as_ref();
-        let held = chunks
-            .iter()
-            .filter_map(|id| self.meta.chunks.get(id))
-            .find(|chunk| leading.is_some_and(|l| l.locks.contains_key(&place_of(&chunk.place))));
+        let held = chunks.iter().filter_map(|id| self.meta.chunks.get(id)).find(|chunk| {
+            leading.is_some_and(|l| l.locks.contains_key(&partition_key(&chunk.place)))
+        });
         match held {
             Some(chunk) => Err(Answer::Busy { path: chunk.place.path.clone() }),
             None => Ok(()),
@@ -88,11 +87,11 @@ impl Controller {
         Some(TableView {
             database: self.meta.databases.get(db)?.clone(),
             table: table.clone(),
-            chunks: chunks.map(|chunk| self.readable(chunk)).collect(),
+            chunks: chunks.map(|chunk| self.chunk_location(chunk)).collect(),
         })
     }
 
-    fn readable(&self, chunk: &Chunk) -> Readable {
+    fn chunk_location(&self, chunk: &Chunk) -> Readable {
         Readable {
             place: chunk.place.clone(),
             version: chunk.version,

@@ -133,7 +133,7 @@ impl Controller {
         match input {
             Input::Tick => self.tick(now),
             Input::Raft { from, message } => self.raft.receive(now, &from, message),
-            Input::Ask { request, ask } => self.on_ask(now, request, ask),
+            Input::Ask { request, ask } => self.on_request(now, request, ask),
             Input::Ordered { token, result } => self.on_ordered(now, token, result),
             Input::SetRestart(ms) => self.settings.timing.restart_ms = ms,
             Input::SuspendRecovery(suspend) => self.recovery_suspended = suspend,
@@ -146,8 +146,8 @@ impl Controller {
 
     /// When [`Input::Tick`] has something to do next.
     #[must_use]
-    pub fn wakeup(&self) -> Millis {
-        let raft = self.raft.wakeup();
+    pub fn next_wakeup(&self) -> Millis {
+        let raft = self.raft.next_wakeup();
         self.leading.as_ref().map_or(raft, |leading| raft.min(leading.housekeeping_at))
     }
 
@@ -194,7 +194,7 @@ impl Controller {
         std::mem::take(&mut self.out)
     }
 
-    fn number(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
@@ -218,13 +218,13 @@ impl Controller {
         if !leading.initialized {
             return;
         }
-        self.watch_nodes(now);
+        self.expire_silent_nodes(now);
         self.expire_transactions(now);
         self.restart_nodes(now);
         self.schedule_recovery(now);
     }
 
-    fn on_ask(&mut self, now: Millis, request: RequestId, ask: Ask) {
+    fn on_request(&mut self, now: Millis, request: RequestId, ask: Ask) {
         if !self.is_leader(now) {
             let leader = self.raft.leader().filter(|l| **l != self.settings.me).cloned();
             return self.reply(request, Answer::NotLeader { leader });
@@ -244,7 +244,7 @@ impl Controller {
                 self.reply(request, answer);
             }
             Ask::Unreachable { alias } => {
-                self.node_is_gone(now, &alias);
+                self.mark_node_down(now, &alias);
                 self.reply(request, Answer::Done);
             }
             Ask::Begin(begin) => self.on_begin(now, request, begin),
@@ -353,13 +353,13 @@ impl Controller {
         let result = self.meta.apply(next, &entry.command);
         if let Some(waiting) = self.waiting.remove(&next) {
             let answer = result.map_or_else(Answer::from, |()| Answer::Done);
-            self.applied(now, waiting, answer);
+            self.on_applied(now, waiting, answer);
         }
         self.maybe_initialized(now, next);
         true
     }
 
-    fn applied(&mut self, now: Millis, waiting: Waiting, answer: Answer) {
+    fn on_applied(&mut self, now: Millis, waiting: Waiting, answer: Answer) {
         match waiting {
             Waiting::Change { request, victims } => {
                 if answer == Answer::Done {
@@ -370,8 +370,10 @@ impl Controller {
                 }
                 self.reply(request, answer);
             }
-            Waiting::Commit(tid) => self.committed(tid, &answer),
-            Waiting::Recovery { request, task } => self.task_applied(now, request, task, &answer),
+            Waiting::Commit(tid) => self.on_committed(tid, &answer),
+            Waiting::Recovery { request, task } => {
+                self.on_task_applied(now, request, task, &answer)
+            }
         }
     }
 

@@ -35,7 +35,7 @@ impl Controller {
         }
         let returned = self.node(&beat.alias).is_some_and(|k| k.incarnation != beat.incarnation);
         if returned {
-            self.node_is_gone(now, &beat.alias);
+            self.mark_node_down(now, &beat.alias);
         }
         let applied = self.meta.applied;
         let Some(leading) = &mut self.leading else { return };
@@ -65,13 +65,13 @@ impl Controller {
 
     pub(super) fn on_goodbye(&mut self, now: Millis, alias: &Alias, incarnation: u64) {
         if self.node(alias).is_some_and(|known| known.incarnation == incarnation) {
-            self.node_is_gone(now, alias);
+            self.mark_node_down(now, alias);
         }
     }
 
     /// Treats a node as down until it is heard from again: its transactions are rolled back, its replicas no longer
     /// count.
-    pub(super) fn node_is_gone(&mut self, now: Millis, alias: &Alias) {
+    pub(super) fn mark_node_down(&mut self, now: Millis, alias: &Alias) {
         let Some(leading) = &mut self.leading else { return };
         let Some(known) = leading.nodes.get_mut(alias) else { return };
         if !known.online {
@@ -96,7 +96,7 @@ impl Controller {
     }
 
     /// Finds the nodes that have been silent for too long.
-    pub(super) fn watch_nodes(&mut self, now: Millis) {
+    pub(super) fn expire_silent_nodes(&mut self, now: Millis) {
         let timeout = self.settings.timing.heartbeat_timeout_ms;
         let Some(leading) = &self.leading else { return };
         let silent: Vec<Alias> = leading
@@ -106,7 +106,7 @@ impl Controller {
             .map(|(alias, _)| alias.clone())
             .collect();
         for alias in silent {
-            self.node_is_gone(now, &alias);
+            self.mark_node_down(now, &alias);
         }
     }
 
@@ -266,8 +266,8 @@ impl Controller {
             }
             return Vec::new();
         }
-        let batch = self.number();
-        let tokens: Vec<u64> = (0..size).map(|_| self.number()).collect();
+        let batch = self.next_id();
+        let tokens: Vec<u64> = (0..size).map(|_| self.next_id()).collect();
         if let Some(leading) = &mut self.leading {
             leading.batches.insert(batch, Batch { request, left: size, errors: Vec::new() });
             leading.tokens.extend(tokens.iter().map(|token| (*token, batch)));
@@ -276,7 +276,7 @@ impl Controller {
     }
 
     pub(super) fn on_ordered(&mut self, now: Millis, token: u64, result: Result<Answer, String>) {
-        if self.task_ordered(now, token, &result) {
+        if self.on_task_ordered(now, token, &result) {
             return;
         }
         let Some(leading) = &mut self.leading else { return };

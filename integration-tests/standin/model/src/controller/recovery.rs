@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::txn::{Holder, place_of};
+use super::txn::{Holder, partition_key};
 use super::{Action, Controller, Notice, Waiting};
 use crate::ids::{Alias, ChunkId, Millis, RequestId};
 use crate::message::{Answer, Order};
@@ -120,7 +120,7 @@ impl Controller {
         if leading.tasks.all.is_empty() && self.meta.chunks.is_empty() {
             return;
         }
-        self.drop_needless(now);
+        self.drop_obsolete_tasks(now);
         let wanted = self.wanted_tasks(now);
         for (kind, chunk, dest, replaces) in wanted {
             self.add_task(now, kind, chunk, dest, replaces);
@@ -132,7 +132,7 @@ impl Controller {
 
     /// A replica that was to be replaced may have come back before the copy began. Some controllers replace it all the
     /// same.
-    fn drop_needless(&mut self, now: Millis) {
+    fn drop_obsolete_tasks(&mut self, now: Millis) {
         let keeps = self.settings.keeps_tasks;
         let needless: Vec<u64> = self
             .tasks()
@@ -287,7 +287,7 @@ impl Controller {
     }
 
     fn start_task(&mut self, now: Millis, id: u64) {
-        let token = self.number();
+        let token = self.next_id();
         let Some(task) = self.leading.as_ref().and_then(|l| l.tasks.all.get(&id)) else { return };
         let Some(chunk) = self.meta.chunks.get(&task.chunk) else { return };
         let (place, version) = (chunk.place.clone(), chunk.version);
@@ -313,7 +313,7 @@ impl Controller {
     }
 
     /// Was that the outcome of handing a task out? Then a failure is a failed attempt.
-    pub(super) fn task_ordered(
+    pub(super) fn on_task_ordered(
         &mut self,
         now: Millis,
         token: u64,
@@ -354,7 +354,7 @@ impl Controller {
                 return self.reply(request, Answer::Done);
             }
         };
-        let place = place_of(&chunk.place);
+        let place = partition_key(&chunk.place);
         let timing = &self.settings.timing;
         let until = now + timing.heartbeat_timeout_ms;
         let Some(leading) = &mut self.leading else { return };
@@ -383,7 +383,7 @@ impl Controller {
     }
 
     /// The log says that the replica counts now.
-    pub(super) fn task_applied(
+    pub(super) fn on_task_applied(
         &mut self,
         now: Millis,
         request: RequestId,

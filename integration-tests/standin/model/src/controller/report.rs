@@ -52,7 +52,7 @@ impl Controller {
             report.chunks.iter().map(|chunk| (chunk.id, chunk)).collect();
         for (id, chunk) in &self.meta.chunks {
             let Some(expected) = chunk.replicas.get(&report.alias).copied() else { continue };
-            let seen = held.get(id).map_or(0, |r| r.version + u64::from(self.ended_well(r)));
+            let seen = held.get(id).map_or(0, |r| r.version + u64::from(self.was_committed(r)));
             if seen == expected || seen > chunk.version {
                 continue;
             }
@@ -63,12 +63,12 @@ impl Controller {
             }
         }
         for chunk in &report.chunks {
-            self.judge_held(report, chunk, &mut found);
+            self.check_reported_chunk(report, chunk, &mut found);
         }
         found
     }
 
-    fn judge_held(&self, report: &Report, held: &ChunkReport, found: &mut Findings) {
+    fn check_reported_chunk(&self, report: &Report, held: &ChunkReport, found: &mut Findings) {
         if let Some(tid) = held.pending {
             if self.meta.was_committed(tid) {
                 found.commit.push((held.id, tid));
@@ -86,7 +86,7 @@ impl Controller {
         }
     }
 
-    fn ended_well(&self, held: &ChunkReport) -> bool {
+    fn was_committed(&self, held: &ChunkReport) -> bool {
         held.pending.is_some_and(|tid| self.meta.was_committed(tid))
     }
 

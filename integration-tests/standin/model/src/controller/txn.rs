@@ -38,7 +38,7 @@ impl Txn {
 }
 
 /// The lock of a chunk.
-pub(super) fn place_of(place: &ChunkPlace) -> Place {
+pub(super) fn partition_key(place: &ChunkPlace) -> Place {
     (place.db.clone(), place.table.clone(), place.key.clone())
 }
 
@@ -71,7 +71,7 @@ impl Controller {
             return Err(Answer::NotLeader { leader: None });
         };
         for grant in &grants {
-            leading.locks.insert(place_of(&grant.place), Holder::Txn(begin.tid));
+            leading.locks.insert(partition_key(&grant.place), Holder::Txn(begin.tid));
         }
         let txn = Txn {
             coordinator: begin.coordinator,
@@ -153,7 +153,7 @@ impl Controller {
     }
 
     /// Called when the log has decided a transaction's commit.
-    pub(super) fn committed(&mut self, tid: Tid, answer: &Answer) {
+    pub(super) fn on_committed(&mut self, tid: Tid, answer: &Answer) {
         let Some(txn) = self.leading.as_mut().and_then(|l| l.txns.remove(&tid)) else { return };
         self.unlock(tid, &txn.grants);
         let answer = if *answer == Answer::Done { Answer::Done } else { Answer::RolledBack };
@@ -184,7 +184,7 @@ impl Controller {
     fn unlock(&mut self, tid: Tid, grants: &[Grant]) {
         let Some(leading) = &mut self.leading else { return };
         for grant in grants {
-            let place = place_of(&grant.place);
+            let place = partition_key(&grant.place);
             if leading.locks.get(&place) == Some(&Holder::Txn(tid)) {
                 leading.locks.remove(&place);
             }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Controller;
-use super::txn::{Holder, place_of};
+use super::txn::{Holder, partition_key};
 use crate::ids::{Alias, Millis, NodeRole};
 use crate::message::NodeStats;
 use crate::meta::{Chunk, ChunkPlace, NodeInfo};
@@ -88,7 +88,7 @@ impl Controller {
             .filter(|(alias, _)| self.has_reported(alias))
             .map(|(alias, version)| (alias.clone(), *version))
             .collect();
-        let holder = self.leading.as_ref().and_then(|l| l.locks.get(&place_of(&chunk.place)));
+        let holder = self.leading.as_ref().and_then(|l| l.locks.get(&partition_key(&chunk.place)));
         let unsure = chunk.replicas.keys().any(|a| self.is_online(a) && !self.has_reported(a));
         let behind = replicas.iter().any(|(_, version)| *version < chunk.version);
         let state = match holder {

@@ -43,14 +43,20 @@ pub(super) enum Purpose {
 
 impl Member {
     /// Retries until there is a response or the deadline passes.
-    pub(super) fn ask(&mut self, now: Millis, ask: Ask, purpose: Purpose, deadline: Millis) {
-        let id = self.number();
+    pub(super) fn request_leader(
+        &mut self,
+        now: Millis,
+        ask: Ask,
+        purpose: Purpose,
+        deadline: Millis,
+    ) {
+        let id = self.next_id();
         let pending = Pending { ask, purpose, deadline, attempts: 0, retry_at: None, target: None };
         self.asks.insert(id, pending);
-        self.try_ask(now, id);
+        self.send_attempt(now, id);
     }
 
-    fn try_ask(&mut self, now: Millis, id: u64) {
+    fn send_attempt(&mut self, now: Millis, id: u64) {
         let controllers = &self.settings.controllers;
         let Some(pending) = self.asks.get_mut(&id) else { return };
         let target = match &self.leader {
@@ -69,7 +75,7 @@ impl Member {
         pending.target = Some(target.clone());
         let body = Body::Ask(pending.ask.clone());
         let left = pending.deadline.saturating_sub(now).max(1);
-        let call = self.number();
+        let call = self.next_id();
         self.calls.insert(call, Purpose::Attempt(id));
         let timeout_ms = left.min(self.settings.timing.heartbeat_timeout_ms);
         self.out.push(Action::Call { call, to: target, body, timeout_ms });
@@ -101,11 +107,11 @@ impl Member {
                 if self.leader.as_ref() == Some(&target) || known {
                     self.leader = hint;
                 }
-                self.again(now, id);
+                self.retry(now, id);
             }
             Ok(Answer::NotReady) => {
                 self.leader = Some(target);
-                self.later(now, id);
+                self.retry_later(now, id);
             }
             Ok(answer) => {
                 self.leader = Some(target);
@@ -117,23 +123,23 @@ impl Member {
                 if self.leader.as_ref() == Some(&target) {
                     self.leader = None;
                 }
-                self.again(now, id);
+                self.retry(now, id);
             }
         }
     }
 
     /// Retries immediately, unless all controllers have been tried.
-    fn again(&mut self, now: Millis, id: u64) {
+    fn retry(&mut self, now: Millis, id: u64) {
         let round = self.settings.controllers.len().max(1);
         match self.asks.get(&id) {
-            Some(pending) if pending.attempts % round == 0 => self.later(now, id),
+            Some(pending) if pending.attempts % round == 0 => self.retry_later(now, id),
             Some(pending) if now >= pending.deadline => self.give_up(now, id),
-            Some(_) => self.try_ask(now, id),
+            Some(_) => self.send_attempt(now, id),
             None => {}
         }
     }
 
-    fn later(&mut self, now: Millis, id: u64) {
+    fn retry_later(&mut self, now: Millis, id: u64) {
         // Eight rounds per heartbeat: short against the shortest election.
         let pause = (self.settings.timing.heartbeat_ms / 8).max(PAUSE_MIN_MS);
         match self.asks.get_mut(&id) {
@@ -149,11 +155,11 @@ impl Member {
         }
     }
 
-    pub(super) fn ask_wakeup(&self) -> Option<Millis> {
+    pub(super) fn request_wakeup(&self) -> Option<Millis> {
         self.asks.values().filter_map(|p| p.retry_at).min()
     }
 
-    pub(super) fn retry_asks(&mut self, now: Millis) {
+    pub(super) fn retry_requests(&mut self, now: Millis) {
         let due: Vec<u64> = self
             .asks
             .iter()
@@ -161,7 +167,7 @@ impl Member {
             .map(|(id, _)| *id)
             .collect();
         for id in due {
-            self.try_ask(now, id);
+            self.send_attempt(now, id);
         }
     }
 
@@ -171,7 +177,7 @@ impl Member {
             Purpose::Heartbeat => {
                 self.heartbeat_open = false;
                 if let Some(Answer::Alive(alive)) = answer {
-                    self.on_alive(now, *alive);
+                    self.on_heartbeat_ack(now, *alive);
                 }
             }
             Purpose::Report => {
@@ -187,7 +193,7 @@ impl Member {
             }
             Purpose::Begin(tid) => self.on_begun(now, tid, answer),
             Purpose::Commit(tid) => self.on_committed(tid, answer),
-            Purpose::Ended(tid) => self.on_ended(tid, answer),
+            Purpose::Ended(tid) => self.on_outcome(tid, answer),
             Purpose::CopyReported(task) => self.on_copy_reported(now, task, answer),
             Purpose::Nothing | Purpose::Prepared(..) | Purpose::Copied(_) | Purpose::Attempt(_) => {
             }

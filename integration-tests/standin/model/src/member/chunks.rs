@@ -75,7 +75,7 @@ impl Chunks {
         self.0.values().filter_map(|chunk| chunk.pending.map(|pending| pending.tid)).collect()
     }
 
-    fn of(&self, tid: Tid) -> Vec<ChunkId> {
+    fn chunks_of(&self, tid: Tid) -> Vec<ChunkId> {
         let waits = |chunk: &&Local| chunk.pending.is_some_and(|pending| pending.tid == tid);
         self.0.values().filter(waits).map(|chunk| chunk.place.id).collect()
     }
@@ -163,20 +163,25 @@ impl Member {
 
     /// The writer may have died before it announced a transaction's outcome, so whatever is undecided for longer than a
     /// heartbeat is queried. Nothing else would settle it before the next write.
-    pub(super) fn ask_for_ends(&mut self, now: Millis) {
+    pub(super) fn query_outcomes(&mut self, now: Millis) {
         let undecided = self.chunks.undecided();
         let before = std::mem::replace(&mut self.undecided, undecided);
         let deadline = now + self.settings.timing.heartbeat_timeout_ms;
         for tid in before.intersection(&self.undecided.clone()) {
             if !self.txns.contains_key(tid) {
-                self.ask(now, Ask::Outcome { tid: *tid }, Purpose::Ended(*tid), deadline);
+                self.request_leader(
+                    now,
+                    Ask::Outcome { tid: *tid },
+                    Purpose::Ended(*tid),
+                    deadline,
+                );
             }
         }
     }
 
-    pub(super) fn on_ended(&mut self, tid: Tid, answer: Option<Answer>) {
+    pub(super) fn on_outcome(&mut self, tid: Tid, answer: Option<Answer>) {
         let Some(Answer::Outcome(commit)) = answer else { return };
-        for id in self.chunks.of(tid) {
+        for id in self.chunks.chunks_of(tid) {
             self.finish_chunk(id, tid, commit);
         }
     }

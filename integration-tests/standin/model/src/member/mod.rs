@@ -212,7 +212,7 @@ impl Member {
             Input::Order { request, order } => self.on_order(now, request, order),
             Input::Ask { request, ask } => {
                 let deadline = now + self.settings.timing.leader_wait_ms;
-                self.ask(now, ask, Purpose::Local(request), deadline);
+                self.request_leader(now, ask, Purpose::Local(request), deadline);
             }
             Input::Write { request, write } => self.on_write(now, request, write),
             Input::Called { call, result } => self.on_called(now, call, result),
@@ -224,8 +224,8 @@ impl Member {
 
     /// When [`Input::Tick`] has something to do next.
     #[must_use]
-    pub fn wakeup(&self) -> Millis {
-        let mut next = self.ask_wakeup().unwrap_or(Millis::MAX);
+    pub fn next_wakeup(&self) -> Millis {
+        let mut next = self.request_wakeup().unwrap_or(Millis::MAX);
         next = next.min(self.txn_wakeup().unwrap_or(Millis::MAX));
         if !self.stopping && !self.heartbeat_open {
             next = next.min(self.heartbeat_at);
@@ -273,7 +273,7 @@ impl Member {
         self.txns.is_empty() && self.chunks.all().all(|chunk| chunk.pending.is_none())
     }
 
-    fn number(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
@@ -283,7 +283,7 @@ impl Member {
     }
 
     fn tick(&mut self, now: Millis) {
-        self.retry_asks(now);
+        self.retry_requests(now);
         self.retry_begins(now);
         if !self.stopping && !self.heartbeat_open && now >= self.heartbeat_at {
             self.send_heartbeat(now);
@@ -305,10 +305,10 @@ impl Member {
         let heartbeat_ms = self.settings.timing.heartbeat_ms;
         self.heartbeat_at = now + heartbeat_ms - self.rng.below(heartbeat_ms / 8);
         let deadline = now + self.settings.timing.heartbeat_timeout_ms;
-        self.ask(now, Ask::Heartbeat(beat), Purpose::Heartbeat, deadline);
+        self.request_leader(now, Ask::Heartbeat(beat), Purpose::Heartbeat, deadline);
     }
 
-    fn on_alive(&mut self, now: Millis, alive: Alive) {
+    fn on_heartbeat_ack(&mut self, now: Millis, alive: Alive) {
         if let Some(users) = alive.users {
             self.users = users;
             self.out.push(Action::ViewChanged);
@@ -321,7 +321,7 @@ impl Member {
             self.send_report(now, ticket);
         } else if !self.report_open {
             self.become_ready(now);
-            self.ask_for_ends(now);
+            self.query_outcomes(now);
         }
     }
 
@@ -346,7 +346,7 @@ impl Member {
             chunks: self.chunks.reports(),
         };
         let deadline = now + self.settings.timing.heartbeat_timeout_ms;
-        self.ask(now, Ask::Report(report), Purpose::Report, deadline);
+        self.request_leader(now, Ask::Report(report), Purpose::Report, deadline);
     }
 
     fn on_reported(&mut self, now: Millis, answer: Answer) {
@@ -375,7 +375,7 @@ impl Member {
             incarnation: self.settings.incarnation,
         };
         let deadline = now + self.settings.timing.heartbeat_ms;
-        self.ask(now, ask, Purpose::Nothing, deadline);
+        self.request_leader(now, ask, Purpose::Nothing, deadline);
     }
 
     fn on_order(&mut self, now: Millis, request: RequestId, order: Order) {
@@ -415,7 +415,7 @@ impl Member {
     }
 
     fn call(&mut self, to: Alias, body: Body, purpose: Purpose) {
-        let call = self.number();
+        let call = self.next_id();
         self.calls.insert(call, purpose);
         let timeout_ms = self.settings.timing.heartbeat_timeout_ms;
         self.out.push(Action::Call { call, to, body, timeout_ms });

@@ -68,7 +68,7 @@ impl Member {
     fn report_copy(&mut self, now: Millis, task: u64, version: Result<u64, String>) {
         let ask = Ask::Recovered { task, alias: self.settings.me.clone(), version };
         let deadline = now + self.settings.timing.leader_wait_ms;
-        self.ask(now, ask, Purpose::CopyReported(task), deadline);
+        self.request_leader(now, ask, Purpose::CopyReported(task), deadline);
     }
 
     pub(super) fn on_copy_reported(&mut self, now: Millis, task: u64, answer: Option<Answer>) {

@@ -117,7 +117,7 @@ impl Member {
             keys: txn.write.parts.iter().map(|(key, _)| key.clone()).collect(),
             client: txn.write.client.clone(),
         };
-        self.ask(now, Ask::Begin(begin), Purpose::Begin(tid), deadline);
+        self.request_leader(now, Ask::Begin(begin), Purpose::Begin(tid), deadline);
     }
 
     pub(super) fn txn_wakeup(&self) -> Option<Millis> {
@@ -146,7 +146,7 @@ impl Member {
             None => {
                 // It may have been granted all the same.
                 let deadline = now + self.settings.timing.transaction_ms;
-                self.ask(now, Ask::Abort { tid }, Purpose::Nothing, deadline);
+                self.request_leader(now, Ask::Abort { tid }, Purpose::Nothing, deadline);
                 let text = "<ControllerNotAvail>The leader of the controllers is not available.";
                 self.end(tid, Answer::Failed(text.to_owned()));
             }
@@ -220,7 +220,7 @@ impl Member {
             });
             if tell {
                 let ask = Ask::Unreachable { alias: alias.clone() };
-                self.ask(now, ask, Purpose::Nothing, deadline);
+                self.request_leader(now, ask, Purpose::Nothing, deadline);
             }
         }
         let Some(txn) = self.txns.get_mut(&tid) else { return };
@@ -228,19 +228,19 @@ impl Member {
             return;
         }
         if let Some(text) = txn.failure.take() {
-            self.ask(now, Ask::Abort { tid }, Purpose::Nothing, deadline);
+            self.request_leader(now, Ask::Abort { tid }, Purpose::Nothing, deadline);
             self.roll_back(tid, text);
             return;
         }
         let (written, at_ms) = (txn.written(), txn.write.at_ms);
         let ask = Ask::Commit { tid, written, at_ms };
-        self.ask(now, ask, Purpose::Commit(tid), deadline);
+        self.request_leader(now, ask, Purpose::Commit(tid), deadline);
     }
 
     pub(super) fn on_committed(&mut self, tid: Tid, answer: Option<Answer>) {
         match answer {
             Some(Answer::Done) => {
-                self.spread_end(tid, true);
+                self.broadcast_outcome(tid, true);
                 self.end(tid, Answer::Done);
             }
             Some(_) => {
@@ -255,13 +255,13 @@ impl Member {
     }
 
     fn roll_back(&mut self, tid: Tid, text: String) {
-        self.spread_end(tid, false);
+        self.broadcast_outcome(tid, false);
         self.end(tid, Answer::Failed(text));
     }
 
     /// Sends the outcome to the replicas. One that misses it finds out at its next report, or when the chunk is next
     /// read or written.
-    fn spread_end(&mut self, tid: Tid, commit: bool) {
+    fn broadcast_outcome(&mut self, tid: Tid, commit: bool) {
         let me = self.settings.me.clone();
         let Some(txn) = self.txns.get(&tid) else { return };
         for (alias, chunks) in txn.chunks_by_node() {

@@ -32,7 +32,7 @@ impl Metadata {
     pub(super) fn drop_database(&mut self, path: &str) -> Result<(), Refused> {
         self.databases.remove(path).ok_or_else(|| Refused::Missing(path.to_owned()))?;
         for table in self.tables.remove(path).into_iter().flat_map(BTreeMap::into_values) {
-            self.forget(table.chunks.into_values());
+            self.remove_chunks(table.chunks.into_values());
         }
         Ok(())
     }
@@ -63,7 +63,7 @@ impl Metadata {
             .get_mut(db)
             .and_then(|tables| tables.remove(name))
             .ok_or_else(|| Refused::Missing(format!("{db}/{name}")))?;
-        self.forget(table.chunks.into_values());
+        self.remove_chunks(table.chunks.into_values());
         Ok(())
     }
 
@@ -78,11 +78,11 @@ impl Metadata {
         for table in tables.values_mut().filter(|t| name.is_none_or(|n| n == t.name)) {
             gone.extend(keys.iter().filter_map(|key| table.chunks.remove(key)));
         }
-        self.forget(gone);
+        self.remove_chunks(gone);
         Ok(())
     }
 
-    pub(super) fn forget(&mut self, chunks: impl IntoIterator<Item = ChunkId>) {
+    pub(super) fn remove_chunks(&mut self, chunks: impl IntoIterator<Item = ChunkId>) {
         for id in chunks {
             self.chunks.remove(&id);
         }
@@ -115,7 +115,7 @@ impl Metadata {
         }
         if let Some((name, seq)) = client {
             let rows = commits.iter().map(|c| c.rows).sum();
-            self.remember(name, ClientSeq { seq: *seq, rows, at: index });
+            self.record_client_seq(name, ClientSeq { seq: *seq, rows, at: index });
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ impl Metadata {
         }
     }
 
-    pub(super) fn remember(&mut self, client: &str, seq: ClientSeq) {
+    pub(super) fn record_client_seq(&mut self, client: &str, seq: ClientSeq) {
         self.clients.insert(client.to_owned(), seq);
         if self.clients.len() > CLIENTS_MAX {
             let oldest =

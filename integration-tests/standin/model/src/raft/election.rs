@@ -9,27 +9,27 @@ use crate::meta::Command;
 
 impl Raft {
     /// Asks whether a candidacy would succeed; nothing changes until a majority says so.
-    pub(super) fn ask_for_votes(&mut self, now: Millis) {
+    pub(super) fn start_pre_vote(&mut self, now: Millis) {
         if !self.members.contains(&self.me) {
-            self.draw_deadline(now);
+            self.reset_election_deadline(now);
             return;
         }
         self.role = Role::Asking(BTreeSet::from([self.me.clone()]));
         self.leader = None;
-        self.draw_deadline(now);
+        self.reset_election_deadline(now);
         let (term, last_index, last_term) =
             (self.hard.term + 1, self.log.last_index(), self.log.last_term());
-        for to in self.others() {
+        for to in self.peers() {
             self.send(&to, Message::PreVote { term, last_index, last_term });
         }
         if self.majority() == 1 {
-            self.stand(now);
+            self.become_candidate(now);
         }
     }
 
     /// A voter stays with a leader it heard from within the shortest election wait, less one
     /// heartbeat: the message that would have renewed it may be on its way.
-    fn is_loyal(&self, now: Millis) -> bool {
+    fn has_live_leader(&self, now: Millis) -> bool {
         let loyal_ms = self.election_ms.saturating_sub(self.heartbeat_ms);
         let heard = self.heard_leader_at.is_some_and(|at| now.saturating_sub(at) < loyal_ms);
         (heard && self.leader.is_some()) || self.is_leader(now)
@@ -46,7 +46,8 @@ impl Raft {
         term: Term,
         last: (Term, Index),
     ) {
-        let granted = term > self.hard.term && !self.is_loyal(now) && self.is_up_to_date(last);
+        let granted =
+            term > self.hard.term && !self.has_live_leader(now) && self.is_up_to_date(last);
         self.send(from, Message::PreVoteReply { term: self.hard.term, asked: term, granted });
     }
 
@@ -69,29 +70,29 @@ impl Raft {
         }
         votes.insert(from.clone());
         if votes.len() >= majority {
-            self.stand(now);
+            self.become_candidate(now);
         }
     }
 
-    fn stand(&mut self, now: Millis) {
+    fn become_candidate(&mut self, now: Millis) {
         self.hard.term += 1;
         self.hard.voted_for = Some(self.me.clone());
         self.persist_hard();
         self.role = Role::Candidate(BTreeSet::from([self.me.clone()]));
         self.leader = None;
-        self.draw_deadline(now);
+        self.reset_election_deadline(now);
         let (term, last_index, last_term) =
             (self.hard.term, self.log.last_index(), self.log.last_term());
-        for to in self.others() {
+        for to in self.peers() {
             self.send(&to, Message::Vote { term, last_index, last_term });
         }
         if self.majority() == 1 {
-            self.lead(now);
+            self.become_leader(now);
         }
     }
 
     pub(super) fn on_vote(&mut self, now: Millis, from: &Alias, term: Term, last: (Term, Index)) {
-        if term > self.hard.term && !self.is_loyal(now) {
+        if term > self.hard.term && !self.has_live_leader(now) {
             self.become_follower(now, term, None);
         }
         let free = self.hard.voted_for.as_ref().is_none_or(|voted| voted == from);
@@ -102,7 +103,7 @@ impl Raft {
         if granted {
             self.hard.voted_for = Some(from.clone());
             self.persist_hard();
-            self.draw_deadline(now);
+            self.reset_election_deadline(now);
         }
         self.send(from, Message::VoteReply { term: self.hard.term, granted });
     }
@@ -119,13 +120,13 @@ impl Raft {
         }
         votes.insert(from.clone());
         if votes.len() >= majority {
-            self.lead(now);
+            self.become_leader(now);
         }
     }
 
-    fn lead(&mut self, now: Millis) {
+    fn become_leader(&mut self, now: Millis) {
         let next = self.log.last_index() + 1;
-        let others = self.others();
+        let others = self.peers();
         self.role = Role::Leader(Leading {
             next: others.iter().map(|m| (m.clone(), next)).collect(),
             matched: others.iter().map(|m| (m.clone(), 0)).collect::<BTreeMap<_, _>>(),
@@ -152,7 +153,7 @@ impl Raft {
             self.persist_hard();
         }
         if !matches!(self.role, Role::Follower) || leader.is_some() {
-            self.draw_deadline(now);
+            self.reset_election_deadline(now);
         }
         self.role = Role::Follower;
         self.leader = leader;

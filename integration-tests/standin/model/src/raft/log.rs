@@ -92,7 +92,7 @@ impl Log {
 
     /// Up to `limit` entries from `index` on.
     #[must_use]
-    pub fn from(&self, index: Index, limit: usize) -> Vec<Entry> {
+    pub fn entries_from(&self, index: Index, limit: usize) -> Vec<Entry> {
         let offset = index.saturating_sub(self.snapshot.index + 1);
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         self.entries.iter().skip(offset).take(limit).cloned().collect()

@@ -193,14 +193,14 @@ impl Raft {
             out: Vec::new(),
         };
         if raft.members.len() > 1 {
-            raft.draw_deadline(now);
+            raft.reset_election_deadline(now);
         }
         raft
     }
 
     /// When [`Raft::tick`] has something to do next.
     #[must_use]
-    pub fn wakeup(&self) -> Millis {
+    pub fn next_wakeup(&self) -> Millis {
         match &self.role {
             Role::Leader(leading) => leading.heartbeat_at,
             Role::Follower | Role::Asking(_) | Role::Candidate(_) => self.deadline,
@@ -215,7 +215,7 @@ impl Raft {
                 self.broadcast(now);
             }
         } else if now >= self.deadline {
-            self.ask_for_votes(now);
+            self.start_pre_vote(now);
         }
     }
 
@@ -274,7 +274,7 @@ impl Raft {
             return;
         }
         self.log.install(Snapshot { index, term, state });
-        let rest = self.log.from(index + 1, usize::MAX);
+        let rest = self.log.entries_from(index + 1, usize::MAX);
         let snapshot = Box::new(self.log.snapshot().clone());
         self.out.push(Output::Persist(Persist::Snapshot(snapshot, rest)));
     }
@@ -342,7 +342,7 @@ impl Raft {
         self.members.len() / 2 + 1
     }
 
-    fn others(&self) -> Vec<Alias> {
+    fn peers(&self) -> Vec<Alias> {
         self.members.iter().filter(|m| **m != self.me).cloned().collect()
     }
 
@@ -350,7 +350,7 @@ impl Raft {
         self.out.push(Output::Send { to: to.clone(), message });
     }
 
-    fn draw_deadline(&mut self, now: Millis) {
+    fn reset_election_deadline(&mut self, now: Millis) {
         self.deadline = now + self.election_ms + self.rng.below(self.election_ms.max(1));
     }
 

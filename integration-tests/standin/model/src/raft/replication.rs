@@ -11,12 +11,12 @@ impl Raft {
         if let Role::Leader(leading) = &mut self.role {
             leading.heartbeat_at = now + heartbeat_ms;
         }
-        for to in self.others() {
-            self.feed(&to);
+        for to in self.peers() {
+            self.replicate_to(&to);
         }
     }
 
-    fn feed(&mut self, to: &Alias) {
+    fn replicate_to(&mut self, to: &Alias) {
         let term = self.hard.term;
         let Role::Leader(leading) = &mut self.role else { return };
         let next = leading.next.get(to).copied().unwrap_or(1).max(1);
@@ -27,7 +27,7 @@ impl Raft {
             self.send(to, Message::Install { term, snapshot });
             return;
         };
-        let entries = self.log.from(next, BATCH);
+        let entries = self.log.entries_from(next, BATCH);
         // Sent is taken for received; if it was lost, the reply to the next message says so.
         let after = entries.last().map_or(next, |e| e.index + 1);
         leading.next.insert(to.clone(), after);
@@ -99,7 +99,7 @@ impl Raft {
         if index > self.commit {
             self.log.install(snapshot);
             self.commit = index;
-            let rest = self.log.from(index + 1, usize::MAX);
+            let rest = self.log.entries_from(index + 1, usize::MAX);
             let snapshot = Box::new(self.log.snapshot().clone());
             self.out.push(Output::Persist(Persist::Snapshot(snapshot, rest)));
         }
@@ -133,13 +133,13 @@ impl Raft {
             let lacks = *next <= last;
             self.advance_commit();
             if lacks {
-                self.feed(from);
+                self.replicate_to(from);
             }
         } else {
             // A late refusal must not throw the position back behind what is known to match.
             let floor = leading.matched.get(from).copied().unwrap_or(0);
             leading.next.insert(from.clone(), index.max(floor) + 1);
-            self.feed(from);
+            self.replicate_to(from);
         }
     }
 

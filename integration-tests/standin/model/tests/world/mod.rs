@@ -294,8 +294,8 @@ impl World {
 
     fn wake(&mut self, alias: &str) {
         let wakeup = |world: &Self| {
-            let controller = world.controller(alias).map(Controller::wakeup);
-            controller.or_else(|| world.member(alias).map(Member::wakeup))
+            let controller = world.controller(alias).map(Controller::next_wakeup);
+            controller.or_else(|| world.member(alias).map(Member::next_wakeup))
         };
         self.wakes.remove(alias);
         let Some(at) = wakeup(self) else { return };
@@ -360,7 +360,7 @@ impl World {
         let Some(node) = self.controllers.get_mut(alias) else { return };
         let (run, Some(controller)) = (node.run, node.running.as_mut()) else { return };
         let actions = controller.step(now, input);
-        let wakeup = controller.wakeup();
+        let wakeup = controller.next_wakeup();
         for action in actions {
             match action {
                 controller::Action::Persist(persist) => {
@@ -396,7 +396,7 @@ impl World {
         let Some(node) = self.members.get_mut(alias) else { return };
         let (run, Some(member)) = (node.run, node.running.as_mut()) else { return };
         let actions = member.step(now, input);
-        let wakeup = member.wakeup();
+        let wakeup = member.next_wakeup();
         for action in actions {
             self.act(alias, run, action);
         }

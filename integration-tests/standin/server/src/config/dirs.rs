@@ -107,7 +107,7 @@ impl NodeDirs {
 impl NodeDirs {
     /// The files that a node stores besides its chunks, its jobs and its redo logs. Only the directories, and the names
     /// of the OLTP and recovery files, are documented.
-    pub fn kept(&self) -> [PathBuf; 8] {
+    pub fn extra_state_files(&self) -> [PathBuf; 8] {
         [
             self.streaming_ha.join("raftWAL"),
             self.mvcc_ha.join("raftWAL"),

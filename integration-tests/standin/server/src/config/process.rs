@@ -27,7 +27,7 @@ impl ControllerConfig {
     pub fn parse(file: &str, text: &str) -> Result<Self, Error> {
         let properties = Properties::parse(file, text)?;
         check_mode(&properties, Role::Controller)?;
-        let site = site_of(file, properties.require("localSite")?)?;
+        let site = parse_site(file, properties.require("localSite")?)?;
         let ha = match properties.property("dfsHAMode") {
             None => false,
             Some(mode) if mode.value.eq_ignore_ascii_case("raft") => true,
@@ -62,11 +62,11 @@ impl AgentConfig {
     pub fn parse(file: &str, text: &str) -> Result<Self, Error> {
         let properties = Properties::parse(file, text)?;
         check_mode(&properties, Role::DdbAgent)?;
-        let site = site_of(file, properties.require("localSite")?)?;
-        let controller_site = site_of(file, properties.require("controllerSite")?)?;
+        let site = parse_site(file, properties.require("localSite")?)?;
+        let controller_site = parse_site(file, properties.require("controllerSite")?)?;
         let controllers = match properties.property("sites") {
             None => vec![controller_site],
-            Some(sites) => controllers_of(file, sites)?,
+            Some(sites) => parse_controllers(file, sites)?,
         };
         Ok(Self { site, controllers, properties })
     }
@@ -86,7 +86,7 @@ fn check_mode(properties: &Properties, role: Role) -> Result<(), Error> {
 
 /// Reads the value of a line as a site. Clusters run whose `localSite` has the node's mode behind the alias, as
 /// `cluster.nodes` does.
-fn site_of(file: &str, property: &Property) -> Result<Site, Error> {
+fn parse_site(file: &str, property: &Property) -> Result<Site, Error> {
     let copied = property.value.rsplit_once(',').filter(|(_, mode)| mode.parse::<Role>().is_ok());
     copied
         .map_or(property.value.as_str(), |(site, _)| site)
@@ -95,7 +95,7 @@ fn site_of(file: &str, property: &Property) -> Result<Site, Error> {
 }
 
 /// Takes the controllers out of `sites=host:port:alias:role[:voter],…`.
-fn controllers_of(file: &str, property: &Property) -> Result<Vec<Site>, Error> {
+fn parse_controllers(file: &str, property: &Property) -> Result<Vec<Site>, Error> {
     let mut controllers = Vec::new();
     for item in property.value.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let bad = |reason: String| Error::line(file, property.line, reason);

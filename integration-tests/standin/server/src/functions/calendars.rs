@@ -19,16 +19,16 @@ const FIRST_YEAR: i64 = 2004;
 
 pub(super) fn call(call: &Call<'_>) -> Outcome {
     if !call.node.shared.version.is_at_least(SINCE) {
-        return Err(call.not_yet());
+        return Err(call.not_in_this_version());
     }
     let market = call.text(0)?;
     if !MARKETS.contains(&market.as_str()) {
         return Err(CallError::Error(format!("The market [{market}] does not exist.")));
     }
     let (this_year, _, _) = time::civil(local_ms().div_euclid(time::DAY_MS));
-    let day = |place: usize, (year, month, day): (i64, i64, i64)| match call.given(place) {
-        Some(given) => given.as_i64().ok_or_else(|| call.wrong(place, "a date")),
-        None => time::days(year, month, day).ok_or_else(|| call.wrong(place, "a date")),
+    let day = |place: usize, (year, month, day): (i64, i64, i64)| match call.optional(place) {
+        Some(given) => given.as_i64().ok_or_else(|| call.type_error(place, "a date")),
+        None => time::days(year, month, day).ok_or_else(|| call.type_error(place, "a date")),
     };
     let (first, last) = (day(1, (FIRST_YEAR, 1, 1))?, day(2, (this_year, 12, 31))?);
     // Of a year that the file does not know every weekday is a trading day.

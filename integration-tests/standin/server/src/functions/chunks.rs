@@ -3,7 +3,7 @@
 use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value};
 
-use super::table::{Rows, flag, int, maybe, text};
+use super::table::{Rows, flag, int, nullable_int, text};
 use super::{By, Call, Function, On, Outcome, f};
 use crate::node::member::MemberMachine;
 use crate::node::{Brain, Node};
@@ -29,11 +29,13 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "getAllChunks" => all_chunks(call.node).await,
         "getTransactionStatus" => transactions(call.node).await,
         "getRedoLogGCStat" => redo(call.node).await,
-        "flushOLAPCache" => match call.node.shared.is_on("dataSync") && caches(call, "OLAP") {
+        "flushOLAPCache" => match call.node.shared.is_on("dataSync")
+            && has_engine_cache(call, "OLAP")
+        {
             true => flush(call.node, false).await,
             false => Err(CallError::text("Please set OLAPCacheEngineSize and dataSync=1 first.")),
         },
-        "flushTSDBCache" => match caches(call, "TSDB") {
+        "flushTSDBCache" => match has_engine_cache(call, "TSDB") {
             true => flush(call.node, true).await,
             false => Err(CallError::text("Please set TSDBCacheEngineSize first.")),
         },
@@ -42,22 +44,22 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "flushComputeNodeMemCache" if call.node.shared.version.is_at_least(COMPUTE_CACHE_SINCE) => {
             Ok(Value::Nothing)
         }
-        "flushPKEYCache" | "flushComputeNodeMemCache" => Err(call.not_yet()),
+        "flushPKEYCache" | "flushComputeNodeMemCache" => Err(call.not_in_this_version()),
         _ => Err(CallError::Unknown),
     }
 }
 
-fn caches(call: &Call<'_>, engine: &str) -> bool {
+fn has_engine_cache(call: &Call<'_>, engine: &str) -> bool {
     let size = call.node.shared.setting(&format!("{engine}CacheEngineSize"));
     size.and_then(|size| size.parse::<f64>().ok()).is_some_and(|size| size > 0.0)
 }
 
-async fn machine<R: Send + 'static>(
+async fn with_machine<R: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut MemberMachine) -> R + Send + 'static,
 ) -> Result<R, CallError> {
     let Brain::Member(engine) = &node.brain else { return Err(CallError::Unknown) };
-    engine.look(|machine, _| look(machine)).await.map_err(CallError::Error)
+    engine.with_machine(|machine, _| look(machine)).await.map_err(CallError::Error)
 }
 
 async fn all_chunks(node: &Node) -> Outcome {
@@ -76,7 +78,7 @@ async fn all_chunks(node: &Node) -> Outcome {
     ]);
     let alias = node.shared.alias().to_owned();
     let list = move |machine: &mut MemberMachine| {
-        let chunks = machine.store.iter().flat_map(|store| store.held());
+        let chunks = machine.store.iter().flat_map(|store| store.stored_chunks());
         let rows = chunks.map(|(held, file)| {
             let (version, table) = (held.version, &held.place.table);
             [
@@ -96,10 +98,10 @@ async fn all_chunks(node: &Node) -> Outcome {
         });
         rows.collect::<Vec<_>>()
     };
-    for row in machine(node, list).await? {
+    for row in with_machine(node, list).await? {
         rows.push(row);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 async fn transactions(node: &Node) -> Outcome {
@@ -114,11 +116,11 @@ async fn transactions(node: &Node) -> Outcome {
         ("elapsedTime", Type::Long),
     ]);
     let base = crate::node::log::local_ms();
-    for (tid, partitions, since) in machine(node, list).await? {
+    for (tid, partitions, since) in with_machine(node, list).await? {
         let elapsed = i64::try_from(node.shared.clock.now().saturating_sub(since)).unwrap_or(0);
         rows.push([
             int(tid.0),
-            maybe(Some(base - elapsed)),
+            nullable_int(Some(base - elapsed)),
             text("APPEND"),
             text("BEGIN"),
             int(partitions),
@@ -126,7 +128,7 @@ async fn transactions(node: &Node) -> Outcome {
             int(elapsed),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 async fn redo(node: &Node) -> Outcome {
@@ -141,9 +143,9 @@ async fn redo(node: &Node) -> Outcome {
         ("numOfTxnPendingFlush", Type::Long),
         ("minTidPendingFlush", Type::Long),
     ]);
-    for stat in machine(node, list).await? {
+    for stat in with_machine(node, list).await? {
         let least = |tids: &[standin_model::Tid]| {
-            maybe(tids.iter().min().and_then(|tid| i64::try_from(tid.0).ok()))
+            nullable_int(tids.iter().min().and_then(|tid| i64::try_from(tid.0).ok()))
         };
         rows.push([
             text(stat.table.clone()),
@@ -154,7 +156,7 @@ async fn redo(node: &Node) -> Outcome {
             least(&stat.pending_flush),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 async fn flush(node: &Node, is_tsdb: bool) -> Outcome {
@@ -163,6 +165,6 @@ async fn flush(node: &Node, is_tsdb: bool) -> Outcome {
             store.flush(is_tsdb);
         }
     };
-    machine(node, flush).await?;
+    with_machine(node, flush).await?;
     Ok(Value::Nothing)
 }

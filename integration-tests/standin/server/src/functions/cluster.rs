@@ -6,7 +6,7 @@ use standin_model::controller::{ChunkStatus, NodeStatus, Task, TaskKind, TaskSta
 use standin_model::message::{Answer, Ask};
 use standin_model::{Millis, NodeRole};
 
-use super::table::{Rows, flag, int, maybe, real, text};
+use super::table::{Rows, flag, int, nullable_int, real, text};
 use super::{By, Call, Function, On, Outcome, f};
 use crate::faults::Kind;
 use crate::node::controller::ControllerMachine;
@@ -33,7 +33,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "getHaMvccRaftGroups" | "checkpointHaMvcc"
             if !call.node.shared.version.has_mvcc_groups() =>
         {
-            Err(call.not_yet())
+            Err(call.not_in_this_version())
         }
         "getHaMvccRaftGroups" => raft_groups(call.node, "mvccTableRaftGroups").await,
         "checkpointHaMvcc" => checkpoint(call).await,
@@ -42,7 +42,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
 }
 
 /// Reads the leader's state, or fails with who the leader is.
-pub(super) async fn leading<R: Send + 'static>(
+pub(super) async fn with_leader<R: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut ControllerMachine, Millis) -> R + Send + 'static,
 ) -> Result<R, CallError> {
@@ -54,7 +54,7 @@ pub(super) async fn leading<R: Send + 'static>(
         let leads = m.controller.is_leader(now);
         Err((leads, m.controller.raft().leader().cloned()))
     };
-    match engine.look(look).await.map_err(CallError::Error)? {
+    match engine.with_machine(look).await.map_err(CallError::Error)? {
         Ok(found) => Ok(found),
         Err((true, _)) => Err(node.not_ready("cluster management")),
         Err((false, leader)) => Err(node.not_leader(leader.as_deref())),
@@ -160,7 +160,7 @@ async fn cluster_perf(call: &Call<'_>) -> Outcome {
             [text("gateway"), int(8999), text("gateway:8999:gateway1"), int(ODD_MODE), int(1)];
         rows.push(grouped.then(|| text("")).into_iter().chain(site));
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 /// A `mode` that no version has.
@@ -181,7 +181,7 @@ fn perf_row(node: &Node, status: &NodeStatus, agent: String) -> Vec<Cell> {
     let is_odd = info.role == NodeRole::DdbAgent && node.shared.has(Quirk::OddNodeModes);
     let mut row = vec![
         text(info.host.clone()),
-        maybe(port),
+        nullable_int(port),
         text(format!("{}:{}", info.site, info.alias)),
         if is_odd { int(ODD_MODE) } else { int(info.role.code()) },
         int(i32::from(status.online)),
@@ -208,7 +208,7 @@ fn perf_row(node: &Node, status: &NodeStatus, agent: String) -> Vec<Cell> {
 }
 
 async fn chunks_status(node: &Node) -> Outcome {
-    let statuses = leading(node, |m, now| m.controller.chunk_statuses(now)).await?;
+    let statuses = with_leader(node, |m, now| m.controller.chunk_statuses(now)).await?;
     let lie = node.shared.faults.get(Kind::WrongReplicaCount);
     let lie = lie.map(|text| text.parse::<i64>().unwrap_or(1));
     let mut rows = Rows::new(&[
@@ -242,12 +242,12 @@ async fn chunks_status(node: &Node) -> Outcome {
             text("READ_WRITE"),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 /// `alias:version:corrupted`, and from 2.00.10 on `:inResolution:timestamp:volume` behind it.
 fn replicas(node: &Node, status: &ChunkStatus) -> String {
-    let long = node.shared.version.has_new_recovery_words();
+    let long = node.shared.version.has_new_recovery_statuses();
     let texts: Vec<String> = status
         .replicas
         .iter()
@@ -263,12 +263,12 @@ async fn recovery_tasks(node: &Node) -> Outcome {
     let look = |m: &mut ControllerMachine, now| {
         (now, m.controller.tasks().cloned().collect::<Vec<Task>>())
     };
-    let (now, tasks) = leading(node, look).await?;
-    let new_words = node.shared.version.has_new_recovery_words();
+    let (now, tasks) = with_leader(node, look).await?;
+    let new_words = node.shared.version.has_new_recovery_statuses();
     let base = local_ms();
     let moment = |at: Option<Millis>| {
         let ago = at.map(|at| i64::try_from(now.saturating_sub(at)).unwrap_or(0));
-        maybe(ago.map(|ago| base - ago))
+        nullable_int(ago.map(|ago| base - ago))
     };
     let mut rows = Rows::new(&[
         ("TaskId", Type::String),
@@ -298,7 +298,7 @@ async fn recovery_tasks(node: &Node) -> Outcome {
             text(task.path.clone()),
             text(task.source.clone()),
             text(task.dest.clone()),
-            text(status_word(task.status, new_words)),
+            text(status_name(task.status, new_words)),
             int(task.attempts),
             flag(false),
             moment(Some(task.created_at)),
@@ -312,10 +312,10 @@ async fn recovery_tasks(node: &Node) -> Outcome {
             text(task.reason.clone()),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
-fn status_word(status: TaskStatus, new_words: bool) -> &'static str {
+fn status_name(status: TaskStatus, new_words: bool) -> &'static str {
     match (status, new_words) {
         (TaskStatus::Waiting, _) => "Waiting",
         (TaskStatus::InProgress, _) => "In-Progress",

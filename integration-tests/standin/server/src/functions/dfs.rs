@@ -84,13 +84,13 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "getClusterDFSDatabases" => databases(call).await,
         "dropDatabase" => {
             let path = path_of(call, 0)?;
-            users::may(call, "DB_MANAGE", &path)?;
-            drop_it(call.node, Command::DropDatabase { path }).await
+            users::check_database_access(call, "DB_MANAGE", &path)?;
+            run_drop(call.node, Command::DropDatabase { path }).await
         }
         "dropTable" => {
             let (db, name) = (path_of(call, 0)?, call.text(1)?);
-            users::may(call, "DBOBJ_DELETE", &db)?;
-            drop_it(call.node, Command::DropTable { db, name }).await
+            users::check_database_access(call, "DBOBJ_DELETE", &db)?;
+            run_drop(call.node, Command::DropTable { db, name }).await
         }
         "dropPartition" => drop_partition(call).await,
         _ => Err(CallError::Unknown),
@@ -107,7 +107,7 @@ fn path_of(call: &Call<'_>, place: usize) -> Result<String, CallError> {
         return Ok(database.path.clone());
     }
     let path = call.arg(place).as_str().map(str::to_owned);
-    path.ok_or_else(|| call.wrong(place, "a database"))
+    path.ok_or_else(|| call.type_error(place, "a database"))
 }
 
 async fn find_database(
@@ -156,10 +156,10 @@ pub(super) async fn require_table(
     handle: &TableHandle,
 ) -> Result<Box<TableView>, CallError> {
     let found = find_table(node, &handle.database, &handle.table).await?;
-    found.ok_or_else(|| missing(&handle.database, &handle.table))
+    found.ok_or_else(|| missing_table_error(&handle.database, &handle.table))
 }
 
-fn missing(db: &str, table: &str) -> CallError {
+fn missing_table_error(db: &str, table: &str) -> CallError {
     CallError::Error(format!(
         "getFileBlocksMeta on path '{db}/{table}' failed, reason: path does not exist"
     ))
@@ -187,9 +187,9 @@ async fn database(call: &Call<'_>) -> Outcome {
     if !path.starts_with("dfs://") {
         return Err(call.unmodelled("databases that are not in the DFS"));
     }
-    users::may(call, "DB_OWNER", &path)?;
+    users::check_database_access(call, "DB_OWNER", &path)?;
     let engine = call.arg(4).as_str().unwrap_or("OLAP").to_owned();
-    can_have(call, &engine)?;
+    check_engine(call, &engine)?;
     let wanted = DatabaseSpec {
         levels,
         engine,
@@ -217,10 +217,10 @@ fn levels(call: &Call<'_>) -> Result<Vec<Level>, CallError> {
     if kind != COMPO {
         return Ok(vec![Level::new(kind, call.arg(2)).map_err(CallError::Error)?]);
     }
-    let parts = call.arg(2).to_vector().ok_or_else(|| call.wrong(2, "databases"))?;
+    let parts = call.arg(2).to_vector().ok_or_else(|| call.type_error(2, "databases"))?;
     let mut levels = Vec::new();
     for part in parts.values() {
-        let Value::Database(database) = part else { return Err(call.wrong(2, "databases")) };
+        let Value::Database(database) = part else { return Err(call.type_error(2, "databases")) };
         let Some(scheme) = database.path.strip_prefix(SCHEME_ONLY) else {
             return Err(call.unmodelled("COMPO of databases with a path"));
         };
@@ -230,21 +230,21 @@ fn levels(call: &Call<'_>) -> Result<Vec<Level>, CallError> {
 }
 
 /// Checks that this server can store data in an engine.
-fn can_have(call: &Call<'_>, engine: &str) -> Result<(), CallError> {
+fn check_engine(call: &Call<'_>, engine: &str) -> Result<(), CallError> {
     let shared = &call.node.shared;
     let since = match engine {
-        "OLAP" | "TSDB" => return has_cache(shared, engine),
+        "OLAP" | "TSDB" => return check_cache(shared, engine),
         "PKEY" => [3, 0, 1, 0],
         _ => return Err(call.unmodelled(&format!("the engine {engine}"))),
     };
     if !shared.version.is_at_least(since) {
         return Err(CallError::Error(format!("The storage engine {engine} is not supported.")));
     }
-    has_cache(shared, engine)
+    check_cache(shared, engine)
 }
 
 /// Without their caches TSDB and PKEY cannot work. They have 1 GB where nothing is set.
-fn has_cache(shared: &Shared, engine: &str) -> Result<(), CallError> {
+fn check_cache(shared: &Shared, engine: &str) -> Result<(), CallError> {
     let key = format!("{engine}CacheEngineSize");
     let size = shared.setting(&key).and_then(|text| text.trim().parse::<f64>().ok());
     if engine == "OLAP" || size.is_none_or(|size| size > 0.0) {
@@ -257,27 +257,27 @@ fn has_cache(shared: &Shared, engine: &str) -> Result<(), CallError> {
 async fn databases(call: &Call<'_>) -> Outcome {
     let answer = call.node.ask_leader(Ask::Databases).await?;
     let Answer::Databases(paths) = answer else { return Err(unexpected(&answer)) };
-    Ok(texts(paths.into_iter().filter(|path| users::knows_of(call.session, path))))
+    Ok(texts(paths.into_iter().filter(|path| users::has_any_right(call.session, path))))
 }
 
 async fn create_table(call: &Call<'_>) -> Outcome {
     let db = path_of(call, 0)?;
-    users::may(call, "DBOBJ_CREATE", &db)?;
-    let Value::Table(table) = call.arg(1) else { return Err(call.wrong(1, "a table")) };
+    users::check_database_access(call, "DBOBJ_CREATE", &db)?;
+    let Value::Table(table) = call.arg(1) else { return Err(call.type_error(1, "a table")) };
     let name = call.text(2)?;
-    let keep = call.given(6).map_or(0, |value| value.as_i64().unwrap_or(-1));
+    let keep = call.optional(6).map_or(0, |value| value.as_i64().unwrap_or(-1));
     if keep != 0 {
         return Err(call.unmodelled("keepDuplicates other than ALL"));
     }
-    if (7..13).any(|place| call.given(place).is_some()) {
+    if (7..13).any(|place| call.optional(place).is_some()) {
         return Err(call.unmodelled("what createPartitionedTable takes behind keepDuplicates"));
     }
     let table = TableSpec {
         columns: table.columns().iter().map(|(n, c)| (n.clone(), c.ty.code())).collect(),
         partition_columns: call.texts(3)?,
-        sort_columns: if call.given(5).is_some() { call.texts(5)? } else { Vec::new() },
+        sort_columns: if call.optional(5).is_some() { call.texts(5)? } else { Vec::new() },
         keep_duplicates: "ALL".to_owned(),
-        primary_key: if call.given(13).is_some() { call.texts(13)? } else { Vec::new() },
+        primary_key: if call.optional(13).is_some() { call.texts(13)? } else { Vec::new() },
     };
     let (database, _) = require_database(call.node, &db).await?;
     Partitioner::new(&database, &table).map_err(CallError::Error)?;
@@ -285,7 +285,7 @@ async fn create_table(call: &Call<'_>) -> Outcome {
         return Err(CallError::text("A TSDB table needs sortColumns."));
     }
     if database.engine == "TSDB" {
-        sortable(&table)?;
+        check_sort_columns(&table)?;
     }
     let keyed = |column: &String| table.primary_key.contains(column);
     if database.engine == "PKEY" && !table.partition_columns.iter().all(keyed) {
@@ -300,18 +300,18 @@ async fn load_table(call: &Call<'_>) -> Outcome {
     let (db, name) = (path_of(call, 0)?, call.text(1)?);
     let handle = TableHandle { database: db, table: name };
     let view = require_table(call.node, &handle).await?;
-    call.node.memory.keep_view(&handle, view);
+    call.node.memory.cache_view(&handle, view);
     Ok(Value::TableHandle(handle))
 }
 
-async fn drop_it(node: &Node, command: Command) -> Outcome {
+async fn run_drop(node: &Node, command: Command) -> Outcome {
     node.ask_leader(Ask::Change(command)).await?;
     Ok(Value::Nothing)
 }
 
 async fn drop_partition(call: &Call<'_>) -> Outcome {
     let db = path_of(call, 0)?;
-    users::may(call, "DB_MANAGE", &db)?;
+    users::check_database_access(call, "DB_MANAGE", &db)?;
     let name = call.arg(2).as_str().map(str::to_owned);
     let (database, tables) = require_database(call.node, &db).await?;
     let Some(any) = name.clone().or_else(|| tables.first().cloned()) else {
@@ -322,7 +322,7 @@ async fn drop_partition(call: &Call<'_>) -> Outcome {
     let partitioner =
         Partitioner::new(&database, &parse(&view.table.spec)?).map_err(CallError::Error)?;
     let keys = partitioner.keys_of(call.arg(1)).map_err(CallError::Error)?;
-    drop_it(call.node, Command::DropPartition { db, name, keys }).await
+    run_drop(call.node, Command::DropPartition { db, name, keys }).await
 }
 
 async fn schema(call: &Call<'_>) -> Outcome {
@@ -338,7 +338,7 @@ async fn schema(call: &Call<'_>) -> Outcome {
 }
 
 /// The last of several sort columns is a time or a whole number, the others are no times of a day.
-fn sortable(table: &TableSpec) -> Result<(), CallError> {
+fn check_sort_columns(table: &TableSpec) -> Result<(), CallError> {
     let refused = |column: &str| {
         Err(CallError::Error(format!(
             "The column {column} cannot be in this place of sortColumns."
@@ -364,7 +364,7 @@ fn sortable(table: &TableSpec) -> Result<(), CallError> {
     Ok(())
 }
 
-fn one_or_all(values: Vec<Value>) -> Value {
+fn scalar_or_vector(values: Vec<Value>) -> Value {
     match <[Value; 1]>::try_from(values) {
         Ok([value]) => value,
         Err(values) => Value::Vector(Vector::collect(values)),
@@ -382,12 +382,15 @@ fn database_schema(path: &str, database: &DatabaseSpec) -> Vec<(&'static str, Va
         engine.map(|engine| ("engineType", Value::string(engine.clone()))).into_iter().collect();
     entries.extend([
         ("databaseDir", Value::string(path)),
-        ("partitionSchema", one_or_all(schemes)),
+        ("partitionSchema", scalar_or_vector(schemes)),
         ("partitionSites", Value::null()),
         ("atomic", Value::string(database.atomic.clone())),
         ("chunkGranularity", Value::string(database.granularity.clone())),
-        ("partitionType", one_or_all(kinds.clone().map(kind).collect())),
-        ("partitionTypeName", one_or_all(kinds.map(|l| Value::string(l.kind_name())).collect())),
+        ("partitionType", scalar_or_vector(kinds.clone().map(kind).collect())),
+        (
+            "partitionTypeName",
+            scalar_or_vector(kinds.map(|l| Value::string(l.kind_name())).collect()),
+        ),
     ]);
     entries
 }
@@ -409,11 +412,14 @@ fn table_schema(
     let code = |place: &usize| table.columns.get(*place).map_or(0, |(_, code)| i32::from(*code));
     entries.extend([
         ("colDefs", Value::Table(empty_table(table).column_definitions())),
-        ("partitionColumnName", one_or_all(names.collect())),
-        ("partitionColumnIndex", one_or_all(places.iter().map(|p| Value::count(*p)).collect())),
+        ("partitionColumnName", scalar_or_vector(names.collect())),
+        (
+            "partitionColumnIndex",
+            scalar_or_vector(places.iter().map(|p| Value::count(*p)).collect()),
+        ),
         (
             "partitionColumnType",
-            one_or_all(places.iter().map(|place| Value::int(code(place))).collect()),
+            scalar_or_vector(places.iter().map(|place| Value::int(code(place))).collect()),
         ),
         ("sortColumns", texts(table.sort_columns.iter().cloned())),
         ("keepDuplicates", Value::string(table.keep_duplicates.clone())),

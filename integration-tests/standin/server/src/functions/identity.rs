@@ -50,7 +50,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         }
         "getRequiredAPIVersion" => Ok(Value::any([Value::int(0), Value::string("")])),
         "isClientAuth" => Ok(Value::bool(shared.is_on("enableClientAuth"))),
-        "license" => match call.given(0) {
+        "license" => match call.optional(0) {
             None => Ok(license(&shared.license)),
             Some(_) if shared.has(Quirk::LicenseTakesNoFile) => {
                 Err(CallError::text("Usage: license(). Too many parameters."))
@@ -93,7 +93,7 @@ async fn controller_initialized(node: &Node) -> Outcome {
         let leader = m.controller.raft().leader().cloned();
         (m.controller.is_leader(now), m.controller.is_initialized(now), leader)
     };
-    let (leads, initialized, leader) = engine.look(look).await.map_err(CallError::Error)?;
+    let (leads, initialized, leader) = engine.with_machine(look).await.map_err(CallError::Error)?;
     if leads || leader.is_none() {
         return Ok(Value::bool(initialized));
     }
@@ -130,7 +130,7 @@ fn unmodelled(node: &Node) -> Outcome {
     }
     Ok(Value::dictionary([
         ("count", Value::long(i64::try_from(count).unwrap_or(i64::MAX))),
-        ("last", rows.done()?),
+        ("last", rows.into_outcome()?),
     ]))
 }
 

@@ -43,10 +43,10 @@ fn policy(node: &Node) -> Policy {
 pub(super) async fn insert(call: &mut Call<'_>, put: bool) -> Outcome {
     if let Value::Table(table) = call.arg(0) {
         let name = table.name.clone();
-        return into_group(call, name).await;
+        return insert_into_group(call, name).await;
     }
     let Value::TableHandle(handle) = call.arg(0).clone() else { return Err(CallError::Unknown) };
-    users::may_table(call, if put { "TABLE_WRITE" } else { "TABLE_DELETE" }, &handle)?;
+    users::check_table_write(call, if put { "TABLE_WRITE" } else { "TABLE_DELETE" }, &handle)?;
     let Brain::Member(engine) = call.node.brain.clone() else { return Err(CallError::Unknown) };
     let node = call.node.clone();
     if put && node.shared.faults.take(Kind::CrashBeforeApply).is_some() {
@@ -89,7 +89,7 @@ pub(super) async fn insert(call: &mut Call<'_>, put: bool) -> Outcome {
             let left = vec![inserts::path_of(&node.shared.places.own, tid.0)];
             tokio::spawn(async move { inserts::settle(&node, left).await });
         } else {
-            inserts::forget(&node.shared.places.own, tid.0);
+            inserts::discard(&node.shared.places.own, tid.0);
         }
         return Err(CallError::Error(text));
     }
@@ -97,14 +97,14 @@ pub(super) async fn insert(call: &mut Call<'_>, put: bool) -> Outcome {
         return Err(CallError::Error(format!("unexpected {answer:?}")));
     }
     if put && node.shared.faults.take(Kind::CrashAfterApply).is_some() {
-        drop(inserts::record(&node.shared.places.own, tid.0));
+        drop(inserts::record_unanswered(&node.shared.places.own, tid.0));
         stop::die();
     }
     Ok(if put { Value::count(count) } else { Value::Nothing })
 }
 
 /// Puts rows into a stream table that a Raft group keeps. Other tables in memory are not the node's business.
-async fn into_group(call: &Call<'_>, name: String) -> Outcome {
+async fn insert_into_group(call: &Call<'_>, name: String) -> Outcome {
     let found = call.node.memory.tables().get(&name).cloned();
     let Some((table, group)) = found.and_then(|it| Some((it.table, it.raft_group?))) else {
         return Err(CallError::Unknown);
@@ -127,7 +127,7 @@ fn next_tid() -> Tid {
 /// Client and number of the request, where the server keeps account of them.
 fn client_of(call: &Call<'_>) -> Option<(String, u64)> {
     let (client, number) = call.session.request.clone()?;
-    call.node.shared.version.runs_once().then(|| (client, number.unsigned_abs()))
+    call.node.shared.version.deduplicates_requests().then(|| (client, number.unsigned_abs()))
 }
 
 /// The rows that were given: a table, or columns.

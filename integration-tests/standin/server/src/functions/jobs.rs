@@ -6,7 +6,7 @@ use std::sync::Arc;
 use standin_lang::eval::{self, CallError, Session};
 use standin_lang::value::{Type, Value};
 
-use super::table::{Rows, int, maybe, text};
+use super::table::{Rows, int, nullable_int, text};
 use super::{By, Call, Caller, Function, On, Outcome, f};
 use crate::config::{Role, wildcard_matches};
 use crate::node::Node;
@@ -68,8 +68,8 @@ pub(crate) struct Scheduled {
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     match call.name {
         "submitJob" => submit(call),
-        "getRecentJobs" => recent(call),
-        "getConsoleJobs" => console(call.node),
+        "getRecentJobs" => recent_jobs(call),
+        "getConsoleJobs" => console_jobs(call.node),
         "scheduleJob" => schedule(call),
         "getScheduledJobs" => scheduled(call),
         _ => Err(CallError::Unknown),
@@ -79,7 +79,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
 fn submit(call: &mut Call<'_>) -> Outcome {
     let (id, description) = (call.text(0)?, call.arg(1).as_str().unwrap_or("").to_owned());
     let Value::Function(function) = call.arg(2).clone() else {
-        return Err(call.wrong(2, "a function"));
+        return Err(call.type_error(2, "a function"));
     };
     let args: Vec<Value> = call.args.iter().skip(3).cloned().collect();
     let mut session = Session::new("0");
@@ -124,7 +124,7 @@ fn submit(call: &mut Call<'_>) -> Outcome {
     Ok(Value::string(id))
 }
 
-fn recent(call: &Call<'_>) -> Outcome {
+fn recent_jobs(call: &Call<'_>) -> Outcome {
     let jobs = call.node.memory.jobs();
     let top = call.arg(0).as_i64().and_then(|n| usize::try_from(n).ok()).unwrap_or(jobs.len());
     let mut rows = Rows::new(&[
@@ -155,14 +155,14 @@ fn recent(call: &Call<'_>) -> Outcome {
             int(job.remote.port()),
             int(job.received_ms),
             int(job.received_ms),
-            maybe(job.ended_ms),
+            nullable_int(job.ended_ms),
             text(job.error.clone()),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
-fn console(node: &Node) -> Outcome {
+fn console_jobs(node: &Node) -> Outcome {
     let mut rows = Rows::new(&[
         ("node", Type::String),
         ("userID", Type::String),
@@ -204,10 +204,10 @@ fn console(node: &Node) -> Outcome {
             text("normal queue"),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
-fn path_of(shared: &Shared) -> PathBuf {
+fn schedule_path(shared: &Shared) -> PathBuf {
     // A controller without high availability keeps its state in the home folder itself.
     let alone = shared.role == Role::Controller && !shared.ha;
     let folder = if alone { &shared.places.home } else { &shared.places.own };
@@ -219,7 +219,7 @@ pub(super) fn load(shared: &Shared) -> Result<Vec<Scheduled>, store::Error> {
     if shared.role == Role::DdbAgent {
         return Ok(Vec::new());
     }
-    let path = path_of(shared);
+    let path = schedule_path(shared);
     let jobs = lines::read(&path, &shared.version)?.map(|file| file.lines).unwrap_or_default();
     if path.parent().is_some_and(|folder| std::fs::create_dir_all(folder).is_ok()) {
         lines::replace(&path, &shared.version, &jobs, false)?;
@@ -230,12 +230,14 @@ pub(super) fn load(shared: &Shared) -> Result<Vec<Scheduled>, store::Error> {
 
 fn save(node: &Node) -> Result<(), CallError> {
     let jobs = node.memory.scheduled();
-    lines::replace(&path_of(&node.shared), &node.shared.version, &jobs, true)
+    lines::replace(&schedule_path(&node.shared), &node.shared.version, &jobs, true)
         .map_err(|error| CallError::Error(error.to_string()))
 }
 
 fn schedule(call: &Call<'_>) -> Outcome {
-    let Value::Function(function) = call.arg(2) else { return Err(call.wrong(2, "a function")) };
+    let Value::Function(function) = call.arg(2) else {
+        return Err(call.type_error(2, "a function"));
+    };
     let job = Scheduled {
         id: call.text(0)?,
         description: call.arg(1).as_str().unwrap_or("").to_owned(),
@@ -279,10 +281,10 @@ fn scheduled(call: &Call<'_>) -> Outcome {
             int(job.end),
             text(job.frequency.clone()),
             int(job.at),
-            maybe(job.days),
+            nullable_int(job.days),
         ]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 /// A script that a node runs when it starts: its setting, its usual name, and how the log speaks of it.

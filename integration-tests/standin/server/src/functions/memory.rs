@@ -36,7 +36,7 @@ pub(crate) struct SharedTable {
 
 impl SharedTable {
     /// A stream table that a Raft group keeps.
-    pub(super) fn of_group(table: Table, group: i64, log_number: i64) -> Self {
+    pub(super) fn for_group(table: Table, group: i64, log_number: i64) -> Self {
         let raft_group = Some(group);
         let owner = "admin".to_owned();
         Self { table, owner, is_stream: true, is_persisted: true, raft_group, log_number }
@@ -101,7 +101,7 @@ impl Memory {
     }
 
     /// Counts something that the simulated server does not have.
-    pub(crate) fn note_unmodelled(&self, what: &str) {
+    pub(crate) fn record_unmodelled(&self, what: &str) {
         let mut unmodelled = locked(&self.unmodelled);
         unmodelled.0 += 1;
         unmodelled.1.push_back(what.chars().take(500).collect());
@@ -117,7 +117,7 @@ impl Memory {
     }
 
     /// Remembers a table for the insert that probably follows.
-    pub(super) fn keep_view(&self, handle: &TableHandle, view: Box<TableView>) {
+    pub(super) fn cache_view(&self, handle: &TableHandle, view: Box<TableView>) {
         let mut views = locked(&self.views);
         views.retain(|_, (at, _)| at.elapsed() < VIEW_AGE);
         views.insert(handle.clone(), (Instant::now(), view));

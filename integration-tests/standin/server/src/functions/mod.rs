@@ -105,38 +105,38 @@ impl Call<'_> {
     }
 
     /// An argument, if it is there.
-    fn given(&self, place: usize) -> Option<&Value> {
+    fn optional(&self, place: usize) -> Option<&Value> {
         self.args.get(place).filter(|value| !matches!(value, Value::Nothing))
     }
 
     /// An argument that is a text.
     fn text(&self, place: usize) -> Result<String, CallError> {
         let text = self.arg(place).as_str().map(str::to_owned);
-        text.ok_or_else(|| self.wrong(place, "a string"))
+        text.ok_or_else(|| self.type_error(place, "a string"))
     }
 
     /// An argument that is one text or several.
     fn texts(&self, place: usize) -> Result<Vec<String>, CallError> {
-        self.arg(place).to_texts().ok_or_else(|| self.wrong(place, "a string or strings"))
+        self.arg(place).to_texts().ok_or_else(|| self.type_error(place, "a string or strings"))
     }
 
     /// An argument that is a number.
     fn number(&self, place: usize) -> Result<i64, CallError> {
-        self.arg(place).as_i64().ok_or_else(|| self.wrong(place, "a number"))
+        self.arg(place).as_i64().ok_or_else(|| self.type_error(place, "a number"))
     }
 
-    fn wrong(&self, place: usize, wanted: &str) -> CallError {
+    fn type_error(&self, place: usize, wanted: &str) -> CallError {
         CallError::Error(format!("{}: argument {} must be {wanted}", self.name, place + 1))
     }
 
     /// The error of a server version that does not have the function. That is no gap in the simulated server.
-    fn not_yet(&self) -> CallError {
+    fn not_in_this_version(&self) -> CallError {
         CallError::Error(format!("{UNKNOWN_FUNCTION} {}", self.name))
     }
 
     /// Something that this stand-in does not do: noted, so that no test passes by luck.
     fn unmodelled(&self, what: &str) -> CallError {
-        self.caller.unmodelled(what);
+        self.caller.record_unmodelled(what);
         CallError::Error(format!("the stand-in does not model {what}"))
     }
 }
@@ -230,7 +230,7 @@ impl Caller {
         let change = is_strange.then_some(Change::Unreadable);
         let mut call = Call { caller: self, node: &self.node, session, name, args };
         match change.or_else(|| shared.quirks().change_of(name)) {
-            Some(Change::Missing) => return Err(call.not_yet()),
+            Some(Change::Missing) => return Err(call.not_in_this_version()),
             Some(Change::Refused) => return Err(CallError::text("The operation was rejected.")),
             Some(Change::Unreadable) => {
                 let column = ("strangeColumn", Vector::ints([1]));
@@ -259,7 +259,7 @@ impl Caller {
 }
 
 impl Host for Caller {
-    fn knows(&self, name: &str) -> bool {
+    fn has_function(&self, name: &str) -> bool {
         find(name).is_some()
     }
 
@@ -285,8 +285,8 @@ impl Host for Caller {
         find(name).map(|(_, function)| function.parameters)
     }
 
-    fn unmodelled(&self, what: &str) {
-        self.node.memory.note_unmodelled(what);
+    fn record_unmodelled(&self, what: &str) {
+        self.node.memory.record_unmodelled(what);
         self.node.shared.log.warning(&format!("The stand-in does not model: {what}"));
     }
 

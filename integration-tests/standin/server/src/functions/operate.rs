@@ -48,19 +48,19 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         }
         "setDatanodeRestartInterval" => set_restart_interval(call)?,
         "getDatanodeRestartInterval" => return restart_interval(node).await,
-        "suspendRecovery" => input(node, Input::SuspendRecovery(true))?,
-        "resumeRecovery" => input(node, Input::SuspendRecovery(false))?,
+        "suspendRecovery" => send_input(node, Input::SuspendRecovery(true))?,
+        "resumeRecovery" => send_input(node, Input::SuspendRecovery(false))?,
         // A real server has no way to ask this.
         "standinRecoveryIsSuspended" => {
             let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
-            let suspended = engine.look(|m, _| m.controller.recovery_is_suspended()).await;
+            let suspended = engine.with_machine(|m, _| m.controller.recovery_is_suspended()).await;
             return Ok(Value::bool(suspended.map_err(CallError::Error)?));
         }
         "triggerNodeReport" if node.shared.version.is_at_least(REPORT_SINCE) => {
-            cluster::leading(node, |_, _| ()).await?;
-            input(node, Input::AskReport(call.text(0)?))?;
+            cluster::with_leader(node, |_, _| ()).await?;
+            send_input(node, Input::AskReport(call.text(0)?))?;
         }
-        "triggerNodeReport" => return Err(call.not_yet()),
+        "triggerNodeReport" => return Err(call.not_in_this_version()),
         _ => return Err(CallError::Unknown),
     }
     Ok(Value::Nothing)
@@ -76,7 +76,7 @@ async fn aliases(call: &Call<'_>) -> Result<Vec<String>, CallError> {
     Ok(call.texts(0)?.into_iter().map(alias).collect())
 }
 
-fn input(node: &Node, input: Input) -> Result<(), CallError> {
+fn send_input(node: &Node, input: Input) -> Result<(), CallError> {
     let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
     engine.input(input);
     Ok(())
@@ -94,12 +94,13 @@ fn set_restart_interval(call: &Call<'_>) -> Result<(), CallError> {
         .version
         .restart_seconds(seconds)
         .map(|seconds| millis(shared.scaled(Duration::from_secs(seconds))));
-    input(call.node, Input::SetRestart(ms))
+    send_input(call.node, Input::SetRestart(ms))
 }
 
 async fn restart_interval(node: &Node) -> Outcome {
     let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
-    let ms = engine.look(|m, _| m.controller.restart_ms()).await.map_err(CallError::Error)?;
+    let ms =
+        engine.with_machine(|m, _| m.controller.restart_ms()).await.map_err(CallError::Error)?;
     let Some(ms) = ms else { return Ok(Value::int(0)) };
     let seconds = Duration::from_millis(ms).div_f64(node.shared.scale).as_secs();
     // Before 2.00.9.4 a hundred seconds did not count.

@@ -28,7 +28,7 @@ pub(crate) struct Plugin {
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     match call.name {
         "getLoadedPlugins" if !call.node.shared.version.is_at_least(LISTED_SINCE) => {
-            Err(call.not_yet())
+            Err(call.not_in_this_version())
         }
         "getLoadedPlugins" => {
             let mut rows = Rows::new(&[
@@ -45,7 +45,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
                     int(plugin.at_ms),
                 ]);
             }
-            rows.done()
+            rows.into_outcome()
         }
         _ => Err(CallError::Unknown),
     }

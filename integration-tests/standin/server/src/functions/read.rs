@@ -26,7 +26,7 @@ pub(super) async fn table(
     handle: &TableHandle,
     scan: &Scan,
 ) -> Result<Table, CallError> {
-    users::may_read(session, handle)?;
+    users::check_table_read(session, handle)?;
     let node = caller.node();
     let patience = Duration::from_millis(node.shared.timing.leader_wait_ms);
     let since = tokio::time::Instant::now();
@@ -66,11 +66,11 @@ async fn attempt(node: &Node, handle: &TableHandle, scan: &Scan) -> Result<Table
         let records = chunk_records(node, chunk).await?;
         table = with_records(table, records).map_err(CallError::Error)?;
     }
-    Ok(if key.is_empty() { table } else { newest(&table, &key) })
+    Ok(if key.is_empty() { table } else { latest_by_key(&table, &key) })
 }
 
 /// The last row of each primary key: it has replaced the others.
-fn newest(table: &Table, key: &[String]) -> Table {
+fn latest_by_key(table: &Table, key: &[String]) -> Table {
     let of = |row| key.iter().map(|column| format!("{:?}", table.cell(row, column))).collect();
     let last: BTreeMap<Vec<String>, usize> = (0..table.rows()).map(|row| (of(row), row)).collect();
     let mut rows: Vec<usize> = last.into_values().collect();
@@ -90,7 +90,7 @@ fn with_records(mut all: Table, records: Vec<Record>) -> Result<Table, String> {
             return Err("rows that are no table".to_owned());
         };
         if head.starts_with('-') {
-            own = without(&own, &rows);
+            own = remove_rows(&own, &rows);
         } else {
             own.append(&rows).map_err(|error| error.to_string())?;
         }
@@ -99,7 +99,7 @@ fn with_records(mut all: Table, records: Vec<Record>) -> Result<Table, String> {
     Ok(all)
 }
 
-fn without(table: &Table, gone: &Table) -> Table {
+fn remove_rows(table: &Table, gone: &Table) -> Table {
     let gone: Vec<Vec<_>> = (0..gone.rows()).map(|row| gone.row(row).collect()).collect();
     let kept: Vec<usize> = (0..table.rows())
         .filter(|row| !gone.contains(&table.row(*row).collect::<Vec<_>>()))
@@ -136,7 +136,7 @@ async fn replica_records(
             engine.request(|request| Input::Order { request, order }).await
         } else {
             let address = node.address(alias).await.map_err(|error| error.to_string())?;
-            match node.shared.peers.ask(&address, Question::Order(order), limit).await {
+            match node.shared.peers.request(&address, Question::Order(order), limit).await {
                 Ok(Response::Answer(answer)) => answer,
                 Ok(_) => return Err("an unexpected answer".to_owned()),
                 Err(error) => return Err(format!("{error:?}")),

@@ -39,7 +39,7 @@ fn function(call: &Call<'_>, place: usize) -> Result<FunctionValue, CallError> {
         return Ok(function.clone());
     }
     let name = call.arg(place).as_str();
-    name.map(FunctionValue::named).ok_or_else(|| call.wrong(place, "a function"))
+    name.map(FunctionValue::named).ok_or_else(|| call.type_error(place, "a function"))
 }
 
 /// Applies a function on the node of that alias.
@@ -53,12 +53,12 @@ pub(super) async fn run_at(
         return eval::apply(call.caller, call.session, function, args).await;
     }
     let address = call.node.address(alias).await?;
-    let run = package(call.session, function, &args).map_err(CallError::Error)?;
+    let run = encode_call(call.session, function, &args).map_err(CallError::Error)?;
     send(Arc::clone(call.node), alias.to_owned(), address, run).await
 }
 
 /// Applies a function on another node on this node's own behalf.
-pub(super) async fn by_itself(
+pub(super) async fn run_internal_at(
     node: &Arc<Node>,
     alias: &str,
     function: &FunctionValue,
@@ -72,11 +72,11 @@ pub(super) async fn by_itself(
             .await;
     }
     let address = node.address(alias).await?;
-    let run = package(&session, function, &args).map_err(CallError::Error)?;
+    let run = encode_call(&session, function, &args).map_err(CallError::Error)?;
     send(Arc::clone(node), alias.to_owned(), address, run).await
 }
 
-fn package(session: &Session, function: &FunctionValue, args: &[Value]) -> Result<Run, String> {
+fn encode_call(session: &Session, function: &FunctionValue, args: &[Value]) -> Result<Run, String> {
     let mut values = vec![to_hex(&Value::Function(function.clone()))?];
     for value in args {
         values.push(to_hex(value)?);
@@ -90,7 +90,7 @@ fn package(session: &Session, function: &FunctionValue, args: &[Value]) -> Resul
 }
 
 async fn send(node: Arc<Node>, alias: String, address: String, run: Run) -> Outcome {
-    match node.shared.peers.ask(&address, Question::Run(run), LIMIT).await {
+    match node.shared.peers.request(&address, Question::Run(run), LIMIT).await {
         Ok(Response::Value(Ok(value))) => from_hex(&value).map_err(CallError::Error),
         Ok(Response::Value(Err(text))) => Err(CallError::Error(text)),
         Ok(Response::Yes | Response::Answer(_)) => {
@@ -134,7 +134,8 @@ pub(crate) async fn run_here(node: &Arc<Node>, run: Run) -> Result<String, Strin
 /// Applies a function on all live data nodes and compute nodes without a group, or on those named.
 async fn pnode_run(call: &mut Call<'_>) -> Outcome {
     let function = function(call, 0)?;
-    let aliases = if call.given(1).is_some() { call.texts(1)? } else { live(call.node).await? };
+    let aliases =
+        if call.optional(1).is_some() { call.texts(1)? } else { live_nodes(call.node).await? };
     let add_alias = call.arg(2).as_bool() != Some(false);
     let mut running = Vec::new();
     let mut results: Vec<(String, Value)> = Vec::new();
@@ -145,7 +146,7 @@ async fn pnode_run(call: &mut Call<'_>) -> Outcome {
             continue;
         }
         let address = call.node.address(&alias).await?;
-        let run = package(call.session, &function, &[]).map_err(CallError::Error)?;
+        let run = encode_call(call.session, &function, &[]).map_err(CallError::Error)?;
         let asked = send(Arc::clone(call.node), alias.clone(), address, run);
         running.push((alias, tokio::spawn(asked)));
     }
@@ -156,7 +157,7 @@ async fn pnode_run(call: &mut Call<'_>) -> Outcome {
     merge(call, results, add_alias)
 }
 
-async fn live(node: &Node) -> Result<Vec<String>, CallError> {
+async fn live_nodes(node: &Node) -> Result<Vec<String>, CallError> {
     let nodes = cluster::nodes(node).await?;
     Ok(nodes
         .into_iter()

@@ -18,13 +18,13 @@ fn dirs(shared: &Shared) -> NodeDirs {
     NodeDirs::new(&shared.places.home, &start::effective(shared), &shared.version)
 }
 
-pub(super) fn keep(shared: &Shared, name: &str) -> Result<(), String> {
+pub(super) fn mark_persisted(shared: &Shared, name: &str) -> Result<(), String> {
     let folder = dirs(shared).persistence.ok_or("persistenceDir is not configured.")?.join(name);
     fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))
 }
 
 /// Removes what is stored of a persisted table.
-pub(super) fn forget(shared: &Shared, name: &str) -> Result<(), String> {
+pub(super) fn remove_persisted(shared: &Shared, name: &str) -> Result<(), String> {
     let Some(folder) = dirs(shared).persistence.map(|folder| folder.join(name)) else {
         return Ok(());
     };
@@ -35,7 +35,7 @@ pub(super) fn forget(shared: &Shared, name: &str) -> Result<(), String> {
 }
 
 /// Every persisted table, loaded or not.
-pub(super) fn kept(shared: &Shared) -> Vec<String> {
+pub(super) fn persisted_tables(shared: &Shared) -> Vec<String> {
     let folder = dirs(shared).persistence;
     let entries = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten();
     let mut names: Vec<String> =

@@ -68,19 +68,23 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
             let members = own_members(call, STREAMING, group)?;
             leader(call.node, group, &members).await.map(|(leader, _)| Value::string(leader))
         }
-        "getHaMvccLeader" if !call.node.shared.version.has_mvcc_groups() => Err(call.not_yet()),
+        "getHaMvccLeader" if !call.node.shared.version.has_mvcc_groups() => {
+            Err(call.not_in_this_version())
+        }
         "getHaMvccLeader" => {
             let members = own_members(call, MVCC, group)?;
             leader(call.node, group, &members).await.map(|(leader, _)| Value::string(leader))
         }
-        "standinGroupState" => {
-            Ok(Value::any([Value::long(entries(&call.node.memory, group)), Value::long(*SINCE_MS)]))
-        }
+        "standinGroupState" => Ok(Value::any([
+            Value::long(log_length(&call.node.memory, group)),
+            Value::long(*SINCE_MS),
+        ])),
         "standinGroupEntry" => {
-            let at = usize::try_from(call.number(1)? - 1).map_err(|_| call.wrong(1, "above 0"))?;
+            let at =
+                usize::try_from(call.number(1)? - 1).map_err(|_| call.type_error(1, "above 0"))?;
             let logs = call.node.memory.group_logs();
             let entry = logs.get(&group).and_then(|log| log.get(at)).cloned();
-            let entry = entry.ok_or_else(|| call.wrong(1, "the number of an entry"))?;
+            let entry = entry.ok_or_else(|| call.type_error(1, "the number of an entry"))?;
             Ok(Value::any([Value::string(entry.table), entry.change]))
         }
         "standinGroupWrite" => {
@@ -89,11 +93,11 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         }
         "standinGroupAppend" => {
             let (number, table) = (call.number(1)?, call.text(2)?);
-            if number != entries(&call.node.memory, group) + 1 {
+            if number != log_length(&call.node.memory, group) + 1 {
                 return Err(CallError::text("This member has not caught up."));
             }
             let entry = Entry { table, change: call.arg(3).clone() };
-            keep(call.node, group, entry).map(|()| Value::Nothing)
+            persist_and_apply(call.node, group, entry).map(|()| Value::Nothing)
         }
         _ => Err(CallError::Unknown),
     }
@@ -112,21 +116,21 @@ fn members(shared: &Shared, key: &str, group: i64) -> Option<Vec<String>> {
 fn own_members(call: &Call<'_>, key: &str, group: i64) -> Result<Vec<String>, CallError> {
     let members = members(&call.node.shared, key, group);
     let own = members.filter(|all| all.iter().any(|alias| alias == call.node.shared.alias()));
-    own.ok_or_else(|| call.wrong(0, "the id of a Raft group of this node"))
+    own.ok_or_else(|| call.type_error(0, "the id of a Raft group of this node"))
 }
 
-fn entries(memory: &Memory, group: i64) -> i64 {
+fn log_length(memory: &Memory, group: i64) -> i64 {
     let logs = memory.group_logs();
     logs.get(&group).map_or(0, |log| i64::try_from(log.len()).unwrap_or(i64::MAX))
 }
 
 /// Asks all members at once how much they have.
-async fn alive(node: &Arc<Node>, group: i64, members: &[String]) -> Vec<Member> {
+async fn live_members(node: &Arc<Node>, group: i64, members: &[String]) -> Vec<Member> {
     let ask = |alias: &String| {
         let (node, alias) = (Arc::clone(node), alias.clone());
         tokio::spawn(async move {
             let function = FunctionValue::named("standinGroupState");
-            let asked = remote::by_itself(&node, &alias, &function, vec![Value::long(group)]);
+            let asked = remote::run_internal_at(&node, &alias, &function, vec![Value::long(group)]);
             let answer = tokio::time::timeout(SILENCE, asked).await.ok()?.ok()?;
             let numbers = answer.as_vector()?;
             let number = |at| numbers.get(at).as_i64();
@@ -147,7 +151,7 @@ async fn leader(
     group: i64,
     members: &[String],
 ) -> Result<(String, Vec<Member>), CallError> {
-    let alive = alive(node, group, members).await;
+    let alive = live_members(node, group, members).await;
     if alive.len() * 2 <= members.len() {
         return Err(CallError::text(NO_LEADER));
     }
@@ -188,7 +192,7 @@ pub(super) async fn write(call: &Call<'_>, group: i64, entry: Entry) -> Outcome 
         let site = node.address(&leader).await?;
         return Err(CallError::Error(format!("<NotLeader>{site}")));
     }
-    let has = entries(&node.memory, group);
+    let has = log_length(&node.memory, group);
     let current: Vec<&Member> = alive.iter().filter(|member| member.entries == has).collect();
     if current.len() * 2 <= members.len() {
         return Err(CallError::Error(format!(
@@ -197,12 +201,12 @@ pub(super) async fn write(call: &Call<'_>, group: i64, entry: Entry) -> Outcome 
             members.len()
         )));
     }
-    keep(node, group, entry.clone())?;
+    persist_and_apply(node, group, entry.clone())?;
     let function = FunctionValue::named("standinGroupAppend");
     for member in current.into_iter().filter(|member| member.alias != leader) {
         let (table, change) = (Value::string(&entry.table), entry.change.clone());
         let args = vec![Value::long(group), Value::long(has + 1), table, change];
-        if let Err(error) = remote::by_itself(node, &member.alias, &function, args).await {
+        if let Err(error) = remote::run_internal_at(node, &member.alias, &function, args).await {
             // It fetches the entry when it is back.
             node.shared.log.warning(&format!("Raft group {group}, {}: {error:?}", member.alias));
         }
@@ -210,7 +214,7 @@ pub(super) async fn write(call: &Call<'_>, group: i64, entry: Entry) -> Outcome 
     Ok(Value::Nothing)
 }
 
-fn keep(node: &Node, group: i64, entry: Entry) -> Result<(), CallError> {
+fn persist_and_apply(node: &Node, group: i64, entry: Entry) -> Result<(), CallError> {
     stream_files::append(&node.shared, group, &entry).map_err(CallError::Error)?;
     apply(&node.memory, group, entry);
     Ok(())
@@ -233,7 +237,7 @@ pub(super) fn apply(memory: &Memory, group: i64, entry: Entry) {
             drop(shared.table.append(&rows));
             shared.log_number = number;
         }
-        None => drop(tables.insert(entry.table, SharedTable::of_group(rows, group, number))),
+        None => drop(tables.insert(entry.table, SharedTable::for_group(rows, group, number))),
     }
 }
 
@@ -262,20 +266,20 @@ async fn catch_up(node: &Arc<Node>, group: i64) -> Result<(), CallError> {
     let Ok((leader, alive)) = leader(node, group, &members).await else { return Ok(()) };
     let has = |alias: &str| alive.iter().find(|it| it.alias == alias).map_or(0, |it| it.entries);
     let function = FunctionValue::named("standinGroupEntry");
-    while entries(&node.memory, group) < has(&leader) {
+    while log_length(&node.memory, group) < has(&leader) {
         let since = Instant::now();
         let waits = |ms| since.elapsed() < Duration::from_millis(ms);
         while node.shared.faults.millis(Kind::SlowCatchUp).is_some_and(waits) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let next = entries(&node.memory, group) + 1;
+        let next = log_length(&node.memory, group) + 1;
         let args = vec![Value::long(group), Value::long(next)];
-        let answer = remote::by_itself(node, &leader, &function, args).await?;
+        let answer = remote::run_internal_at(node, &leader, &function, args).await?;
         let parts = answer.as_vector().ok_or_else(|| CallError::text("no entry"))?;
         let table = parts.get(0).as_str().unwrap_or_default().to_owned();
         // The leader may have sent it meanwhile.
-        if entries(&node.memory, group) + 1 == next {
-            keep(node, group, Entry { table, change: parts.get(1) })?;
+        if log_length(&node.memory, group) + 1 == next {
+            persist_and_apply(node, group, Entry { table, change: parts.get(1) })?;
         }
     }
     Ok(())

@@ -55,7 +55,7 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "getStreamEngineStat" if call.node.shared.has(Quirk::OrcaGraph) => {
             let mut engines = Rows::new(&[("name", Type::String)]);
             engines.push([text(format!("{}engine", subscriptions::ORCA))]);
-            Ok(Value::dictionary([("ReactiveStreamEngine", engines.done()?)]))
+            Ok(Value::dictionary([("ReactiveStreamEngine", engines.into_outcome()?)]))
         }
         // No engine can be made here, so there is none.
         "getStreamEngineStat" => Ok(Value::dictionary::<String>([])),
@@ -75,11 +75,13 @@ async fn stream_table(call: &mut Call<'_>) -> Outcome {
 }
 
 fn share(call: &Call<'_>, is_persisted: bool) -> Outcome {
-    let Value::Table(table) = call.arg(0).clone() else { return Err(call.wrong(0, "a table")) };
+    let Value::Table(table) = call.arg(0).clone() else {
+        return Err(call.type_error(0, "a table"));
+    };
     let name = call.text(1)?;
     let is_stream = table.name == STREAM;
     if is_persisted && !is_stream {
-        return Err(call.wrong(0, "a stream table"));
+        return Err(call.type_error(0, "a stream table"));
     }
     let owner = call.session.user.clone();
     let mut tables = call.node.memory.tables();
@@ -87,7 +89,7 @@ fn share(call: &Call<'_>, is_persisted: bool) -> Outcome {
         return Err(CallError::Error(format!("The shared table {name} already exists.")));
     }
     if is_persisted {
-        stream_files::keep(&call.node.shared, &name).map_err(CallError::Error)?;
+        stream_files::mark_persisted(&call.node.shared, &name).map_err(CallError::Error)?;
     }
     let (raft_group, log_number) = (None, -1);
     let shared = SharedTable { table, owner, is_stream, is_persisted, raft_group, log_number };
@@ -106,14 +108,14 @@ async fn drop_table(call: &mut Call<'_>) -> Outcome {
         None if call.arg(1).as_bool() == Some(true) => {}
         None => return Err(CallError::Error(format!("Can't find stream table {name}"))),
     }
-    stream_files::forget(shared, &name).map_err(CallError::Error)?;
+    stream_files::remove_persisted(shared, &name).map_err(CallError::Error)?;
     Ok(Value::Nothing)
 }
 
 /// Makes a stream table that a Raft group keeps.
 async fn ha_table(call: &mut Call<'_>) -> Outcome {
     let (group, name) = (call.number(0)?, call.text(2)?);
-    let Value::Table(_) = call.arg(1) else { return Err(call.wrong(1, "a table")) };
+    let Value::Table(_) = call.arg(1) else { return Err(call.type_error(1, "a table")) };
     if call.node.memory.tables().contains_key(&name) {
         return Err(CallError::Error(format!("The shared table {name} already exists.")));
     }
@@ -138,10 +140,10 @@ fn by_name(call: &Call<'_>) -> Outcome {
 }
 
 fn persistence_meta(call: &Call<'_>) -> Outcome {
-    let Value::Table(table) = call.arg(0) else { return Err(call.wrong(0, "a table")) };
+    let Value::Table(table) = call.arg(0) else { return Err(call.type_error(0, "a table")) };
     let tables = call.node.memory.tables();
     let found = tables.get(&table.name).filter(|shared| shared.is_persisted);
-    let Some(shared) = found else { return Err(call.wrong(0, "a persisted stream table")) };
+    let Some(shared) = found else { return Err(call.type_error(0, "a persisted stream table")) };
     Ok(Value::dictionary([
         ("lastLogSeqNum", Value::long(shared.log_number)),
         ("totalSize", Value::count(shared.table.rows())),
@@ -188,13 +190,13 @@ fn stream_tables(call: &Call<'_>) -> Outcome {
         }
     }
     if option != 2 {
-        for name in stream_files::kept(&call.node.shared) {
+        for name in stream_files::persisted_tables(&call.node.shared) {
             if !call.node.memory.tables().contains_key(&name) {
                 rows.push([text(name), Cell::Null, flag(true), Cell::Null, flag(false)]);
             }
         }
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 fn objects(call: &Call<'_>) -> Outcome {
@@ -250,5 +252,5 @@ fn objects(call: &Call<'_>) -> Outcome {
             ]);
         }
     }
-    rows.done()
+    rows.into_outcome()
 }

@@ -4,7 +4,7 @@ use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value, Vector};
 
 use super::memory::{Subscriber, Subscription};
-use super::table::{Rows, int, maybe, text};
+use super::table::{Rows, int, nullable_int, text};
 use super::{By, Call, Function, On, Outcome, f, remote};
 use crate::node::Node;
 use crate::quirks::Quirk;
@@ -62,9 +62,11 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
 /// Keeps Orca's rows (option 0) or all others (option 1) in each table of a dictionary.
 fn filtered(call: &Call<'_>) -> Outcome {
     if !call.node.shared.version.is_at_least(ORCA_SINCE) {
-        return Err(call.not_yet());
+        return Err(call.not_in_this_version());
     }
-    let Value::Dictionary(stat) = call.arg(0) else { return Err(call.wrong(0, "a dictionary")) };
+    let Value::Dictionary(stat) = call.arg(0) else {
+        return Err(call.type_error(0, "a dictionary"));
+    };
     let wants_orca = call.number(1)? == 0;
     let entry = |(key, value): (Value, Value)| {
         let table = value.as_table()?;
@@ -83,7 +85,7 @@ fn publishes(node: &Node) -> bool {
 
 /// The server of a subscription: a node's alias; without one, this node.
 fn server(call: &Call<'_>) -> Result<String, CallError> {
-    let named = call.given(0).filter(|value| value.as_str() != Some(""));
+    let named = call.optional(0).filter(|value| value.as_str() != Some(""));
     if named.is_some() { call.text(0) } else { Ok(call.node.shared.alias().to_owned()) }
 }
 
@@ -104,7 +106,7 @@ async fn topic(
         None if server == shared.alias() => format!("{}:{server}", shared.site.address()),
         None => format!("{}:{server}", call.node.address(server).await?),
     };
-    let shared_out = new && call.given(14).is_some();
+    let shared_out = new && call.optional(14).is_some();
     let node = if shared_out { format!("/{}", shared.alias()) } else { String::new() };
     Ok(format!("{publisher}/{table}/{action}{node}"))
 }
@@ -116,7 +118,7 @@ async fn subscribe(call: &mut Call<'_>) -> Outcome {
     if call.node.memory.subscriptions().iter().any(same) {
         return Err(CallError::Error(format!("The subscription {table}/{action} already exists.")));
     }
-    let raft_group = call.given(14).and_then(Value::as_i64);
+    let raft_group = call.optional(14).and_then(Value::as_i64);
     let site = call.node.shared.site.address();
     let args = vec![Value::string(&table), Value::string(site), Value::string(&action)];
     let function = standin_lang::value::Function::named("standinSubscriber");
@@ -167,7 +169,9 @@ fn streaming_stat(call: &Call<'_>) -> Outcome {
     let Value::Nothing = call.arg(0) else {
         let wanted = call.text(0)?;
         let found = tables.into_iter().find(|(name, _)| *name == wanted);
-        return found.map(|(_, table)| table).ok_or_else(|| call.wrong(0, "the name of a table"));
+        return found
+            .map(|(_, table)| table)
+            .ok_or_else(|| call.type_error(0, "the name of a table"));
     };
     Ok(Value::dictionary(tables))
 }
@@ -183,7 +187,7 @@ fn pub_conns(node: &Node) -> Outcome {
         let table = text(subscriber.table.clone());
         rows.push([text(subscriber.site.clone()), int(10_000_000), int(0), table]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 fn sub_conns(node: &Node) -> Outcome {
@@ -197,7 +201,7 @@ fn sub_conns(node: &Node) -> Outcome {
     for subscription in node.memory.subscriptions().iter() {
         rows.push([text(subscription.server.clone()), int(0)]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 fn pub_tables(node: &Node) -> Outcome {
@@ -211,7 +215,7 @@ fn pub_tables(node: &Node) -> Outcome {
         let actions = text(subscriber.action.clone());
         rows.push([text(subscriber.table.clone()), text(subscriber.site.clone()), int(0), actions]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
 fn persist_workers(node: &Node) -> Outcome {
@@ -249,8 +253,8 @@ fn sub_workers(node: &Node) -> Outcome {
     for subscription in node.memory.subscriptions().iter() {
         let topic = text(subscription.topic.clone());
         let counts = [int(10_000_000), int(0), int(0), int(-1), int(0), int(-1), Cell::Null];
-        let group = maybe(subscription.raft_group.or(ordinary));
+        let group = nullable_int(subscription.raft_group.or(ordinary));
         rows.push([int(0), topic, text("tcp")].into_iter().chain(counts).chain([group]));
     }
-    rows.done()
+    rows.into_outcome()
 }

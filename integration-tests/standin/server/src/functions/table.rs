@@ -28,7 +28,7 @@ impl Rows {
         Table::new(self.columns).map_err(|error| CallError::Error(error.to_string()))
     }
 
-    pub(super) fn done(self) -> Outcome {
+    pub(super) fn into_outcome(self) -> Outcome {
         self.table().map(Value::Table)
     }
 }
@@ -51,6 +51,6 @@ pub(super) fn flag(flag: bool) -> Cell {
     Cell::bool(flag)
 }
 
-pub(super) fn maybe(number: Option<i64>) -> Cell {
+pub(super) fn nullable_int(number: Option<i64>) -> Cell {
     number.map_or(Cell::Null, Cell::Int)
 }

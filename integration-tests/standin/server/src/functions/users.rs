@@ -91,7 +91,7 @@ fn with_salt(salt: &str, password: &str) -> String {
     format!("{salt}${}", HEXLOWER.encode(&sum))
 }
 
-fn fits(secret: &str, password: &str) -> bool {
+fn password_matches(secret: &str, password: &str) -> bool {
     let salt = secret.split_once('$').map_or("", |(salt, _)| salt);
     with_salt(salt, password) == secret
 }
@@ -130,16 +130,16 @@ pub(crate) async fn login(
         )));
     }
     let user = node.user(name).await?;
-    let Some(user) = user.filter(|user| fits(&user.secret, password)) else {
+    let Some(user) = user.filter(|user| password_matches(&user.secret, password)) else {
         // Not the server's words: tests count how often a wrong password is tried.
         let shown: String = name.chars().filter(char::is_ascii_graphic).take(64).collect();
         shared.log.warning(&format!("standin: failed login of {shown}"));
         if locks {
-            node.sessions.wrong_password(&who, &lock);
+            node.sessions.record_failed_login(&who, &lock);
         }
         return Err(CallError::text(WRONG));
     };
-    node.sessions.right_password(&who);
+    node.sessions.record_successful_login(&who);
     name.clone_into(&mut session.user);
     session.admin = user.admin;
     session.rights = user.grants;
@@ -151,15 +151,17 @@ async fn change(node: &Node, command: Command) -> Outcome {
     Ok(Value::Nothing)
 }
 
-async fn require(node: &Node, name: &str) -> Result<User, CallError> {
+async fn require_user(node: &Node, name: &str) -> Result<User, CallError> {
     let user = node.user(name).await?;
     user.ok_or_else(|| CallError::Error(format!("The user {name} does not exist.")))
 }
 
 async fn users(node: &Node) -> Result<Vec<(String, User)>, CallError> {
     let users = match &node.brain {
-        Brain::Controller(engine) => engine.look(|m, _| m.controller.meta().users.clone()).await,
-        Brain::Member(engine) => engine.look(|m, _| m.member.users().clone()).await,
+        Brain::Controller(engine) => {
+            engine.with_machine(|m, _| m.controller.meta().users.clone()).await
+        }
+        Brain::Member(engine) => engine.with_machine(|m, _| m.member.users().clone()).await,
     };
     Ok(users.map_err(CallError::Error)?.into_iter().collect())
 }
@@ -174,8 +176,8 @@ async fn grant(call: &Call<'_>) -> Outcome {
     let name = call.text(0)?;
     // The access types are names of constants; scripts here give them as strings too.
     let access = call.text(1)?;
-    let objects = if call.given(2).is_some() { call.texts(2)? } else { vec![String::new()] };
-    let mut user = require(call.node, &name).await?;
+    let objects = if call.optional(2).is_some() { call.texts(2)? } else { vec![String::new()] };
+    let mut user = require_user(call.node, &name).await?;
     for object in objects {
         let right = right(&access, &object);
         if call.name == "grant" {
@@ -193,7 +195,7 @@ async fn access(call: &Call<'_>) -> Outcome {
         let text = "Only master or single mode supports function getUserAccess";
         return Err(CallError::text(text));
     }
-    let wanted = match call.given(0) {
+    let wanted = match call.optional(0) {
         None => vec![call.session.user.clone()],
         Some(_) => call.texts(0)?,
     };
@@ -204,14 +206,14 @@ async fn access(call: &Call<'_>) -> Outcome {
         ("rights", Type::String),
     ]);
     for name in wanted {
-        let user = require(call.node, &name).await?;
+        let user = require_user(call.node, &name).await?;
         let rights: Vec<String> = user.grants.into_iter().collect();
         rows.push([text(name), text(""), flag(user.admin), text(rights.join(","))]);
     }
-    rows.done()
+    rows.into_outcome()
 }
 
-fn holds(session: &Session, access: &[&str], objects: &[&str]) -> bool {
+fn has_right(session: &Session, access: &[&str], objects: &[&str]) -> bool {
     session.admin
         || access.iter().any(|access| {
             session.rights.contains(*access)
@@ -219,21 +221,25 @@ fn holds(session: &Session, access: &[&str], objects: &[&str]) -> bool {
         })
 }
 
-fn refused(session: &Session, access: &str, object: &str) -> CallError {
+fn access_denied(session: &Session, access: &str, object: &str) -> CallError {
     let user = if session.user.is_empty() { "guest" } else { &session.user };
     CallError::Error(format!("Not granted to {access} {object}: the user {user}."))
 }
 
-pub(super) fn may(call: &Call<'_>, access: &str, database: &str) -> Result<(), CallError> {
+pub(super) fn check_database_access(
+    call: &Call<'_>,
+    access: &str,
+    database: &str,
+) -> Result<(), CallError> {
     let all = [access, "DB_OWNER", "DB_MANAGE"];
-    match holds(call.session, &all, &[database, "*"]) {
+    match has_right(call.session, &all, &[database, "*"]) {
         true => Ok(()),
-        false => Err(refused(call.session, access, database)),
+        false => Err(access_denied(call.session, access, database)),
     }
 }
 
 /// Does this session have any right to a database?
-pub(super) fn knows_of(session: &Session, database: &str) -> bool {
+pub(super) fn has_any_right(session: &Session, database: &str) -> bool {
     const ANY: [&str; 8] = [
         "DB_OWNER",
         "DB_MANAGE",
@@ -244,7 +250,7 @@ pub(super) fn knows_of(session: &Session, database: &str) -> bool {
         "DBOBJ_CREATE",
         "DBOBJ_DELETE",
     ];
-    holds(session, &ANY, &[database, "*"])
+    has_right(session, &ANY, &[database, "*"])
 }
 
 fn objects_of(handle: &TableHandle) -> [String; 3] {
@@ -253,7 +259,7 @@ fn objects_of(handle: &TableHandle) -> [String; 3] {
 }
 
 /// Checks that this session may change the rows of a table.
-pub(super) fn may_table(
+pub(super) fn check_table_write(
     call: &Call<'_>,
     access: &str,
     handle: &TableHandle,
@@ -261,20 +267,20 @@ pub(super) fn may_table(
     let objects = objects_of(handle);
     let objects: Vec<&str> = objects.iter().map(String::as_str).collect();
     let all = [access, "TABLE_WRITE", "DB_WRITE", "DB_OWNER", "DB_MANAGE"];
-    match holds(call.session, &all, &objects) {
+    match has_right(call.session, &all, &objects) {
         true => Ok(()),
-        false => Err(refused(call.session, access, &objects.join(" or "))),
+        false => Err(access_denied(call.session, access, &objects.join(" or "))),
     }
 }
 
 /// Checks that this session may read the rows of a table.
-pub(super) fn may_read(session: &Session, handle: &TableHandle) -> Result<(), CallError> {
+pub(super) fn check_table_read(session: &Session, handle: &TableHandle) -> Result<(), CallError> {
     let objects = objects_of(handle);
     let objects: Vec<&str> = objects.iter().map(String::as_str).collect();
     let all = ["TABLE_READ", "DB_READ", "DB_OWNER", "DB_MANAGE"];
-    match holds(session, &all, &objects) {
+    match has_right(session, &all, &objects) {
         true => Ok(()),
-        false => Err(refused(session, "TABLE_READ", &objects.join(" or "))),
+        false => Err(access_denied(session, "TABLE_READ", &objects.join(" or "))),
     }
 }
 
@@ -285,8 +291,8 @@ mod tests {
     #[test]
     fn a_digest_fits_its_password_and_hides_it() {
         let secret = digest("pass:word");
-        assert!(fits(&secret, "pass:word"));
-        assert!(!fits(&secret, "password"));
+        assert!(password_matches(&secret, "pass:word"));
+        assert!(!password_matches(&secret, "password"));
         assert!(!secret.contains("word"));
         assert_ne!(secret, digest("pass:word"));
     }

@@ -46,7 +46,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Line {
-    fn is_over(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.queue.is_closed() || locked(&self.waiting).is_none()
     }
 }
@@ -58,14 +58,14 @@ impl Peers {
     }
 
     /// Sends a request to a node and waits for its response.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         address: &str,
         question: Question,
         limit: Duration,
     ) -> Result<Response, CallError> {
         let asked = async {
-            let line = self.line(address).await?;
+            let line = self.connection(address).await?;
             let id = self.next.fetch_add(1, Ordering::Relaxed);
             let frame = encode(&Frame::Ask { id, question }).map_err(|_| CallError::Gone)?;
             let (sender, receiver) = oneshot::channel();
@@ -83,16 +83,16 @@ impl Peers {
     }
 
     /// Sends a message of the controllers' log replication, which may get lost.
-    pub(crate) async fn tell(&self, address: &str, from: Alias, message: raft::Message) {
+    pub(crate) async fn send_raft(&self, address: &str, from: Alias, message: raft::Message) {
         let Ok(frame) = encode(&Frame::Raft { from, message }) else { return };
-        if let Ok(line) = self.line(address).await {
+        if let Ok(line) = self.connection(address).await {
             // A full queue means a peer that hangs: dropping is what a network would do.
             drop(line.queue.try_send(frame));
         }
     }
 
-    async fn line(&self, address: &str) -> Result<Arc<Line>, CallError> {
-        if let Some(line) = locked(&self.lines).get(address).filter(|line| !line.is_over()) {
+    async fn connection(&self, address: &str) -> Result<Arc<Line>, CallError> {
+        if let Some(line) = locked(&self.lines).get(address).filter(|line| !line.is_closed()) {
             return Ok(Arc::clone(line));
         }
         let connected = tokio::time::timeout(CONNECT, TcpStream::connect(address)).await;
@@ -105,7 +105,7 @@ impl Peers {
         drop(stream.set_nodelay(true));
         let line = Arc::new(open(stream, self.preface));
         let mut lines = locked(&self.lines);
-        lines.retain(|_, line| !line.is_over());
+        lines.retain(|_, line| !line.is_closed());
         lines.insert(address.to_owned(), Arc::clone(&line));
         Ok(line)
     }

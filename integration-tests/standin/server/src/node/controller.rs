@@ -48,7 +48,7 @@ impl ControllerMachine {
             // One task per controller keeps the messages in order.
             shared.clone().runtime.spawn(async move {
                 while let Some(message) = messages.recv().await {
-                    shared.peers.tell(&address, shared.alias().to_owned(), message).await;
+                    shared.peers.send_raft(&address, shared.alias().to_owned(), message).await;
                 }
             });
         }
@@ -81,7 +81,7 @@ impl ControllerMachine {
             }
             Action::Reply { request, answer } => self.engine.waiters.answer(request, answer),
             Action::Order { token, to, order } => self.order(token, &to, order),
-            Action::Notice(notice) => self.notice(&notice),
+            Action::Notice(notice) => self.log_event(&notice),
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl ControllerMachine {
         });
     }
 
-    fn notice(&mut self, notice: &Notice) {
+    fn log_event(&mut self, notice: &Notice) {
         let (log, alias) = (&self.shared.log, self.shared.alias().to_owned());
         match notice {
             Notice::Following { .. } | Notice::Leading { .. } if !self.shared.ha => {}
@@ -162,7 +162,7 @@ impl ControllerMachine {
 impl Machine for ControllerMachine {
     type Input = Input;
 
-    fn turn(&mut self, now: Millis, input: Option<Input>) -> Result<(), store::Error> {
+    fn step(&mut self, now: Millis, input: Option<Input>) -> Result<(), store::Error> {
         let mut actions = Vec::new();
         if input.is_none() && self.controller.is_leader(now) {
             actions.extend(self.flap(now));
@@ -174,8 +174,8 @@ impl Machine for ControllerMachine {
         Ok(())
     }
 
-    fn wakeup(&self) -> Millis {
-        self.controller.wakeup()
+    fn next_wakeup(&self) -> Millis {
+        self.controller.next_wakeup()
     }
 }
 
@@ -189,7 +189,7 @@ async fn send_order(shared: &Shared, address: &str, order: Order) -> Result<Answ
         | Order::Recover { .. }
         | Order::Delete { .. } => Duration::from_millis(shared.timing.heartbeat_timeout_ms),
     };
-    match shared.peers.ask(address, Question::Order(order), limit).await {
+    match shared.peers.request(address, Question::Order(order), limit).await {
         Ok(Response::Answer(answer)) => Ok(answer),
         Ok(Response::Yes | Response::Value(_)) => Err("an answer to something else".to_owned()),
         Err(error) => Err(format!("{address}: {error:?}")),

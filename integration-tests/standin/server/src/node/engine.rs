@@ -19,10 +19,10 @@ pub(crate) trait Machine: Send + 'static {
     type Input: Send + 'static;
 
     /// Takes an event, or the passing of time, and does what follows.
-    fn turn(&mut self, now: Millis, input: Option<Self::Input>) -> Result<(), store::Error>;
+    fn step(&mut self, now: Millis, input: Option<Self::Input>) -> Result<(), store::Error>;
 
     /// When it wants to be called without an event.
-    fn wakeup(&self) -> Millis;
+    fn next_wakeup(&self) -> Millis;
 }
 
 type Look<M> = Box<dyn FnOnce(&mut M, Millis) -> Result<(), store::Error> + Send>;
@@ -47,7 +47,7 @@ impl Waiters {
         }
     }
 
-    fn open(&self) -> (RequestId, oneshot::Receiver<Answer>) {
+    fn register(&self) -> (RequestId, oneshot::Receiver<Answer>) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.locked().insert(id, sender);
@@ -119,7 +119,7 @@ impl<M: Machine> Engine<M> {
 
     /// Gives it an event that has an answer.
     pub(crate) async fn request(&self, make: impl FnOnce(RequestId) -> M::Input) -> Answer {
-        let (id, receiver) = self.waiters.open();
+        let (id, receiver) = self.waiters.register();
         if self.queue.send(Command::Input(make(id))).is_err() {
             return Answer::Failed(OVER.to_owned());
         }
@@ -127,7 +127,7 @@ impl<M: Machine> Engine<M> {
     }
 
     /// Runs a closure on the state machine.
-    pub(crate) async fn look<R: Send + 'static>(
+    pub(crate) async fn with_machine<R: Send + 'static>(
         &self,
         look: impl FnOnce(&mut M, Millis) -> R + Send + 'static,
     ) -> Result<R, String> {
@@ -149,13 +149,13 @@ fn run<M: Machine>(
 ) -> Result<(), store::Error> {
     loop {
         let now = clock.now();
-        let wakeup = machine.wakeup();
+        let wakeup = machine.next_wakeup();
         if wakeup <= now {
-            machine.turn(now, None)?;
+            machine.step(now, None)?;
         }
-        let left = machine.wakeup().saturating_sub(clock.now()).min(60_000);
+        let left = machine.next_wakeup().saturating_sub(clock.now()).min(60_000);
         match commands.recv_timeout(Duration::from_millis(left)) {
-            Ok(Command::Input(input)) => machine.turn(clock.now(), Some(input))?,
+            Ok(Command::Input(input)) => machine.step(clock.now(), Some(input))?,
             Ok(Command::Look(look)) => look(machine, clock.now())?,
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             Err(mpsc::RecvTimeoutError::Disconnected) => return Ok(()),

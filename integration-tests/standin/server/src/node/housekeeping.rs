@@ -27,7 +27,7 @@ pub(crate) fn start(node: &Arc<Node>, left: Vec<PathBuf>) {
     }
     tokio::spawn(tick(Arc::clone(node)));
     if matches!(node.shared.role, Role::DataNode | Role::ComputeNode) {
-        tokio::spawn(first_steps(Arc::clone(node), left));
+        tokio::spawn(finish_startup(Arc::clone(node), left));
         tokio::spawn(stream_groups::follow(Arc::clone(node)));
         tokio::spawn(watch_agent(Arc::clone(node)));
     }
@@ -57,7 +57,7 @@ async fn tick(node: Arc<Node>) {
                     store.collect_redo();
                 }
             };
-            if engine.look(collect).await.is_err() {
+            if engine.with_machine(collect).await.is_err() {
                 return;
             }
         }
@@ -67,7 +67,7 @@ async fn tick(node: Arc<Node>) {
 
 /// Once the node answers: the startup script, then the last marker of a start, then the script for after it; and
 /// what became of the last run's inserts.
-async fn first_steps(node: Arc<Node>, left: Vec<PathBuf>) {
+async fn finish_startup(node: Arc<Node>, left: Vec<PathBuf>) {
     while !node.is_ready().await {
         tokio::time::sleep(SOON).await;
     }
@@ -83,10 +83,10 @@ pub(crate) fn stats(node: &Node) -> NodeStats {
         node.shared.setting(key).and_then(|text| text.parse().ok()).unwrap_or(default)
     };
     let gigabytes = node.shared.setting("maxMemSize").and_then(|text| text.parse().ok());
-    let (disk_capacity, disk_free) = disk(&node.shared.places.home);
+    let (disk_capacity, disk_free) = disk_usage(&node.shared.places.home);
     NodeStats {
         connections: u32::try_from(node.sessions.count()).unwrap_or(u32::MAX),
-        memory: memory(),
+        memory: resident_bytes(),
         connections_max: number("maxConnections", 512),
         memory_max_gb: gigabytes.unwrap_or(8.0),
         workers: number("workerNum", 4),
@@ -97,7 +97,7 @@ pub(crate) fn stats(node: &Node) -> NodeStats {
 }
 
 /// Resident memory of this process, in bytes.
-fn memory() -> u64 {
+fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kilobytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
@@ -105,7 +105,7 @@ fn memory() -> u64 {
 }
 
 /// Size and free bytes of the disk that holds a folder.
-fn disk(folder: &std::path::Path) -> (u64, u64) {
+fn disk_usage(folder: &std::path::Path) -> (u64, u64) {
     match rustix::fs::statvfs(folder) {
         Ok(found) => (found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize),
         Err(_) => (0, 0),

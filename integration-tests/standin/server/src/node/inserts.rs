@@ -53,13 +53,13 @@ pub(crate) fn begin(home: &Path, insert: &Insert) -> io::Result<()> {
 }
 
 /// Called when the client was answered, or there is nothing to answer for.
-pub(crate) fn forget(home: &Path, tid: u64) {
+pub(crate) fn discard(home: &Path, tid: u64) {
     // Nothing depends on it but a test's judgement, and that would only be more cautious.
     drop(fs::remove_file(path_of(home, tid)));
 }
 
 /// The insert was applied and its client was not answered.
-pub(crate) fn record(home: &Path, tid: u64) -> io::Result<()> {
+pub(crate) fn record_unanswered(home: &Path, tid: u64) -> io::Result<()> {
     let path = path_of(home, tid);
     let mut line = fs::read(&path)?;
     line.push(b'\n');
@@ -93,11 +93,11 @@ pub(crate) async fn settle(node: &Node, inserts: Vec<PathBuf>) {
             }
         };
         if outcome {
-            if let Err(error) = record(&home, insert.tid) {
+            if let Err(error) = record_unanswered(&home, insert.tid) {
                 node.shared.log.error(&format!("standin-applied-not-answered: {error}"));
             }
         } else {
-            forget(&home, insert.tid);
+            discard(&home, insert.tid);
         }
     }
 }

@@ -30,7 +30,7 @@ impl Level {
     const ALL: [(Self, &'static str); 3] =
         [(Self::Info, "INFO"), (Self::Warning, "WARNING"), (Self::Error, "ERROR")];
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         Self::ALL.iter().find(|(level, _)| *level == self).map_or("", |(_, word)| word)
     }
 }
@@ -51,7 +51,7 @@ impl Log {
     }
 
     /// Writes only what `logLevel` keeps from here on.
-    pub(crate) fn keeping(self, setting: Option<&String>) -> Self {
+    pub(crate) fn with_level(self, setting: Option<&String>) -> Self {
         let wanted = |(_, word): &&(Level, &str)| setting.is_some_and(|it| it == word);
         let level = Level::ALL.iter().find(wanted).map_or(self.level, |(level, _)| *level);
         Self { level, ..self }
@@ -77,7 +77,7 @@ impl Log {
             return;
         }
         let text = text.replace('\n', " ");
-        let line = line(&jiff::Zoned::now(), self.names_threads, level.word(), &text);
+        let line = line(&jiff::Zoned::now(), self.names_threads, level.as_str(), &text);
         // A full disk must not take the node down, nor an output that nobody reads.
         if self.to_output {
             drop(io::stdout().write_all(line.as_bytes()));

@@ -85,7 +85,7 @@ impl MemberMachine {
                     super::start::log_complete(&self.shared);
                 }
             }
-            Action::ViewChanged => self.keep_users(),
+            Action::ViewChanged => self.persist_users(),
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl MemberMachine {
                     tokio::time::sleep(limit).await;
                     Err(CallError::Timeout)
                 }
-                Some(address) => shared.peers.ask(&address, question, limit).await,
+                Some(address) => shared.peers.request(&address, question, limit).await,
                 None => Err(CallError::Gone),
             };
             let result = result.and_then(|response| match response {
@@ -139,7 +139,7 @@ impl MemberMachine {
     }
 
     /// Users also go to `sysmgmt`, as on a real node; they are read from the leader.
-    fn keep_users(&self) {
+    fn persist_users(&self) {
         let path = self.shared.places.own.join("sysmgmt/aclCheckPoint.meta");
         let names: Vec<&String> = self.member.users().keys().collect();
         let made = path.parent().map(std::fs::create_dir_all);
@@ -172,14 +172,14 @@ fn hide(record: &mut Record, condition: &str) {
 impl Machine for MemberMachine {
     type Input = Input;
 
-    fn turn(&mut self, now: Millis, input: Option<Input>) -> Result<(), store::Error> {
+    fn step(&mut self, now: Millis, input: Option<Input>) -> Result<(), store::Error> {
         for action in self.member.step(now, input.unwrap_or(Input::Tick)) {
             self.act(action)?;
         }
         Ok(())
     }
 
-    fn wakeup(&self) -> Millis {
-        self.member.wakeup()
+    fn next_wakeup(&self) -> Millis {
+        self.member.next_wakeup()
     }
 }

@@ -89,9 +89,9 @@ impl Node {
     pub(crate) async fn cluster(&self) -> Result<ClusterConfig, CallError> {
         let found = match &self.brain {
             Brain::Controller(engine) => {
-                engine.look(|m, _| m.controller.meta().config.clone()).await
+                engine.with_machine(|m, _| m.controller.meta().config.clone()).await
             }
-            Brain::Member(engine) => engine.look(|m, _| m.member.config().clone()).await,
+            Brain::Member(engine) => engine.with_machine(|m, _| m.member.config().clone()).await,
         };
         found.map_err(CallError::Error)
     }
@@ -105,14 +105,14 @@ impl Node {
                     let users = &m.controller.meta().users;
                     (!users.is_empty()).then(|| users.get(&name).cloned())
                 };
-                engine.look(find).await
+                engine.with_machine(find).await
             }
             Brain::Member(engine) => {
                 let find = move |m: &mut MemberMachine, _| {
                     let users = m.member.users();
                     (!users.is_empty()).then(|| users.get(&name).cloned())
                 };
-                engine.look(find).await
+                engine.with_machine(find).await
             }
         };
         found.map_err(CallError::Error)?.ok_or_else(|| self.not_ready("login"))
@@ -133,9 +133,9 @@ impl Node {
     pub(crate) async fn leader(&self) -> Result<Alias, CallError> {
         let known = match &self.brain {
             Brain::Controller(engine) => {
-                engine.look(|m, _| m.controller.raft().leader().cloned()).await
+                engine.with_machine(|m, _| m.controller.raft().leader().cloned()).await
             }
-            Brain::Member(engine) => engine.look(|m, _| m.member.leader().cloned()).await,
+            Brain::Member(engine) => engine.with_machine(|m, _| m.member.leader().cloned()).await,
         };
         if let Some(leader) = known.map_err(CallError::Error)? {
             return Ok(leader);
@@ -143,7 +143,7 @@ impl Node {
         if let Brain::Member(engine) = &self.brain {
             // Any question makes the node look for the leader.
             self.ask_leader(Ask::Database { path: String::new() }).await?;
-            let leader = engine.look(|m, _| m.member.leader().cloned()).await;
+            let leader = engine.with_machine(|m, _| m.member.leader().cloned()).await;
             return leader.map_err(CallError::Error)?.ok_or_else(|| self.not_leader(None));
         }
         Err(self.not_leader(None))
@@ -182,7 +182,7 @@ impl Node {
                     let led = m.controller.raft().leader().is_some();
                     m.controller.is_initialized(now) || (led && !m.controller.is_leader(now))
                 };
-                engine.look(look).await.unwrap_or(false)
+                engine.with_machine(look).await.unwrap_or(false)
             }
             Brain::Member(_) => self.ready.load(Ordering::Acquire),
         }

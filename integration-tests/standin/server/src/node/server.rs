@@ -56,7 +56,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener) {
                 let node = Arc::clone(&node);
                 tokio::spawn(async move {
                     // A client that breaks the protocol is only disconnected.
-                    drop(connection(node, stream, remote).await);
+                    drop(handle_connection(node, stream, remote).await);
                 });
             }
             Err(error) => {
@@ -67,7 +67,11 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener) {
     }
 }
 
-async fn connection(node: Arc<Node>, stream: TcpStream, remote: SocketAddr) -> Result<(), Error> {
+async fn handle_connection(
+    node: Arc<Node>,
+    stream: TcpStream,
+    remote: SocketAddr,
+) -> Result<(), Error> {
     stream.set_nodelay(true)?;
     let mut stream = BufReader::new(stream);
     let first = stream.fill_buf().await?.first().copied();
@@ -76,7 +80,7 @@ async fn connection(node: Arc<Node>, stream: TcpStream, remote: SocketAddr) -> R
         let mut theirs = [0; PREFACE_LEN];
         stream.read_exact(&mut theirs).await?;
         if theirs == own {
-            peer(&node, stream).await?;
+            serve_peer(&node, stream).await?;
         } else {
             node.shared
                 .log
@@ -89,12 +93,12 @@ async fn connection(node: Arc<Node>, stream: TcpStream, remote: SocketAddr) -> R
         return Ok(());
     }
     let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
-    let outcome = client(&node, stream, remote, number).await;
-    node.sessions.closed(number);
+    let outcome = serve_client(&node, stream, remote, number).await;
+    node.sessions.unregister(number);
     outcome
 }
 
-async fn client(
+async fn serve_client(
     node: &Arc<Node>,
     mut stream: BufReader<TcpStream>,
     remote: SocketAddr,
@@ -102,21 +106,21 @@ async fn client(
 ) -> Result<(), Error> {
     let mut session =
         Session::new(rand::rng().random_range(100_000_000..4_000_000_000_u64).to_string());
-    node.sessions.opened(
+    node.sessions.register(
         number,
         Connection { remote, session: session.id.clone(), user: "guest".to_owned(), running: None },
     );
     let caller = Caller::new(Arc::clone(node), remote);
     let limits = Limits::default();
     while let Some(request) = Request::read(&mut stream, &limits).await? {
-        hang_if_told(node, true).await;
+        hang_if_faulted(node, true).await;
         let (wants_reply, api2) = (request.wants_reply(), request.api2);
         let (clear, client) =
             (request.flags.has(standin_lang::wire::Flags::CLEAR_MEMORY), request.client_id.clone());
         session.request = client.zip(request.seq_no);
         let what = describe(&request.body);
         node.sessions.update(number, |c| c.running = Some((what, local_ms())));
-        let outcome = answer(&caller, &mut session, request.body).await;
+        let outcome = handle_request(&caller, &mut session, request.body).await;
         node.sessions.update(number, |c| {
             c.running = None;
             c.user = if session.user.is_empty() { "guest".into() } else { session.user.clone() };
@@ -142,8 +146,8 @@ fn settle_inserts(node: &Node, caller: &Caller, told: bool) {
     let home = &node.shared.places.own;
     for tid in caller.take_inserts() {
         if told {
-            inserts::forget(home, tid);
-        } else if let Err(error) = inserts::record(home, tid) {
+            inserts::discard(home, tid);
+        } else if let Err(error) = inserts::record_unanswered(home, tid) {
             node.shared.log.error(&format!("standin-applied-not-answered: {error}"));
         }
     }
@@ -163,11 +167,11 @@ fn describe(body: &Body) -> String {
 }
 
 /// A guest where clients must log in.
-fn is_kept_out(node: &Node, session: &Session) -> bool {
+fn needs_login(node: &Node, session: &Session) -> bool {
     session.user.is_empty() && node.shared.is_on("enableClientAuth")
 }
 
-async fn answer(
+async fn handle_request(
     caller: &Caller,
     session: &mut Session,
     body: Body,
@@ -189,9 +193,9 @@ async fn answer(
             "<DataNodeNotAvail>Cannot accept new task <{}> during a graceful shutdown of the server.RefId: S00005",
             describe(&body)
         )),
-        Body::Script(_) if is_kept_out(node, session) => Err(LOGIN_REQUIRED.to_owned()),
+        Body::Script(_) if needs_login(node, session) => Err(LOGIN_REQUIRED.to_owned()),
         Body::Function { name, .. }
-            if is_kept_out(node, session) && !FOR_GUESTS.contains(&name.as_str()) =>
+            if needs_login(node, session) && !FOR_GUESTS.contains(&name.as_str()) =>
         {
             Err(LOGIN_REQUIRED.to_owned())
         }
@@ -208,7 +212,7 @@ async fn answer(
 }
 
 /// The fault that leaves everybody, or clients only, without an answer.
-async fn hang_if_told(node: &Node, is_client: bool) {
+async fn hang_if_faulted(node: &Node, is_client: bool) {
     while let Some(whom) = node.shared.faults.get(Kind::Hang) {
         if whom == "client" && !is_client {
             return;
@@ -217,7 +221,7 @@ async fn hang_if_told(node: &Node, is_client: bool) {
     }
 }
 
-async fn peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<(), Error> {
+async fn serve_peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<(), Error> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let (answers, mut queue) = mpsc::channel::<Frame>(1_024);
     let writing = tokio::spawn(async move {
@@ -228,7 +232,7 @@ async fn peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<(), Erro
         }
     });
     while let Some(frame) = read_frame(&mut reader).await? {
-        hang_if_told(node, false).await;
+        hang_if_faulted(node, false).await;
         match frame {
             Frame::Raft { from, message } => {
                 if let Brain::Controller(engine) = &node.brain {
@@ -239,7 +243,7 @@ async fn peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<(), Erro
                 let (node, answers) = (Arc::clone(node), answers.clone());
                 tokio::spawn(async move {
                     let response = respond(&node, question).await;
-                    hang_if_told(&node, false).await;
+                    hang_if_faulted(&node, false).await;
                     drop(answers.send(Frame::Answer { id, response }).await);
                 });
             }
@@ -257,7 +261,7 @@ async fn respond(node: &Arc<Node>, question: Question) -> Response {
         }
         Question::Ping => Response::Yes,
         Question::Shutdown => {
-            node.shared.ask_to_stop();
+            node.shared.request_stop();
             Response::Yes
         }
         Question::Ask(ask) => {
@@ -267,12 +271,12 @@ async fn respond(node: &Arc<Node>, question: Question) -> Response {
             let input = |request| controller::Input::Ask { request, ask };
             Response::Answer(engine.request(input).await)
         }
-        Question::Order(order) => Response::Answer(obey(node, order).await),
+        Question::Order(order) => Response::Answer(execute_order(node, order).await),
         Question::Run(run) => Response::Value(remote::run_here(node, run).await),
     }
 }
 
-async fn obey(node: &Arc<Node>, order: Order) -> Answer {
+async fn execute_order(node: &Arc<Node>, order: Order) -> Answer {
     let Brain::Member(engine) = &node.brain else {
         return Answer::Failed("a controller takes no orders".to_owned());
     };

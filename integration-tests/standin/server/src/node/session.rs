@@ -48,11 +48,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Sessions {
-    pub(crate) fn opened(&self, number: u64, connection: Connection) {
+    pub(crate) fn register(&self, number: u64, connection: Connection) {
         locked(&self.open).insert(number, connection);
     }
 
-    pub(crate) fn closed(&self, number: u64) {
+    pub(crate) fn unregister(&self, number: u64) {
         locked(&self.open).remove(&number);
     }
 
@@ -83,7 +83,7 @@ impl Sessions {
         wrong.get(who).and_then(|w| w.locked_at).is_some_and(|at| at.elapsed() < lock.time)
     }
 
-    pub(crate) fn wrong_password(&self, who: &Who, lock: &Lock) {
+    pub(crate) fn record_failed_login(&self, who: &Who, lock: &Lock) {
         let mut wrong = locked(&self.wrong);
         let wrong = wrong.entry(who.clone()).or_default();
         wrong.times.retain(|at| at.elapsed() < lock.time);
@@ -94,7 +94,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn right_password(&self, who: &Who) {
+    pub(crate) fn record_successful_login(&self, who: &Who) {
         locked(&self.wrong).remove(who);
     }
 }

@@ -79,7 +79,7 @@ impl Shared {
             version,
             trailer,
             license,
-            faults: Faults::of(&places.own),
+            faults: Faults::for_home(&places.own),
             places,
             log,
             scale,
@@ -133,17 +133,17 @@ impl Shared {
     }
 
     /// Asks the node to stop, like the signal does.
-    pub(crate) fn ask_to_stop(&self) {
+    pub(crate) fn request_stop(&self) {
         self.stop.notify_one();
     }
 
     /// Waits until somebody asks the node to stop.
-    pub(crate) async fn asked_to_stop(&self) {
+    pub(crate) async fn stop_requested(&self) {
         self.stop.notified().await;
     }
 
     /// From now on nothing new is begun.
-    pub(crate) fn begin_to_stop(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.stopping.store(true, Ordering::Release);
     }
 

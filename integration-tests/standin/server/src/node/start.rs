@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 pub(crate) use self::configured::effective;
-use self::configured::{configure, places, timing};
+use self::configured::{configure, node_paths, timing};
 use self::machines::{start_controller, start_member};
 use self::refusals::{check_cache_sizes, check_init_script, check_license, refuse_by_fault};
 use super::Node;
@@ -71,8 +71,8 @@ async fn start_logged(
     ));
     let version: Version = trailer.version.parse()?;
     let configured = configure(options, &work)?;
-    let log = log.keeping(configured.settings.get("logLevel"));
-    let places = places(options, &configured, work)?;
+    let log = log.with_level(configured.settings.get("logLevel"));
+    let places = node_paths(options, &configured, work)?;
     refuse_by_fault(&places.own, &version)?;
     check_cache_sizes(options.mode, &configured.settings, &version)?;
     let license = check_license(&places.server, &version, configured.files.as_ref())?;

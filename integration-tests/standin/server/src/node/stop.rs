@@ -30,7 +30,7 @@ pub(crate) fn die() {
 }
 
 /// Runs until the node is asked to stop and has stopped, or cannot go on.
-pub(crate) async fn run_to_the_end(started: Started) -> std::io::Result<ExitCode> {
+pub(crate) async fn run_until_exit(started: Started) -> std::io::Result<ExitCode> {
     let Started { node, mut failed } = started;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -38,7 +38,7 @@ pub(crate) async fn run_to_the_end(started: Started) -> std::io::Result<ExitCode
         let error = tokio::select! {
             _ = terminate.recv() => None,
             _ = interrupt.recv() => None,
-            () = node.shared.asked_to_stop() => None,
+            () = node.shared.stop_requested() => None,
             error = failed.recv() => error,
         };
         if let Some(error) = error {
@@ -47,7 +47,7 @@ pub(crate) async fn run_to_the_end(started: Started) -> std::io::Result<ExitCode
         node.shared.log.info("Received signal 15");
         if node.shared.faults.get(Kind::IgnoreSigterm).is_some() {
             node.shared.log.warning("The fault ignore_sigterm keeps this node from stopping.");
-        } else if !ends(&node).await {
+        } else if !exits_on_signal(&node).await {
             node.shared
                 .log
                 .warning("Controllers of this version do not end when they are told to.");
@@ -60,11 +60,11 @@ pub(crate) async fn run_to_the_end(started: Started) -> std::io::Result<ExitCode
 }
 
 /// Whether the node exits on a signal. In some versions a controller of several does not.
-async fn ends(node: &Node) -> bool {
+async fn exits_on_signal(node: &Node) -> bool {
     let Brain::Controller(engine) = &node.brain else { return true };
-    let leads = engine.look(|m, now| m.controller.is_leader(now)).await.unwrap_or(false);
+    let leads = engine.with_machine(|m, now| m.controller.is_leader(now)).await.unwrap_or(false);
     let lan = node.shared.setting("lanCluster").is_none() || node.shared.is_on("lanCluster");
-    !node.shared.ha || node.shared.version.controller_ends(lan, leads)
+    !node.shared.ha || node.shared.version.controller_exits(lan, leads)
 }
 
 fn give_up(node: &Node, error: &store::Error) -> ExitCode {
@@ -73,7 +73,7 @@ fn give_up(node: &Node, error: &store::Error) -> ExitCode {
 }
 
 async fn stop(node: &Node, failed: &mut mpsc::UnboundedReceiver<store::Error>) {
-    node.shared.begin_to_stop();
+    node.shared.begin_shutdown();
     if let Brain::Member(engine) = &node.brain {
         engine.input(member::Input::Stop);
         wait_for_transactions(node).await;
@@ -87,13 +87,13 @@ async fn stop(node: &Node, failed: &mut mpsc::UnboundedReceiver<store::Error>) {
     let idle = Duration::from_millis(rand::rng().random_range(IDLE_MS));
     tokio::time::sleep(node.shared.scaled(idle)).await;
     let written = match &node.brain {
-        Brain::Controller(engine) => engine.look(|m, _| m.checkpoint()).await,
+        Brain::Controller(engine) => engine.with_machine(|m, _| m.checkpoint()).await,
         Brain::Member(engine) => {
             let write = |m: &mut super::member::MemberMachine, _| match &mut m.store {
                 Some(store) => store.checkpoint(),
                 None => Ok(()),
             };
-            engine.look(write).await
+            engine.with_machine(write).await
         }
     };
     let (log, late) = (&node.shared.log, failed.try_recv().ok());
@@ -114,7 +114,8 @@ async fn wait_for_transactions(node: &Node) {
     let patience = Duration::from_millis(node.shared.timing.heartbeat_timeout_ms * 2);
     let since = tokio::time::Instant::now();
     loop {
-        let state = engine.look(|m, _| (m.member.is_idle(), m.member.transactions().count())).await;
+        let state =
+            engine.with_machine(|m, _| (m.member.is_idle(), m.member.transactions().count())).await;
         let Ok((idle, own)) = state else { return };
         if idle || (own == 0 && since.elapsed() > patience) {
             break;

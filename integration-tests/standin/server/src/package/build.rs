@@ -46,7 +46,7 @@ pub enum Error {
 impl Builder {
     /// Takes the compiled binary, with or without a trailer.
     pub fn new(binary: &Path) -> Result<Self, Error> {
-        let mut program = fs::read(binary).map_err(at(binary))?;
+        let mut program = fs::read(binary).map_err(with_path(binary))?;
         program.truncate(program_length(&program));
         Ok(Self { program })
     }
@@ -70,7 +70,7 @@ impl Builder {
     ) -> Result<(), Error> {
         let zip_error = |source| Error::Zip { path: path.to_path_buf(), source };
         let partial = path.with_extension(format!("partial{}", std::process::id()));
-        let file = File::create(&partial).map_err(at(&partial))?;
+        let file = File::create(&partial).map_err(with_path(&partial))?;
         let mut zip = zip::ZipWriter::new(BufWriter::new(file));
         for entry in files {
             // A fixed time, so that the same release always has the same digest.
@@ -83,17 +83,17 @@ impl Builder {
                 Content::Folder => zip.add_directory(&entry.path, options).map_err(zip_error)?,
                 Content::Program => {
                     zip.start_file(&entry.path, options).map_err(zip_error)?;
-                    zip.write_all(&self.program).map_err(at(&partial))?;
-                    zip.write_all(&release.trailer().to_bytes()).map_err(at(&partial))?;
+                    zip.write_all(&self.program).map_err(with_path(&partial))?;
+                    zip.write_all(&release.trailer().to_bytes()).map_err(with_path(&partial))?;
                 }
                 Content::Bytes(bytes) => {
                     zip.start_file(&entry.path, options).map_err(zip_error)?;
-                    zip.write_all(bytes).map_err(at(&partial))?;
+                    zip.write_all(bytes).map_err(with_path(&partial))?;
                 }
             }
         }
-        zip.finish().map_err(zip_error)?.flush().map_err(at(&partial))?;
-        fs::rename(&partial, path).map_err(at(path))
+        zip.finish().map_err(zip_error)?.flush().map_err(with_path(&partial))?;
+        fs::rename(&partial, path).map_err(with_path(path))
     }
 
     /// Writes the release's tree as an administrator leaves it after installing: everything from the
@@ -102,17 +102,18 @@ impl Builder {
         for entry in files(release) {
             let path = folder.join(&entry.path);
             let parent = path.parent().unwrap_or(folder);
-            fs::create_dir_all(parent).map_err(at(parent))?;
+            fs::create_dir_all(parent).map_err(with_path(parent))?;
             match &entry.content {
-                Content::Folder => fs::create_dir_all(&path).map_err(at(&path))?,
-                Content::Bytes(bytes) => fs::write(&path, bytes).map_err(at(&path))?,
+                Content::Folder => fs::create_dir_all(&path).map_err(with_path(&path))?,
+                Content::Bytes(bytes) => fs::write(&path, bytes).map_err(with_path(&path))?,
                 Content::Program => {
                     let parts = [self.program.as_slice(), &release.trailer().to_bytes()];
-                    write_program(&path, &parts).map_err(at(&path))?;
+                    write_executable(&path, &parts).map_err(with_path(&path))?;
                 }
             }
             let mode = if entry.path == PROGRAM { 0o755 } else { entry.mode };
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).map_err(at(&path))?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode))
+                .map_err(with_path(&path))?;
         }
         Ok(folder.join("server"))
     }
@@ -127,7 +128,7 @@ impl Builder {
 ///
 /// # Errors
 /// If the file cannot be written.
-pub fn write_program(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+pub fn write_executable(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
     let mut writer = Command::new("tee");
     let mut writer = writer.arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     let mut written = Ok(());
@@ -140,6 +141,6 @@ pub fn write_program(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
 }
 
 /// Names the file in an error.
-fn at(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
+fn with_path(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
     move |source| Error::Io { path: path.to_path_buf(), source }
 }

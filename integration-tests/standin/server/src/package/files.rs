@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn paths(version: &str) -> BTreeSet<String> {
-        files(&Release::of(version).unwrap()).into_iter().map(|file| file.path).collect()
+        files(&Release::find(version).unwrap()).into_iter().map(|file| file.path).collect()
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn the_binary_is_not_executable_and_scripts_are() {
-        for file in files(&Release::of("3.00.2.1").unwrap()) {
+        for file in files(&Release::find("3.00.2.1").unwrap()) {
             let script = file.path.ends_with(".sh") || file.content == Content::Folder;
             assert_eq!(file.mode == 0o755, script, "{}", file.path);
         }
@@ -212,11 +212,11 @@ mod tests {
 
     #[test]
     fn a_plugins_version_is_its_servers() {
-        let all = files(&Release::of("2.00.9.4").unwrap());
+        let all = files(&Release::find("2.00.9.4").unwrap());
         let plugin = all.iter().find(|file| file.path.ends_with("PluginZip.txt")).unwrap();
         let Content::Bytes(bytes) = &plugin.content else { panic!("not a file") };
         assert!(bytes.starts_with(b"zip,libPluginZip.so,2.00.9.4\n"));
-        let all = files(&Release::of("2.00.8.12").unwrap());
+        let all = files(&Release::find("2.00.8.12").unwrap());
         let plugin = all.iter().find(|file| file.path.ends_with("PluginZip.txt")).unwrap();
         let Content::Bytes(bytes) = &plugin.content else { panic!("not a file") };
         assert!(bytes.starts_with(b"zip,libPluginZip.so\n"), "up to 2.00.8 none was named");

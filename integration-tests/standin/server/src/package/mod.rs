@@ -11,7 +11,7 @@ mod release;
 pub mod trailer;
 pub mod unzip;
 
-pub use build::{Builder, Error, write_program};
+pub use build::{Builder, Error, write_executable};
 pub use files::{BESIDE_SERVER, CLUSTER_SCRIPTS, Content, PROGRAM, PackageFile, files};
 pub use license::License;
 pub use release::Release;

@@ -55,12 +55,12 @@ impl Release {
 
     /// The releases of which each can be upgraded to the next without an operator's confirmation. Controllers of 3.00.4
     /// do not exit on their own.
-    pub fn row() -> Vec<Self> {
+    pub fn upgrade_chain() -> Vec<Self> {
         Self::all().into_iter().filter(|release| release.version != "3.00.4").collect()
     }
 
     /// The modelled release of a version; `3.00.5_JIT` and `3.00.5_ABI` are the same one in another build.
-    pub fn of(version: &str) -> Option<Self> {
+    pub fn find(version: &str) -> Option<Self> {
         let (numbers, variant) = match version.split_once('_') {
             Some((numbers, variant @ ("JIT" | "ABI"))) => (numbers, Some(variant)),
             Some(_) => return None,
@@ -98,20 +98,20 @@ mod tests {
     #[test]
     fn the_missions_pair_is_modelled() {
         assert_eq!(
-            Release::of("2.00.7.4").unwrap().trailer().version_line(),
+            Release::find("2.00.7.4").unwrap().trailer().version_line(),
             "2.00.7.4 2022.12.08"
         );
-        let new = Release::of("2.00.8.12").unwrap();
+        let new = Release::find("2.00.8.12").unwrap();
         assert_eq!(new.trailer().version_line(), "2.00.8.12 2023.01.10");
         assert_eq!(new.zip_name(), "DolphinDB_Linux64_V2.00.8.12.zip");
-        assert!(Release::of("9.9").is_none());
+        assert!(Release::find("9.9").is_none());
     }
 
     #[test]
     fn a_variant_is_part_of_the_name() {
-        let release = Release::of("2.00.9.4_JIT").unwrap();
+        let release = Release::find("2.00.9.4_JIT").unwrap();
         assert_eq!(release.trailer().version_line(), "2.00.9.4 2023.05.18 JIT");
-        assert!(Release::of("2.00.9.4_XYZ").is_none());
+        assert!(Release::find("2.00.9.4_XYZ").is_none());
         assert_eq!(release.zip_name(), "DolphinDB_Linux64_V2.00.9.4_JIT.zip");
     }
 }

@@ -77,7 +77,7 @@ impl Trailer {
 }
 
 /// Reads the trailer of the running program; `None` where it has none (straight from the compiler).
-pub fn of_this_process() -> Result<Option<Trailer>, Error> {
+pub fn read_own() -> Result<Option<Trailer>, Error> {
     read(Path::new("/proc/self/exe"))
 }
 
@@ -174,6 +174,6 @@ mod tests {
         bytes.extend(MAGIC);
         let path = scratch(&bytes);
         assert!(matches!(read(&path), Err(Error::Damaged { .. })));
-        assert_eq!(of_this_process().unwrap(), None);
+        assert_eq!(read_own().unwrap(), None);
     }
 }

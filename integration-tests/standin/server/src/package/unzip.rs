@@ -114,18 +114,18 @@ fn extract(
             continue;
         }
         if !request.quiet {
-            writeln!(output, "  inflating: {}", target.display()).map_err(disk)?;
+            writeln!(output, "  inflating: {}", target.display()).map_err(io_failure)?;
         }
         let mode = entry.unix_mode();
         if let Some(parent) = target.parent() {
-            fs::create_dir_all(parent).map_err(disk)?;
+            fs::create_dir_all(parent).map_err(io_failure)?;
         }
-        let mut written = File::create(&target).map_err(disk)?;
+        let mut written = File::create(&target).map_err(io_failure)?;
         io::copy(&mut entry, &mut written)
             .map_err(|error| (DAMAGED, format!("{}: {error}", target.display())))?;
         if let Some(mode) = mode {
             let permissions = fs::Permissions::from_mode(mode & 0o777);
-            fs::set_permissions(&target, permissions).map_err(disk)?;
+            fs::set_permissions(&target, permissions).map_err(io_failure)?;
         }
     }
     Ok(code)
@@ -145,10 +145,10 @@ fn may_replace(
             Existing::Ask => {}
         }
         write!(output, "replace {}? [y]es, [n]o, [A]ll, [N]one: ", target.display())
-            .map_err(disk)?;
-        output.flush().map_err(disk)?;
+            .map_err(io_failure)?;
+        output.flush().map_err(io_failure)?;
         let mut answer = String::new();
-        if input.read_line(&mut answer).map_err(disk)? == 0 {
+        if input.read_line(&mut answer).map_err(io_failure)? == 0 {
             *existing = Existing::Skip;
         }
         match answer.trim() {
@@ -161,6 +161,6 @@ fn may_replace(
     }
 }
 
-fn disk(error: io::Error) -> Failure {
+fn io_failure(error: io::Error) -> Failure {
     (DISK, error.to_string())
 }

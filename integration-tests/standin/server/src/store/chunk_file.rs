@@ -16,7 +16,7 @@ use crate::config::NodeDirs;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Removes the directories of a partition and a database once they are empty.
-pub(super) fn remove_empty_folders(path: &Path) {
+pub(super) fn remove_empty_dirs(path: &Path) {
     for folder in path.ancestors().skip(1).take(3) {
         if fs::remove_dir(folder).is_err() {
             break;
@@ -51,7 +51,7 @@ fn safe_name(part: &str) -> String {
 
 /// Takes a chunk's state from its file where the list of chunks is behind it, or where the file
 /// lacks what the list says; then cuts off what is torn.
-pub(super) fn follow_file(path: &Path, held: &mut Held) -> Result<(), Error> {
+pub(super) fn reconcile_with_file(path: &Path, held: &mut Held) -> Result<(), Error> {
     let Ok(file) = File::open(path) else {
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).map_err(Error::io(folder))?;

@@ -10,7 +10,7 @@ use crate::version::Version;
 
 /// Adds this start to every file, and makes those that are not there.
 pub(crate) fn open(dirs: &NodeDirs, version: &Version) -> Result<(), Error> {
-    for path in dirs.kept() {
+    for path in dirs.extra_state_files() {
         // Offsets may share the folder of persisted tables, where every name is a table's.
         if path.parent() == dirs.persistence.as_deref() {
             continue;
@@ -44,7 +44,7 @@ mod tests {
         start("2.00.8.10").unwrap();
         let dirs = start("2.00.8.12").unwrap();
         let newer = "2.00.8.12".parse().unwrap();
-        for path in dirs.kept() {
+        for path in dirs.extra_state_files() {
             let starts = lines::read::<String>(&path, &newer).unwrap().unwrap().lines;
             assert_eq!(starts, ["2.00.8.10", "2.00.8.12"], "{}", path.display());
         }

@@ -99,7 +99,7 @@ pub(crate) fn replace<T: Serialize>(
             file.sync_all()?;
         }
         fs::rename(&partial, path)?;
-        sync_folder(path, sync)
+        sync_dir(path, sync)
     };
     write().map_err(Error::io(path))
 }
@@ -116,7 +116,7 @@ fn partial_name(path: &Path) -> PathBuf {
 }
 
 /// A new name is durable only once its directory is fsynced.
-pub(super) fn sync_folder(path: &Path, sync: bool) -> io::Result<()> {
+pub(super) fn sync_dir(path: &Path, sync: bool) -> io::Result<()> {
     match path.parent() {
         Some(folder) if sync => File::open(folder)?.sync_all(),
         Some(_) | None => Ok(()),

@@ -17,8 +17,8 @@ use standin_model::meta::ChunkPlace;
 use standin_model::{ChunkId, Tid};
 
 use super::Error;
-use super::chunk_file::{file_of, follow_file, remove_empty_folders, write_records};
-use super::lines::{self, LineFile, sync_folder};
+use super::chunk_file::{file_of, reconcile_with_file, remove_empty_dirs, write_records};
+use super::lines::{self, LineFile, sync_dir};
 use super::redo::{GcStat, Redo};
 use crate::config::NodeDirs;
 use crate::version::Version;
@@ -100,7 +100,7 @@ impl NodeStore {
         let number = newest_number(&meta)?;
         let (mut chunks, from) = load(&meta, number, version)?;
         for held in chunks.values_mut() {
-            follow_file(&file_of(dirs, &held.place), held)?;
+            reconcile_with_file(&file_of(dirs, &held.place), held)?;
         }
         let undecided = chunks.values().filter(|held| held.pending.is_some()).count();
         let (redo, replayed) = Redo::open(&dirs.redo_log, &dirs.tsdb_redo_log, scale)
@@ -122,7 +122,7 @@ impl NodeStore {
     }
 
     /// The chunks, as the model knows them.
-    pub(crate) fn locals(&self) -> Vec<Local> {
+    pub(crate) fn local_chunks(&self) -> Vec<Local> {
         self.chunks
             .values()
             .map(|held| Local {
@@ -134,7 +134,7 @@ impl NodeStore {
     }
 
     /// The chunks with their sizes and files.
-    pub(crate) fn held(&self) -> impl Iterator<Item = (&Held, PathBuf)> {
+    pub(crate) fn stored_chunks(&self) -> impl Iterator<Item = (&Held, PathBuf)> {
         self.chunks.values().map(|held| (held, file_of(&self.dirs, &held.place)))
     }
 
@@ -198,7 +198,7 @@ impl NodeStore {
                 fs::create_dir_all(folder)?;
             }
             File::create(&path)?;
-            sync_folder(&path, self.sync)
+            sync_dir(&path, self.sync)
         };
         make().map_err(Error::io(&path))?;
         self.edit(&Edit::Create(place.clone()))?;
@@ -278,7 +278,7 @@ impl NodeStore {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(&path)(error)),
             Ok(()) | Err(_) => {
-                remove_empty_folders(&path);
+                remove_empty_dirs(&path);
                 Ok(())
             }
         }
@@ -423,7 +423,7 @@ mod tests {
     }
 
     fn local(store: &NodeStore) -> Local {
-        store.locals().pop().unwrap()
+        store.local_chunks().pop().unwrap()
     }
 
     fn file(store: &NodeStore) -> PathBuf {
@@ -486,7 +486,7 @@ mod tests {
         let mut again = open(folder.path(), "2.00.8.10").store;
         assert_eq!(local(&again).version, 0);
         again.apply(StoreOp::Delete(chunk)).unwrap();
-        assert!(again.locals().is_empty());
+        assert!(again.local_chunks().is_empty());
         assert!(!folder.path().join("storage/CHUNKS/d").exists());
     }
 }

@@ -42,7 +42,7 @@ struct Paths {
 }
 
 impl Paths {
-    fn of(dirs: &ControllerDirs, ha: bool) -> Self {
+    fn new(dirs: &ControllerDirs, ha: bool) -> Self {
         let (folder, names) = if ha {
             (&dirs.raft, ["raftHardstate", "raftWAL", "raftSnapshot"])
         } else {
@@ -54,13 +54,13 @@ impl Paths {
 }
 
 /// The one value of a file of one line; its version is the oldest seen so far.
-fn single<T: serde::de::DeserializeOwned + Clone>(
+fn read_single<T: serde::de::DeserializeOwned + Clone>(
     path: &Path,
     own: &Version,
     oldest: &mut Option<Version>,
 ) -> Result<Option<T>, Error> {
     let Some(file) = lines::read::<T>(path, own)? else { return Ok(None) };
-    note(oldest, &file.version);
+    track_oldest(oldest, &file.version);
     match file.lines.as_slice() {
         [value] => Ok(Some(value.clone())),
         _ => {
@@ -74,7 +74,7 @@ fn single<T: serde::de::DeserializeOwned + Clone>(
     }
 }
 
-fn note(oldest: &mut Option<Version>, version: &Version) {
+fn track_oldest(oldest: &mut Option<Version>, version: &Version) {
     if oldest.as_ref().is_none_or(|known| version < known) {
         *oldest = Some(version.clone());
     }
@@ -94,13 +94,13 @@ impl RaftStore {
         if ha {
             fs::create_dir_all(&dirs.raft).map_err(Error::io(&dirs.raft))?;
         }
-        let paths = Paths::of(dirs, ha);
+        let paths = Paths::new(dirs, ha);
         let mut oldest = None;
-        let hard: Option<HardState> = single(&paths.hard, version, &mut oldest)?;
-        let snapshot: Option<Snapshot> = single(&paths.snapshot, version, &mut oldest)?;
+        let hard: Option<HardState> = read_single(&paths.hard, version, &mut oldest)?;
+        let snapshot: Option<Snapshot> = read_single(&paths.snapshot, version, &mut oldest)?;
         let entries = match lines::read::<Entry>(&paths.wal, version)? {
             Some(file) => {
-                note(&mut oldest, &file.version);
+                track_oldest(&mut oldest, &file.version);
                 file.lines
             }
             None => Vec::new(),
@@ -111,7 +111,7 @@ impl RaftStore {
         }
         let hard = hard.unwrap_or_default();
         let log = Log::new(snapshot.unwrap_or_default(), entries);
-        let kept = log.from(0, usize::MAX);
+        let kept = log.entries_from(0, usize::MAX);
         // The newest form first for what an older version reads first.
         lines::replace(&paths.hard, version, std::slice::from_ref(&hard), sync)?;
         let wal = LineFile::create(&paths.wal, version, &kept, sync)?;

@@ -63,7 +63,7 @@ async fn answers_as_listed(version: &'static str) {
     let cluster = Cluster::up(&options).await;
     cluster.run("ctl1", "createUser(`reader, \"Se-cret\")").await.unwrap();
     let running: DdbVersion = version.parse().unwrap();
-    let call = CallOptions::plain(PATIENCE);
+    let call = CallOptions::normal(PATIENCE);
     let mut called = BTreeSet::new();
     for function in catalogue::functions() {
         let Some(arguments) = arguments(function) else { continue };
@@ -76,7 +76,7 @@ async fn answers_as_listed(version: &'static str) {
                 Privilege::Granted(_) | Privilege::Administrator => Some("admin"),
             };
             let mut connection = connect(&cluster, alias, user).await;
-            let answer = connection.function(function, &arguments, &call).await;
+            let answer = connection.call_function(function, &arguments, &call).await;
             match answer {
                 Ok(_) if function.exists_in(&running) => {}
                 Err(error) if !function.exists_in(&running) && error.is_unknown_function() => {}
@@ -90,32 +90,33 @@ async fn answers_as_listed(version: &'static str) {
     let mut node = connect(&cluster, "node1", Some("admin")).await;
     let mut run = async |connection: &mut Connection, script: Script| {
         called.extend(script.calls());
-        let answer = connection.script(&script, &call).await;
+        let answer = connection.run_script(&script, &call).await;
         answer.unwrap_or_else(|error| panic!("{} of {version}: {error}", script.source()))
     };
     let table = "enableTableShareAndPersistence(streamTable(1:0, [`x], [INT]), `kept)";
     cluster.run("node1", table).await.unwrap();
-    let groups = run(&mut node, catalogue::groups_of_tables(&[&"kept".to_owned()])).await;
+    let groups = run(&mut node, catalogue::table_raft_groups(&[&"kept".to_owned()])).await;
     assert_eq!(groups.vector().unwrap().integer(0), Some(-1), "no Raft group keeps it");
-    let numbers = run(&mut node, catalogue::numbers_of_tables(&[&"kept".to_owned()])).await;
+    let numbers = run(&mut node, catalogue::table_log_positions(&[&"kept".to_owned()])).await;
     assert_eq!(numbers.vector().unwrap().integer(0), Some(-1), "nor has it a log there");
-    run(&mut node, catalogue::make_canary_table(DATABASE, TABLE, "OLAP", 10)).await;
+    run(&mut node, catalogue::create_canary_table(DATABASE, TABLE, "OLAP", 10)).await;
     let mut made = vec![(DATABASE, "")];
     if running.release() >= [3, 0, 1] {
         made.push(("dfs://of_pkey", "PKEY"));
     }
     made.push(("dfs://of_tsdb", "TSDB"));
     for (database, engine) in made.iter().skip(1) {
-        run(&mut node, catalogue::make_canary_table(database, TABLE, engine, 10)).await;
+        run(&mut node, catalogue::create_canary_table(database, TABLE, engine, 10)).await;
     }
     let paths: Vec<&str> = made.iter().map(|(database, _)| *database).collect();
-    let engines = run(&mut node, catalogue::engines_of(&paths)).await;
+    let engines = run(&mut node, catalogue::database_engines(&paths)).await;
     let engines = engines.vector().unwrap().to_strings();
     assert!(engines.iter().zip(&made).all(|(told, (_, engine))| told == engine), "{engines:?}");
-    let answer = node.function(&catalogue::GET_CLUSTER_DFS_DATABASES, &[], &call).await.unwrap();
+    let answer =
+        node.call_function(&catalogue::GET_CLUSTER_DFS_DATABASES, &[], &call).await.unwrap();
     assert_eq!(answer.vector().unwrap().to_strings(), paths);
-    let licence = node.function(&catalogue::LICENSE, &[], &call).await.unwrap();
-    let client = licence.dictionary().unwrap().word("clientName");
+    let licence = node.call_function(&catalogue::LICENSE, &[], &call).await.unwrap();
+    let client = licence.dictionary().unwrap().get_text("clientName");
     assert_eq!(client.as_deref(), Some(catalogue::STAND_IN), "it must not be taken for a real one");
     let rows = || grayfin_agent::ddb::Table {
         rows: 1,
@@ -131,7 +132,7 @@ async fn answers_as_listed(version: &'static str) {
     for (database, engine) in &made {
         let insert = catalogue::insert_into(database, TABLE);
         for _ in 0..2 {
-            let taken = node.partial(&insert, &[Value::Table(rows())], &call).await.unwrap();
+            let taken = node.call_partial(&insert, &[Value::Table(rows())], &call).await.unwrap();
             assert_eq!(taken.integer(), Some(1));
         }
         let counts = run(&mut node, catalogue::count_canary_rows(database, TABLE, 1, 0, 9)).await;
@@ -148,10 +149,10 @@ async fn answers_as_listed(version: &'static str) {
         for (epochs, is_kept) in [((1, 2), true), ((2, 3), false)] {
             run(&mut node, catalogue::drop_canary_table(database, TABLE, epochs)).await;
             let names = [Value::text(*database), Value::text(TABLE)];
-            let there = node.function(&catalogue::EXISTS_TABLE, &names, &call).await.unwrap();
+            let there = node.call_function(&catalogue::EXISTS_TABLE, &names, &call).await.unwrap();
             assert_eq!(there.boolean(), Some(is_kept), "{engine}");
         }
-        run(&mut node, catalogue::make_canary_table(database, TABLE, engine, 10)).await;
+        run(&mut node, catalogue::create_canary_table(database, TABLE, engine, 10)).await;
     }
     let rows = run(&mut node, catalogue::count_first_partition(DATABASE, TABLE)).await;
     assert_eq!(rows.integer(), Some(0));
@@ -160,22 +161,22 @@ async fn answers_as_listed(version: &'static str) {
     let sample = run(&mut leader, catalogue::sample_replicas()).await;
     let sample = sample.vector().and_then(|v| v.str(0)).unwrap().to_owned();
     run(&mut leader, catalogue::split_replicas(&sample)).await;
-    run(&mut leader, catalogue::group_whole_chunks()).await;
+    run(&mut leader, catalogue::group_current_chunks()).await;
     run(&mut leader, catalogue::group_uneven_chunks(2, &sample)).await;
     let groups = [ChunkGroups::Whole, ChunkGroups::Uneven { replicas: 2 }];
     run(&mut leader, catalogue::widest_uneven_chunk()).await;
     let short = catalogue::ReplicaFilter { factor: 3, down: vec!["node2".parse().unwrap()] };
-    run(&mut leader, catalogue::sort_short_chunks(&short)).await;
+    run(&mut leader, catalogue::sort_under_replicated(&short)).await;
     let mut counts = vec![catalogue::count_uneven_chunks(), catalogue::count_sorted_chunks()];
     let mut tables = vec![
         catalogue::uneven_chunks(10),
         catalogue::recovering_chunks(10),
         catalogue::incomplete_chunks(10, Some(&short)),
-        catalogue::short_chunks(10, &short),
+        catalogue::under_replicated_chunks(10, &short),
         catalogue::constructing_chunks(10),
-        catalogue::count_short_chunks(&short),
+        catalogue::count_under_replicated(&short),
         catalogue::sorted_chunks(&(0..10)),
-        catalogue::paths_of_chunks(&["none".to_owned()]),
+        catalogue::chunk_paths(&["none".to_owned()]),
     ];
     for groups in groups {
         let nodes = [("node1".parse().unwrap(), "host1".to_owned())];
@@ -192,12 +193,12 @@ async fn answers_as_listed(version: &'static str) {
     }
     let mut leader = connect(&cluster, "ctl1", Some("admin")).await;
     let command = &catalogue::RESUME_RECOVERY;
-    run(&mut leader, catalogue::latest(command, Duration::from_secs(600))).await;
-    run(&mut leader, catalogue::in_time(command, "")).await;
-    run(&mut leader, catalogue::latest(command, Duration::ZERO)).await;
+    run(&mut leader, catalogue::set_call_deadline(command, Duration::from_secs(600))).await;
+    run(&mut leader, catalogue::call_before_deadline(command, "")).await;
+    run(&mut leader, catalogue::set_call_deadline(command, Duration::ZERO)).await;
     let begun = Instant::now();
     let late = loop {
-        match leader.script(&catalogue::in_time(command, ""), &call).await {
+        match leader.run_script(&catalogue::call_before_deadline(command, ""), &call).await {
             Ok(_) => assert!(begun.elapsed() < PATIENCE, "its last moment never passes"),
             Err(late) => break late,
         }
@@ -209,7 +210,7 @@ async fn answers_as_listed(version: &'static str) {
         (&catalogue::FILTER_ENGINE_STAT, &catalogue::GET_STREAM_ENGINE_STAT),
     ] {
         called.insert(filter.name);
-        match node.script(&catalogue::without_orca(filter, stat), &call).await {
+        match node.run_script(&catalogue::without_orca(filter, stat), &call).await {
             Ok(answer) => stat.answer.check(&answer).unwrap(),
             Err(error) => assert!(error.is_unknown_function() && running.release() < [3, 0, 3]),
         }

@@ -102,7 +102,7 @@ impl Cluster {
             hosts: options.hosts,
             children: Vec::new(),
         };
-        let release = Release::of(options.version).expect("modelled");
+        let release = Release::find(options.version).expect("modelled");
         for host in 1..=options.hosts {
             builder()
                 .install(&release, &cluster.folder.path().join(format!("h{host}")))
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     pub(crate) fn faults(&self, alias: &str) -> Faults {
-        Faults::of(self.home(alias))
+        Faults::for_home(self.home(alias))
     }
 
     pub(crate) fn log(&self, alias: &str) -> String {
@@ -261,7 +261,7 @@ impl Cluster {
         });
         // The binary of a running process cannot be written to.
         fs::remove_file(self.work(host).join("../dolphindb")).expect("remove");
-        builder().install(&Release::of(version).expect("modelled"), &folder).expect("install");
+        builder().install(&Release::find(version).expect("modelled"), &folder).expect("install");
         for (bytes, path) in keep {
             fs::write(path, bytes).expect("write");
         }

@@ -74,9 +74,9 @@ async fn a_rollout_asks_nothing_as_a_guest_that_guests_may_not_ask() {
         })
         .await;
     }
-    let findings = Findings::of(&DoctorReport::diagnose(&prober(&cluster)).await);
+    let findings = Findings::from_report(&DoctorReport::diagnose(&prober(&cluster)).await);
     // What else is wrong with this host is no matter of who may ask.
     let of_questions = |row: &&Row| row.part != RowCategory::Host || row.came.contains("S04009");
-    let bad: Vec<&Row> = findings.bad().filter(of_questions).collect();
+    let bad: Vec<&Row> = findings.failed_rows().filter(of_questions).collect();
     assert!(bad.is_empty(), "{bad:#?}");
 }

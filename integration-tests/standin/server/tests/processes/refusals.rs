@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 use standin::faults::{Kind, applied_not_answered};
-use standin::package::write_program;
+use standin::package::write_executable;
 use standin_lang::value::Value;
 
 use crate::cluster::{Client, Cluster, NEW, Options, until};
@@ -76,7 +76,7 @@ async fn an_older_version_refuses_what_a_newer_one_wrote() {
         cluster.signal(alias, Signal::TERM);
         cluster.wait_gone(alias).await;
     }
-    write_program(&cluster.work(2).join("../dolphindb"), &[&old]).unwrap();
+    write_executable(&cluster.work(2).join("../dolphindb"), &[&old]).unwrap();
     cluster.spawn("ctl2");
     cluster.wait_gone("ctl2").await;
     let log = cluster.log("ctl2");

@@ -58,7 +58,7 @@ fn extreme(args: &Args<'_>, wanted: Ordering) -> Outcome {
             (Some(Value::Scalar(best)), Value::Scalar(new)) => {
                 ops::order(new, best) == Some(wanted)
             }
-            _ => return Err(args.wrong(0, "a vector of scalars")),
+            _ => return Err(args.type_error(0, "a vector of scalars")),
         };
         if better {
             best = Some(value);

@@ -42,7 +42,7 @@ fn cast(args: &Args<'_>, ty: Type) -> Outcome {
 
 fn cast_to(args: &Args<'_>) -> Outcome {
     let code = args.get(1).as_i64().and_then(|code| u8::try_from(code).ok());
-    let ty = code.and_then(Type::from_code).ok_or_else(|| args.wrong(1, "a data type"))?;
+    let ty = code.and_then(Type::from_code).ok_or_else(|| args.type_error(1, "a data type"))?;
     if ty == Type::Any {
         return Ok(Value::any(args.vector(0)?.values()));
     }

@@ -62,19 +62,19 @@ impl Args<'_> {
         self.values.get(place).unwrap_or(&Value::Nothing)
     }
 
-    fn given(&self, place: usize) -> Option<&Value> {
+    fn optional(&self, place: usize) -> Option<&Value> {
         self.values.get(place).filter(|value| !matches!(value, Value::Nothing))
     }
 
     fn vector(&self, place: usize) -> Result<Vector, String> {
         let value = self.get(place);
-        value.to_vector().ok_or_else(|| self.wrong(place, "a vector"))
+        value.to_vector().ok_or_else(|| self.type_error(place, "a vector"))
     }
 
     fn text(&self, place: usize) -> Result<&str, String> {
         match self.get(place) {
             Value::Scalar(Scalar { ty: Type::Void, .. }) => Ok(""),
-            value => value.as_str().ok_or_else(|| self.wrong(place, "a string")),
+            value => value.as_str().ok_or_else(|| self.type_error(place, "a string")),
         }
     }
 
@@ -86,7 +86,7 @@ impl Args<'_> {
         Ok(size)
     }
 
-    fn wrong(&self, place: usize, wanted: &str) -> String {
+    fn type_error(&self, place: usize, wanted: &str) -> String {
         let found = ops::kind(self.get(place));
         format!("argument {} of {} must be {wanted}, not {found}", place + 1, self.name)
     }
@@ -103,7 +103,7 @@ impl Args<'_> {
                 });
                 Ok(Vector::new(ty, bounds::collect(cells)?).into())
             }
-            _ => Err(self.wrong(0, "a scalar or a vector")),
+            _ => Err(self.type_error(0, "a scalar or a vector")),
         }
     }
 }

@@ -35,7 +35,7 @@ fn choose(condition: &Value, yes: &Value, no: &Value) -> Outcome {
 
 /// Repeats or cuts to a length; a negative length takes from the end.
 fn take(args: &Args<'_>) -> Outcome {
-    let wanted = args.get(1).as_i64().ok_or_else(|| args.wrong(1, "a number"))?;
+    let wanted = args.get(1).as_i64().ok_or_else(|| args.type_error(1, "a number"))?;
     let count = usize::try_from(wanted.unsigned_abs()).unwrap_or(usize::MAX);
     let count = args.bounded(count)?;
     let length = args.get(0).len();
@@ -66,7 +66,7 @@ fn is_duplicated(args: &Args<'_>) -> Outcome {
         let entry = seen.entry(key).or_insert((place, place, 0));
         *entry = (entry.0, place, entry.2 + 1);
     }
-    let keep = args.given(1).and_then(Value::as_i64).unwrap_or(2);
+    let keep = args.optional(1).and_then(Value::as_i64).unwrap_or(2);
     let repeated = keys.iter().enumerate().map(|(place, key)| {
         let (first, last, count) = seen.get(key.as_str()).copied().unwrap_or((place, place, 1));
         match keep {
@@ -94,7 +94,7 @@ fn find(args: &Args<'_>) -> Outcome {
             let places = wanted.cells.iter().map(|c| place(&Scalar::new(wanted.ty, c.clone())));
             Ok(Vector::new(Type::Int, places.collect()).into())
         }
-        _ => Err(args.wrong(1, "a scalar or a vector")),
+        _ => Err(args.type_error(1, "a scalar or a vector")),
     }
 }
 

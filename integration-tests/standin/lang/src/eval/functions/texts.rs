@@ -34,7 +34,7 @@ fn map(args: &Args<'_>, function: impl Fn(&str) -> String) -> Outcome {
 }
 
 fn split(args: &Args<'_>) -> Outcome {
-    let separator = if args.given(1).is_some() { args.text(1)? } else { "," };
+    let separator = if args.optional(1).is_some() { args.text(1)? } else { "," };
     let text = args.text(0)?;
     if separator.is_empty() {
         return Ok(Vector::strings([text]).into());
@@ -56,13 +56,13 @@ fn regex_replace(args: &Args<'_>) -> Outcome {
         Ok(Cell::Text(match how {
             RegexLoop::All => pattern.replace_all(&text, regex::NoExpand(to)).into_owned(),
             RegexLoop::FirstOnly => pattern.replace(&text, regex::NoExpand(to)).into_owned(),
-            RegexLoop::AnchorRepeats => replace_in_rests(&pattern, &text, to),
+            RegexLoop::AnchorRepeats => replace_in_suffixes(&pattern, &text, to),
         }))
     })
 }
 
 /// Matches each remaining suffix as a separate text. An empty match ends the loop.
-fn replace_in_rests(pattern: &regex::Regex, mut rest: &str, to: &str) -> String {
+fn replace_in_suffixes(pattern: &regex::Regex, mut rest: &str, to: &str) -> String {
     let mut done = String::new();
     while let Some(found) = pattern.find(rest).filter(|found| !found.is_empty()) {
         done.extend([rest.get(..found.start()).unwrap_or_default(), to]);
@@ -73,7 +73,7 @@ fn replace_in_rests(pattern: &regex::Regex, mut rest: &str, to: &str) -> String 
 
 /// Joins a vector's texts, or two texts.
 fn concat(args: &Args<'_>) -> Outcome {
-    let separator = if args.given(1).is_some() { args.text(1)? } else { "" };
+    let separator = if args.optional(1).is_some() { args.text(1)? } else { "" };
     if let Some(text) = args.get(0).as_str() {
         return Ok(Value::string(text.to_owned() + separator));
     }

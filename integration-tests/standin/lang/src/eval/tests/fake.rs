@@ -158,7 +158,7 @@ impl FakeHost {
 }
 
 impl Host for FakeHost {
-    fn knows(&self, name: &str) -> bool {
+    fn has_function(&self, name: &str) -> bool {
         KNOWN.contains(&name)
     }
 
@@ -187,7 +187,7 @@ impl Host for FakeHost {
         (name == "getConfig").then_some(&["key"])
     }
 
-    fn unmodelled(&self, what: &str) {
+    fn record_unmodelled(&self, what: &str) {
         self.unmodelled.lock().unwrap().push(what.to_owned());
     }
 

@@ -87,7 +87,7 @@ fn settings_of(properties: &Properties) -> BTreeMap<String, String> {
     properties.entries().iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect()
 }
 
-pub(super) fn places(
+pub(super) fn node_paths(
     options: &Options,
     configured: &Configured,
     work: PathBuf,

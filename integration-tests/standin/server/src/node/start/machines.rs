@@ -59,7 +59,7 @@ fn model_config(nodes: &ClusterNodes, cluster: &ClusterConfig) -> ModelConfig {
 /// The controllers that form the group: as replicated, or as the files say at the first start.
 fn group(stored: &RaftLog, controllers: &[Site], me: &str) -> Result<BTreeSet<Alias>, Refused> {
     let mut nodes = stored.snapshot().state.config.nodes.clone();
-    for entry in stored.from(0, usize::MAX) {
+    for entry in stored.entries_from(0, usize::MAX) {
         if let Command::SetConfig(config) = entry.command {
             nodes = config.nodes;
         }
@@ -154,7 +154,7 @@ pub(super) fn start_member(
         let sync = shared.is_on("dataSync");
         let opened = NodeStore::open(&dirs, &shared.version, sync, shared.scale)?;
         log_recovery(&shared.log, &opened);
-        chunks = opened.store.locals();
+        chunks = opened.store.local_chunks();
         store = Some(opened.store);
     }
     let settings = member::Settings {

@@ -13,7 +13,7 @@ use crate::package::License;
 use crate::version::Version;
 
 pub(super) fn refuse_by_fault(own: &Path, version: &Version) -> Result<(), Refused> {
-    match Faults::of(own).get(Kind::RefuseStartVersion) {
+    match Faults::for_home(own).get(Kind::RefuseStartVersion) {
         Some(refused) if refused == version.to_string() => {
             Err(Refused(format!("The fault refuse_start_version keeps {version} from starting.")))
         }
