@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::{
     config::Installation,
-    files::{Attributes, Disk, DiskSpace, Folder, NewEntry, OwnerPolicy},
+    files::{Attributes, DirHandle, Disk, DiskSpace, NewEntry, OwnerPolicy},
     ledger::Locks,
 };
 
@@ -175,7 +175,7 @@ impl Disk for TrackedDisk {
         self.track_read(path, |disk| disk.open_read(path))
     }
 
-    fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
+    fn open_read_in(&self, folder: &DirHandle, path: &Path) -> io::Result<File> {
         self.track_read(path, |disk| disk.open_read_in(folder, path))
     }
 
@@ -187,7 +187,7 @@ impl Disk for TrackedDisk {
         self.track_write(path, |disk| disk.create_file(path, mode))
     }
 
-    fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
+    fn create_file_in(&self, folder: &DirHandle, path: &Path, mode: u32) -> io::Result<File> {
         self.track_write(path, |disk| disk.create_file_in(folder, path, mode))
     }
 

@@ -113,7 +113,7 @@ pub struct StepInput {
 }
 
 /// The ledger, as far as a step needs it.
-pub trait Records: Send + Sync {
+pub trait StepLedger: Send + Sync {
     /// Writes durably; after `Ok` it survives a power loss. Blocks for the time of an fsync.
     fn append(&self, event: Event) -> Result<(), StepError>;
     /// Reads a captured value.
@@ -157,7 +157,7 @@ pub trait Coordination: Send + Sync {
 }
 
 /// A sink for transient reports (progress, nodes); they may be lost.
-pub trait Reporting: Send + Sync {
+pub trait ReportSink: Send + Sync {
     /// Sends a report. Never blocks.
     fn send_transient(&self, step: Step, undo: bool, happened: ReportKind);
 }
@@ -170,9 +170,9 @@ pub struct Context {
     undo: bool,
     deadline: Instant,
     stop: Canceller,
-    records: Arc<dyn Records>,
+    records: Arc<dyn StepLedger>,
     coordination: Arc<dyn Coordination>,
-    reporting: Arc<dyn Reporting>,
+    reporting: Arc<dyn ReportSink>,
     busy: Arc<watch::Sender<usize>>,
     files: IoTracker,
     attempt: u32,
@@ -197,9 +197,9 @@ impl Context {
     /// Creates the context of one sequence; the runner derives one per call with [`Self::for_step`].
     pub fn new(
         work: Arc<StepInput>,
-        records: Arc<dyn Records>,
+        records: Arc<dyn StepLedger>,
         coordination: Arc<dyn Coordination>,
-        reporting: Arc<dyn Reporting>,
+        reporting: Arc<dyn ReportSink>,
     ) -> Self {
         Self {
             work,
@@ -381,7 +381,7 @@ impl Context {
         work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
     ) -> Result<T, StepError> {
         let ctx = self.clone();
-        let busy = Busy::new(&self.busy);
+        let busy = BlockingGuard::new(&self.busy);
         let span = Span::current();
         let joined = tokio::task::spawn_blocking(move || {
             let _busy = busy;
@@ -541,16 +541,16 @@ impl Context {
 }
 
 /// Counts running blocking work.
-struct Busy(Arc<watch::Sender<usize>>);
+struct BlockingGuard(Arc<watch::Sender<usize>>);
 
-impl Busy {
+impl BlockingGuard {
     fn new(count: &Arc<watch::Sender<usize>>) -> Self {
         count.send_modify(|count| *count += 1);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for Busy {
+impl Drop for BlockingGuard {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count = count.saturating_sub(1));
     }

@@ -93,7 +93,7 @@ pub(crate) const SERVICE: Service = Service {
 
 /// The directories of the host agent's configuration, secrets and data.
 #[derive(Debug, Clone)]
-pub(crate) struct AgentFolders {
+pub(crate) struct AgentDirs {
     /// `agent.toml`.
     pub(crate) config: PathBuf,
     /// Certificates and credentials.
@@ -104,7 +104,7 @@ pub(crate) struct AgentFolders {
     pub(crate) service: Option<Service>,
 }
 
-impl AgentFolders {
+impl AgentDirs {
     /// The system directories for root. For other users, or if `dir` is given, one directory for everything.
     pub(crate) fn resolve(dir: Option<&Path>) -> Result<Self, CliError> {
         let root = rustix::process::geteuid().is_root();
@@ -160,7 +160,7 @@ impl AgentFolders {
 
 /// The configuration file of this account's host agent, if `join` created one.
 fn user_config_path() -> Option<PathBuf> {
-    AgentFolders::resolve(None).ok().map(|places| places.config)
+    AgentDirs::resolve(None).ok().map(|places| places.config)
 }
 
 /// The default path of the configuration.

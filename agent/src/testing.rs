@@ -27,11 +27,11 @@ use serde_json::Value;
 
 use crate::{
     config::{Hooks, Installation, StopMethod, Units},
-    files::{Attributes, Disk, DiskSpace, Folder, NewEntry, OwnerPolicy, RealDisk},
+    files::{Attributes, DirHandle, Disk, DiskSpace, NewEntry, OwnerPolicy, RealDisk},
     ledger::Storage,
     step_context::{
-        Boxed, Canceller, Context, Coordination, PermitDenied, Records, Reporting, StepError,
-        StepInput,
+        Boxed, Canceller, Context, Coordination, PermitDenied, ReportSink, StepError, StepInput,
+        StepLedger,
     },
 };
 
@@ -92,14 +92,14 @@ struct FaultState {
     written: u64,
     crashed: bool,
     trashed: u64,
-    pending: Vec<Pending>,
+    pending: Vec<PendingChange>,
     /// Files with bytes that are not durable.
     dirty: BTreeSet<PathBuf>,
 }
 
 /// A directory entry change that is not durable yet.
 #[derive(Debug)]
-struct Pending {
+struct PendingChange {
     undo: Undo,
     /// The directories that must be fsynced before it is durable.
     folders: BTreeSet<PathBuf>,
@@ -250,7 +250,7 @@ impl FaultyDisk {
 impl FaultState {
     fn push_pending(&mut self, undo: Undo, names: &[&Path]) {
         let folders = names.iter().filter_map(|p| p.parent()).map(Path::to_path_buf).collect();
-        self.pending.push(Pending { undo, folders });
+        self.pending.push(PendingChange { undo, folders });
     }
 
     fn mark_synced(&mut self, is_synced: impl Fn(&Path) -> bool) {
@@ -274,7 +274,7 @@ impl FaultState {
 }
 
 impl Disk for FaultyDisk {
-    fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
+    fn open_read_in(&self, folder: &DirHandle, path: &Path) -> io::Result<File> {
         RealDisk.open_read_in(folder, path)
     }
 
@@ -289,7 +289,7 @@ impl Disk for FaultyDisk {
         RealDisk.read(file, path, buffer)
     }
 
-    fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
+    fn create_file_in(&self, folder: &DirHandle, path: &Path, mode: u32) -> io::Result<File> {
         let mut state = self.begin_change()?;
         let file = RealDisk.create_file_in(folder, path, mode)?;
         state.push_pending(Undo::RemoveFile(path.into()), &[path]);
@@ -696,13 +696,13 @@ struct FakeState {
     denied: Option<PermitDenied>,
     broken: Option<StepError>,
     package: Option<Vec<u8>>,
-    meanwhile: Option<Meanwhile>,
+    meanwhile: Option<AppendHook>,
 }
 
 #[derive(Clone)]
-struct Meanwhile(Arc<dyn Fn(&Event) + Send + Sync>);
+struct AppendHook(Arc<dyn Fn(&Event) + Send + Sync>);
 
-impl std::fmt::Debug for Meanwhile {
+impl std::fmt::Debug for AppendHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Meanwhile")
     }
@@ -713,9 +713,9 @@ impl FakeEnvironment {
     pub fn context(self: &Arc<Self>, work: StepInput, step: Step) -> Context {
         let whole = Context::new(
             Arc::new(work),
-            Arc::clone(self) as Arc<dyn Records>,
+            Arc::clone(self) as Arc<dyn StepLedger>,
             Arc::clone(self) as Arc<dyn Coordination>,
-            Arc::clone(self) as Arc<dyn Reporting>,
+            Arc::clone(self) as Arc<dyn ReportSink>,
         );
         whole.for_step(step, false, Duration::from_secs(60), Canceller::default())
     }
@@ -747,7 +747,7 @@ impl FakeEnvironment {
 
     /// Runs `act` during each append.
     pub fn on_append(&self, act: impl Fn(&Event) + Send + Sync + 'static) {
-        self.with_state(|inner| inner.meanwhile = Some(Meanwhile(Arc::new(act))));
+        self.with_state(|inner| inner.meanwhile = Some(AppendHook(Arc::new(act))));
     }
 
     /// Sets whether the first-start intent is durable.
@@ -787,7 +787,7 @@ impl FakeEnvironment {
     }
 }
 
-impl Records for FakeEnvironment {
+impl StepLedger for FakeEnvironment {
     fn append(&self, event: Event) -> Result<(), StepError> {
         if let Some(meanwhile) = self.with_state(|inner| inner.meanwhile.clone()) {
             meanwhile.0(&event);
@@ -870,7 +870,7 @@ impl Coordination for FakeEnvironment {
     }
 }
 
-impl Reporting for FakeEnvironment {
+impl ReportSink for FakeEnvironment {
     fn send_transient(&self, step: Step, undo: bool, happened: ReportKind) {
         self.with_state(|inner| inner.passing.push((step, undo, happened)));
     }

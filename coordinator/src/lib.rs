@@ -16,7 +16,7 @@ pub mod host_agents;
 mod http;
 pub mod joining;
 mod metrics;
-pub mod notices;
+pub mod notifications;
 pub mod notifiers;
 pub mod operators;
 pub mod packages;

@@ -31,7 +31,7 @@ use crate::{
     driver, fleet,
     host_agents::HostAgentLinkService,
     joining::{self, AdmissionService},
-    metrics, notices,
+    metrics, notifications,
     operators::OperatorService,
     packages,
     raft::{self, ReplicatedStore, engine},
@@ -159,7 +159,7 @@ impl CoordinatorHandle {
         });
         // These tasks exit when the coordinator shuts down.
         tokio::spawn(packages::replicate_packages(Arc::clone(&shared)));
-        tokio::spawn(notices::run(Arc::clone(&shared)));
+        tokio::spawn(notifications::run(Arc::clone(&shared)));
         let pages = web::WebService::new(&shared, entrance.as_ref());
         if let Some((entrance, listener)) = entrance.zip(for_browsers) {
             tokio::spawn(entrance.serve(pages.clone(), listener));
@@ -321,7 +321,7 @@ pub async fn serve_grpc(
     let fleet = FleetServer::new(fleet::FleetService::new(Arc::clone(&shared)))
         .max_decoding_message_size(REQUEST_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let notices = NoticesServer::new(notices::NoticeService::new(Arc::clone(&shared)))
+    let notices = NoticesServer::new(notifications::NoticeService::new(Arc::clone(&shared)))
         .max_decoding_message_size(REQUEST_MAX);
     let pages = WebServer::new(pages)
         .max_decoding_message_size(REQUEST_MAX)

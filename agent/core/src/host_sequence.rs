@@ -576,7 +576,7 @@ pub const ATTEMPTS_MAX: u32 = 8;
 
 /// The state machine's inputs besides the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Circumstances<'a> {
+pub struct SequenceInput<'a> {
     /// The kernel's current boot id.
     pub boot_id: &'a str,
     /// The outcome of the last action of this process; none after a write or a restart.
@@ -589,9 +589,9 @@ pub enum ActionOutcome {
     /// A step's precheck ran.
     Checked(Step, PrecheckResult),
     /// A step was done and verified, or failed.
-    Ran(Step, Result<Success, StepFailure>),
+    Ran(Step, Result<StepSuccess, StepFailure>),
     /// A step was undone, or that failed.
-    Undid(Step, Result<Success, StepFailure>),
+    Undid(Step, Result<StepSuccess, StepFailure>),
 }
 
 /// The result of a step's precheck. A step that is already done is skipped, which makes steps idempotent.
@@ -607,7 +607,7 @@ pub enum PrecheckResult {
 
 /// The result of a successful step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Success {
+pub struct StepSuccess {
     pub seen: String,
     pub took_ms: u64,
 }
@@ -643,7 +643,7 @@ pub enum NextAction {
 }
 
 /// Returns the next action under an open lock.
-pub fn next_action(lock: &HostLock, seen: &Circumstances<'_>) -> NextAction {
+pub fn next_action(lock: &HostLock, seen: &SequenceInput<'_>) -> NextAction {
     if lock.boot_id != seen.boot_id {
         return NextAction::Write(Event::HostRestarted { boot_id: seen.boot_id.to_owned() });
     }
@@ -690,14 +690,18 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
     NextAction::Check(step)
 }
 
-fn record_result(lock: &HostLock, step: Step, result: &Result<Success, StepFailure>) -> NextAction {
+fn record_result(
+    lock: &HostLock,
+    step: Step,
+    result: &Result<StepSuccess, StepFailure>,
+) -> NextAction {
     NextAction::Write(match result {
         Ok(success) => {
             let taken = lock.journal(step, BACKUP_TAKEN).last();
             let backup = taken.and_then(|it| VerifiedBackup::deserialize(it).ok());
             let down = lock.journal(step, UNITS_DOWN).last();
             let units_down = down.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
-            let Success { seen, took_ms } = success.clone();
+            let StepSuccess { seen, took_ms } = success.clone();
             Event::Finished { step, seen, took_ms, backup, units_down }
         }
         Err(failure) => {

@@ -4,7 +4,7 @@ use grayfin_types::Code;
 
 use crate::{
     entries::StagingEvent,
-    host_sequence::{ATTEMPTS_MAX, StepFailure, Success},
+    host_sequence::{ATTEMPTS_MAX, StepFailure, StepSuccess},
     state::{Staging, StagingState},
 };
 
@@ -27,7 +27,7 @@ pub enum StagingAction {
 /// Returns the next staging action.
 pub fn next_action(
     staging: &Staging,
-    outcome: Option<&Result<Success, StepFailure>>,
+    outcome: Option<&Result<StepSuccess, StepFailure>>,
 ) -> StagingAction {
     let StagingState::Pending(begun) = staging.stage else { return StagingAction::Rest };
     match outcome {

@@ -230,7 +230,7 @@ impl State {
                 self.apply_promised(*token, authority, held.as_ref())?;
             }
             EntryBody::Readmitted { readmit, authority } => {
-                self.apply_readmitted(readmit, authority)?
+                self.apply_readmitted(readmit, authority)?;
             }
             EntryBody::Ordered { order, answer, boot_id } => {
                 self.apply_ordered(order, answer, boot_id)?;

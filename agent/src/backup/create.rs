@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backup,
     files::{
-        Attributes, Content, Copier, Disk, Error as FilesError, Error, FileKind, FileStamp,
+        Attributes, CopiedFile, Copier, Disk, Error as FilesError, Error, FileKind, FileStamp,
         IoControl, PathExt, Precopy, Tree, TreeEntry, WalkEntry, create_dir_durably,
         downtime_workers, mirror, precopy_trees, read_manifest, remove_tree, rename_durably,
         sync_rename, write_manifest,
     },
-    host::state_folders::{BackupSource, Exclusions},
+    host::state_dirs::{BackupSource, Exclusions},
 };
 
 /// The manifest's name in a backup.
@@ -133,7 +133,7 @@ pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, back
     let partial = taking.backup_dir.join(partial_name(&header.host, &header.name));
     let path = taking.backup_dir.join(&header.name);
     let (owner, folders) = ((&header.host, &header.cluster), (taking.backup_dir, &*partial));
-    let copies = Copies::adopt(disk, folders, owner, header.token)?;
+    let copies = PrecopyIndex::adopt(disk, folders, owner, header.token)?;
     let done = write_backup(taking, &partial, &copies)
         .and_then(|taken| Ok(rename_durably(disk, &partial, &path).map(|()| taken)?));
     let digest = done.inspect_err(|_| {
@@ -146,7 +146,7 @@ pub fn create_backup(taking: &BackupRequest<'_>) -> Result<CompletedBackup, back
 fn write_backup(
     taking: &BackupRequest<'_>,
     partial: &Path,
-    copies: &Copies,
+    copies: &PrecopyIndex,
 ) -> Result<CompletedBackup, backup::Error> {
     let disk = taking.disk;
     let tree = partial.join(TREE);
@@ -341,7 +341,7 @@ fn write_precopy(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySumma
     let mut done = PrecopySummary::default();
     let mut lines = Vec::with_capacity(copied.len());
     for Precopy { tree, path, copy, content } in copied {
-        let Content { size, sha256, quick, attributes } = content;
+        let CopiedFile { size, sha256, quick, attributes } = content;
         done.files += 1;
         done.bytes += size;
         lines.push(PrecopyLine(tree, path, copy, sha256, quick, size, attributes));
@@ -379,14 +379,14 @@ pub fn remove_precopies(
 #[derive(Debug)]
 struct PrecopiedFile {
     copy: FileStamp,
-    content: Content,
+    content: CopiedFile,
 }
 
 /// The precopied files that are already in place, by part and path.
 #[derive(Debug, Default)]
-pub(super) struct Copies(HashMap<String, HashMap<String, PrecopiedFile>>);
+pub(super) struct PrecopyIndex(HashMap<String, HashMap<String, PrecopiedFile>>);
 
-impl Copies {
+impl PrecopyIndex {
     /// Adopts the lock's precopy, or what an interrupted backup left of it, as the new backup's directory. If there is
     /// neither, that directory does not exist afterwards.
     fn adopt(
@@ -430,14 +430,19 @@ impl Copies {
             header.parts.iter().map(|_| HashMap::new()).collect();
         for PrecopyLine(part, path, copy, sha256, quick, size, attributes) in lines {
             let files = parts.get_mut(part).ok_or("a file is of no part")?;
-            let content = Content { size, sha256, quick, attributes };
+            let content = CopiedFile { size, sha256, quick, attributes };
             files.insert(path, PrecopiedFile { copy, content });
         }
         Ok(Self(header.parts.into_iter().zip(parts).collect()))
     }
 
     /// Returns a copy's recorded content, unless it was modified since it was read back.
-    pub(super) fn lookup(&self, part: &str, found: &WalkEntry, copy: &Metadata) -> Option<Content> {
+    pub(super) fn lookup(
+        &self,
+        part: &str,
+        found: &WalkEntry,
+        copy: &Metadata,
+    ) -> Option<CopiedFile> {
         let file = self.0.get(part)?.get(&found.encoded_path())?;
         (file.copy == FileStamp::from_metadata(copy)).then(|| file.content.clone())
     }

@@ -11,7 +11,7 @@
 //! manifest is complete. Owner, mode and extended attributes are in the manifest as well as on the
 //! copies.
 //!
-//! [`crate::host::state_folders`] says what belongs into a backup, and `create` copies and proves it. This file lists,
+//! [`crate::host::state_dirs`] says what belongs into a backup, and `create` copies and proves it. This file lists,
 //! verifies, restores and thins out; `restore` says what is not believed in a restore by hand.
 
 pub mod create;
@@ -33,7 +33,7 @@ use crate::{
         create_dirs_durably, decode_path, hash_file, join_relative, read_manifest, remove_tree,
         rename_durably, volumes::is_mount_point,
     },
-    host::state_folders::BackupSource,
+    host::state_dirs::BackupSource,
 };
 
 pub use create::{
@@ -510,7 +510,7 @@ impl Backup {
         // Undoing an upgrade restores the software file by file; restoring one part alone would mix versions. And only
         // entire directories can be swapped.
         let is_apart = |part: &BackupSource| {
-            part.scope == crate::host::state_folders::Scope::Whole && part.id != "executable"
+            part.scope == crate::host::state_dirs::Scope::Whole && part.id != "executable"
         };
         let other = all.iter().find(|(_, it)| !is_apart(&it.part));
         if let Some((_, other)) = other.filter(|_| !ids.is_empty()) {

@@ -11,7 +11,7 @@ use grayfin_types::{
 use super::*;
 use crate::{
     files::{self, RealDisk, walk},
-    host::state_folders::{InstallationSource, NodeSource, Scope, measure_sizes, select_parts},
+    host::state_dirs::{InstallationSource, NodeSource, Scope, measure_sizes, select_parts},
     testing::{Fault, FaultyDisk},
 };
 

@@ -14,7 +14,7 @@ use crate::{
     coordinator_client::Canary as _,
     probe::{
         Options,
-        fake::{FakeBehaviour, FakeNode, FakeStore, Inserts, PASSWORD},
+        fake::{FakeBehaviour, FakeNode, FakeStore, InsertBehaviour, PASSWORD},
         tests::write_credentials,
     },
     testing::installation,
@@ -166,11 +166,11 @@ async fn an_unknown_outcome_is_sent_again_and_a_repeated_row_is_counted() {
     bench.acked(20).await;
     // Applied, and the answer is lost: on every node once.
     for node in &bench.nodes {
-        node.set_inserts(Inserts::AppliedOnly);
+        node.set_inserts(InsertBehaviour::AppliedOnly);
     }
     bench.until("a retry", |status| status.retries > 0).await;
     for node in &bench.nodes {
-        node.set_inserts(Inserts::Good);
+        node.set_inserts(InsertBehaviour::Good);
     }
     let now = bench.acked(0).await.acknowledged;
     bench.acked(now + 20).await;
@@ -209,10 +209,10 @@ async fn a_hung_node_costs_a_gap_and_no_row() {
     bench.acked(10).await;
     // Whichever is written to.
     for node in &bench.nodes {
-        node.set_inserts(Inserts::Hanging);
+        node.set_inserts(InsertBehaviour::Hanging);
     }
     bench.until("a gap", |status| status.longest_gap_ms > 300).await;
-    bench.nodes[0].set_inserts(Inserts::Good);
+    bench.nodes[0].set_inserts(InsertBehaviour::Good);
     let now = bench.acked(0).await.acknowledged;
     bench.acked(now + 10).await;
     let stopped = bench.canaries.stop(&cluster(), &order(1)).await;
@@ -225,18 +225,18 @@ async fn a_hung_node_costs_a_gap_and_no_row() {
 async fn refusals_and_dead_nodes_are_waited_out() {
     let bench = Bench::start().await;
     for node in &bench.nodes {
-        node.set_inserts(Inserts::Refused);
+        node.set_inserts(InsertBehaviour::Refused);
     }
     bench.canaries.start(&cluster(), &order(1)).await;
     let refused = bench.until("a problem", |status| status.problem.is_some()).await;
     assert!(refused.problem.unwrap().contains("DataNodeNotReady"));
     bench.nodes[0].set_down(true);
-    bench.nodes[1].set_inserts(Inserts::Good);
+    bench.nodes[1].set_inserts(InsertBehaviour::Good);
     let good = bench.acked(10).await;
     assert_eq!((good.problem, good.state.as_str()), (None, "writing"));
-    bench.nodes[1].set_inserts(Inserts::Lost);
+    bench.nodes[1].set_inserts(InsertBehaviour::Lost);
     bench.until("a problem", |status| status.problem.is_some()).await;
-    bench.nodes[0].set_inserts(Inserts::Good);
+    bench.nodes[0].set_inserts(InsertBehaviour::Good);
     bench.nodes[0].set_down(false);
     bench.acked(good.acknowledged + 10).await;
     let stopped = bench.canaries.stop(&cluster(), &order(1)).await;
@@ -249,7 +249,7 @@ async fn a_stop_in_the_middle_of_an_outage_counts_it() {
     bench.canaries.start(&cluster(), &order(1)).await;
     bench.acked(10).await;
     for node in &bench.nodes {
-        node.set_inserts(Inserts::Refused);
+        node.set_inserts(InsertBehaviour::Refused);
     }
     bench.until("a gap", |status| status.longest_gap_ms > 300).await;
     let stopped = bench.canaries.stop(&cluster(), &order(1)).await;

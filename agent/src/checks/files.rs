@@ -24,7 +24,7 @@ use crate::{
     },
     config::Installation,
     files::volumes::{Mount, OWN_WAYS, containing_mounts, parse_fstab, parse_mountinfo},
-    host::{RunningNode, started_ms, state_folders::BackupSource},
+    host::{RunningNode, started_ms, state_dirs::BackupSource},
     process::{
         self,
         permissions::{

@@ -32,7 +32,7 @@ use crate::{
     files::{PathExt, display_path},
     host::{
         RunningNode, started_ms,
-        state_folders::{BackupSource, NodeSource},
+        state_dirs::{BackupSource, NodeSource},
     },
     process,
 };

@@ -258,7 +258,7 @@ mod tests {
     use grayfin_types::ids::NodeRole;
 
     use super::*;
-    use crate::host::{config_files::NodeAddress, state_folders::NodeSource};
+    use crate::host::{config_files::NodeAddress, state_dirs::NodeSource};
 
     #[test]
     fn ports_that_the_kernel_may_give_away_are_named_with_the_setting_to_type() {

@@ -14,7 +14,7 @@ use crate::{
     files::volumes::{is_mount_point, mount_id, nested_mounts},
     host::{
         config_files::NodeAddress,
-        state_folders::{InstallationSource, select_parts},
+        state_dirs::{InstallationSource, select_parts},
     },
     process::{launch::read_interpreter, permissions::User, units::UnitDefinition},
 };

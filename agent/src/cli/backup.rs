@@ -377,7 +377,7 @@ mod tests {
     use crate::{
         backup::{BackupHeader, BackupRequest, create_backup},
         cli::tests::configuration,
-        host::state_folders::{InstallationSource, select_parts},
+        host::state_dirs::{InstallationSource, select_parts},
         terminal::{ConfigArg, scripted::ScriptedPrompter},
     };
 

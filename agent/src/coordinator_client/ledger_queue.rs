@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use crate::{
     coordinator_client::{Link, orders},
-    ledger::{self, Reports},
+    ledger::{self, ReportBatch},
 };
 
 /// The queue's capacity. Coordinators resend requests that are dropped.
@@ -53,7 +53,7 @@ impl Welcome {
 pub(super) enum LedgerJobResult {
     Welcomed,
     Answer(Box<Message>),
-    Reports(Reports),
+    Reports(ReportBatch),
     /// The job belonged to an earlier session, so this session's hello does not reflect what it wrote.
     Late,
 }

@@ -94,7 +94,7 @@ pub(crate) fn revocation_file(state_dir: &Path) -> RevocationFile {
 
 /// The session with the leader.
 #[derive(Debug, Clone)]
-struct Connected {
+struct ActiveSession {
     id: u64,
     to: mpsc::Sender<v1::FromHost>,
     channel: Channel,
@@ -108,7 +108,7 @@ pub struct Link {
     generation: Generation,
     boot_id: String,
     revoked: RevocationFile,
-    connected: watch::Sender<Option<Connected>>,
+    connected: watch::Sender<Option<ActiveSession>>,
     trust: watch::Sender<LedgerTrust>,
     wish: watch::Sender<Option<ReadmissionRequest>>,
     /// Permit requests that await their response.
@@ -215,7 +215,7 @@ impl Link {
         self.wish.subscribe()
     }
 
-    fn watch_session(&self) -> watch::Receiver<Option<Connected>> {
+    fn watch_session(&self) -> watch::Receiver<Option<ActiveSession>> {
         self.connected.subscribe()
     }
 

@@ -20,7 +20,7 @@ use tokio::{
 use tracing::field::display;
 
 use crate::{
-    coordinator_client::{Connected, Link, packages},
+    coordinator_client::{ActiveSession, Link, packages},
     ledger::{self, LOCK_ROOM, Ledger},
     packages::{FetchedPackages, PackageToFetch},
     step_context::{Boxed, Coordination, PermitDenied, StepError, StepInput},
@@ -386,7 +386,7 @@ impl Link {
 }
 
 async fn send_permit_request(
-    session: &Connected,
+    session: &ActiveSession,
     message: v1::from_host::Message,
     answer: &mut oneshot::Receiver<v1::GoAnswer>,
 ) -> Option<v1::GoAnswer> {

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{
-    coordinator_client::{Connected, Link},
+    coordinator_client::{ActiveSession, Link},
     files::PathExt,
     packages::{FetchError, FetchedPackages, PackageToFetch, PartialDownload, local_platform},
 };
@@ -94,7 +94,7 @@ pub(super) async fn follow_offers(link: Arc<Link>) {
     }
 }
 
-async fn run_offer_stream(travels: &Downloads, session: Connected) -> Status {
+async fn run_offer_stream(travels: &Downloads, session: ActiveSession) -> Status {
     let (say, said) = mpsc::channel(1);
     let mut client = PackagesClient::new(session.channel);
     let mut offered = match client.follow(ReceiverStream::new(said)).await {

@@ -25,7 +25,7 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use crate::{
     coordinator_client::{
-        Connected, Link, Queues,
+        ActiveSession, Link, Queues,
         ledger_queue::{self, LedgerJob, LedgerJobResult},
         orders,
         probe_scheduler::{ProbeKind, ProbeResult, ProbeScheduler},
@@ -336,7 +336,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             term = by.term.0,
             "connected to the coordinator"
         );
-        let session = Connected { id: self.link.next_id(), to: to.clone(), channel };
+        let session = ActiveSession { id: self.link.next_id(), to: to.clone(), channel };
         self.link.connected.send_replace(Some(session));
         for report in self.link.canary_reports() {
             self.send(to, from_host::Message::Canary(report)).await?;
@@ -468,7 +468,7 @@ impl<'a, L: FactSource> Session<'a, L> {
             match ledger.recent_reports(self.reported, REPORTS_MAX) {
                 Some(reports) => self.send_reports(to, reports).await?,
                 None => {
-                    self.submit_job(LedgerJob::Reports { after: self.reported, max: REPORTS_MAX })
+                    self.submit_job(LedgerJob::Reports { after: self.reported, max: REPORTS_MAX });
                 }
             }
         }
@@ -478,7 +478,7 @@ impl<'a, L: FactSource> Session<'a, L> {
     async fn send_reports(
         &mut self,
         to: &mpsc::Sender<v1::FromHost>,
-        (reports, upto): ledger::Reports,
+        (reports, upto): ledger::ReportBatch,
     ) -> Result<(), SessionEnd> {
         for report in reports {
             self.send(to, from_host::Message::Report(documents::to_document(&report))).await?;

@@ -25,7 +25,7 @@ use crate::{
         probe_scheduler::{ProbeKind, ProbeScheduler},
     },
     host_sequence::LedgerTrust,
-    probe::{Applied, CALL_LIVES, FactSource, LocalController},
+    probe::{ApplyOutcome, CALL_LIVES, FactSource, LocalController},
     step_context::StepInput,
 };
 
@@ -124,7 +124,7 @@ impl ControllerSettings {
         &mut self,
         effect: TemporarySetting,
         undo: bool,
-        call: impl Future<Output = Result<Applied, String>>,
+        call: impl Future<Output = Result<ApplyOutcome, String>>,
     ) -> Result<bool, String> {
         let other = |it: &TemporarySetting| !it.is_same_setting(effect);
         let was_made = !self.made.iter().all(other);
@@ -136,15 +136,15 @@ impl ControllerSettings {
         self.deferred.retain(other);
         self.unsupported.retain(other);
         let (list, reason) = match applied {
-            Applied::Done => {
+            ApplyOutcome::Done => {
                 self.made.retain(|it| !undo || other(it));
                 return Ok(true);
             }
-            Applied::Unsupported(why) | Applied::OnlyAsLeader(why) if undo => {
+            ApplyOutcome::Unsupported(why) | ApplyOutcome::OnlyAsLeader(why) if undo => {
                 return if was_made { Err(why) } else { Ok(false) };
             }
-            Applied::Unsupported(why) => (&mut self.unsupported, why),
-            Applied::OnlyAsLeader(why) => (&mut self.deferred, why),
+            ApplyOutcome::Unsupported(why) => (&mut self.unsupported, why),
+            ApplyOutcome::OnlyAsLeader(why) => (&mut self.deferred, why),
         };
         list.push(effect);
         self.made.retain(|it| was_made || other(it));
@@ -316,11 +316,11 @@ mod tests {
     #[tokio::test]
     async fn only_what_a_controller_may_have_taken_must_be_restored() {
         let effect = TemporarySetting::SuspendedRecovery;
-        let follows = || Ok(Applied::OnlyAsLeader("it follows".to_owned()));
+        let follows = || Ok(ApplyOutcome::OnlyAsLeader("it follows".to_owned()));
         for (answers, may_have_it) in [
             (vec![follows(), follows()], false),
-            (vec![Ok(Applied::Unsupported("too old".to_owned()))], false),
-            (vec![follows(), Ok(Applied::Done)], true),
+            (vec![Ok(ApplyOutcome::Unsupported("too old".to_owned()))], false),
+            (vec![follows(), Ok(ApplyOutcome::Done)], true),
             (vec![Err("no answer".to_owned()), follows()], true),
         ] {
             let mut told = ControllerSettings::default();

@@ -178,7 +178,7 @@ impl PooledConnection<'_> {
         let credentials = &self.pool.credentials;
         match &answer {
             Ok(_) => {
-                names.iter().for_each(|name| credentials.record_privilege(name, self.key.1, None))
+                names.iter().for_each(|name| credentials.record_privilege(name, self.key.1, None));
             }
             Err(error) => {
                 let text = error.server_text().unwrap_or_default();

@@ -72,7 +72,7 @@ pub struct ConfigProblem {
 
 /// The result of inspecting a server directory offline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct FolderInspection {
+pub struct DirInspection {
     nodes: Vec<ConfiguredNode>,
     /// Keys and values by file.
     settings: BTreeMap<String, BTreeMap<String, String>>,
@@ -85,7 +85,7 @@ pub struct FolderInspection {
 }
 
 /// Inspects a server directory.
-pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
+pub fn read(folder: &Path) -> Result<DirInspection, Error> {
     let unreadable = |why: io::Error| {
         if why.kind() == io::ErrorKind::NotFound {
             return Error::Missing(folder.to_owned());
@@ -130,7 +130,7 @@ pub fn read(folder: &Path) -> Result<FolderInspection, Error> {
     let remarks = collect_remarks(&configured, &nodes, &settings);
     let nodes = nodes.iter().map(|spec| ConfiguredNode::from_spec(spec, is_own(spec))).collect();
     let unused = configured.unused.iter().map(|path| file_name(path)).collect();
-    Ok(FolderInspection { nodes, settings, plugins, problems, unused, remarks })
+    Ok(DirInspection { nodes, settings, plugins, problems, unused, remarks })
 }
 
 /// The directory with the cluster's files; else the first one with any `.cfg`, else the given one.
@@ -207,7 +207,7 @@ impl ConfigProblem {
     }
 }
 
-impl FolderInspection {
+impl DirInspection {
     /// Prints human-readable tables.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let mut rows: Vec<[String; 5]> =

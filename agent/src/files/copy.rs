@@ -12,7 +12,7 @@ use rustix::{fs::SeekFrom, io::Errno};
 
 use crate::files::{
     Attributes, Disk, Error, FileKind, FileStamp, IoControl, OwnerPolicy, WORKERS, WorkerBuffer,
-    folder::mtime_nanos,
+    dir::mtime_nanos,
     manifest::{Digests, blake3_open_file},
     parallel_for_each,
 };
@@ -68,7 +68,7 @@ pub(super) fn sync_each_path(
 
 /// The size, digests and attributes of a copied file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Content {
+pub struct CopiedFile {
     /// Its size in bytes.
     pub size: u64,
     /// SHA-256 in hex, for the manifest.
@@ -78,7 +78,7 @@ pub struct Content {
     pub attributes: Attributes,
 }
 
-impl Content {
+impl CopiedFile {
     /// The file's type, size and hash for a manifest.
     pub fn kind(&self) -> FileKind {
         FileKind::File { size: self.size, sha256: self.sha256.clone() }
@@ -128,7 +128,7 @@ impl<'a> Copier<'a> {
         hand: &mut WorkerBuffer,
         path: &Path,
         found: &Metadata,
-        copy: &Content,
+        copy: &CopiedFile,
     ) -> Result<bool, Error> {
         if found.len() != copy.size || mtime_nanos(found) != copy.attributes.mtime_ns {
             return Ok(false);
@@ -167,7 +167,7 @@ impl<'a> Copier<'a> {
         from: &Path,
         to: &Path,
         found: &Metadata,
-    ) -> Result<Content, Error> {
+    ) -> Result<CopiedFile, Error> {
         let (source, metadata, attributes) = self.open_unchanged(hand, from, found)?;
         let folder = hand.target_dir(to).map_err(Error::with_context("open the folder of", to))?;
         let target = self
@@ -181,7 +181,7 @@ impl<'a> Copier<'a> {
         }
         self.apply_attributes(&target, to, &attributes)?;
         let (sha256, quick) = done.finish();
-        Ok(Content { size: metadata.len(), sha256, quick, attributes })
+        Ok(CopiedFile { size: metadata.len(), sha256, quick, attributes })
     }
 
     fn apply_attributes(

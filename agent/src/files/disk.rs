@@ -20,7 +20,7 @@ use rustix::{
 
 use crate::files::{
     Attributes, DiskSpace, Error, OwnerPolicy,
-    folder::{self, Folder, parent, walk_live},
+    dir::{self, DirHandle, parent, walk_live},
     volumes::{ResolvedRequirement, Shortage, SpaceRequirement, nearest_existing_dir},
 };
 
@@ -66,18 +66,18 @@ pub(super) fn compute_shortages(
 pub trait Disk: fmt::Debug + Send + Sync {
     /// Opens a file for reading.
     fn open_read(&self, path: &Path) -> io::Result<File> {
-        self.open_read_in(&Folder::open_parent(path)?, path)
+        self.open_read_in(&DirHandle::open_parent(path)?, path)
     }
     /// Opens a file for reading in an open directory; `path` is the full path.
-    fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File>;
+    fn open_read_in(&self, folder: &DirHandle, path: &Path) -> io::Result<File>;
     /// Reads into the buffer; 0 at the end.
     fn read(&self, file: &File, path: &Path, buffer: &mut [u8]) -> io::Result<usize>;
     /// Creates a file that must not exist yet.
     fn create_file(&self, path: &Path, mode: u32) -> io::Result<File> {
-        self.create_file_in(&Folder::open_parent(path)?, path, mode)
+        self.create_file_in(&DirHandle::open_parent(path)?, path, mode)
     }
     /// Creates a new file in an open directory; `path` is the full path.
-    fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File>;
+    fn create_file_in(&self, folder: &DirHandle, path: &Path, mode: u32) -> io::Result<File>;
     /// Makes a new file share the blocks of another, copy-on-write. Returns false if the file system does not support
     /// it.
     fn reflink(&self, from: &File, to: &File, path: &Path) -> io::Result<bool>;
@@ -134,7 +134,7 @@ impl RealDisk {
     /// modify it: its content cannot be trusted then.
     pub fn reopen(&self, path: &Path) -> io::Result<Option<File>> {
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let (folder, name) = folder::open_parent(path)?;
+        let (folder, name) = dir::open_parent(path)?;
         let file = match rustix::fs::openat(folder, name, flags, Mode::empty()) {
             Err(Errno::NOENT | Errno::LOOP | Errno::ISDIR | Errno::NXIO) => return Ok(None),
             other => other?,
@@ -148,10 +148,10 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
-    fn open_read_in(&self, folder: &Folder, path: &Path) -> io::Result<File> {
+    fn open_read_in(&self, folder: &DirHandle, path: &Path) -> io::Result<File> {
         // Without NONBLOCK, a FIFO put in the file's place would block the open.
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat(&folder.0, folder::file_name(path)?, flags, Mode::empty())?.into())
+        Ok(rustix::fs::openat(&folder.0, dir::file_name(path)?, flags, Mode::empty())?.into())
     }
 
     fn read(&self, mut file: &File, _: &Path, buffer: &mut [u8]) -> io::Result<usize> {
@@ -163,9 +163,9 @@ impl Disk for RealDisk {
         }
     }
 
-    fn create_file_in(&self, folder: &Folder, path: &Path, mode: u32) -> io::Result<File> {
+    fn create_file_in(&self, folder: &DirHandle, path: &Path, mode: u32) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let (name, mode) = (folder::file_name(path)?, Mode::from_raw_mode(mode));
+        let (name, mode) = (dir::file_name(path)?, Mode::from_raw_mode(mode));
         Ok(rustix::fs::openat(&folder.0, name, flags, mode)?.into())
     }
 
@@ -191,7 +191,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir(&self, path: &Path, mode: u32) -> io::Result<()> {
-        let (folder, name) = folder::open_parent(path)?;
+        let (folder, name) = dir::open_parent(path)?;
         let mode = Mode::from_raw_mode(mode);
         rustix::fs::mkdirat(&folder, name, mode)?;
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -208,27 +208,27 @@ impl Disk for RealDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((old, from), (new, to)) = (folder::open_parent(from)?, folder::open_parent(to)?);
+        let ((old, from), (new, to)) = (dir::open_parent(from)?, dir::open_parent(to)?);
         rename_noreplace(&old, from, &new, to)
     }
 
     fn rename_over(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let ((old, from), (new, to)) = (folder::open_parent(from)?, folder::open_parent(to)?);
+        let ((old, from), (new, to)) = (dir::open_parent(from)?, dir::open_parent(to)?);
         Ok(rustix::fs::renameat(old, from, new, to)?)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let (folder, name) = folder::open_parent(path)?;
+        let (folder, name) = dir::open_parent(path)?;
         Ok(rustix::fs::unlinkat(folder, name, AtFlags::empty())?)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        let (folder, name) = folder::open_parent(path)?;
+        let (folder, name) = dir::open_parent(path)?;
         Ok(rustix::fs::unlinkat(folder, name, AtFlags::REMOVEDIR)?)
     }
 
     fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
-        let (folder, name) = folder::open_parent(path)?;
+        let (folder, name) = dir::open_parent(path)?;
         Ok(rustix::fs::symlinkat(target, folder, name)?)
     }
 
@@ -243,7 +243,7 @@ impl Disk for RealDisk {
     }
 
     fn set_attributes(&self, path: &Path, to: &Attributes, owners: OwnerPolicy) -> io::Result<()> {
-        let (folder, name) = folder::open_parent(path)?;
+        let (folder, name) = dir::open_parent(path)?;
         to.apply(&folder, name, owners)
     }
 
@@ -265,7 +265,7 @@ impl Disk for RealDisk {
 /// Opens a directory with a descriptor that fsync and syncfs accept.
 fn open_dir_for_sync(path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(folder::open(path)?, ".", flags, Mode::empty())?.into())
+    Ok(rustix::fs::openat(dir::open(path)?, ".", flags, Mode::empty())?.into())
 }
 
 /// Writes a file atomically and durably: after a crash it has either its old or its new content.
@@ -399,7 +399,7 @@ fn create_staged(
     to: &Attributes,
     owners: OwnerPolicy,
 ) -> io::Result<()> {
-    let (folder, name) = folder::open_parent(path)?;
+    let (folder, name) = dir::open_parent(path)?;
     match rustix::fs::mkdirat(&folder, PRIVATE, Mode::RWXU) {
         // Left behind by an earlier process.
         Err(Errno::EXIST) => {

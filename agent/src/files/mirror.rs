@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::files::{
-    Attributes, BIG, Content, Copier, Disk, Error, FileKind, FileStamp, TreeEntry, WalkEntry,
+    Attributes, BIG, CopiedFile, Copier, Disk, Error, FileKind, FileStamp, TreeEntry, WalkEntry,
     WorkerBuffer,
     copy::{ONE_BY_ONE_MAX, source_changed_error, sync_each_path, sync_paths},
+    dir::{parent, walk_live},
     encode_path,
-    folder::{parent, walk_live},
     manifest::{is_tmpfs, rehash_blake3},
     parallel_for_each, parallel_for_each_init, walk,
 };
@@ -48,11 +48,11 @@ impl std::fmt::Debug for Tree<'_> {
 
 /// Looks up the verified content of an existing copy, by tree, source and copy. `None` if it was never verified, or has
 /// changed since.
-pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<Content>;
+pub type CopyCache<'a> = &'a dyn Fn(usize, &WalkEntry, &Metadata) -> Option<CopiedFile>;
 
 /// The manifest entries and the size of a copied tree.
 #[derive(Debug, Clone, Default)]
-pub struct Copied {
+pub struct CopiedTree {
     /// Every entry with its attributes and hash, parents before children; the root is the first.
     pub entries: Vec<TreeEntry>,
     /// Bytes of all files.
@@ -64,7 +64,7 @@ pub struct Copied {
 enum DestinationState {
     Free,
     Folder,
-    File(Content),
+    File(CopiedFile),
 }
 
 /// One file to copy.
@@ -76,20 +76,20 @@ struct FileJob {
     from: PathBuf,
     to: PathBuf,
     /// The content of the existing copy, which may be stale; `None` before there is one.
-    copy: Option<Content>,
+    copy: Option<CopiedFile>,
     /// Its copy was made in this round.
     is_new: bool,
 }
 
 /// Per tree, from earlier passes: each source's stamp, and the content of its copy.
-type SourceCache = Vec<HashMap<PathBuf, (FileStamp, Content)>>;
+type SourceCache = Vec<HashMap<PathBuf, (FileStamp, CopiedFile)>>;
 
 /// One pass of mirroring trees.
 #[derive(Debug)]
 struct Mirror<'a> {
     copier: &'a Copier<'a>,
     trees: &'a [Tree<'a>],
-    sources: Lists,
+    sources: TreeListings,
     entries: Vec<Vec<TreeEntry>>,
     files: Vec<FileJob>,
     /// Directories whose entries or attributes are not yet durable.
@@ -106,7 +106,7 @@ pub fn mirror(
     trees: &[Tree<'_>],
     known: CopyCache<'_>,
     expect: &dyn Fn(u64),
-) -> Result<Vec<Copied>, Error> {
+) -> Result<Vec<CopiedTree>, Error> {
     let (mut read, mut round) = (SourceCache::new(), 1);
     loop {
         let known = |number: usize, one: &WalkEntry, copy: &Metadata| {
@@ -124,7 +124,7 @@ pub fn mirror(
         match all.run(&read) {
             Ok(()) => return Ok(all.into_copied_trees()),
             Err(Error::SourceChanged { .. }) if round < ROUNDS_MAX => {
-                read = all.into_source_cache()
+                read = all.into_source_cache();
             }
             Err(error) => return Err(error),
         }
@@ -171,10 +171,12 @@ impl<'a> Mirror<'a> {
         changed.map_or(Ok(()), Err)
     }
 
-    fn into_copied_trees(self) -> Vec<Copied> {
+    fn into_copied_trees(self) -> Vec<CopiedTree> {
         let bytes = |entry: &TreeEntry| entry.kind.bytes();
-        let copied =
-            |entries: Vec<TreeEntry>| Copied { bytes: entries.iter().map(bytes).sum(), entries };
+        let copied = |entries: Vec<TreeEntry>| CopiedTree {
+            bytes: entries.iter().map(bytes).sum(),
+            entries,
+        };
         self.entries.into_iter().map(copied).collect()
     }
 
@@ -274,7 +276,7 @@ impl<'a> Mirror<'a> {
         hand: &mut WorkerBuffer,
         one: &FileJob,
         read: &SourceCache,
-    ) -> Result<Option<Content>, Error> {
+    ) -> Result<Option<CopiedFile>, Error> {
         let Some(found) = self.source(one) else { return Ok(None) };
         if let Some(copy) = &one.copy {
             let before = read.get(one.tree).and_then(|tree| tree.get(&found.relative));
@@ -328,7 +330,7 @@ impl<'a> Mirror<'a> {
         parallel_for_each_init(&files, copier.workers, WorkerBuffer::default, |hand, _, one| {
             let (quick, size) =
                 rehash_blake3(copier.disk, hand, &one.to, copier.control, from_disk)?;
-            let is_same = |copy: &Content| (copy.size, &copy.quick) == (size, &quick);
+            let is_same = |copy: &CopiedFile| (copy.size, &copy.quick) == (size, &quick);
             if one.copy.as_ref().is_some_and(is_same) {
                 Ok(())
             } else {
@@ -345,10 +347,10 @@ impl<'a> Mirror<'a> {
     }
 }
 
-type Lists = Vec<Vec<WalkEntry>>;
+type TreeListings = Vec<Vec<WalkEntry>>;
 
 /// Walks the sources and their destinations.
-fn walk_trees(trees: &[Tree<'_>], workers: usize) -> Result<(Lists, Lists), Error> {
+fn walk_trees(trees: &[Tree<'_>], workers: usize) -> Result<(TreeListings, TreeListings), Error> {
     let sides: Vec<(&Tree<'_>, bool)> =
         trees.iter().flat_map(|tree| [(tree, true), (tree, false)]).collect();
     let lists: Vec<Mutex<Vec<WalkEntry>>> = sides.iter().map(|_| Mutex::default()).collect();
@@ -493,7 +495,7 @@ pub struct Precopy {
     pub path: String,
     /// The stamp of the copy, to detect later changes to it.
     pub copy: FileStamp,
-    pub content: Content,
+    pub content: CopiedFile,
 }
 
 /// A file to copy before the stop.
@@ -591,7 +593,7 @@ fn copy_batch(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, 
         Ok(())
     })?;
     let copied = copied.into_inner();
-    let copied: Vec<(&PrecopyJob, Content)> =
+    let copied: Vec<(&PrecopyJob, CopiedFile)> =
         copied.into_iter().filter_map(|(at, file)| Some((some.get(at)?, file))).collect();
     let names: Vec<PathBuf> = copied.iter().map(|(one, _)| one.to.clone()).collect();
     sync_each_path(disk, &names, &BTreeSet::new())?;

@@ -12,8 +12,8 @@
 //! threads that may block: steps, `spawn_blocking`, the command line. Debug builds check that (`crate::threads`).
 
 mod copy;
+mod dir;
 mod disk;
-mod folder;
 mod manifest;
 mod mirror;
 mod path_trust;
@@ -34,24 +34,24 @@ use std::{
 use grayfin_proto::documents::{DecodedText, decode};
 use parking_lot::{Condvar, Mutex};
 
-use self::folder::parent;
+use self::dir::parent;
 
-pub use copy::{Content, Copier, sync_paths};
+pub use copy::{CopiedFile, Copier, sync_paths};
+pub(crate) use dir::open_file;
+pub use dir::{
+    Attributes, DirHandle, FileKind, FileStamp, OwnerPolicy, PathExt, TreeEntry, WalkEntry,
+    decode_path, encode_path, mtime_nanos, walk,
+};
 pub use disk::{
     Disk, NewEntry, RealDisk, create_dir_durably, create_dirs_durably, find_shortages, remove_tree,
     rename_durably, replace_durably, sync_rename, temp_path, write_durably,
-};
-pub(crate) use folder::open_file;
-pub use folder::{
-    Attributes, FileKind, FileStamp, Folder, OwnerPolicy, PathExt, TreeEntry, WalkEntry,
-    decode_path, encode_path, mtime_nanos, walk,
 };
 pub(crate) use manifest::BLOCK;
 pub use manifest::{
     Blake3BySha256, CompareOptions, ComparisonResult, Difference, Digests, Hasher, ManifestError,
     blake3_file, hash_file, read_manifest, write_manifest,
 };
-pub use mirror::{Copied, CopyCache, Precopy, Tree, mirror, precopy_trees};
+pub use mirror::{CopiedTree, CopyCache, Precopy, Tree, mirror, precopy_trees};
 pub use path_trust::{
     find_untrusted_component, find_untrusted_dir, is_dir_owned_by, read_owned_file,
 };
@@ -327,39 +327,39 @@ struct WorkerBuffer {
     buffer: Vec<u8>,
     /// Reflinks work here, as far as is known.
     shares: bool,
-    source: Opened,
-    target: Opened,
+    source: ParentDirCache,
+    target: ParentDirCache,
 }
 
 impl Default for WorkerBuffer {
     fn default() -> Self {
-        let (source, target) = (Opened::default(), Opened::default());
+        let (source, target) = (ParentDirCache::default(), ParentDirCache::default());
         Self { buffer: vec![0; BLOCK], shares: true, source, target }
     }
 }
 
 impl WorkerBuffer {
     /// The open parent directory of a file that is read.
-    fn source_dir(&mut self, path: &Path) -> io::Result<&Folder> {
+    fn source_dir(&mut self, path: &Path) -> io::Result<&DirHandle> {
         self.source.open_parent(path)
     }
 
     /// The open parent directory of a file that is written.
-    fn target_dir(&mut self, path: &Path) -> io::Result<&Folder> {
+    fn target_dir(&mut self, path: &Path) -> io::Result<&DirHandle> {
         self.target.open_parent(path)
     }
 }
 
 /// Caches the parent directory that was opened last.
 #[derive(Debug, Default)]
-struct Opened(Option<(PathBuf, Folder)>);
+struct ParentDirCache(Option<(PathBuf, DirHandle)>);
 
-impl Opened {
-    fn open_parent(&mut self, path: &Path) -> io::Result<&Folder> {
+impl ParentDirCache {
+    fn open_parent(&mut self, path: &Path) -> io::Result<&DirHandle> {
         let folder = parent(path).as_os_str();
         let now = match self.0.take().filter(|(known, _)| known.as_os_str() == folder) {
             Some(now) => now,
-            None => (PathBuf::from(folder), Folder::open_parent(path)?),
+            None => (PathBuf::from(folder), DirHandle::open_parent(path)?),
         };
         Ok(&self.0.insert(now).1)
     }

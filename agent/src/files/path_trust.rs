@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::files::{Disk, PathExt, RealDisk, folder::parent};
+use crate::files::{Disk, PathExt, RealDisk, dir::parent};
 
 /// The mode bits for group and world write access.
 const SHARED: u32 = 0o022;

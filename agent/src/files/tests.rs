@@ -67,7 +67,7 @@ fn all(_: &Path) -> bool {
 }
 
 /// Copies a tree to a place where nothing is, one file after the other.
-fn copy(disk: &dyn Disk, control: &IoControl, from: &Path, to: &Path) -> Result<Copied, Error> {
+fn copy(disk: &dyn Disk, control: &IoControl, from: &Path, to: &Path) -> Result<CopiedTree, Error> {
     let copier = Copier { workers: 1, ..Copier::new(disk, control) };
     let tree = Tree { from: from.to_path_buf(), to: to.to_path_buf(), skip: &all };
     mirror(&copier, &[tree], &|_, _, _| None, &|_| ()).map(|mut copied| copied.remove(0))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     files::PathExt,
-    host::state_folders::{NodeSource, required_dirs},
+    host::state_dirs::{NodeSource, required_dirs},
 };
 
 /// Returns the node with the home that holds its metadata. If no candidate does, the reported home stays, and the

@@ -560,7 +560,7 @@ fn find_start_offset(log: &mut File, bytes: u64, started_ms: i64) -> std::io::Re
 
 /// The result of searching a log's archives for the marker of a process.
 #[derive(Debug, Default)]
-struct Archived {
+struct ArchiveScan {
     /// The marker was found.
     found: bool,
     /// The archives reach back to the start of the process.
@@ -568,8 +568,8 @@ struct Archived {
 }
 
 /// Searches the archives that were written since a process started, oldest first.
-fn search_archives(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<Archived> {
-    let mut seen = Archived::default();
+fn search_archives(log: &Path, started_ms: i64, bytes_max: u64) -> std::io::Result<ArchiveScan> {
+    let mut seen = ArchiveScan::default();
     for path in list_archives(log, started_ms)? {
         let mut file = open_file(&path)?;
         let bytes = file.metadata()?.len();

@@ -8,7 +8,7 @@ pub(crate) mod homes;
 pub mod logs;
 pub(crate) mod other_tools;
 pub(crate) mod ports;
-pub mod state_folders;
+pub mod state_dirs;
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ use grayfin_types::{
 
 use self::{
     config_files::{FILE_MAX, NodeAddress, Properties, parse_role},
-    state_folders::{BackupSource, NodeSource},
+    state_dirs::{BackupSource, NodeSource},
 };
 use crate::{
     config::Installation,

@@ -15,7 +15,7 @@ use grayfin_agent_core::{
     entries::Event,
     fence,
     host_sequence::{
-        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+        self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
     },
 };
 use grayfin_proto::{clock, failpoint};
@@ -40,7 +40,7 @@ use crate::{
     io_tracker::IoTracker,
     ledger::{self, Ledger, Locks},
     step_context::{
-        Canceller, Context, Coordination, Records, Reporting, StepError, StepInput,
+        Canceller, Context, Coordination, ReportSink, StepError, StepInput, StepLedger,
         StepSummary as Words,
     },
     steps::{Executor, Precheck},
@@ -284,7 +284,7 @@ impl<E: Executor> Runner<E> {
         now: &Context,
         outcome: Option<ActionOutcome>,
     ) -> Result<LoopOutcome, FatalError> {
-        let seen = Circumstances { boot_id: &self.parts.boot_id, outcome };
+        let seen = SequenceInput { boot_id: &self.parts.boot_id, outcome };
         let action = self.parts.ledger.state(|state| {
             let lock = state.lock.as_ref().filter(|lock| lock.token == now.token());
             lock.map_or(NextAction::Rest, |lock| host_sequence::next_action(lock, &seen))
@@ -352,7 +352,7 @@ impl<E: Executor> Runner<E> {
         step: Step,
         already: bool,
         attempt: u32,
-    ) -> Result<Success, StepFailure> {
+    ) -> Result<StepSuccess, StepFailure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, false, attempt);
         let mut words = Words::default();
@@ -381,7 +381,7 @@ impl<E: Executor> Runner<E> {
         now: &Context,
         step: Step,
         attempt: u32,
-    ) -> Result<Success, StepFailure> {
+    ) -> Result<StepSuccess, StepFailure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, true, attempt);
         self.settle_leftovers(&ctx, &stop).await.map_err(|e| step_failure(step, e))?;
@@ -447,12 +447,12 @@ fn step_failure(step: Step, error: StepError) -> StepFailure {
     StepFailure { step, code: error.code, message: error.message }
 }
 
-fn step_success(words: &[&str], begun: std::time::Instant) -> Success {
+fn step_success(words: &[&str], begun: std::time::Instant) -> StepSuccess {
     let mut words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
     // The execute and verify messages may be the same.
     words.dedup();
     let took_ms = millis(begun.elapsed());
-    Success { seen: words.join("; "), took_ms }
+    StepSuccess { seen: words.join("; "), took_ms }
 }
 
 /// Builds a transient report for a host and token.
@@ -494,7 +494,7 @@ impl LockRecords {
     }
 }
 
-impl Records for LockRecords {
+impl StepLedger for LockRecords {
     fn append(&self, event: Event) -> Result<(), StepError> {
         let turned = matches!(event, Event::GoingDown { .. })
             && self.with_lock(HostLock::must_roll_back).unwrap_or(true);
@@ -567,7 +567,7 @@ impl ProgressReporter {
     }
 }
 
-impl Reporting for ProgressReporter {
+impl ReportSink for ProgressReporter {
     fn send_transient(&self, step: Step, undo: bool, happened: ReportKind) {
         if !self.should_throttle(step, &happened) {
             // A full queue means a slow or missing link; transient reports may be lost.

@@ -8,7 +8,7 @@ use std::{
 
 use grayfin_agent_core::{
     EntryBody, State,
-    host_sequence::{StepFailure, Success},
+    host_sequence::{StepFailure, StepSuccess},
     staging::{self, StagingAction},
     state,
 };
@@ -37,7 +37,7 @@ pub(super) struct StagingLoop<E> {
 }
 
 /// The result of staging, with the order that it answers.
-type StagingResult = (OrderNumber, Result<Success, StepFailure>);
+type StagingResult = (OrderNumber, Result<StepSuccess, StepFailure>);
 
 impl<E: Executor> StagingLoop<E> {
     pub(super) async fn run(self) -> Result<(), FatalError> {
@@ -97,7 +97,7 @@ impl<E: Executor> StagingLoop<E> {
         &self,
         now: &state::Staging,
         attempt: u32,
-    ) -> Result<Result<Success, StepFailure>, FatalError> {
+    ) -> Result<Result<StepSuccess, StepFailure>, FatalError> {
         let begun = Instant::now();
         let (parts, installation) = (&self.parts, &self.installation);
         let whole = parts.build_context(

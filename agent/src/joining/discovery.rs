@@ -258,7 +258,7 @@ fn scan_processes(proc: &Path) -> (Vec<Process>, Vec<String>) {
             return (found, vec![format!("`{}` cannot be read: {error}", proc.display())]);
         }
     };
-    let own = CallerOwned {
+    let own = CallerContext {
         namespace: fs::read_link(proc.join("self/ns/mnt")).ok(),
         root: root_inode(&proc.join("self")),
         unit: read_service_unit(&proc.join("self")),
@@ -277,7 +277,7 @@ fn scan_processes(proc: &Path) -> (Vec<Process>, Vec<String>) {
 }
 
 /// The namespace, root and unit of the searching process, to tell them from a node's.
-struct CallerOwned {
+struct CallerContext {
     namespace: Option<PathBuf>,
     root: Option<(u64, u64)>,
     unit: String,
@@ -291,7 +291,7 @@ fn read_service_unit(place: &Path) -> String {
 }
 
 /// Reads a process; `None` if it is not a node. An error explains why a possible node is skipped.
-fn read_process(place: &Path, pid: u32, looker: &CallerOwned) -> Result<Option<Process>, String> {
+fn read_process(place: &Path, pid: u32, looker: &CallerContext) -> Result<Option<Process>, String> {
     let arguments = read_cmdline(place);
     let named = arguments.first().map(Path::new).and_then(Path::file_name);
     let looks_so = named.is_some_and(|name| name == EXECUTABLE);

@@ -18,7 +18,7 @@ use crate::{
         write_durably,
     },
     joining::SelectedInstallation,
-    terminal::{AgentFolders, CliError},
+    terminal::{AgentDirs, CliError},
 };
 
 /// The header of a generated configuration, which `leave` therefore removes.
@@ -134,7 +134,7 @@ fn restore_owner(file: &Path, before: &fs::Metadata) -> io::Result<()> {
 
 /// Renders `agent.toml`.
 pub(super) fn render_config(
-    places: &AgentFolders,
+    places: &AgentDirs,
     host: &HostId,
     coordinators: &[String],
     chosen: &[SelectedInstallation],
@@ -189,7 +189,7 @@ pub(super) fn render_config(
 
 /// Where backups go: our volume or the installation's, whichever has more free space.
 fn choose_backup_dir(
-    places: &AgentFolders,
+    places: &AgentDirs,
     installations: usize,
     found: &crate::joining::discovery::DiscoveredInstallation,
     cluster: &ClusterId,
@@ -228,7 +228,7 @@ fn adjacent_backup_dir(server_dir: &Path) -> Option<PathBuf> {
 }
 
 /// A hint that DolphinDB's volume has more space for backups, but no location there that only root can modify.
-pub(super) fn backup_space_hint(places: &AgentFolders, one: &Installation) -> Option<String> {
+pub(super) fn backup_space_hint(places: &AgentDirs, one: &Installation) -> Option<String> {
     // Otherwise the user has chosen the directory.
     let is_ours = one.backup_dir.starts_with(&places.data);
     let is_less = || writable_bytes(&one.server_dir) > writable_bytes(&one.backup_dir);

@@ -39,7 +39,7 @@ use self::{
 use crate::{
     config::{AgentConfig, Error, PsIdentity},
     terminal::{
-        AgentFolders, CONFIG, CliError, Prompter, Terminal, build_prober, cert_mismatch,
+        AgentDirs, CONFIG, CliError, Prompter, Terminal, build_prober, cert_mismatch,
         confirm_default_no, load_config, print,
     },
 };
@@ -130,7 +130,7 @@ pub(crate) fn run(asked: &JoinArgs) -> Result<(), CliError> {
     let first = asked.coordinator.as_deref().map(parse_address).transpose()?;
     let token_file = asked.token_file.as_deref();
     token_file.and_then(Path::to_str).map_or(Ok(()), ensure_no_token)?;
-    let places = AgentFolders::resolve(asked.dir.as_deref())?;
+    let places = AgentDirs::resolve(asked.dir.as_deref())?;
     if places.config.exists() && !asked.replace {
         return report_status(&places);
     }
@@ -275,7 +275,7 @@ const REDUCED: &str = "This is not root: the host agent will run as your account
 /// Renders the configuration, and parses it as the host agent will.
 fn build_join_plan(
     asked: &JoinArgs,
-    places: &AgentFolders,
+    places: &AgentDirs,
     host: &HostId,
     coordinators: &[String],
     chosen: Vec<SelectedInstallation>,
@@ -352,7 +352,7 @@ enum Membership {
 
 /// Starts the service, and waits until this host is connected. Without a service the user starts the host agent.
 fn start_service(
-    places: &AgentFolders,
+    places: &AgentDirs,
     settings: &AgentConfig,
     runtime: &Runtime,
 ) -> Result<(), CliError> {
@@ -433,7 +433,7 @@ fn query_membership(settings: &AgentConfig, runtime: &Runtime) -> Membership {
 
 /// Reports the status of a host that has joined. Changes nothing, except that it installs the service if an earlier
 /// `join` exited before it could.
-fn report_status(places: &AgentFolders) -> Result<(), CliError> {
+fn report_status(places: &AgentDirs) -> Result<(), CliError> {
     let settings = load_config(&places.config)?;
     let (host, config) = (&settings.host, places.config.display());
     print(|out| writeln!(out, "This host has joined as `{host}`: {config}"))?;
@@ -465,7 +465,7 @@ fn report_status(places: &AgentFolders) -> Result<(), CliError> {
 /// Prints the result of the join, and the next steps.
 fn print_summary(
     out: &mut impl Write,
-    places: &AgentFolders,
+    places: &AgentDirs,
     site: &JoinPlan,
     known: &[KnownCluster],
     coordinator: Option<&str>,

@@ -22,7 +22,7 @@ use crate::{
         discovery::{DiscoveredInstallation, Discovery},
         files::FileTransaction,
     },
-    probe::Accounts,
+    probe::AccountCheck,
     terminal::{CliError, Prompter, build_prober, confirm},
 };
 
@@ -434,7 +434,7 @@ fn recreate_admin_instructions(user: &str) -> String {
 /// Reports the result of the credentials check; returns what has to be fixed.
 fn evaluate_credentials(
     installation: &Arc<Installation>,
-    tried: &Accounts,
+    tried: &AccountCheck,
     person: &mut impl Prompter,
 ) -> Option<CliError> {
     let cluster = &installation.cluster;
@@ -734,7 +734,7 @@ pub(crate) mod tests {
             subject: String::new(),
             detail: detail.to_owned(),
         };
-        let tried = |asked: &[&str], problems: &[Problem]| Accounts {
+        let tried = |asked: &[&str], problems: &[Problem]| AccountCheck {
             asked: asked.iter().map(|it| it.parse().unwrap()).collect(),
             silent: Vec::new(),
             problems: problems.to_vec(),

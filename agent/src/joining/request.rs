@@ -39,7 +39,7 @@ use crate::{
     },
     ledger::{self, Locks},
     process::installation::HELD,
-    terminal::{AgentFolders, CliError, Prompter, load_config, print},
+    terminal::{AgentDirs, CliError, Prompter, load_config, print},
 };
 
 /// Where the machine id is stored.
@@ -158,7 +158,7 @@ fn firewall_hint(port: &str) -> String {
 
 /// Gets a certificate for the host that the configuration names.
 pub(super) fn renew_certificate(
-    places: &AgentFolders,
+    places: &AgentDirs,
     asker: &JoinClient<'_>,
     person: &mut impl Prompter,
 ) -> Result<(), CliError> {

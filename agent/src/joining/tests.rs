@@ -76,7 +76,7 @@ fn found(folder: &str) -> DiscoveredInstallation {
 #[test]
 fn what_is_written_is_a_configuration_that_says_what_was_found() {
     let folder = tempfile::tempdir().unwrap();
-    let places = AgentFolders::resolve(Some(folder.path())).unwrap();
+    let places = AgentDirs::resolve(Some(folder.path())).unwrap();
     let one = |cluster: &str, folder: &str| SelectedInstallation {
         found: found(folder),
         cluster: cluster.parse().unwrap(),
@@ -161,7 +161,7 @@ fn a_strict_umask_does_not_close_them_either() {
 #[test]
 fn nobody_is_asked_for_what_could_not_be_written() {
     let folder = tempfile::tempdir().unwrap();
-    let places = AgentFolders::resolve(Some(folder.path())).unwrap();
+    let places = AgentDirs::resolve(Some(folder.path())).unwrap();
     let chosen =
         [SelectedInstallation { found: found("/a/server"), cluster: "trade".parse().unwrap() }];
     let (host, coordinators) = ("db1".parse().unwrap(), ["c1:7430".to_owned()]);
@@ -311,7 +311,7 @@ fn node(alias: &str, address: &str) -> NodeSpec {
 #[test]
 fn hosts_that_have_not_joined_are_named_with_the_line_to_type_there() {
     let folder = tempfile::tempdir().unwrap();
-    let places = AgentFolders::resolve(Some(folder.path())).unwrap();
+    let places = AgentDirs::resolve(Some(folder.path())).unwrap();
     let (one, two, three) = (node("a", "10.0.0.1"), node("b", "10.0.0.2"), node("c", "10.0.0.3"));
     let nodes = vec![one.clone(), two, three];
     let found = DiscoveredInstallation {

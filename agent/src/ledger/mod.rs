@@ -353,7 +353,7 @@ impl Ledger {
 
     /// Returns at most `max` reports for entries after `position`, and the position up to which there is nothing more
     /// to report. `None` if they are no longer in memory.
-    pub fn recent_reports(&self, position: u64, max: usize) -> Option<Reports> {
+    pub fn recent_reports(&self, position: u64, max: usize) -> Option<ReportBatch> {
         let written = self.lock_durable();
         let newer = written.recent.iter().filter(|report| report.position > position);
         (position >= written.forgotten)
@@ -361,7 +361,7 @@ impl Ledger {
     }
 
     /// Returns at most `max` reports after `position`, from the file if necessary. Blocks in that case.
-    pub fn reports_after(&self, position: u64, max: usize) -> Result<Reports, Error> {
+    pub fn reports_after(&self, position: u64, max: usize) -> Result<ReportBatch, Error> {
         if let Some(found) = self.recent_reports(position, max) {
             return Ok(found);
         }
@@ -382,9 +382,9 @@ impl Ledger {
 }
 
 /// Reports, and the position up to which there are no others.
-pub type Reports = (Vec<Report>, u64);
+pub type ReportBatch = (Vec<Report>, u64);
 
-fn take_batch(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> Reports {
+fn take_batch(reports: impl Iterator<Item = Report>, max: usize, last: u64) -> ReportBatch {
     let found: Vec<Report> = reports.take(max).collect();
     let upto = found.last().filter(|_| found.len() == max).map_or(last, |it| it.position);
     (found, upto)

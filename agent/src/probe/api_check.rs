@@ -23,7 +23,7 @@ use crate::{
         },
         pool::{Pool, QueryError},
     },
-    probe::{Depth, Prober, features, licence::is_argument_error, memory, node, raft_groups},
+    probe::{ProbeDepth, Prober, features, licence::is_argument_error, memory, node, raft_groups},
 };
 
 /// The result of calling one DolphinDB function on one node.
@@ -118,7 +118,7 @@ impl Prober {
     pub async fn full_probe(&self, standing: AgentStatus) -> (HostFacts, ClusterFacts) {
         let cluster = self.probe_cluster(true, None, self.0.options.scan, Duration::ZERO).await;
         let cluster = self.with_progress(cluster).await;
-        let host = self.host_facts(&Depth::Full { package: None }, standing).await;
+        let host = self.host_facts(&ProbeDepth::Full { package: None }, standing).await;
         (host, cluster)
     }
 
@@ -258,7 +258,7 @@ impl ApiChecker<'_> {
 
 /// The result of checking the database accounts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Accounts {
+pub struct AccountCheck {
     /// The nodes that were queried; empty if no controller responds, and then nothing is verified.
     pub asked: Vec<NodeAlias>,
     /// Why controllers did not answer.
@@ -270,7 +270,7 @@ pub struct Accounts {
 impl Prober {
     /// Checks both accounts on a controller and on one of this host's data nodes, with every query that a rollout will
     /// make. Changes nothing.
-    pub async fn check_accounts(&self) -> Accounts {
+    pub async fn check_accounts(&self) -> AccountCheck {
         let inner = Arc::clone(&self.0);
         let credentials = inner.pool.credentials();
         credentials.refresh();
@@ -294,7 +294,7 @@ impl Prober {
         }
         let Some(mut controller) = asked.first().cloned() else {
             silent.dedup();
-            return Accounts { asked: Vec::new(), silent, problems: credentials.problems() };
+            return AccountCheck { asked: Vec::new(), silent, problems: credentials.problems() };
         };
         // One refusal is enough: DolphinDB locks an account after five.
         let mut first =
@@ -307,7 +307,7 @@ impl Prober {
         }
         if matches!(first, Err(QueryError::Login(_) | QueryError::Call(Error::Refused { .. }))) {
             let (asked, problems) = (vec![controller.alias], credentials.problems());
-            return Accounts { asked, silent, problems };
+            return AccountCheck { asked, silent, problems };
         }
         asked.extend(own.iter().find(is(NodeRole::DataNode)).cloned());
         self.check_api(&asked, None, &[]).await;
@@ -315,6 +315,6 @@ impl Prober {
         let mut problems = node::missing_rights(&inner.pool, &controller, &call, file).await;
         problems.extend(credentials.problems());
         let asked = asked.into_iter().map(|node| node.alias).collect();
-        Accounts { asked, silent, problems }
+        AccountCheck { asked, silent, problems }
     }
 }

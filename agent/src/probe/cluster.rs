@@ -90,7 +90,7 @@ impl Prober {
             if live > controllers.len() {
                 leader = votes.leader(live);
                 if let Observed::Unknown(why) = &leader {
-                    from = FromLeader::unknown(why);
+                    from = LeaderView::unknown(why);
                 }
             }
         }
@@ -164,7 +164,7 @@ impl Prober {
         &self,
         leader: &NodeAlias,
         nodes: &[ClusterNode],
-        from: &FromLeader,
+        from: &LeaderView,
         list: Option<&BaselineRequest>,
         wait: Duration,
     ) -> Observed<ChunkFacts> {
@@ -554,7 +554,7 @@ pub(super) struct ClusterCfg {
 }
 
 /// Facts that only the leading controller has.
-pub(super) struct FromLeader {
+pub(super) struct LeaderView {
     pub(crate) nodes: Observed<Vec<PerfRow>>,
     /// The leader's table cannot be read, so `nodes` is empty: each node's own response counts.
     lacks_table: bool,
@@ -574,7 +574,7 @@ pub(super) struct FromLeader {
     replicates: Observed<bool>,
 }
 
-impl FromLeader {
+impl LeaderView {
     pub(super) fn unknown(why: &str) -> Self {
         Self {
             nodes: Observed::Unknown(why.to_owned()),
@@ -622,19 +622,19 @@ impl Prober {
         nodes: &[NodeSpec],
         configured: &DdbConfig,
         cfg_age: Duration,
-    ) -> FromLeader {
+    ) -> LeaderView {
         let spec = match leader {
             Observed::Known(alias) => nodes.iter().find(|node| &node.alias == alias),
-            Observed::Unknown(why) => return FromLeader::unknown(why),
+            Observed::Unknown(why) => return LeaderView::unknown(why),
         };
         let Some(spec) = spec else {
-            return FromLeader::unknown("the leader is not among the configured controllers");
+            return LeaderView::unknown("the leader is not among the configured controllers");
         };
         // The leader has just responded on this connection.
         let lease = self.0.pool.checkout(spec, Account::Probe, self.0.options.probe).await;
         let mut lease = match lease {
             Ok(lease) => lease,
-            Err(error) => return FromLeader::unknown(&error.describe()),
+            Err(error) => return LeaderView::unknown(&error.describe()),
         };
         let call = CallOptions::urgent(self.0.options.probe);
         let file = &configured.controller_cfg;
@@ -677,7 +677,7 @@ impl Prober {
                 Ok((open, to)) => (Observed::Known(open), to),
                 Err(why) => (Observed::Unknown(why), Vec::new()),
             };
-        FromLeader {
+        LeaderView {
             nodes: to_observed(nodes),
             lacks_table,
             listed: match lacks_table {
@@ -748,7 +748,7 @@ impl Prober {
 }
 
 /// Every node of the live list, with whether the leader counts it as up. Without a list, the leader's table is used.
-fn merge_node_lists(from: &FromLeader) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
+fn merge_node_lists(from: &LeaderView) -> Observed<Vec<(NodeSpec, Option<bool>)>> {
     let rows = match &from.nodes {
         Observed::Known(rows) => rows,
         Observed::Unknown(why) => return Observed::Unknown(why.clone()),

@@ -380,7 +380,7 @@ fn setting_value(spec: &NodeSpec, key: &str, value: &str, place: &str) -> Settin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::probe::init_script::Startup;
+    use crate::probe::init_script::StartupScripts;
 
     #[test]
     fn a_silent_volume_is_reported_and_holds_nothing_up() {
@@ -418,7 +418,7 @@ mod tests {
         ] {
             std::fs::write(installation.work_dir.join(name), script).unwrap();
         }
-        let startup = Startup::read(&installation, &[]);
+        let startup = StartupScripts::read(&installation, &[]);
         let provided = ["trades", "quotes", "gone", "late"];
         let provided = provided.map(|it| startup.recreates("shared_table", it));
         assert_eq!(provided, [true, true, false, false]);
@@ -430,7 +430,7 @@ mod tests {
             subscribeTable(tableName=`trades, actionName=`agg, handler=f)\n\
             try { loadPlugin(\"zip\") } catch(e) {}\n";
         let preload = vec!["plugins::mysql".to_owned()];
-        let startup = Startup { text: strip_comments(script), preload };
+        let startup = StartupScripts { text: strip_comments(script), preload };
         assert!(startup.recreates("stream_table", "trades"));
         assert!(!startup.recreates("stream_table", "trade"), "only whole words");
         assert!(!startup.recreates("shared_table", "quotes"));

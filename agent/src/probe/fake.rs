@@ -42,7 +42,7 @@ pub(crate) enum FakeBehaviour {
 
 /// How the node's table behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Inserts {
+pub(crate) enum InsertBehaviour {
     /// Applied and acknowledged.
     Good,
     /// Applied; the connection breaks before the reply.
@@ -73,7 +73,7 @@ pub(crate) struct FakeNode {
     calls: Mutex<Vec<String>>,
     pub(crate) logins: AtomicUsize,
     pub(crate) unmodelled: Mutex<BTreeSet<String>>,
-    inserts: Mutex<Inserts>,
+    inserts: Mutex<InsertBehaviour>,
     pub(crate) store: Arc<FakeStore>,
     /// Incremented to drop every connection.
     cut: watch::Sender<u64>,
@@ -110,7 +110,7 @@ impl FakeNode {
             calls: Mutex::default(),
             logins: AtomicUsize::new(0),
             unmodelled: Mutex::default(),
-            inserts: Mutex::new(Inserts::Good),
+            inserts: Mutex::new(InsertBehaviour::Good),
             store: Arc::clone(store),
             cut: watch::Sender::new(0),
             down: watch::Sender::new(false),
@@ -180,7 +180,7 @@ impl FakeNode {
         self.drop_connections();
     }
 
-    pub(crate) fn set_inserts(&self, inserts: Inserts) {
+    pub(crate) fn set_inserts(&self, inserts: InsertBehaviour) {
         *lock(&self.inserts) = inserts;
     }
 
@@ -371,14 +371,16 @@ impl Host for FakeNode {
                     let path = format!("{}/{}", handle.database, handle.table);
                     let how = *lock(&self.inserts);
                     match how {
-                        Inserts::Good => self.insert(&path, data),
-                        Inserts::AppliedOnly => {
+                        InsertBehaviour::Good => self.insert(&path, data),
+                        InsertBehaviour::AppliedOnly => {
                             self.insert(&path, data)?;
                             Err(CallError::text("BREAK"))
                         }
-                        Inserts::Lost => Err(CallError::text("BREAK")),
-                        Inserts::Refused => Err(CallError::text("<DataNodeNotReady>not yet")),
-                        Inserts::Hanging => std::future::pending().await,
+                        InsertBehaviour::Lost => Err(CallError::text("BREAK")),
+                        InsertBehaviour::Refused => {
+                            Err(CallError::text("<DataNodeNotReady>not yet"))
+                        }
+                        InsertBehaviour::Hanging => std::future::pending().await,
                     }
                 }
                 _ => Err(CallError::Unknown),

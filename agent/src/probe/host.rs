@@ -29,15 +29,15 @@ use crate::{
         NodeProcess, RunningNode,
         config_files::{BadLine, DdbConfig, shared_host_problem},
         logs, other_tools,
-        state_folders::{BackupSource, measure_sizes},
+        state_dirs::{BackupSource, measure_sizes},
     },
     probe::{
-        Depth, Inner, LocalFacts, Prober, SLOW, Topology,
+        Inner, LocalFacts, ProbeDepth, Prober, SLOW, Topology,
         cluster::filter_controllers,
         environment::{self, Packages, Volumes},
-        init_script::{self, Startup},
+        init_script::{self, StartupScripts},
         licence::Licence,
-        memory::{self, Published},
+        memory::{self, HiddenSubscriptions},
         node::{self, BackupParts, NodeResponse, NodeSettings},
         run_blocking, to_observed,
     },
@@ -71,7 +71,7 @@ pub(crate) struct HostCache {
     /// Bytes by part, as last measured.
     weights: HashMap<String, Observed<Option<u64>>>,
     memory: Option<(Instant, Vec<ProcessIdentity>, Observed<Vec<MemoryObject>>)>,
-    pub(crate) published: Option<Published>,
+    pub(crate) published: Option<HiddenSubscriptions>,
     pub(crate) licence: Option<(Instant, Licence)>,
     /// The rights that the account `operate` lacks, with the generation of the credentials file that they were queried
     /// with.
@@ -79,7 +79,7 @@ pub(crate) struct HostCache {
     /// Restart blockers and notes, from the last full probe.
     next_start: (Vec<Problem>, Vec<Problem>),
     /// Accounts that root could switch to with `su`, with the modification times of the account files at that time.
-    pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountsChanged)>,
+    pub(crate) logins: HashMap<LoginSwitch, (Instant, AccountFileMtimes)>,
     /// The executable, with the version that a process running it reported.
     pub(crate) installed: Option<(environment::FileId, DdbVersion)>,
     /// Cached, because every plugin has its own description to read.
@@ -117,10 +117,10 @@ impl Prober {
     /// Probes this host. A cheap probe sends each local node two or three short queries on open connections and reads
     /// what was appended to the controllers' logs; all else comes from the cache. A full probe also measures the backup
     /// and verifies the package.
-    pub async fn host_facts(&self, depth: &Depth, standing: AgentStatus) -> HostFacts {
+    pub async fn host_facts(&self, depth: &ProbeDepth, standing: AgentStatus) -> HostFacts {
         let local = self.0.probe_local().await;
         let topology = self.topology(&local).await;
-        let full = *depth != Depth::Cheap;
+        let full = *depth != ProbeDepth::Cheap;
         if full {
             self.drop_idle_connections(&topology);
         }
@@ -314,7 +314,7 @@ impl Prober {
         }
         let startup = Arc::new(self.read_startup_scripts().await);
         let one = |(spec, _): &(NodeSpec, _)| (spec.clone(), Arc::clone(&startup));
-        let specs: Vec<(NodeSpec, Arc<Startup>)> = running.iter().map(one).collect();
+        let specs: Vec<(NodeSpec, Arc<StartupScripts>)> = running.iter().map(one).collect();
         let lists = self.fan_out(specs, |prober, (spec, startup)| async move {
             let limit = prober.0.options.probe;
             let provides = |kind: &str, name: &str| startup.recreates(kind, name);
@@ -335,12 +335,12 @@ impl Prober {
     }
 
     /// Reads the startup scripts that the cached settings name.
-    pub(super) async fn read_startup_scripts(&self) -> Startup {
+    pub(super) async fn read_startup_scripts(&self) -> StartupScripts {
         let inner = Arc::clone(&self.0);
         run_blocking(move || {
             let settings: Vec<NodeSettings> =
                 inner.host_cache.state().settings.values().map(|(_, s)| s.clone()).collect();
-            Startup::read(&inner.installation, &settings)
+            StartupScripts::read(&inner.installation, &settings)
         })
         .await
     }
@@ -389,15 +389,15 @@ impl Prober {
         topology: &Topology,
         answers: &[NodeResponse],
         settings: &[NodeSettings],
-        depth: &Depth,
+        depth: &ProbeDepth,
         next: NextStart,
     ) -> FileSystemFacts {
         let inner = Arc::clone(&self.0);
         let (local, own, answers) = (local.clone(), topology.own.clone(), answers.to_vec());
         let (settings, depth) = (settings.to_vec(), depth.clone());
         let turn = match depth {
-            Depth::Cheap => Some(Arc::clone(&inner.host_cache.reads).lock_owned().await),
-            Depth::Full { .. } => None,
+            ProbeDepth::Cheap => Some(Arc::clone(&inner.host_cache.reads).lock_owned().await),
+            ProbeDepth::Full { .. } => None,
         };
         let looked = tokio::task::spawn_blocking(move || {
             let _turn = turn;
@@ -436,7 +436,7 @@ impl Inner {
         own: &[NodeSpec],
         answers: &[NodeResponse],
         settings: &[NodeSettings],
-        depth: &Depth,
+        depth: &ProbeDepth,
         next: &NextStart,
     ) -> FileSystemFacts {
         let log = |spec: &NodeSpec| (self.start_marker(local, spec), self.exit_error(local, spec));
@@ -450,8 +450,8 @@ impl Inner {
             (answers(environment::PACKAGES), answers(environment::BACKUPS));
         volumes.extend(environment::data_volumes(settings));
         let (full, package) = match depth {
-            Depth::Cheap => (false, None),
-            Depth::Full { package } => (true, package.as_ref()),
+            ProbeDepth::Cheap => (false, None),
+            ProbeDepth::Full { package } => (true, package.as_ref()),
         };
         let folder = &self.installation.package_dir;
         let (packages, bad) = if packages_answer {
@@ -697,9 +697,9 @@ const LOGIN_AGE_MAX: Duration = Duration::from_mins(10);
 const ACCOUNTS: [&str; 4] = ["/etc/passwd", "/etc/shadow", "/etc/pam.d/su", "/etc/login.defs"];
 
 /// The modification times of the files that `su` depends on.
-pub(crate) type AccountsChanged = Vec<Option<SystemTime>>;
+pub(crate) type AccountFileMtimes = Vec<Option<SystemTime>>;
 
-fn account_file_mtimes() -> AccountsChanged {
+fn account_file_mtimes() -> AccountFileMtimes {
     let changed = |file: &&str| fs::metadata(file).and_then(|found| found.modified()).ok();
     ACCOUNTS.iter().map(changed).collect()
 }

@@ -137,12 +137,12 @@ fn redact_values(line: &str) -> String {
 
 /// The installation's startup scripts, which may recreate memory-only objects (S13).
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Startup {
+pub(crate) struct StartupScripts {
     pub(super) text: String,
     pub(super) preload: Vec<String>,
 }
 
-impl Startup {
+impl StartupScripts {
     /// Reads the scripts. Blocks for a few small files.
     pub(crate) fn read(installation: &Installation, nodes: &[NodeSettings]) -> Self {
         // A relative name is searched in the home directory, the work directory and next to the executable; only the

@@ -19,7 +19,7 @@ use crate::{
         },
         pool::{Pool, QueryError},
     },
-    probe::{Prober, Topology, init_script::Startup, node, run_blocking},
+    probe::{Prober, Topology, init_script::StartupScripts, node, run_blocking},
 };
 
 /// Maximum objects listed per node; with more, the list is unknown rather than truncated.
@@ -392,7 +392,7 @@ struct SubscriberRow {
 }
 
 /// The subscriptions of nodes that hide them, with those nodes' processes at the time.
-pub(crate) type Published = (Vec<ProcessIdentity>, Vec<MemoryObject>);
+pub(crate) type HiddenSubscriptions = (Vec<ProcessIdentity>, Vec<MemoryObject>);
 
 impl Prober {
     /// Merges the local nodes' objects, and adds the subscriptions of nodes that hide them. Those are cached between
@@ -402,7 +402,7 @@ impl Prober {
         topology: &Topology,
         held: Vec<InMemoryState>,
         running: &[(NodeSpec, ProcessIdentity)],
-        startup: &Startup,
+        startup: &StartupScripts,
         full: bool,
     ) -> Result<Vec<MemoryObject>, String> {
         let hiding = held.iter().zip(running).filter(|(held, _)| held.hides_subscriptions);

@@ -63,7 +63,7 @@ use crate::{
     ledger::Ledger,
 };
 
-pub use api_check::{Accounts, ApiCheckFailure, ApiCheckOutcome, ApiCheckResult};
+pub use api_check::{AccountCheck, ApiCheckFailure, ApiCheckOutcome, ApiCheckResult};
 pub use commands::CommandError;
 pub(crate) use environment::exposed_backups;
 pub(crate) use features::OLAP;
@@ -88,7 +88,7 @@ pub struct LocalController {
 
 /// The outcome of changing a temporary setting, other than a plain failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// The controller accepted it.
     Done,
     /// This version does not support it, for this reason, and its host can go down without it.
@@ -128,7 +128,7 @@ pub trait FactSource: Send + Sync + 'static {
         cluster: &ClusterId,
         effect: TemporarySetting,
         undo: bool,
-    ) -> impl Future<Output = Result<Applied, String>> + Send;
+    ) -> impl Future<Output = Result<ApplyOutcome, String>> + Send;
     /// Queries the cluster's DolphinDB for a market's trading days: `YYYY-MM-DD`, of this year and the next.
     fn trading_days(
         &self,
@@ -187,7 +187,7 @@ impl Default for Options {
 
 /// How thoroughly to probe the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Depth {
+pub enum ProbeDepth {
     /// Probes what changes quickly; the rest comes from the cache.
     Cheap,
     /// Everything, as for a preflight: the backup is measured, and the package of this version is verified.
@@ -487,9 +487,9 @@ impl FactSource for Probers {
         package: Option<&str>,
     ) -> HostFacts {
         let depth = match package {
-            None => Depth::Cheap,
+            None => ProbeDepth::Cheap,
             // An unreadable version names no package; the rest of a full look is still wanted.
-            Some(version) => Depth::Full { package: version.parse().ok() },
+            Some(version) => ProbeDepth::Full { package: version.parse().ok() },
         };
         self.prober(cluster).host_facts(&depth, standing).await
     }
@@ -515,7 +515,7 @@ impl FactSource for Probers {
         cluster: &ClusterId,
         effect: TemporarySetting,
         undo: bool,
-    ) -> Result<Applied, String> {
+    ) -> Result<ApplyOutcome, String> {
         self.prober(cluster).apply_temporary_setting(effect, undo).await
     }
 

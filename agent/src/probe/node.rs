@@ -27,7 +27,7 @@ use crate::{
         NodeProcess,
         config_files::{DdbConfig, effective_settings},
         homes, logs,
-        state_folders::{BackupSource, InstallationSource, NodeSource, find_parts},
+        state_dirs::{BackupSource, InstallationSource, NodeSource, find_parts},
     },
     probe::{Inner, Prober, run_blocking, to_observed},
     process::units::UNITS,

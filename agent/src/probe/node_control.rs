@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::{
     checks::is_hard_blocker,
     ddb::{CallOptions, catalogue::count_own_chunks},
-    host::{logs, state_folders::NodeSource},
+    host::{logs, state_dirs::NodeSource},
     packages::Inspection,
     probe::{CommandError, Prober, Topology, cluster::LiveSettings, run_blocking},
     step_context::{Boxed, Context, Poller, StepError, StepSummary},

@@ -98,7 +98,7 @@ impl Cluster {
         .unwrap()
     }
 
-    async fn host(&self, depth: Depth) -> HostFacts {
+    async fn host(&self, depth: ProbeDepth) -> HostFacts {
         self.prober.host_facts(&depth, standing()).await
     }
 
@@ -381,7 +381,7 @@ async fn a_wrong_password_is_sent_once_and_reported() {
     let cluster = Cluster::start("wrong").await;
     for _ in 0..3 {
         cluster.prober.cluster_facts(true, None).await;
-        let facts = cluster.host(Depth::Cheap).await;
+        let facts = cluster.host(ProbeDepth::Cheap).await;
         let problem = facts.problems.iter().find(|p| p.code == Code::CredentialsRefused);
         assert!(problem.is_some(), "{:?}", facts.problems);
     }

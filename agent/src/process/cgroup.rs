@@ -72,11 +72,11 @@ pub(super) fn hierarchy_mount(mounts: &[Mount], controllers: &str) -> Option<Pat
 
 /// A dedicated cgroup for helpers.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct HelperCgroup {
     pub(super) path: PathBuf,
 }
 
-impl Group {
+impl HelperCgroup {
     /// Creates or opens the cgroup below our own; `None` if that is not possible.
     pub(crate) fn create(name: &str) -> Option<Self> {
         let group = Self::locate(name)?;

@@ -100,9 +100,9 @@ impl Helper {
         limit: Duration,
     ) -> Result<HelperOutcome, Error> {
         self.sweep(&program.display()).await?;
-        let group = process::Group::create(&self.scope.cgroup_name());
+        let group = process::HelperCgroup::create(&self.scope.cgroup_name());
         let mut marked = program.clone().with_env(MARK, &self.scope.0);
-        marked.joins.extend(group.as_ref().map(process::Group::procs_file));
+        marked.joins.extend(group.as_ref().map(process::HelperCgroup::procs_file));
         let manner = LaunchMode::Supervised { input: input.to_owned(), patience: self.patience };
         let order = LaunchRequest { program: marked, manner };
         let outcome = self.supervise(&order, limit).await;
@@ -186,7 +186,7 @@ impl Helper {
                 let pids = left.iter().map(|identity| identity.pid).collect();
                 return Err(Error::NotEmptied { program: what.to_owned(), pids });
             }
-            if let Some(group) = process::Group::find_existing(&self.scope.cgroup_name()) {
+            if let Some(group) = process::HelperCgroup::find_existing(&self.scope.cgroup_name()) {
                 group.kill();
             }
             for identity in &left {
@@ -207,7 +207,7 @@ impl Helper {
     }
 
     fn leftover_processes(&self) -> Vec<grayfin_types::host::ProcessIdentity> {
-        let mut pids = process::Group::find_existing(&self.scope.cgroup_name())
+        let mut pids = process::HelperCgroup::find_existing(&self.scope.cgroup_name())
             .map(|group| group.pids())
             .unwrap_or_default();
         for pid in process::pids().unwrap_or_default() {

@@ -25,9 +25,9 @@ const OTHERS: u16 = 0x20;
 
 /// A POSIX ACL. Each entry has a tag, permission bits, and the id of a named user or group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AccessList(Vec<(u16, u32, u32)>);
+pub(crate) struct PosixAcl(Vec<(u16, u32, u32)>);
 
-impl AccessList {
+impl PosixAcl {
     /// Reads a file's ACL; most files have none.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut [0_u8; 0][..]).ok()?;
@@ -92,7 +92,7 @@ impl User {
 
     /// Whether a file or directory grants these permissions: by its ACL if it has one, otherwise by its mode.
     pub(crate) fn can_access(&self, path: &Path, file: &Metadata, wanted: u32) -> bool {
-        match AccessList::read(path) {
+        match PosixAcl::read(path) {
             Some(list) => self.uid == 0 || list.grants(self, file, wanted),
             None => self.can_access_by_mode(file, wanted),
         }
@@ -144,14 +144,14 @@ pub(crate) fn user_label(uid: u32) -> String {
 mod tests {
     use super::*;
 
-    fn list(entries: &[(u16, u16, u32)]) -> AccessList {
+    fn list(entries: &[(u16, u16, u32)]) -> PosixAcl {
         let mut bytes = VERSION.to_vec();
         for (tag, rights, id) in entries {
             bytes.extend(tag.to_le_bytes());
             bytes.extend(rights.to_le_bytes());
             bytes.extend(id.to_le_bytes());
         }
-        AccessList::parse(&bytes).unwrap()
+        PosixAcl::parse(&bytes).unwrap()
     }
 
     #[test]
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn what_is_no_list_is_none() {
-        assert_eq!(AccessList::parse(b""), None);
-        assert_eq!(AccessList::parse(&[1, 0, 0, 0]), None);
-        assert_eq!(AccessList::read(Path::new("/proc/self/stat")), None);
+        assert_eq!(PosixAcl::parse(b""), None);
+        assert_eq!(PosixAcl::parse(&[1, 0, 0, 0]), None);
+        assert_eq!(PosixAcl::read(Path::new("/proc/self/stat")), None);
     }
 }

@@ -436,7 +436,7 @@ impl ShellParser {
                 '{' => open += 1,
                 '}' => open -= 1,
                 '`' | '(' | '\'' | '"' | '\\' => {
-                    self.mark_unsupported("what stands between `${` and `}`")
+                    self.mark_unsupported("what stands between `${` and `}`");
                 }
                 _ => {}
             }

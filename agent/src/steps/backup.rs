@@ -21,7 +21,7 @@ use crate::{
         PrecopyRequest, create_backup, partial_name, remove_precopies, run_precopy,
     },
     files::{Disk, IoControl, PathExt, RealDisk, create_dirs_durably, remove_tree},
-    host::state_folders::BackupSource,
+    host::state_dirs::BackupSource,
     probe::node_control::LocalNode,
     step_context::{Boxed, Context, Key, StepError, StepSummary},
     steps::{

@@ -48,7 +48,7 @@ const RESTORE_MAX: u64 = 1 << 20;
 
 /// The marker of an in-place restore that has begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Restore {
+struct RestoreMarker {
     pub(super) backup: String,
     /// The parts that are restored.
     parts: Vec<String>,
@@ -150,12 +150,12 @@ impl Interlock {
     }
 
     /// Reads the marker of an interrupted restore.
-    fn interrupted_restore(&self) -> Result<Option<Restore>, StepError> {
+    fn interrupted_restore(&self) -> Result<Option<RestoreMarker>, StepError> {
         Ok(self.read_marker()?.map(|(restore, _)| restore))
     }
 
     /// The same, and whether our user owns it. The directory is DolphinDB's, whose account could write one too.
-    fn read_marker(&self) -> Result<Option<(Restore, bool)>, StepError> {
+    fn read_marker(&self) -> Result<Option<(RestoreMarker, bool)>, StepError> {
         let path = self.marker_path();
         let read = || -> io::Result<_> {
             let file = open_file(&path)?;
@@ -198,7 +198,7 @@ impl Interlock {
     }
 
     /// Turns it on for a restore, after the marker is durable.
-    fn begin_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
+    fn begin_restore(&self, disk: &dyn Disk, what: &RestoreMarker) -> Result<(), StepError> {
         let failed = |e: FilesError| {
             StepError::new(
                 Code::RestoreRefused,
@@ -218,7 +218,7 @@ impl Interlock {
     }
 
     /// Returns the interlock to its earlier state, once everything is restored.
-    fn end_restore(&self, disk: &dyn Disk, what: &Restore) -> Result<(), StepError> {
+    fn end_restore(&self, disk: &dyn Disk, what: &RestoreMarker) -> Result<(), StepError> {
         if !what.held_before {
             return self.release(disk);
         }

@@ -229,7 +229,7 @@ pub struct HostSteps {
     launcher: Launcher,
     /// The staged package that was verified last; see [`VerifiedStage`].
     proven: Arc<Mutex<Option<VerifiedStage>>>,
-    hashed: Arc<upgrade::Hashed>,
+    hashed: Arc<upgrade::DigestCache>,
 }
 
 /// A staged package that the precheck has just verified. The step's own verification reuses this: reading a gigabyte

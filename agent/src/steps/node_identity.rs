@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{PathExt, decode_path, encode_path},
-    host::state_folders::{BackupSource, CHUNKS, NodeSource, volumes},
+    host::state_dirs::{BackupSource, CHUNKS, NodeSource, volumes},
     step_context::{Context, Key, Poller, StepError},
     steps::{HostSteps, backup::is_backed_up, quiesce::backup_sources, stage::select_parts},
 };

@@ -17,7 +17,7 @@ use crate::{
     checks::account::{check_no_su, check_root_command},
     config::StopMethod,
     files::write_durably,
-    host::state_folders::BackupSource,
+    host::state_dirs::BackupSource,
     probe::node_control::LocalNode,
     process::{LaunchSpec, boot_id, units::UnitState},
     step_context::{Context, Key, Poller, StepError, StepSummary, StopPermit, process_error},

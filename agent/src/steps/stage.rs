@@ -17,7 +17,7 @@ use crate::{
         self, PathExt, SpaceRequirement, display_path, find_shortages, is_responsive, open_file,
         remove_tree, sync_rename,
     },
-    host::state_folders::{BackupSource, InstallationSource, find_parts, measure_sizes},
+    host::state_dirs::{BackupSource, InstallationSource, find_parts, measure_sizes},
     packages::{Inspection, StagedPackage, UnpackOptions},
     process::Owner,
     step_context::{Boxed, Context, StepError, StepSummary, process_error},

@@ -4,7 +4,7 @@ use grayfin_agent_core::{
     EntryBody,
     entries::{Authority, Order, Task},
     fence::{self, OrderVerdict},
-    host_sequence::{self, ActionOutcome, Circumstances, NextAction, PrecheckResult, Success},
+    host_sequence::{self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepSuccess},
 };
 use grayfin_types::{Incarnation, Term, Token, host_sequence::SequenceState, plan::Plan};
 
@@ -46,7 +46,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
     order(Task::Run { plan: Box::new(Plan { turn, ..plan.clone() }) })?;
     let mut outcome = None;
     while let Some(lock) = ledger.state(|state| state.lock.clone()) {
-        let seen = Circumstances { boot_id: BOOT_ID, outcome: outcome.take() };
+        let seen = SequenceInput { boot_id: BOOT_ID, outcome: outcome.take() };
         let write = |event| ledger.append(EntryBody::Sequence { token, event }).map(drop);
         match host_sequence::next_action(&lock, &seen) {
             NextAction::Rest if lock.state() == SequenceState::Lent => drop(order(Task::Retry)?),
@@ -57,7 +57,7 @@ pub fn take_turn(ledger: &Ledger, plan: &Plan) -> Result<(), Error> {
             }
             NextAction::Run { intents, step, .. } => {
                 intents.into_iter().try_for_each(write)?;
-                let success = Success { seen: "as it should be".to_owned(), took_ms: 1 };
+                let success = StepSuccess { seen: "as it should be".to_owned(), took_ms: 1 };
                 outcome = Some(ActionOutcome::Ran(step, Ok(success)));
             }
             NextAction::Undo { .. } => unreachable!("nothing fails"),

@@ -9,13 +9,13 @@ use crate::double::{self, CLUSTER, HOST, Site, coordinator::Coordinator, plan};
 use grayfin_agent::{
     backup::{BackupHeader, BackupRequest, create_backup},
     files::{IoControl, RealDisk},
-    host::state_folders::{InstallationSource, NodeSource, select_parts},
+    host::state_dirs::{InstallationSource, NodeSource, select_parts},
     ledger::{self, Ledger},
 };
 use grayfin_agent_core::{
     EntryBody,
     entries::{Authority, BACKUP_TAKEN, Event, Order, OrderResponse, Task},
-    host_sequence::{self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure},
+    host_sequence::{self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure},
 };
 use grayfin_proto::{
     certificates::{self, Identity},
@@ -180,7 +180,7 @@ fn open_lock(site: &Site) {
         .unwrap();
     let mut outcome = None;
     loop {
-        let seen = Circumstances { boot_id: "b", outcome: outcome.take() };
+        let seen = SequenceInput { boot_id: "b", outcome: outcome.take() };
         match ledger.state(|state| host_sequence::next_action(state.lock.as_ref().unwrap(), &seen))
         {
             NextAction::Write(event) => {

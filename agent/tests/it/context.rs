@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use grayfin_agent::{
     step_context::{
-        CancelReason, Canceller, Context, Coordination, PERMIT_FRESH_MAX, PermitDenied, Records,
-        Reporting, StepError,
+        CancelReason, Canceller, Context, Coordination, PERMIT_FRESH_MAX, PermitDenied, ReportSink,
+        StepError, StepLedger,
     },
     testing::{FakeEnvironment, step_input},
 };
@@ -163,9 +163,9 @@ async fn reports_name_their_step() {
     let ports: Arc<FakeEnvironment> = double;
     let whole = Context::new(
         Arc::new(step_input()),
-        Arc::clone(&ports) as Arc<dyn Records>,
+        Arc::clone(&ports) as Arc<dyn StepLedger>,
         Arc::clone(&ports) as Arc<dyn Coordination>,
-        ports as Arc<dyn Reporting>,
+        ports as Arc<dyn ReportSink>,
     );
     assert!(whole.remaining().is_zero(), "only a step\'s context has time");
 }

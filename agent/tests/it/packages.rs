@@ -13,7 +13,7 @@ use crate::double::{
     NEW, RunningAgent, connected,
     coordinator::{Coordinator, World},
     eventually,
-    shelf::PIECE,
+    package_store::PIECE,
 };
 
 fn package(platform: Platform, bytes: &[u8]) -> (PackageFile, Vec<u8>) {

@@ -20,7 +20,7 @@ use crate::common::{Host, NEW};
 use grayfin_agent::{
     backup::{BackupStore, PrecopyRequest, create_backup_dir, run_precopy},
     files::{Attributes, IoControl, RealDisk, walk},
-    host::state_folders::BackupSource,
+    host::state_dirs::BackupSource,
     step_context::{StepError, StepSummary},
     steps::{Executor, Precheck, RestoreContext, restore_in_place},
     testing::{Fault, FaultyDisk},

@@ -18,10 +18,10 @@ use crate::gates::{
     proofs::{self, PathEvidence},
 };
 
-type Versions = BTreeMap<DdbVersion, Vec<HostId>>;
+type HostsByVersion = BTreeMap<DdbVersion, Vec<HostId>>;
 
 /// Servers of different major lines refuse each other's connections.
-fn major_line_risk(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
+fn major_line_risk(versions: &HostsByVersion, to: &DdbVersion) -> Option<Risk> {
     let evidence = version_evidence(versions, |from| is_major_change(from, to));
     (!evidence.is_empty()).then(|| Risk {
         id: "other-major-line".to_owned(),
@@ -38,7 +38,7 @@ fn major_line_risk(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
 
 /// Below level 4 the vendor does not promise that old and new nodes work together, and below level 3 the old version
 /// can read the files only after a graceful stop.
-fn compatibility_risks(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> {
+fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<Risk> {
     let (mut unproven, mut way_back) = (Vec::new(), Vec::new());
     let (mut others, mut proven) = (BTreeMap::new(), false);
     for (from, hosts) in versions {
@@ -98,7 +98,7 @@ fn compatibility_risks(input: &GateInput<'_>, versions: &Versions) -> Vec<Risk> 
 }
 
 /// Nothing is known of releases that are newer than the notes that were read.
-fn unread_notes_risk(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
+fn unread_notes_risk(versions: &HostsByVersion, to: &DdbVersion) -> Option<Risk> {
     if known_problems::has_release_notes(to) {
         return None;
     }
@@ -116,7 +116,10 @@ fn unread_notes_risk(versions: &Versions, to: &DdbVersion) -> Option<Risk> {
     })
 }
 
-fn version_evidence(versions: &Versions, concerned: impl Fn(&DdbVersion) -> bool) -> Vec<Evidence> {
+fn version_evidence(
+    versions: &HostsByVersion,
+    concerned: impl Fn(&DdbVersion) -> bool,
+) -> Vec<Evidence> {
     let versions = versions.iter().filter(|(from, _)| concerned(from));
     versions.flat_map(|(from, hosts)| running_version_evidence(from, hosts)).collect()
 }

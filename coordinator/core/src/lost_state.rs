@@ -139,7 +139,7 @@ fn node_down_reasons(facts: &HostFacts) -> Vec<Reason> {
                 down(alias, format!("it does not answer: {why}"));
             }
             (ProcessState::Absent, _) => {
-                down(alias, format!("it has {}", node.no_process_message()))
+                down(alias, format!("it has {}", node.no_process_message()));
             }
             (ProcessState::Unknown(why), _) => down(alias, format!("it may not run: {why}")),
         }

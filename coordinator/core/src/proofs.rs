@@ -75,7 +75,7 @@ impl Applier<'_> {
             | RolloutState::Aborted
             | RolloutState::Incomplete
             | RolloutState::Failed => {
-                self.void_trial(&cluster, "its rollout did not upgrade every host")
+                self.void_trial(&cluster, "its rollout did not upgrade every host");
             }
             RolloutState::Succeeded => {
                 let trial = self.state.proofs.trials.get(&cluster);
@@ -84,7 +84,7 @@ impl Applier<'_> {
                     .and_then(|(trial, rollout)| proofs::proof_shortfall(trial, rollout));
                 match lacking {
                     Some(why) if !mutant_active("proof-lacks-nothing") => {
-                        self.void_trial(&cluster, &why)
+                        self.void_trial(&cluster, &why);
                     }
                     Some(_) | None => {
                         if let Some(trial) = self.state.proofs.trials.get_mut(&cluster) {

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::{
     common::{self, Pki},
     coordinator::{configuration, fakes, free_port, plan_request, play},
-    deaths::{Operator, PATIENCE, held},
+    crash_points::{Operator, PATIENCE, held},
     world::World,
 };
 

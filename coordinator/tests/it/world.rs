@@ -8,7 +8,7 @@ use std::{
 };
 
 pub use fake_agent::alias;
-use fake_agent::{Dialect, Machine};
+use fake_agent::{Dialect, HostState};
 pub use fakes::ledger_id;
 use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, v1};
 use grayfin_types::{
@@ -36,7 +36,7 @@ pub const NEW: &str = "2.00.8.12";
 #[derive(Debug)]
 pub struct World {
     pub cluster: ClusterId,
-    machines: Mutex<BTreeMap<HostId, Machine>>,
+    machines: Mutex<BTreeMap<HostId, HostState>>,
     /// The most hosts that ever had a node down at the same time.
     pub down_at_once: Mutex<usize>,
 }
@@ -52,7 +52,7 @@ impl World {
 
     /// Another cluster than the usual one.
     pub fn of(cluster: &str, hosts: &[&str]) -> Self {
-        let machine = Machine::new(OLD.parse().unwrap());
+        let machine = HostState::new(OLD.parse().unwrap());
         Self {
             cluster: cluster.parse().unwrap(),
             machines: Mutex::new(hosts.iter().map(|h| (host(h), machine.clone())).collect()),
@@ -64,7 +64,7 @@ impl World {
         self.lock().keys().cloned().collect()
     }
 
-    pub fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+    pub fn change<T>(&self, host: &HostId, change: impl FnOnce(&mut HostState) -> T) -> T {
         let mut machines = self.lock();
         let out = change(machines.get_mut(host).unwrap());
         let down = machines.values().filter(|m| !m.down.is_empty()).count();
@@ -73,11 +73,11 @@ impl World {
         out
     }
 
-    pub fn look(&self, host: &HostId) -> Machine {
+    pub fn look(&self, host: &HostId) -> HostState {
         self.lock()[host].clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<HostId, Machine>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<HostId, HostState>> {
         self.machines.lock().unwrap()
     }
 
@@ -182,7 +182,7 @@ impl fake_agent::World for World {
         self.cluster.clone()
     }
 
-    fn with_host<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+    fn with_host<T>(&self, host: &HostId, change: impl FnOnce(&mut HostState) -> T) -> T {
         self.change(host, change)
     }
 
@@ -255,7 +255,7 @@ pub fn specs(host: &HostId) -> Vec<NodeSpec> {
     .collect()
 }
 
-fn node(spec: NodeSpec, machine: &Machine, leader: Option<&NodeAlias>) -> NodeFacts {
+fn node(spec: NodeSpec, machine: &HostState, leader: Option<&NodeAlias>) -> NodeFacts {
     let down = machine.down.contains(&spec.alias);
     let controller = spec.role == NodeRole::Controller;
     let unknown = || "it is down".to_owned();

@@ -18,11 +18,11 @@ use grayfin_agent::{
         BackupHeader, BackupRequest, BackupStore, PrecopyRequest, create_backup, run_precopy,
     },
     files::{DiskSpace, IoControl, RealDisk},
-    host::state_folders::{BackupSource, InstallationSource, NodeSource, select_parts},
+    host::state_dirs::{BackupSource, InstallationSource, NodeSource, select_parts},
 };
 use grayfin_types::{ClusterId, HostId, Token, host::NodeSpec, ids::NodeRole, text::millis};
 
-use super::table::{Aim, Row, Samples};
+use super::table::{Goal, Row, Samples};
 use integration_tests::demo::print_line;
 
 /// The backup's name.
@@ -42,7 +42,7 @@ const SPARE: u64 = 1 << 30;
 
 /// The amount of data to copy.
 #[derive(Debug, Clone)]
-pub(super) struct Amount {
+pub(super) struct Dataset {
     /// In words.
     pub(super) name: String,
     /// How many files.
@@ -53,19 +53,19 @@ pub(super) struct Amount {
 
 /// Whether the files are in the page cache when the nodes are down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cache {
+enum PageCache {
     Warm,
     Cold,
 }
 
 /// An installation that consists of files only.
-struct Place {
+struct Fixture {
     root: PathBuf,
     parts: Vec<BackupSource>,
 }
 
 /// What was copied while the nodes ran.
-struct Early {
+struct Precopy {
     folder: PathBuf,
     /// The files in it that are no copies.
     lists: Vec<(OsString, Vec<u8>)>,
@@ -73,7 +73,7 @@ struct Early {
 }
 
 /// Measures one amount, warm and cold, at most so many times, and tells each row when it is known.
-pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::Result<Vec<Row>> {
+pub(super) fn measure(folder: &Path, amount: &Dataset, times: usize) -> anyhow::Result<Vec<Row>> {
     // The files, what was copied of them early, and what `cp` makes.
     let needed = amount.files.saturating_mul(amount.bytes).saturating_mul(3).saturating_add(SPARE);
     let free = DiskSpace::for_path(folder)?.free_bytes;
@@ -85,11 +85,11 @@ pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::R
     );
     // Removed with whatever becomes of this.
     let files = tempfile::tempdir_in(folder).context("make a folder for files")?;
-    let place = Place::create(files.path(), amount)?;
+    let place = Fixture::create(files.path(), amount)?;
     let early = place.precopy(amount)?;
     print_line(&format!("    copied before the nodes stop, in {} ms", early.took_ms));
     let mut rows = Vec::new();
-    for cache in [Cache::Warm, Cache::Cold] {
+    for cache in [PageCache::Warm, PageCache::Cold] {
         let row = place.measure(cache, amount, times, &early)?;
         row.print();
         rows.push(row);
@@ -99,8 +99,8 @@ pub(super) fn measure(folder: &Path, amount: &Amount, times: usize) -> anyhow::R
     Ok(rows)
 }
 
-impl Place {
-    fn create(root: &Path, amount: &Amount) -> anyhow::Result<Self> {
+impl Fixture {
+    fn create(root: &Path, amount: &Dataset) -> anyhow::Result<Self> {
         let server = root.join("server");
         let work_dir = server.join("clusterDemo");
         let home = work_dir.join("data/node1");
@@ -133,13 +133,13 @@ impl Place {
     /// Copies in each way, round after round. The last backup stays.
     fn measure(
         &self,
-        cache: Cache,
-        amount: &Amount,
+        cache: PageCache,
+        amount: &Dataset,
         times: usize,
-        early: &Early,
+        early: &Precopy,
     ) -> anyhow::Result<Row> {
         let (mut ours, mut cp, mut rsync) = (Vec::new(), Vec::new(), Vec::new());
-        let word = if cache == Cache::Warm { "warm" } else { "cold" };
+        let word = if cache == PageCache::Warm { "warm" } else { "cold" };
         let begun = Instant::now();
         for round in 1..=u32::try_from(times.max(1))? {
             cp.extend(self.copy(cache, &["cp", "-r"], "")?);
@@ -166,7 +166,7 @@ impl Place {
         let what = format!("backup with the nodes down, {}, {word}", amount.name);
         let ours = ours.into_iter().collect::<Samples>().median_ms();
         let row = Row::new(what, ours).with_baseline("`cp -r`", median(cp));
-        Ok(row.with_baseline("`rsync`", median(rsync)).with_goal(Aim::NoMore).with_note(note))
+        Ok(row.with_baseline("`rsync`", median(rsync)).with_goal(Goal::NoMore).with_note(note))
     }
 
     fn backups(&self) -> PathBuf {
@@ -196,7 +196,7 @@ impl Place {
     }
 
     /// Has a program copy the metadata; returns its time, none if it is not installed.
-    fn copy(&self, cache: Cache, program: &[&str], slash: &str) -> anyhow::Result<Option<u64>> {
+    fn copy(&self, cache: PageCache, program: &[&str], slash: &str) -> anyhow::Result<Option<u64>> {
         let (name, arguments) = program.split_first().context("a program")?;
         if Command::new(name).arg("--version").output().is_err() {
             return Ok(None);
@@ -214,7 +214,7 @@ impl Place {
     }
 
     /// Copies everything, as a host agent does before the nodes stop.
-    fn precopy(&self, amount: &Amount) -> anyhow::Result<Early> {
+    fn precopy(&self, amount: &Dataset) -> anyhow::Result<Precopy> {
         let (host, cluster): (HostId, ClusterId) = ("host1".parse()?, "bench".parse()?);
         let (control, backups) = (IoControl::default(), self.backups());
         let begun = Instant::now();
@@ -239,12 +239,12 @@ impl Place {
             let content = fs::read(folder.join(&name))?;
             lists.push((name, content));
         }
-        Ok(Early { folder, lists, took_ms })
+        Ok(Precopy { folder, lists, took_ms })
     }
 
     /// Resets the last backup to its state before the nodes stopped. Files that were copied again since then have no
     /// copy: they are rewritten in each round.
-    fn reset_to_precopy(&self, early: &Early) -> anyhow::Result<()> {
+    fn reset_to_precopy(&self, early: &Precopy) -> anyhow::Result<()> {
         let made = self.backups().join(NAME);
         for name in file_names(&made)? {
             fs::remove_file(made.join(name))?;
@@ -258,9 +258,9 @@ impl Place {
     /// Makes a backup as a host agent does with the nodes down; returns its time.
     fn back_up(
         &self,
-        cache: Cache,
-        amount: &Amount,
-        early: &Early,
+        cache: PageCache,
+        amount: &Dataset,
+        early: &Precopy,
         turn: u64,
     ) -> anyhow::Result<u64> {
         let (host, cluster): (HostId, ClusterId) = ("host1".parse()?, "bench".parse()?);
@@ -322,14 +322,14 @@ fn file_names(folder: &Path) -> anyhow::Result<Vec<OsString>> {
 
 /// Flushes all files under a directory to disk, and leaves them in the page cache or not, as requested. No writeback is
 /// left for the next measurement: reading the files has changed their timestamps.
-fn prepare_cache(cache: Cache, folder: &Path) -> anyhow::Result<()> {
+fn prepare_cache(cache: PageCache, folder: &Path) -> anyhow::Result<()> {
     let volume = File::open(folder)?;
     rustix::fs::syncfs(&volume)?;
     prepare_cache_recursive(cache, folder)?;
     Ok(rustix::fs::syncfs(&volume)?)
 }
 
-fn prepare_cache_recursive(cache: Cache, folder: &Path) -> anyhow::Result<()> {
+fn prepare_cache_recursive(cache: PageCache, folder: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
@@ -338,8 +338,8 @@ fn prepare_cache_recursive(cache: Cache, folder: &Path) -> anyhow::Result<()> {
         }
         let mut file = File::open(entry.path())?;
         match cache {
-            Cache::Warm => drop(std::io::copy(&mut file, &mut std::io::sink())?),
-            Cache::Cold => rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?,
+            PageCache::Warm => drop(std::io::copy(&mut file, &mut std::io::sink())?),
+            PageCache::Cold => rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?,
         }
     }
     Ok(())

@@ -14,8 +14,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 use super::rollouts::{agent_processes, cpu_times_ms, run_rollout};
-use super::table::{Aim, Figure, Row, Samples, kib};
-use super::{Arguments, idle, large, releases};
+use super::table::{Figure, Goal, Row, Samples, kib};
+use super::{Arguments, idle, large_packages, releases};
 use integration_tests::{Lab, Target, wait};
 
 /// Anonymous memory of an idle host agent.
@@ -30,7 +30,7 @@ const STARTS: usize = 9;
 pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
     let (first, targets) = releases(arguments)?;
     let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
-    tokio::task::block_in_place(|| large::enlarge(lab, &versions, arguments.package_mib))?;
+    tokio::task::block_in_place(|| large_packages::enlarge(lab, &versions, arguments.package_mib))?;
     let agents = agent_processes(lab).await?;
     // Of the host agent that has most.
     let memory = async |time| {
@@ -60,7 +60,7 @@ pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<
             memory(Duration::from_secs(arguments.scale.idle_seconds)).await?,
         )
         .with_baseline("before them", Some(fresh))
-        .with_goal(Aim::AtMost(kib(MEMORY_AIM_KIB))),
+        .with_goal(Goal::AtMost(kib(MEMORY_AIM_KIB))),
     ];
     rows.iter().for_each(Row::print);
     rows.extend(measure_ledgers(lab, arguments.turns).await?.inspect(Row::print));

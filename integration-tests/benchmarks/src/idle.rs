@@ -23,7 +23,7 @@ pub(super) struct Memory {
 
 /// A process's resource use over some seconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Idle {
+pub(super) struct IdleUsage {
     /// At the end.
     pub(super) memory: Memory,
     /// Part of one processor, in percent.
@@ -31,7 +31,10 @@ pub(super) struct Idle {
 }
 
 /// Watches processes for a while, all at once.
-pub(super) async fn watch(processes: &[ProcessId], time: Duration) -> anyhow::Result<Vec<Idle>> {
+pub(super) async fn watch(
+    processes: &[ProcessId],
+    time: Duration,
+) -> anyhow::Result<Vec<IdleUsage>> {
     let before = cpu_ticks(processes)?;
     let begun = Instant::now();
     tokio::time::sleep(time).await;
@@ -42,13 +45,13 @@ pub(super) async fn watch(processes: &[ProcessId], time: Duration) -> anyhow::Re
         |from: u64, to: u64| to.saturating_sub(from) as f64 / TICKS_PER_SECOND / passed * 100.0;
     let mut found = Vec::new();
     for ((process, from), to) in processes.iter().zip(before).zip(after) {
-        found.push(Idle { memory: memory(process.pid)?, cpu_percent: used(from, to) });
+        found.push(IdleUsage { memory: memory(process.pid)?, cpu_percent: used(from, to) });
     }
     Ok(found)
 }
 
 /// Watches one process for a while.
-pub(super) async fn watch_one(process: ProcessId, time: Duration) -> anyhow::Result<Idle> {
+pub(super) async fn watch_one(process: ProcessId, time: Duration) -> anyhow::Result<IdleUsage> {
     watch(&[process], time).await?.pop().context("nothing was watched")
 }
 

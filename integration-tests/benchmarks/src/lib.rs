@@ -15,13 +15,13 @@
 //! Each row is printed as soon as it is known, and all of them once more at the end, as they are in
 //! `docs/develop/benchmarks.md`. A part that fails is named, and the others are still measured.
 
-mod by_hand;
-mod down;
+mod downtime;
 mod files;
 mod footprint;
 pub mod group;
 mod idle;
-mod large;
+mod large_packages;
+mod manual;
 mod rollouts;
 pub mod scale;
 mod table;
@@ -36,8 +36,8 @@ use anyhow::{Context, ensure};
 use standin::package::Release;
 use tempfile::TempDir;
 
-use self::files::Amount;
-pub use self::table::{Aim, Figure, Row};
+use self::files::Dataset;
+pub use self::table::{Figure, Goal, Row};
 use integration_tests::binaries::Binaries;
 use integration_tests::demo::{print_line, run_to_end};
 use integration_tests::{Lab, Options, Target, wait};
@@ -171,14 +171,14 @@ impl Arguments {
         }
     }
 
-    fn small(&self) -> Amount {
+    fn small(&self) -> Dataset {
         let name = format!("{} small files", self.small_files);
-        Amount { name, files: self.small_files, bytes: 4 << 10 }
+        Dataset { name, files: self.small_files, bytes: 4 << 10 }
     }
 
-    fn large(&self) -> Amount {
+    fn large(&self) -> Dataset {
         let name = format!("{} MiB in {LARGE_FILES} files", self.large_mib);
-        Amount { name, files: LARGE_FILES, bytes: (self.large_mib << 20) / LARGE_FILES }
+        Dataset { name, files: LARGE_FILES, bytes: (self.large_mib << 20) / LARGE_FILES }
     }
 }
 
@@ -289,7 +289,7 @@ pub async fn measure_both_backups(
     Ok(rows)
 }
 
-async fn measure_backups(amount: Amount, times: usize, folder: &Path) -> anyhow::Result<Vec<Row>> {
+async fn measure_backups(amount: Dataset, times: usize, folder: &Path) -> anyhow::Result<Vec<Row>> {
     let folder = folder.to_owned();
     tokio::task::spawn_blocking(move || files::measure(&folder, &amount, times)).await?
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use grayfin_types::{events::Event, rollout::RolloutState, step::Step};
 
-use super::by_hand::{self, Taken};
 use super::idle;
-use super::table::{Aim, Row, Samples};
+use super::manual::{self, HostTimings};
+use super::table::{Goal, Row, Samples};
 use super::timeline::{self, HostTimeline};
-use super::{Arguments, DOCUMENTED, down, large, releases};
+use super::{Arguments, DOCUMENTED, downtime, large_packages, releases};
 use integration_tests::demo::print_line;
 use integration_tests::processes::ProcessId;
 use integration_tests::{Lab, Target};
@@ -21,13 +21,13 @@ const ROLLOUT_LIMIT: Duration = Duration::from_secs(300);
 
 /// The measurements of several rollouts.
 #[derive(Debug, Default)]
-struct Measured {
+struct Measurements {
     turns: Vec<HostTimeline>,
     /// How long hosts were down in them.
     down_ms: Vec<u64>,
     /// The script with `upgrade.sh`, and without it.
-    upgrading: ByHand,
-    restarting: ByHand,
+    upgrading: ManualRuns,
+    restarting: ManualRuns,
     /// Processor time of each host agent and of the coordinator in each rollout.
     agent_used_ms: Vec<u64>,
     coordinator_used_ms: Vec<u64>,
@@ -35,25 +35,24 @@ struct Measured {
 
 /// The timings of the script with the manual steps.
 #[derive(Debug, Default)]
-struct ByHand {
-    taken: Vec<Taken>,
+struct ManualRuns {
+    taken: Vec<HostTimings>,
     down_ms: Vec<u64>,
 }
 
-impl ByHand {
+impl ManualRuns {
     /// Goes through every host, and returns how long each was down.
     async fn run(&mut self, lab: &Lab, version: Option<&str>) -> anyhow::Result<Vec<u64>> {
         let observer = lab.observer()?;
-        self.taken
-            .extend(by_hand::restart_all(lab, version).await.context("the tutorial's steps")?);
+        self.taken.extend(manual::restart_all(lab, version).await.context("the tutorial's steps")?);
         lab.wait_healthy().await?;
-        let down_ms = down::per_host(lab, &observer.stop());
+        let down_ms = downtime::per_host(lab, &observer.stop());
         self.down_ms.extend(&down_ms);
-        large::flush_to_disk(lab)?;
+        large_packages::flush_to_disk(lab)?;
         Ok(down_ms)
     }
 
-    fn samples(&self, part: impl Fn(&Taken) -> u64) -> Samples {
+    fn samples(&self, part: impl Fn(&HostTimings) -> u64) -> Samples {
         self.taken.iter().map(part).collect()
     }
 }
@@ -62,14 +61,14 @@ impl ByHand {
 pub(super) async fn measure(lab: &Lab, arguments: &Arguments) -> anyhow::Result<Vec<Row>> {
     let (first, targets) = releases(arguments)?;
     let versions: Vec<&str> = [&first].into_iter().chain(&targets).map(String::as_str).collect();
-    tokio::task::block_in_place(|| large::enlarge(lab, &versions, arguments.package_mib))?;
+    tokio::task::block_in_place(|| large_packages::enlarge(lab, &versions, arguments.package_mib))?;
     let upgrades: Vec<&[&str]> = versions.windows(2).collect();
     let light = if arguments.metadata_mib > 0 { targets.len().div_ceil(2) } else { targets.len() };
     let (light, heavy) = upgrades.split_at(light);
     let what = format!("host down, documented times × {}", arguments.time_scale);
     let mut rows = measure_rollouts(lab, arguments, light, &what).await?;
     if !heavy.is_empty() {
-        down::add_metadata(lab, arguments.metadata_mib)?;
+        downtime::add_metadata(lab, arguments.metadata_mib)?;
         let what = format!("{what}, {} MiB of metadata more", arguments.metadata_mib);
         rows.extend(measure_rollouts(lab, arguments, heavy, &what).await?);
     }
@@ -83,7 +82,7 @@ async fn measure_rollouts(
     upgrades: &[&[&str]],
     what: &str,
 ) -> anyhow::Result<Vec<Row>> {
-    let (mut measured, mut failed) = (Measured::default(), None);
+    let (mut measured, mut failed) = (Measurements::default(), None);
     for upgrade in upgrades {
         let [from, to] = upgrade else { bail!("an upgrade has two versions") };
         let one = Box::pin(measured.measure_round(lab, arguments, from, to)).await;
@@ -101,10 +100,10 @@ async fn measure_rollouts(
         |row: Row| row.with_baseline("only restarted", Some(median(&measured.restarting.down_ms)));
     let upgrading =
         ours.clone().with_baseline("with `upgrade.sh`", Some(median(&measured.upgrading.down_ms)));
-    let upgrading = upgrading.with_goal(Aim::NoMore);
+    let upgrading = upgrading.with_goal(Goal::NoMore);
     // Only at the documented times does a restart take what it takes.
     let rows = if arguments.time_scale >= DOCUMENTED {
-        vec![upgrading, restarting(ours).with_goal(Aim::Times(1.5))]
+        vec![upgrading, restarting(ours).with_goal(Goal::Times(1.5))]
     } else {
         vec![restarting(upgrading)]
     };
@@ -113,7 +112,7 @@ async fn measure_rollouts(
     failed.map_or(Ok(rows), Err)
 }
 
-impl Measured {
+impl Measurements {
     /// Runs both scripts on every host, and then a rollout over all of them.
     async fn measure_round(
         &mut self,
@@ -129,7 +128,7 @@ impl Measured {
             (agent_processes(lab).await?, coordinator_processes(lab).await?);
         let before = (cpu_times_ms(&agents)?, cpu_times_ms(&coordinators)?);
         self.turns.extend(run_rollout(lab, arguments, to).await?);
-        let ours = down::per_host(lab, &observer.stop());
+        let ours = downtime::per_host(lab, &observer.stop());
         print_line(&format!(
             "    {to}: down for {ours:?} ms, with `upgrade.sh` {upgraded:?} ms, only restarted {restarted:?} ms"
         ));
@@ -200,9 +199,9 @@ pub(super) async fn run_rollout(
 }
 
 /// Prints each step's duration while a host is down, next to that of the scripts.
-fn print_steps(measured: &Measured) {
+fn print_steps(measured: &Measurements) {
     print_line("| step | Grayfin | with `upgrade.sh` | only restarted |\n|---|---|---|---|");
-    let by_hand = |it: &Taken| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];
+    let by_hand = |it: &HostTimings| [it.stop_ms, it.copy_ms, it.upgrade_ms, it.start_ms];
     let all: [Vec<[u64; 4]>; 3] = [
         measured.turns.iter().filter_map(HostTimeline::downtime_phases).collect(),
         measured.upgrading.taken.iter().map(by_hand).collect(),
@@ -216,7 +215,7 @@ fn print_steps(measured: &Measured) {
     }
 }
 
-fn print_summary(arguments: &Arguments, measured: &Measured) {
+fn print_summary(arguments: &Arguments, measured: &Measurements) {
     print_steps(measured);
     let turns = &measured.turns;
     let of = |part: fn(&HostTimeline) -> u64| turns.iter().map(part).collect::<Samples>();

@@ -43,7 +43,7 @@ impl fmt::Display for Figure {
 
 /// The goal for a figure.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Aim {
+pub enum Goal {
     /// No more than the first one beside it.
     NoMore,
     /// At most so many times the first one beside it.
@@ -63,7 +63,7 @@ pub struct Row {
     /// Others' figures; none where there is none, as for a program that is not installed.
     pub beside: Vec<(String, Option<Figure>)>,
     /// What it should be, if anything.
-    pub aim: Option<Aim>,
+    pub aim: Option<Goal>,
     /// What has to be known about it; may be empty.
     pub note: String,
 }
@@ -82,7 +82,7 @@ impl Row {
     }
 
     #[must_use]
-    pub(super) fn with_goal(self, aim: Aim) -> Self {
+    pub(super) fn with_goal(self, aim: Goal) -> Self {
         Self { aim: Some(aim), ..self }
     }
 
@@ -104,10 +104,10 @@ impl Row {
     /// Tells whether the aim is met; none where there is none, or nothing to compare with.
     pub fn is_met(&self) -> Option<bool> {
         Some(match self.aim? {
-            Aim::NoMore => self.ratio()? <= 1.0,
-            Aim::Times(times) => self.ratio()? <= times,
-            Aim::Below(limit) => self.ours.value() < limit.value(),
-            Aim::AtMost(limit) => self.ours.value() <= limit.value(),
+            Goal::NoMore => self.ratio()? <= 1.0,
+            Goal::Times(times) => self.ratio()? <= times,
+            Goal::Below(limit) => self.ours.value() < limit.value(),
+            Goal::AtMost(limit) => self.ours.value() <= limit.value(),
         })
     }
 
@@ -120,10 +120,10 @@ impl Row {
         let ratio = self.ratio().map_or_else(String::new, |ratio| format!("{ratio:.2}"));
         let aim = match self.aim {
             None => String::new(),
-            Some(Aim::NoMore) => "≤ 1.0".to_owned(),
-            Some(Aim::Times(times)) => format!("≤ {times:.1}"),
-            Some(Aim::Below(limit)) => format!("< {limit}"),
-            Some(Aim::AtMost(limit)) => format!("≤ {limit}"),
+            Some(Goal::NoMore) => "≤ 1.0".to_owned(),
+            Some(Goal::Times(times)) => format!("≤ {times:.1}"),
+            Some(Goal::Below(limit)) => format!("< {limit}"),
+            Some(Goal::AtMost(limit)) => format!("≤ {limit}"),
         };
         let missed = if self.is_met() == Some(false) { ", not met" } else { "" };
         let (what, ours) = (&self.what, self.ours);
@@ -214,18 +214,18 @@ mod tests {
     #[test]
     fn a_row_shows_ours_as_a_multiple_of_the_first_beside_it() {
         let row = Row::new("backup", ms(150)).with_baseline("`cp -r`", Some(ms(100)));
-        let row = row.with_baseline("`rsync`", None).with_goal(Aim::NoMore);
+        let row = row.with_baseline("`rsync`", None).with_goal(Goal::NoMore);
         assert_eq!(
             row.line(),
             "| backup | 150 ms | `cp -r` 100 ms, `rsync` not measured | 1.50 | ≤ 1.0, not met |"
         );
-        assert!(row.with_goal(Aim::Times(1.5)).line().ends_with("| 1.50 | ≤ 1.5 |"));
-        let alone = Row::new("memory", kib(1 << 20)).with_goal(Aim::Below(kib(1 << 20)));
+        assert!(row.with_goal(Goal::Times(1.5)).line().ends_with("| 1.50 | ≤ 1.5 |"));
+        let alone = Row::new("memory", kib(1 << 20)).with_goal(Goal::Below(kib(1 << 20)));
         assert_eq!(alone.line(), "| memory | 1024 MiB |  |  | < 1024 MiB, not met |");
         let beside =
-            Row::new("backup", ms(7)).with_baseline("`cp -r`", None).with_goal(Aim::NoMore);
+            Row::new("backup", ms(7)).with_baseline("`cp -r`", None).with_goal(Goal::NoMore);
         assert_eq!(beside.is_met(), None, "there is nothing to compare with");
-        let lost = Row::new("lost", Figure::Count(0.0)).with_goal(Aim::AtMost(Figure::Count(0.0)));
+        let lost = Row::new("lost", Figure::Count(0.0)).with_goal(Goal::AtMost(Figure::Count(0.0)));
         assert_eq!(lost.is_met(), Some(true));
     }
 

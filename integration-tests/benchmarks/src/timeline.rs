@@ -69,7 +69,7 @@ impl HostTimeline {
 
 /// A turn that is not over.
 #[derive(Debug, Default)]
-struct Open {
+struct OpenTurn {
     turn: HostTimeline,
     /// When the part that runs now began.
     since: u64,
@@ -81,7 +81,7 @@ struct Open {
 /// and the release is in exactly one part.
 pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
     let mut done = Vec::new();
-    let mut open: Option<Open> = None;
+    let mut open: Option<OpenTurn> = None;
     let mut released_ms: Option<u64> = None;
     let mut unnoticed = BTreeSet::new();
     for event in events {
@@ -93,7 +93,7 @@ pub(super) fn turns(events: &[Event]) -> Vec<HostTimeline> {
                     .extend(nodes.filter(|it| it.role == NodeRole::DdbAgent).map(|it| &it.alias));
             }
             EventBody::TokenAllotted { host, .. } => {
-                let mut next = Open { since: at, ..Open::default() };
+                let mut next = OpenTurn { since: at, ..OpenTurn::default() };
                 next.turn.host = host.to_string();
                 next.turn.before_token = at.saturating_sub(released_ms.unwrap_or(at));
                 open = Some(next);
@@ -135,7 +135,7 @@ fn is_turn_of(host: &HostId, turn: &HostTimeline) -> bool {
 }
 
 /// Ends the part that runs and begins the next one.
-fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut HostTimeline) -> &mut u64) {
+fn advance(open: &mut Option<OpenTurn>, at: u64, part: impl FnOnce(&mut HostTimeline) -> &mut u64) {
     if let Some(open) = open {
         *part(&mut open.turn) += at.saturating_sub(open.since);
         open.since = open.since.max(at);
@@ -144,7 +144,12 @@ fn advance(open: &mut Option<Open>, at: u64, part: impl FnOnce(&mut HostTimeline
 
 /// Applies a host agent's report at its own timestamp, not at its arrival. Both clocks are this machine's. Clients do
 /// not notice whether DolphinDB agents run.
-fn apply_report(open: &mut Open, heard_ms: u64, report: &Report, unnoticed: &BTreeSet<&NodeAlias>) {
+fn apply_report(
+    open: &mut OpenTurn,
+    heard_ms: u64,
+    report: &Report,
+    unnoticed: &BTreeSet<&NodeAlias>,
+) {
     if !is_turn_of(&report.host, &open.turn) || report.token.0 == 0 || report.undo {
         return;
     }

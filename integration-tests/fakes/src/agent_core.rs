@@ -5,7 +5,7 @@ use grayfin_agent_core::{
     entries::{self, Authority, Event, Order, OrderResponse},
     fence::{self, OrderVerdict, PromiseVerdict, Refusal},
     host_sequence::{
-        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+        self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
     },
     staging::{self, StagingAction},
 };
@@ -108,7 +108,7 @@ impl AgentCore {
     pub fn advance(&mut self) -> Option<StepCall> {
         self.call.take_if(|_| self.state.lock.is_none());
         while self.call.is_none() {
-            let now = Circumstances { boot_id: &self.boot_id, outcome: self.outcome.take() };
+            let now = SequenceInput { boot_id: &self.boot_id, outcome: self.outcome.take() };
             match host_sequence::next_action(self.state.lock.as_ref()?, &now) {
                 NextAction::Rest => return None,
                 NextAction::Write(event) => assert!(self.write(event), "the core has asked for it"),
@@ -151,6 +151,6 @@ impl AgentCore {
     }
 }
 
-fn success() -> Success {
-    Success { seen: String::new(), took_ms: 1 }
+fn success() -> StepSuccess {
+    StepSuccess { seen: String::new(), took_ms: 1 }
 }

@@ -25,36 +25,36 @@ use integration_tests::topology::Options;
 #[command(name = "lab")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    verb: LabCommand,
 }
 
 /// Which lab.
 #[derive(Debug, clap::Args)]
-struct Folder {
+struct DirArgs {
     /// The lab's folder.
     #[arg(long)]
     dir: PathBuf,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum LabCommand {
     /// Bring a lab up; it is left running.
     Up {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         #[command(flatten)]
         options: Box<Options>,
     },
     /// Print shell exports: what `grayfin` needs, and where the database is.
     Env {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
     },
     /// Open a shell on a host, or run a command there: with `up --no-grayfin` it is a server on which
     /// Grayfin can be set up.
     On {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         /// The host's number, from 1.
         host: u8,
         /// The command.
@@ -64,7 +64,7 @@ enum Verb {
     /// Show what runs.
     Status {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         /// One JSON document.
         #[arg(long)]
         json: bool,
@@ -72,14 +72,14 @@ enum Verb {
     /// Kill (SIGKILL) coordinator:N, agent:N, node:ALIAS or host:N (a power loss).
     Kill {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         /// What is killed.
         target: Target,
     },
     /// Start again coordinator:N, agent:N, node:ALIAS or host:N.
     Restart {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         /// What is started again.
         target: Target,
         /// Replace a coordinator or host agent by that of the build in this folder: it is told to end
@@ -90,7 +90,7 @@ enum Verb {
     /// Make a node of the database misbehave; without a kind, list what it does wrong.
     Fault {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         /// The node's alias.
         node: String,
         /// What goes wrong, such as `slow_stop`; see the list in the error for a wrong one.
@@ -131,7 +131,7 @@ enum Verb {
     /// Take the lab down; nothing of it is left.
     Down {
         #[command(flatten)]
-        folder: Folder,
+        folder: DirArgs,
         /// Keep the files.
         #[arg(long)]
         keep_files: bool,
@@ -152,25 +152,25 @@ enum Verb {
 /// understood.
 pub fn main() -> ExitCode {
     let outcome = match Arguments::parse().verb {
-        Verb::Demo { arguments } if arguments.vendor.packages().is_some() => {
+        LabCommand::Demo { arguments } if arguments.vendor.packages().is_some() => {
             arguments.wish.apply();
             return demo::run_to_end(crate::trial::run(&arguments));
         }
-        Verb::Demo { arguments } => return demo::main(&arguments),
-        Verb::Replay { file, as_beliefs } => Trial::read(&file)
+        LabCommand::Demo { arguments } => return demo::main(&arguments),
+        LabCommand::Replay { file, as_beliefs } => Trial::read(&file)
             .and_then(|trial| print(&if as_beliefs { trial.as_beliefs() } else { trial.replay() })),
-        Verb::HostInit => hostns::run_init(),
-        Verb::HostOuter { argv } => Err(hostns::exec_in_new_session(&argv)),
-        verb @ (Verb::Up { .. }
-        | Verb::Env { .. }
-        | Verb::On { .. }
-        | Verb::Status { .. }
-        | Verb::Kill { .. }
-        | Verb::Restart { .. }
-        | Verb::Fault { .. }
-        | Verb::Suite { .. }
-        | Verb::Chaos { .. }
-        | Verb::Down { .. }) => run_in_runtime(verb),
+        LabCommand::HostInit => hostns::run_init(),
+        LabCommand::HostOuter { argv } => Err(hostns::exec_in_new_session(&argv)),
+        verb @ (LabCommand::Up { .. }
+        | LabCommand::Env { .. }
+        | LabCommand::On { .. }
+        | LabCommand::Status { .. }
+        | LabCommand::Kill { .. }
+        | LabCommand::Restart { .. }
+        | LabCommand::Fault { .. }
+        | LabCommand::Suite { .. }
+        | LabCommand::Chaos { .. }
+        | LabCommand::Down { .. }) => run_in_runtime(verb),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -182,7 +182,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run_in_runtime(verb: Verb) -> anyhow::Result<()> {
+fn run_in_runtime(verb: LabCommand) -> anyhow::Result<()> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_target(false)
@@ -219,9 +219,9 @@ pub async fn shutdown_signal() {
     }
 }
 
-async fn run(verb: Verb) -> anyhow::Result<()> {
+async fn run(verb: LabCommand) -> anyhow::Result<()> {
     match verb {
-        Verb::Up { folder, options } => {
+        LabCommand::Up { folder, options } => {
             let lab = Lab::up(&folder.dir, &options).await?;
             if options.no_grayfin && lab.fresh_unsupported_reason().is_none() {
                 lab.add_binaries().await?;
@@ -231,14 +231,14 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
             lab.leave_running().await?;
             print(&words)
         }
-        Verb::Env { folder } => print(&exports(&Lab::open(&folder.dir)?)),
-        Verb::On { folder, host, argv } => {
+        LabCommand::Env { folder } => print(&exports(&Lab::open(&folder.dir)?)),
+        LabCommand::On { folder, host, argv } => {
             let lab = Lab::open(&folder.dir)?;
             let mut command = lab.terminal_command(lab.host(host)?, &argv)?;
             // It has the terminal until it ends.
             Err(anyhow::Error::new(command.exec()).context("run `nsenter`"))
         }
-        Verb::Status { folder, json } => {
+        LabCommand::Status { folder, json } => {
             let status = Lab::open(&folder.dir)?.status().await?;
             if json {
                 print(&format!("{}\n", serde_json::to_string(&status)?))
@@ -246,12 +246,12 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
                 print(&status_table(&status))
             }
         }
-        Verb::Kill { folder, target } => {
+        LabCommand::Kill { folder, target } => {
             let lab = Lab::open(&folder.dir)?;
             let _lock = lab.lock()?;
             lab.kill(&target).await
         }
-        Verb::Restart { folder, target, build } => {
+        LabCommand::Restart { folder, target, build } => {
             let lab = Lab::open(&folder.dir)?;
             let _lock = lab.lock()?;
             match build {
@@ -259,8 +259,8 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
                 None => lab.restart(&target).await,
             }
         }
-        Verb::Suite { arguments } => runner::run(&arguments).await,
-        Verb::Chaos { arguments, dir } => {
+        LabCommand::Suite { arguments } => runner::run(&arguments).await,
+        LabCommand::Chaos { arguments, dir } => {
             let temporary = integration_tests::lab::temp_lab_dir("grayfin-chaos-")?;
             let folder = dir.unwrap_or_else(|| temporary.path().to_owned());
             let outcome = chaos::run(&arguments, &folder).await;
@@ -269,7 +269,7 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
             }
             outcome
         }
-        Verb::Fault { folder, node, kind, argument, clear } => {
+        LabCommand::Fault { folder, node, kind, argument, clear } => {
             let lab = Lab::open(&folder.dir)?;
             match kind {
                 None => {
@@ -283,7 +283,7 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
                 Some(kind) => lab.inject_fault(&node, kind, &argument),
             }
         }
-        Verb::Down { folder, keep_files } => {
+        LabCommand::Down { folder, keep_files } => {
             let lab = Lab::open(&folder.dir)?;
             if keep_files {
                 let kept = lab.down_keeping_files()?;
@@ -292,7 +292,10 @@ async fn run(verb: Verb) -> anyhow::Result<()> {
                 lab.down()
             }
         }
-        Verb::Demo { .. } | Verb::Replay { .. } | Verb::HostInit | Verb::HostOuter { .. } => Ok(()),
+        LabCommand::Demo { .. }
+        | LabCommand::Replay { .. }
+        | LabCommand::HostInit
+        | LabCommand::HostOuter { .. } => Ok(()),
     }
 }
 
@@ -400,7 +403,7 @@ mod tests {
         Arguments::command().debug_assert();
         demo::Arguments::command().debug_assert();
         let parsed = Arguments::try_parse_from(["lab", "up", "--dir", "/x"]).unwrap();
-        let Verb::Up { options, .. } = parsed.verb else { panic!("not `up`") };
+        let LabCommand::Up { options, .. } = parsed.verb else { panic!("not `up`") };
         assert_eq!(*options, Options::default());
     }
 

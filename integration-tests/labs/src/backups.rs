@@ -10,7 +10,7 @@ use crate::{Lab, suite};
 
 /// A line of `grayfin-agent backup list --json`.
 #[derive(Debug, Deserialize)]
-struct Listed {
+struct BackupEntry {
     name: String,
     good: bool,
     backup: Header,
@@ -50,7 +50,7 @@ impl Lab {
     pub async fn ensure_restorable(&self, host: u8, kept: &Path) -> anyhow::Result<()> {
         let name = self.host(host)?.name.clone();
         let listed = self.agent_cli(host, &["backup", "list", "--json"]).await?;
-        let all: Vec<Listed> = serde_json::from_str(&listed.output)
+        let all: Vec<BackupEntry> = serde_json::from_str(&listed.output)
             .with_context(|| format!("`backup list`: {listed:?}"))?;
         let [one] = all.as_slice() else { anyhow::bail!("`{name}` has not one backup: {all:?}") };
         ensure!(one.good, "{one:?}");

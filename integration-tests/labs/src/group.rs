@@ -78,7 +78,7 @@ impl Lab {
         &self,
         number: u8,
         words: &[&str],
-    ) -> anyhow::Result<crate::rollout::Finished> {
+    ) -> anyhow::Result<crate::rollout::CliOutput> {
         let address = &self.coordinator(number)?.address;
         let run = self.grayfin(words).env("GRAYFIN_COORDINATORS", address).output();
         let what = format!("`grayfin {}`", words.join(" "));

@@ -10,8 +10,8 @@ use rustix::fs::FlockOperation;
 
 use crate::hostns::Isolation;
 use crate::suite::print_line;
-use crate::verdict::{Doubtful, Verdict};
-use crate::wait::{self, PastDeadline};
+use crate::verdict::{MaybeFlaky, Verdict};
+use crate::wait::{self, DeadlineExceeded};
 use crate::{Lab, Options};
 
 /// Labs that run at once, at least and at most.
@@ -42,8 +42,8 @@ pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::R
     if !can_isolate(options) {
         return;
     }
-    let _place = Place::acquire().await.expect("a place for a lab becomes free");
-    let folder = Folder::create();
+    let _place = LabSlot::acquire().await.expect("a place for a lab becomes free");
+    let folder = TestDir::create();
     let began = Instant::now();
     let lab = match Lab::up_for_test(&folder.lab(), options).await {
         Ok(lab) => lab,
@@ -54,7 +54,7 @@ pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::R
         Ok(outcome) => outcome,
         Err(_) => {
             let (what, missing) = ("the whole test".to_owned(), "it is not through".to_owned());
-            Err(PastDeadline { what, limit: TEST_LIMIT, missing }.into())
+            Err(DeadlineExceeded { what, limit: TEST_LIMIT, missing }.into())
         }
     };
     let outcome = ensure_no_panic(&folder.lab()).and(outcome);
@@ -68,7 +68,7 @@ pub async fn in_lab(options: &Options, test: impl AsyncFnOnce(&Lab) -> anyhow::R
         fail(&error, harm, &folder.lab());
     }
     if let Err(error) = lab.down() {
-        let left = Doubtful(format!("the lab does not go down: {error:#}"));
+        let left = MaybeFlaky(format!("the lab does not go down: {error:#}"));
         fail(&left.into(), None, &folder.lab());
     }
 }
@@ -140,11 +140,11 @@ fn can_isolate(options: &Options) -> bool {
 
 /// The permit to run a lab. It is a file lock, so it is released when its holder exits.
 #[derive(Debug)]
-struct Place {
+struct LabSlot {
     _file: File,
 }
 
-impl Place {
+impl LabSlot {
     async fn acquire() -> anyhow::Result<Self> {
         let folder = std::env::temp_dir().join("grayfin-lab-places");
         fs::create_dir_all(&folder)?;
@@ -165,11 +165,11 @@ impl Place {
 
 /// A temporary directory that is kept if the test fails.
 #[derive(Debug)]
-struct Folder {
+struct TestDir {
     place: Option<tempfile::TempDir>,
 }
 
-impl Folder {
+impl TestDir {
     fn create() -> Self {
         let place = crate::lab::temp_lab_dir("suite-");
         Self { place: Some(place.expect("a temporary folder can be made")) }
@@ -181,7 +181,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TestDir {
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Some(place) = self.place.take()

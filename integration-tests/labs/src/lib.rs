@@ -6,14 +6,15 @@
 //! The database in a lab is a stand-in, a test double: nothing that holds in a lab was seen on a real
 //! server. Whoever has one can run a trial on it (`lab demo --server`).
 
+pub mod address_range;
 pub mod backups;
 pub mod binaries;
 pub mod browser;
 pub mod canary;
-pub mod changed;
 pub mod chaos;
 pub mod ddb;
 pub mod demo;
+pub mod file_override;
 pub mod group;
 pub mod hostns;
 pub mod in_lab;
@@ -21,13 +22,12 @@ pub mod lab;
 pub mod load;
 pub mod matrix;
 pub mod observer;
+pub mod operator;
 pub mod packages;
 pub mod processes;
-pub mod range;
 pub mod relay;
 pub mod rollout;
 pub mod runner;
-pub mod steer;
 pub mod suite;
 pub mod tools;
 pub mod topology;

@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 use standin::config::Role;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::lab::Question;
+use crate::lab::Query;
 use crate::observer::Report;
 use crate::suite::{NOTICE_LIMIT, combined_output};
 use crate::topology::Node;
-use crate::verdict::Doubtful;
+use crate::verdict::MaybeFlaky;
 use crate::{Lab, wait};
 
 /// For a command that only asks.
@@ -37,7 +37,7 @@ const PASSING: [Code; 7] = [
 
 /// The result of a finished command.
 #[derive(Debug, Clone)]
-pub struct Finished {
+pub struct CliOutput {
     /// Exit code; none if a signal ended it.
     pub code: Option<i32>,
     /// Standard output.
@@ -46,7 +46,7 @@ pub struct Finished {
     pub err: String,
 }
 
-impl From<std::process::Output> for Finished {
+impl From<std::process::Output> for CliOutput {
     fn from(output: std::process::Output) -> Self {
         Self {
             code: output.status.code(),
@@ -56,7 +56,7 @@ impl From<std::process::Output> for Finished {
     }
 }
 
-impl Finished {
+impl CliOutput {
     /// Tells whether it failed and names one of these codes.
     fn failed_with(&self, codes: &[Code]) -> bool {
         let named =
@@ -71,14 +71,14 @@ impl Finished {
 
     /// Returns the output if a coordinator has responded, whatever the response. On a busy machine none may for a
     /// while.
-    pub fn ensure_answered(self) -> Result<Self, Doubtful> {
-        if self.failed_with(&GAVE_UP) { Err(Doubtful(combined_output(&self))) } else { Ok(self) }
+    pub fn ensure_answered(self) -> Result<Self, MaybeFlaky> {
+        if self.failed_with(&GAVE_UP) { Err(MaybeFlaky(combined_output(&self))) } else { Ok(self) }
     }
 }
 
 impl Lab {
     /// Runs the CLI to its end.
-    pub async fn cli(&self, arguments: &[&str]) -> anyhow::Result<Finished> {
+    pub async fn cli(&self, arguments: &[&str]) -> anyhow::Result<CliOutput> {
         let what = format!("`grayfin {}`", arguments.join(" "));
         let output = wait::within(&what, ASK_LIMIT, self.grayfin(arguments).output()).await??;
         Ok(output.into())
@@ -125,7 +125,7 @@ impl Lab {
     }
 
     pub async fn rollout_status(&self, id: &str) -> anyhow::Result<RolloutStatus> {
-        self.query(Question::Rollout(id)).await
+        self.query(Query::Rollout(id)).await
     }
 
     /// Waits until a rollout is in a final state, within a limit.
@@ -208,13 +208,13 @@ impl Lab {
 
     /// Checks that the DolphinDB controllers' leader changed at most once over a rollout. On a busy machine they may
     /// elect another at any time.
-    pub fn ensure_stable_leader(&self, seen: &Report) -> Result<(), Doubtful> {
+    pub fn ensure_stable_leader(&self, seen: &Report) -> Result<(), MaybeFlaky> {
         let changes = seen.leader_changes(&self.cluster().name);
         if changes.len() <= 1 {
             return Ok(());
         }
         let count = changes.len();
-        Err(Doubtful(format!(
+        Err(MaybeFlaky(format!(
             "the leading DolphinDB controller changed {count} times: {changes:?}"
         )))
     }

@@ -15,13 +15,13 @@ use grayfin_types::{
     rollout::{RolloutState, RolloutStatus},
 };
 
-use crate::lab::Question;
+use crate::lab::Query;
 use crate::observer::{Observer, Report};
 use crate::processes::ProcessId;
-use crate::rollout::Finished;
+use crate::rollout::CliOutput;
 use crate::{Lab, Target, wait};
 
-pub use crate::changed::Changed;
+pub use crate::file_override::FileOverride;
 pub use crate::in_lab::{can_create_networks, in_lab};
 
 /// The versions between which most suites upgrade: only the fourth number differs.
@@ -70,7 +70,7 @@ pub fn skip(why: impl fmt::Display) {
 }
 
 /// Everything that a command printed.
-pub fn combined_output(done: &Finished) -> String {
+pub fn combined_output(done: &CliOutput) -> String {
     format!("exit code {:?}\n{}{}", done.code, done.out, done.err)
 }
 
@@ -204,7 +204,11 @@ impl Lab {
 
     /// Runs a command that must be refused with this code. A transient refusal may come first: then nothing has
     /// happened, and the command is retried.
-    pub async fn expect_refusal(&self, arguments: &[&str], code: Code) -> anyhow::Result<Finished> {
+    pub async fn expect_refusal(
+        &self,
+        arguments: &[&str],
+        code: Code,
+    ) -> anyhow::Result<CliOutput> {
         let what = format!("a refusal for {code}");
         let refused = wait::until(&what, NOTICE_LIMIT, || async {
             let done = self.cli(arguments).await.map_err(|error| format!("{error:#}"))?;
@@ -220,7 +224,7 @@ impl Lab {
 
     /// Ids of all rollouts, newest first.
     pub async fn rollout_ids(&self) -> anyhow::Result<Vec<String>> {
-        let all: Vec<RolloutStatus> = self.query(Question::Rollouts).await?;
+        let all: Vec<RolloutStatus> = self.query(Query::Rollouts).await?;
         Ok(all.into_iter().map(|rollout| rollout.id.to_string()).collect())
     }
 

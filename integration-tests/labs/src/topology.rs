@@ -185,14 +185,14 @@ impl Default for Options {
 
 /// The /24 of loopback that a lab has for itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Range {
+pub struct AddressRange {
     /// Second byte.
     pub a: u8,
     /// Third byte.
     pub b: u8,
 }
 
-impl Range {
+impl AddressRange {
     /// The address with this last byte.
     pub fn address(self, last: u8) -> String {
         format!("127.{}.{}.{last}", self.a, self.b)
@@ -204,7 +204,7 @@ impl Range {
     }
 }
 
-impl fmt::Display for Range {
+impl fmt::Display for AddressRange {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "127.{}.{}.0/24", self.a, self.b)
     }
@@ -293,7 +293,7 @@ impl Cluster {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Topology {
     /// Its addresses.
-    pub range: Range,
+    pub range: AddressRange,
     /// Machines with nodes, by number.
     pub hosts: Vec<Host>,
     /// Machines with coordinators, by number.
@@ -304,7 +304,7 @@ pub struct Topology {
 
 impl Topology {
     /// Lays a lab out; `Err` says which options do not go together.
-    pub fn new(options: &Options, range: Range) -> Result<Self, String> {
+    pub fn new(options: &Options, range: AddressRange) -> Result<Self, String> {
         check(options)?;
         let dedicated = if options.dedicated_controllers { options.controllers } else { 0 };
         let total = options.hosts + dedicated;
@@ -450,7 +450,7 @@ fn suffix(letter: u8) -> String {
 mod tests {
     use super::*;
 
-    const RANGE: Range = Range { a: 77, b: 8 };
+    const RANGE: AddressRange = AddressRange { a: 77, b: 8 };
 
     fn sites(topology: &Topology) -> Vec<String> {
         topology.nodes().map(|node| format!("{},{}", node.site, node.role)).collect()

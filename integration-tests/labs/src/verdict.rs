@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::suite::print_line;
-use crate::wait::PastDeadline;
+use crate::wait::DeadlineExceeded;
 
 /// Names the file in which the runner of a suite expects the verdict.
 const FILE: &str = "GRAYFIN_LAB_VERDICT";
@@ -21,7 +21,7 @@ pub(crate) fn is_under_runner() -> bool {
 /// if it recurs with the machine to itself.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Doubtful(pub String);
+pub struct MaybeFlaky(pub String);
 
 /// Why a lab failed, as far as it decides whether it may run once more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl Verdict {
     /// Classifies an error.
     pub fn from_error(error: &anyhow::Error) -> Self {
         let why = format!("{error:#}");
-        if error.chain().any(|cause| cause.is::<PastDeadline>() || cause.is::<Doubtful>()) {
+        if error.chain().any(|cause| cause.is::<DeadlineExceeded>() || cause.is::<MaybeFlaky>()) {
             Self::Late(why)
         } else {
             Self::Wrong(why)
@@ -99,7 +99,7 @@ mod tests {
 
     fn late() -> anyhow::Error {
         let (what, missing) = ("the moon".to_owned(), "it is cloudy".to_owned());
-        PastDeadline { what, limit: Duration::ZERO, missing }.into()
+        DeadlineExceeded { what, limit: Duration::ZERO, missing }.into()
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn what_is_doubtful_may_run_once_more() {
-        let doubtful: anyhow::Error = Doubtful("the leader changed twice".to_owned()).into();
+        let doubtful: anyhow::Error = MaybeFlaky("the leader changed twice".to_owned()).into();
         assert!(Verdict::from_error(&doubtful.context("at night")).is_late());
     }
 

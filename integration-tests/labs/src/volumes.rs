@@ -22,9 +22,9 @@ const FREEZE: &str = "exec 3< \"$0\"; [ \"$(( $(stat -L -c %d /proc/self/fd/3) >
 
 /// A volume on which every write blocks in the kernel, until this is dropped.
 #[derive(Debug)]
-pub struct Hanging(Child);
+pub struct FrozenVolume(Child);
 
-impl Drop for Hanging {
+impl Drop for FrozenVolume {
     fn drop(&mut self) {
         // It closes the input first.
         self.0.wait().ok();
@@ -45,12 +45,13 @@ impl Lab {
     }
 
     /// Makes every write to such a volume block.
-    pub async fn freeze_volume(&self, host: u8, folder: &Path) -> anyhow::Result<Hanging> {
+    pub async fn freeze_volume(&self, host: u8, folder: &Path) -> anyhow::Result<FrozenVolume> {
         let agent = self.processes_of(&Target::Agent(host)).await?;
         let pid = agent.first().context("the host agent runs")?.pid;
         let mut freeze = Command::new("bash");
         freeze.args(["-c", FREEZE, &format!("/proc/{pid}/root{}", folder.display())]);
-        let mut hanging = Hanging(freeze.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
+        let mut hanging =
+            FrozenVolume(freeze.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let said = hanging.0.stdout.take().context("a pipe")?.read_exact(&mut [0]);
         said.with_context(|| format!("freeze `{}`", folder.display()))?;
         Ok(hanging)

@@ -20,7 +20,7 @@ const PART: u32 = 50;
 /// A condition did not come about in time. On a busy machine that may say nothing of the product.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("waited {limit:?} for {what}: {missing}")]
-pub struct PastDeadline {
+pub struct DeadlineExceeded {
     /// What was waited for.
     pub what: String,
     /// How long.
@@ -30,7 +30,7 @@ pub struct PastDeadline {
 }
 
 /// Waits until `look` answers `Ok`; its `Err` says what is still missing. When the time is over, the
-/// error is [`PastDeadline`].
+/// error is [`DeadlineExceeded`].
 pub async fn until<T, F>(
     what: &str,
     limit: Duration,
@@ -47,23 +47,23 @@ where
             Err(missing) => missing,
         };
         if started.elapsed() >= limit {
-            return Err(PastDeadline { what: what.to_owned(), limit, missing }.into());
+            return Err(DeadlineExceeded { what: what.to_owned(), limit, missing }.into());
         }
         let rest = (began.elapsed() * RESTS).max(started.elapsed() / PART);
         sleep(rest.clamp(*REST.start(), *REST.end())).await;
     }
 }
 
-/// Waits for something that ends by itself. When the time is over, the error is [`PastDeadline`].
+/// Waits for something that ends by itself. When the time is over, the error is [`DeadlineExceeded`].
 pub async fn within<T>(
     what: &str,
     limit: Duration,
     work: impl Future<Output = T>,
-) -> Result<T, PastDeadline> {
+) -> Result<T, DeadlineExceeded> {
     let missing = "it has not ended".to_owned();
     // In a box, so that what waits for it does not hold it twice.
     let ended = timeout(limit, Box::pin(work)).await;
-    ended.map_err(|_elapsed| PastDeadline { what: what.to_owned(), limit, missing })
+    ended.map_err(|_elapsed| DeadlineExceeded { what: what.to_owned(), limit, missing })
 }
 
 /// Returns the result of a command on a machine. One that was killed for its timeout is late, whatever it printed.
@@ -71,10 +71,10 @@ pub(crate) fn ensure_in_time(
     what: &str,
     limit: Duration,
     done: Finished,
-) -> Result<Finished, PastDeadline> {
+) -> Result<Finished, DeadlineExceeded> {
     if done.timed_out {
         let missing = format!("it was killed; until then it had said: {}", done.output);
-        return Err(PastDeadline { what: what.to_owned(), limit, missing });
+        return Err(DeadlineExceeded { what: what.to_owned(), limit, missing });
     }
     Ok(done)
 }

@@ -313,7 +313,7 @@ impl<'a> LineParser<'a> {
         match pieces {
             _ if self.tries >= TRIES_MAX => {}
             [] if text.is_empty() => {
-                best.replace_if_better(self.fill_template(template, taken).unwrap_or_default())
+                best.replace_if_better(self.fill_template(template, taken).unwrap_or_default());
             }
             [] => {}
             [TemplateSegment::Letters(letters), more @ ..] => {

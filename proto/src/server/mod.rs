@@ -302,7 +302,7 @@ impl Connections {
                         Ok(Ok((connection, to))) => drop(to.send(Ok(connection)).await),
                         // Load balancers' health checks connect and disconnect every few seconds.
                         Ok(Err(error)) if is_disconnect(&error) => {
-                            tracing::debug!(%peer, "hung up")
+                            tracing::debug!(%peer, "hung up");
                         }
                         Ok(Err(error)) => guests.log_rejection(peer, &error),
                         Err(_) => guests.log_rejection(peer, &"the TLS handshake timed out"),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     files,
-    host::state_folders::{self, find_parts},
+    host::state_dirs::{self, find_parts},
 };
 
 /// Files below a data node's home, by part.
@@ -181,7 +181,7 @@ fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
         }
         false
     };
-    assert_eq!(state_folders::tree_size(dir.path(), &goes), Ok(10));
+    assert_eq!(state_dirs::tree_size(dir.path(), &goes), Ok(10));
 }
 
 /// DolphinDB has dumps made by default, in the folder in which a node works.

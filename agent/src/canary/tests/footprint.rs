@@ -79,17 +79,17 @@ async fn an_idle_writer_writes_single_rows_and_notices_an_outage() {
         rest * u32::try_from(status.acknowledged - 1).unwrap() <= began.elapsed(),
         "{status:?}"
     );
-    bench.nodes.iter().for_each(|node| node.set_inserts(Inserts::Refused));
+    bench.nodes.iter().for_each(|node| node.set_inserts(InsertBehaviour::Refused));
     let longest = status.longest_gap_ms;
     bench.until("a gap", |it| it.problem.is_some() && it.longest_gap_ms > longest + 300).await;
-    bench.nodes.iter().for_each(|node| node.set_inserts(Inserts::Good));
+    bench.nodes.iter().for_each(|node| node.set_inserts(InsertBehaviour::Good));
     bench.until("rows again", |it| it.problem.is_none() && it.state == "idle").await;
 }
 
 #[tokio::test]
 async fn an_idle_writer_does_not_repeat_a_row_without_end() {
     let mut bench = Bench::start().await;
-    bench.nodes.iter().for_each(|node| node.set_inserts(Inserts::AppliedOnly));
+    bench.nodes.iter().for_each(|node| node.set_inserts(InsertBehaviour::AppliedOnly));
     bench.canaries.start(&cluster(), &idle(1)).await;
     bench.until("a retry", |status| status.retries > 0).await;
     bench.some_reports().await;
@@ -150,7 +150,7 @@ async fn a_refused_drop_stops_nobody_and_one_of_unknown_outcome_holds_rows_back(
     let status = bench.until("more attempts", |_| bench.calls("dropTable") > 2).await;
     assert_eq!(status.sent, 0);
     bench.nodes.iter().for_each(|node| {
-        node.set_behaviour("dropTable", FakeBehaviour::Error("no right".to_owned()))
+        node.set_behaviour("dropTable", FakeBehaviour::Error("no right".to_owned()));
     });
     bench.acked(5).await;
     let new = bench.canaries.stop(&cluster(), &first_of("r2")).await.acknowledged;

@@ -13,7 +13,7 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::*;
 use crate::{
-    host::{config_files::NodeAddress, state_folders::NodeSource},
+    host::{config_files::NodeAddress, state_dirs::NodeSource},
     process::permissions::readable_by,
     testing::installation,
 };

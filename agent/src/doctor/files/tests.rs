@@ -3,7 +3,7 @@
 use super::*;
 
 /// Writes a folder and reads it.
-fn read_files(files: &[(&str, &[u8])]) -> FolderInspection {
+fn read_files(files: &[(&str, &[u8])]) -> DirInspection {
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
         let path = dir.path().join(name);
@@ -20,7 +20,7 @@ fn read_files(files: &[(&str, &[u8])]) -> FolderInspection {
 }
 
 /// `alias role address:port`, with a star for own ones.
-fn shown(found: &FolderInspection) -> Vec<String> {
+fn shown(found: &DirInspection) -> Vec<String> {
     let star = |node: &ConfiguredNode| if node.own { "*" } else { "" };
     let line =
         |n: &ConfiguredNode| format!("{}{} {} {}:{}", star(n), n.alias, n.role, n.address, n.port);

@@ -95,7 +95,7 @@ fn a_listed_node_that_the_leader_does_not_know_is_not_up() {
         memory_max: None,
         zone: String::new(),
     };
-    let mut from = FromLeader::unknown("x");
+    let mut from = LeaderView::unknown("x");
     assert!(merge_node_lists(&from).known().is_none());
     from.nodes = Observed::Known(vec![row(controller("a"), true), row(data("n1"), true)]);
     assert_eq!(merge_node_lists(&from).known().unwrap().len(), 2);

@@ -18,7 +18,7 @@ use crate::{
         },
         pool::QueryError,
     },
-    probe::{Applied, LocalController, Prober},
+    probe::{ApplyOutcome, LocalController, Prober},
 };
 
 impl Prober {
@@ -64,26 +64,26 @@ impl Prober {
         &self,
         effect: TemporarySetting,
         undo: bool,
-    ) -> Result<Applied, String> {
+    ) -> Result<ApplyOutcome, String> {
         let local = self.0.probe_local().await;
         let own = self.topology(&local).await.own;
         let spec = own.into_iter().find(|spec| spec.role == NodeRole::Controller);
         let spec = spec.ok_or_else(|| "this host has no DolphinDB controller".to_owned())?;
         let (command, arguments) = setting_call(effect, undo);
         let Err(error) = self.call_with_deadline(&spec, command, &arguments).await else {
-            return Ok(Applied::Done);
+            return Ok(ApplyOutcome::Done);
         };
         let why = format!("`{command}` on `{}`: {}", spec.alias, error.describe());
         let Some(error) = error.call_error() else { return Err(why) };
         if error.tag() == Some(RedirectTag::NotLeader) {
-            return Ok(Applied::OnlyAsLeader(why));
+            return Ok(ApplyOutcome::OnlyAsLeader(why));
         }
         let said = error.server_text().unwrap_or_default();
         let is_unparsed = said.starts_with("Syntax Error");
         // If the controller does not know the function or cannot parse the call, the setting was never changed: there
         // is nothing to restore.
         if undo && (is_unparsed || error.is_unknown_function() && said.contains(command.name)) {
-            return Ok(Applied::Done);
+            return Ok(ApplyOutcome::Done);
         }
         if !(error.is_unknown_function() || is_unparsed) {
             return Err(why);
@@ -96,7 +96,7 @@ impl Prober {
                 "{why}. This version cannot suspend recovery: type `grayfin rollout abort`, then start again with `--recovery allow`"
             ));
         }
-        Ok(Applied::Unsupported(why))
+        Ok(ApplyOutcome::Unsupported(why))
     }
 
     /// Sends a call with a start deadline, and waits until it has finished or can no longer start.

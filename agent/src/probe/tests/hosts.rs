@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    host::state_folders::NodeSource,
-    probe::{init_script::Startup, node::NodeSettings},
+    host::state_dirs::NodeSource,
+    probe::{init_script::StartupScripts, node::NodeSettings},
 };
 
 #[tokio::test]
@@ -17,7 +17,7 @@ async fn a_host_without_processes_is_told_so_and_what_it_has() {
     }
     fs::write(server.join("clusterDemo/data/c1/raft/raftWAL"), [0; 100]).unwrap();
     fs::write(server.join("plugins/zip/PluginZip.txt"), "zip,libZip.so,2.00.8.10\n").unwrap();
-    let facts = cluster.host(Depth::Full { package: None }).await;
+    let facts = cluster.host(ProbeDepth::Full { package: None }).await;
     // All fake nodes have the same address as this host's controller: all are own.
     assert_eq!(facts.nodes.len(), 5);
     assert!(facts.nodes.iter().all(|node| node.process == ProcessState::Absent));
@@ -63,11 +63,11 @@ async fn a_host_without_cluster_nodes_takes_the_live_list() {
     fs::write(config.join("agent.cfg"), agent).unwrap();
     fs::remove_file(config.join("controller.cfg")).unwrap();
     // The first controller does not answer the question; the second does.
-    let facts = cluster.host(Depth::Cheap).await;
+    let facts = cluster.host(ProbeDepth::Cheap).await;
     assert_eq!(facts.configured.len(), 5, "{:?}", facts.problems);
     assert!(facts.nodes_digest.known().is_some());
     fs::write(config.join("cluster.nodes"), "localSite,mode\nnonsense\n").unwrap();
-    let facts = cluster.host(Depth::Cheap).await;
+    let facts = cluster.host(ProbeDepth::Cheap).await;
     let problem = facts.problems.iter().find(|p| p.code == Code::ConfigUnreadable).unwrap();
     assert!(problem.subject.ends_with("cluster.nodes:2"), "{problem:?}");
     assert!(facts.nodes_digest.known().is_none());
@@ -78,10 +78,10 @@ async fn a_host_without_cluster_nodes_takes_the_live_list() {
 async fn no_quick_look_is_begun_beside_one_that_hangs_on_a_silent_volume() {
     let cluster = Cluster::start(PASSWORD).await;
     let hangs = Arc::clone(&cluster.prober.0.host_cache.reads).lock_owned().await;
-    let look = cluster.host(Depth::Cheap);
+    let look = cluster.host(ProbeDepth::Cheap);
     assert!(tokio::time::timeout(Duration::from_millis(500), look).await.is_err());
     drop(hangs);
-    assert_eq!(cluster.host(Depth::Cheap).await.nodes.len(), 5);
+    assert_eq!(cluster.host(ProbeDepth::Cheap).await.nodes.len(), 5);
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn a_copy_that_hides_the_new_init_script_is_told() {
     fs::write(server.join("dolphindb.dos"), "// 2.00.8.10\n").unwrap();
     std::os::unix::fs::symlink("../dolphindb.dos", &copy).unwrap();
     let told = async || {
-        let facts = cluster.host(Depth::Cheap).await;
+        let facts = cluster.host(ProbeDepth::Cheap).await;
         let mut problems = facts.problems.into_iter();
         problems.find(|p| p.code == Code::InitScriptHidden).map(|problem| problem.subject)
     };
@@ -119,7 +119,7 @@ async fn a_file_that_init_names_is_told_and_counts_as_a_startup_script() {
         let source = NodeSource { spec, home, config };
         let nodes = [NodeSettings { source, running: true }];
         let told = init_script::shadowing_scripts(installation, &nodes);
-        let startup = Startup::read(installation, &nodes);
+        let startup = StartupScripts::read(installation, &nodes);
         let provides = ["zip", "mysql"].map(|it| startup.recreates("plugin", it));
         (told.into_iter().map(|it| it.detail).collect::<String>(), provides)
     };
@@ -139,7 +139,7 @@ async fn a_relative_startup_script_is_the_first_one_found() {
     let source = NodeSource { spec: cluster.data[0].spec.clone(), home: home.clone(), config };
     let settings = [NodeSettings { source, running: true }];
     let provides = |name: &str| {
-        let startup = Startup::read(cluster.prober.installation(), &settings);
+        let startup = StartupScripts::read(cluster.prober.installation(), &settings);
         startup.recreates("shared_table", name)
     };
     fs::write(server.join("boot.dos"), "share(t, `beside)\n").unwrap();

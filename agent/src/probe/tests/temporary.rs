@@ -70,8 +70,11 @@ async fn what_a_controller_does_not_know_cannot_be_set_and_need_not_be_restored(
         cluster.controllers[0]
             .set_behaviour("setDatanodeRestartInterval", FakeBehaviour::Error(text.to_owned()));
         let applied = cluster.prober.apply_temporary_setting(effect, false).await;
-        assert!(matches!(applied, Ok(Applied::Unsupported(_))), "{applied:?}");
-        assert_eq!(cluster.prober.apply_temporary_setting(effect, true).await, Ok(Applied::Done));
+        assert!(matches!(applied, Ok(ApplyOutcome::Unsupported(_))), "{applied:?}");
+        assert_eq!(
+            cluster.prober.apply_temporary_setting(effect, true).await,
+            Ok(ApplyOutcome::Done)
+        );
     }
 }
 
@@ -80,7 +83,7 @@ async fn recovery_need_not_be_suspended_where_no_chunk_is_ever_copied() {
     let cluster = Cluster::start(PASSWORD).await;
     let suspend =
         || cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false);
-    assert!(matches!(suspend().await, Ok(Applied::Unsupported(_))));
+    assert!(matches!(suspend().await, Ok(ApplyOutcome::Unsupported(_))));
     cluster.leader().set_reply("getConfig", Value::string("60000"));
     assert!(suspend().await.unwrap_err().contains("`--recovery allow`"));
 }
@@ -91,5 +94,5 @@ async fn a_follower_that_takes_no_login_gets_its_settings_as_the_leader() {
     *cluster.controllers[0].login_error.lock().unwrap() = Some("<NotLeader>h:1:c2".to_owned());
     let applied =
         cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false).await;
-    assert!(matches!(applied, Ok(Applied::OnlyAsLeader(_))), "{applied:?}");
+    assert!(matches!(applied, Ok(ApplyOutcome::OnlyAsLeader(_))), "{applied:?}");
 }

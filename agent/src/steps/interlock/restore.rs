@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, Token};
 
-use super::{Interlock, InterlockState, Restore};
+use super::{Interlock, InterlockState, RestoreMarker};
 use crate::{
     backup::{Backup, BackupStore, Error, RestorePreconditions, RestoredCopy},
     config::Installation,
@@ -58,7 +58,7 @@ pub fn restore_in_place(
         store.stage_restore(&backup, parts, allowed, how.control)
     });
     let all = all.map_err(|e| failed(&e))?;
-    let note = Restore {
+    let note = RestoreMarker {
         backup: name.to_owned(),
         parts: all.iter().map(|one| one.id.clone()).collect(),
         held_before: before
@@ -86,7 +86,7 @@ impl RestoreContext<'_> {
         &self,
         store: &BackupStore<'_>,
         lock: &Interlock,
-        note: &Restore,
+        note: &RestoreMarker,
         all: &[RestoredCopy],
     ) -> Result<(), StepError> {
         let again = lock.interrupted_restore()?.is_some();

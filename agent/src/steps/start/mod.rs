@@ -27,7 +27,7 @@ use crate::{
     files::{self, PathExt, display_path},
     host::{
         logs::{self, LogLine},
-        state_folders::BackupSource,
+        state_dirs::BackupSource,
     },
     probe::node_control::{LocalNode, StartRequestOutcome},
     process::{

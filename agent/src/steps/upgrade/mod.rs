@@ -14,12 +14,12 @@ use grayfin_proto::client::error_chain;
 use grayfin_types::{Code, plan::UpgradeMode, rule::mutant_active, step::Step};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::plan::Hashed;
+pub(super) use self::plan::DigestCache;
 use self::{
     operations::{
         Operation, OperationError, UpgradePaths, apply, is_fully_applied, placed_files, roll_back,
     },
-    plan::{DiffInput, Notes, Obstacle},
+    plan::{DiffError, DiffInput, DiffNotes},
 };
 use crate::{
     backup::Backup,
@@ -28,7 +28,7 @@ use crate::{
         downtime_workers, encode_path, read_manifest, remove_tree, temp_path,
         volumes::nested_mounts, write_manifest,
     },
-    host::state_folders::BackupSource,
+    host::state_dirs::BackupSource,
     packages::{self, Error, StagedPackage, adjacent_dir},
     process::installation::InstallationProcess,
     step_context::{Context, Key, StepError, StepSummary},
@@ -53,7 +53,7 @@ const SHOWN_MAX: usize = 3;
 
 /// The result of comparing the installed software with the package.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Installed {
+enum InstallCheck {
     /// Everything matches the package.
     Whole(String),
     /// Something differs.
@@ -122,8 +122,8 @@ impl HostStep for UpgradeStep {
                 }
             };
             match check_installed(&this, ctx, &staged, &kept)? {
-                Installed::Whole(seen) => Ok(seen.into()),
-                Installed::Wrong(why) => {
+                InstallCheck::Whole(seen) => Ok(seen.into()),
+                InstallCheck::Wrong(why) => {
                     let text = format!("{why}{}", script::output_excerpt(ctx));
                     Err(StepError::new(Code::UpgradeFailed, text))
                 }
@@ -192,7 +192,7 @@ fn check_installed(
     ctx: &Context,
     staged: &StagedPackage,
     kept: &[String],
-) -> Result<Installed, StepError> {
+) -> Result<InstallCheck, StepError> {
     let installation = ctx.installation();
     let lock = installation_interlock(ctx);
     let executable = if lock.state() == InterlockState::On { lock.held } else { lock.open };
@@ -221,12 +221,12 @@ fn check_installed(
     }
     if wrong.is_empty() {
         let files = compared.files + one.files;
-        return Ok(Installed::Whole(format!("{files} files equal the package")));
+        return Ok(InstallCheck::Whole(format!("{files} files equal the package")));
     }
     let more = wrong.len().saturating_sub(SHOWN_MAX);
     wrong.truncate(SHOWN_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    Ok(Installed::Wrong(format!("not as in the package: {}{more}", wrong.join("; "))))
+    Ok(InstallCheck::Wrong(format!("not as in the package: {}{more}", wrong.join("; "))))
 }
 
 /// Whether somebody has started the old version, with all of its software in place. That it runs proves more than its
@@ -375,7 +375,7 @@ const JOURNAL: Key<OperationsRecord> = Key::new("operations");
 struct OperationsHeader {
     token: u64,
     sha256: String,
-    notes: Notes,
+    notes: DiffNotes,
 }
 
 /// The ledger's digest of the stored list, which is trusted only if it matches. An empty digest revokes earlier
@@ -388,7 +388,7 @@ struct OperationsRecord {
 
 /// The file operations of an upgrade, persisted before the first is executed.
 struct OperationList {
-    notes: Notes,
+    notes: DiffNotes,
     operations: Vec<Operation>,
 }
 
@@ -421,7 +421,7 @@ fn is_native_done(
     apply(&*host.disk, &ground, &list.operations, &mut |_| true)
         .map_err(|e| operation_error(ctx, &e, Code::UpgradeFailed))?;
     let installed = check_installed(host, ctx, staged, &list.notes.kept)?;
-    Ok(matches!(installed, Installed::Whole(_)))
+    Ok(matches!(installed, InstallCheck::Whole(_)))
 }
 
 fn run_native(
@@ -446,7 +446,7 @@ fn run_native(
     Ok(format!("{total} operations done; {}", list.notes.summary()).into())
 }
 
-fn native_notes(host: &HostSteps, ctx: &Context) -> Result<Notes, StepError> {
+fn native_notes(host: &HostSteps, ctx: &Context) -> Result<DiffNotes, StepError> {
     Ok(load_operations(host, ctx)?.map(|list| list.notes).unwrap_or_default())
 }
 
@@ -593,8 +593,8 @@ fn plan_operations(
         mounts: &nested_mounts(&installation.server_dir),
     };
     comparing.diff().map_err(|e| match &e {
-        Obstacle::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
-        Obstacle::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
+        DiffError::Files(e) => file_error(ctx, Code::UpgradeFailed, e),
+        DiffError::InTheWay { .. } => StepError::new(Code::UpgradeFailed, e.to_string()),
     })
 }
 

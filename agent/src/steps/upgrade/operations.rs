@@ -64,14 +64,14 @@ pub(super) struct UpgradePaths {
 
 /// Directories whose entries changed, and which need an fsync.
 #[derive(Debug, Default)]
-struct DirtyFolders {
+struct DirtyDirs {
     /// Directories that gained an entry.
     into: BTreeSet<PathBuf>,
     /// Directories that lost an entry.
     from: BTreeSet<PathBuf>,
 }
 
-impl DirtyFolders {
+impl DirtyDirs {
     fn record_move(&mut self, from: &Path, to: &Path) {
         self.into.extend(to.parent().map(Path::to_path_buf));
         self.from.extend(from.parent().map(Path::to_path_buf));
@@ -127,7 +127,7 @@ pub(super) fn apply(
 ) -> Result<(), OperationError> {
     let mut number = 0;
     for placing in [false, true] {
-        let mut touched = DirtyFolders::default();
+        let mut touched = DirtyDirs::default();
         let wave = operations.iter().filter(|o| matches!(o, Operation::Place { .. }) == placing);
         for operation in wave {
             if !each(number) {
@@ -146,7 +146,7 @@ fn apply_one(
     disk: &dyn Disk,
     ground: &UpgradePaths,
     operation: &Operation,
-    touched: &mut DirtyFolders,
+    touched: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     match operation {
         Operation::MakeFolder { path, attributes } => {
@@ -208,7 +208,7 @@ pub(super) fn roll_back(
 ) -> Result<(), OperationError> {
     let never_placed = unretired_paths(ground, operations)?;
     for placing in [true, false] {
-        let mut touched = DirtyFolders::default();
+        let mut touched = DirtyDirs::default();
         for operation in operations.iter().rev() {
             let is_wanted = match operation {
                 Operation::Place { path, .. } => placing && !never_placed.contains(path.as_str()),
@@ -244,7 +244,7 @@ fn undo_one(
     disk: &dyn Disk,
     ground: &UpgradePaths,
     operation: &Operation,
-    touched: &mut DirtyFolders,
+    touched: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     match operation {
         Operation::Place { path, from, .. } => {
@@ -344,7 +344,7 @@ fn move_file(
     disk: &dyn Disk,
     from: &Path,
     to: &Path,
-    touched: &mut DirtyFolders,
+    touched: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     disk.rename(from, to).map_err(io_context("move", from))?;
     touched.record_move(from, to);
@@ -356,7 +356,7 @@ fn create_parent_dirs(
     disk: &dyn Disk,
     root: &Path,
     path: &Path,
-    touched: &mut DirtyFolders,
+    touched: &mut DirtyDirs,
 ) -> Result<(), OperationError> {
     let mut folders: Vec<&Path> =
         path.ancestors().skip(1).take_while(|folder| *folder != root).collect();
@@ -371,7 +371,7 @@ fn create_parent_dirs(
 }
 
 /// Fsyncs the directories, several at a time, so that the file system's journal commits them together.
-fn sync_dirs(disk: &dyn Disk, touched: &DirtyFolders) -> Result<(), OperationError> {
+fn sync_dirs(disk: &dyn Disk, touched: &DirtyDirs) -> Result<(), OperationError> {
     for folders in touched.sync_order() {
         let folders: Vec<&PathBuf> =
             folders.into_iter().filter(|folder| folder.is_directory()).collect();
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn the_folder_that_old_files_left_is_durable_only_after_the_one_that_has_them() {
-        let mut touched = DirtyFolders::default();
+        let mut touched = DirtyDirs::default();
         touched.record_move(Path::new("server/web/page"), Path::new("old/web/page"));
         touched.record_move(Path::new("stage/web/page"), Path::new("server/web/page"));
         let order = touched.sync_order().map(|folders| {

@@ -35,12 +35,12 @@ const SHOWN_MAX: usize = 5;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct UpgradeDiff {
     pub(super) operations: Vec<Operation>,
-    pub(super) notes: Notes,
+    pub(super) notes: DiffNotes,
 }
 
 /// The findings of an [`UpgradeDiff`] that are reported to the operator.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Notes {
+pub(super) struct DiffNotes {
     /// Files that are the same in both.
     pub(super) unchanged: usize,
     /// Files of the package that were not installed, because a link or mount is in their place.
@@ -54,7 +54,7 @@ pub(super) struct Notes {
     pub(super) old_known: bool,
 }
 
-impl Notes {
+impl DiffNotes {
     /// A human-readable line.
     pub(super) fn summary(&self) -> String {
         let mut text = format!("{} files unchanged", self.unchanged);
@@ -79,7 +79,7 @@ impl Notes {
 
 /// Why the file operations cannot be planned.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(super) enum DiffError {
     /// A file could not be read.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -96,9 +96,9 @@ pub(super) enum Obstacle {
 /// again for the operation list. Nothing is proven by this: afterwards every file is read and compared with the
 /// package.
 #[derive(Debug, Default)]
-pub(in crate::steps) struct Hashed(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
+pub(in crate::steps) struct DigestCache(Mutex<BTreeMap<PathBuf, (FileStamp, String)>>);
 
-impl Hashed {
+impl DigestCache {
     pub(in crate::steps) fn clear(&self) {
         self.lock().clear();
     }
@@ -113,7 +113,7 @@ impl Hashed {
 pub(super) struct DiffInput<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) control: &'a IoControl,
-    pub(super) hashed: &'a Hashed,
+    pub(super) hashed: &'a DigestCache,
     pub(super) ground: &'a UpgradePaths,
     /// Where the executable is now.
     pub(super) executable: &'a Path,
@@ -131,7 +131,7 @@ pub(super) struct DiffInput<'a> {
 
 impl DiffInput<'_> {
     /// Computes the operation list. Changes nothing.
-    pub(super) fn diff(&self) -> Result<UpgradeDiff, Obstacle> {
+    pub(super) fn diff(&self) -> Result<UpgradeDiff, DiffError> {
         let mut change = UpgradeDiff::default();
         change.notes.old_known = self.old_names.is_some();
         let mut new_names = BTreeSet::new();
@@ -147,7 +147,7 @@ impl DiffInput<'_> {
                     continue;
                 }
                 Some(what) => {
-                    return Err(Obstacle::InTheWay { path: encode_path(&path), what });
+                    return Err(DiffError::InTheWay { path: encode_path(&path), what });
                 }
             }
             self.plan_entry(&path, entry, &mut change)?;
@@ -175,7 +175,7 @@ impl DiffInput<'_> {
         path: &Path,
         entry: &TreeEntry,
         change: &mut UpgradeDiff,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), DiffError> {
         let here = self.current_path(path);
         let there = metadata_if_exists(&here)?;
         match &entry.kind {
@@ -254,7 +254,7 @@ impl DiffInput<'_> {
         &self,
         new: &BTreeSet<PathBuf>,
         change: &mut UpgradeDiff,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), DiffError> {
         let work = self.work_dir.strip_prefix(&self.ground.server).ok();
         let names = new.iter().chain(self.old_names.into_iter().flatten());
         let known: BTreeSet<&Path> = names.flat_map(|name| name.ancestors()).collect();
@@ -293,7 +293,7 @@ impl DiffInput<'_> {
         &self,
         path: &Path,
         entry: &TreeEntry,
-    ) -> Result<Option<&'static str>, Obstacle> {
+    ) -> Result<Option<&'static str>, DiffError> {
         if let Some(what) = self.ancestor_obstacle(path)? {
             return Ok(Some(what));
         }
@@ -319,7 +319,7 @@ impl DiffInput<'_> {
     }
 
     /// Finds a link, file or mount among the ancestors of `path`.
-    fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, Obstacle> {
+    fn ancestor_obstacle(&self, path: &Path) -> Result<Option<&'static str>, DiffError> {
         for above in path.ancestors().skip(1).filter(|p| !p.as_os_str().is_empty()) {
             let Some(metadata) = metadata_if_exists(&self.ground.server.join(above))? else {
                 continue;
@@ -337,7 +337,7 @@ impl DiffInput<'_> {
         Ok(None)
     }
 
-    fn is_other_volume(&self, path: &Path, metadata: &Metadata) -> Result<bool, Obstacle> {
+    fn is_other_volume(&self, path: &Path, metadata: &Metadata) -> Result<bool, DiffError> {
         if self.mounts.iter().any(|mount| mount == path) {
             return Ok(true);
         }

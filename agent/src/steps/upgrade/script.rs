@@ -35,7 +35,7 @@ use crate::{
         cancellable_control, ensure_nothing_runs, fail_point, file_error, installation_interlock,
         interlock::{Interlock, InterlockState},
         upgrade::{
-            Installed, check_installed, old_tree, plan::expected_entries, remove_empty_old_tree,
+            InstallCheck, check_installed, old_tree, plan::expected_entries, remove_empty_old_tree,
             require_staged, staged_for_upgrade,
         },
     },
@@ -96,7 +96,7 @@ pub(super) fn is_script_done(
     dry_run_script(ctx)?;
     Ok(has_script_started(ctx)?
         && installation_interlock(ctx).state() == InterlockState::On
-        && matches!(check_installed(host, ctx, staged, &[])?, Installed::Whole(_)))
+        && matches!(check_installed(host, ctx, staged, &[])?, InstallCheck::Whole(_)))
 }
 
 pub(super) async fn run_script(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {

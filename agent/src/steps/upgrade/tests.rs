@@ -18,7 +18,7 @@ use crate::{
             Operation, OperationError, UpgradePaths, apply, is_fully_applied, retire_operation,
             roll_back,
         },
-        plan::{DiffInput, Hashed, Obstacle, UpgradeDiff, expected_entries},
+        plan::{DiffError, DiffInput, DigestCache, UpgradeDiff, expected_entries},
     },
     testing::{BESIDE_SERVER, Fault, FaultyDisk},
 };
@@ -72,7 +72,7 @@ type Snapshot = BTreeMap<PathBuf, (u32, Vec<u8>)>;
 struct Scene {
     dir: tempfile::TempDir,
     staged: StagedPackage,
-    hashed: Hashed,
+    hashed: DigestCache,
 }
 
 impl Scene {
@@ -108,7 +108,7 @@ impl Scene {
         let version = "2.00.8.12".parse().unwrap();
         let stage = dir.path().join("stage");
         let staged = StagedPackage::create(&how, &package, "ab", &version, &stage).unwrap();
-        Self { dir, staged, hashed: Hashed::default() }
+        Self { dir, staged, hashed: DigestCache::default() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -125,7 +125,7 @@ impl Scene {
         }
     }
 
-    fn change_with(&self, old_names: Option<&BTreeSet<PathBuf>>) -> Result<UpgradeDiff, Obstacle> {
+    fn change_with(&self, old_names: Option<&BTreeSet<PathBuf>>) -> Result<UpgradeDiff, DiffError> {
         self.change_where(&[], old_names)
     }
 
@@ -133,7 +133,7 @@ impl Scene {
         &self,
         mounts: &[PathBuf],
         old_names: Option<&BTreeSet<PathBuf>>,
-    ) -> Result<UpgradeDiff, Obstacle> {
+    ) -> Result<UpgradeDiff, DiffError> {
         let ground = self.ground();
         let control = IoControl::default();
         DiffInput {

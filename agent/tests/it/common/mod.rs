@@ -18,7 +18,7 @@ use std::{
 use grayfin_agent::{
     config::Installation,
     files::{IoControl, RealDisk, hash_file},
-    host::state_folders::NodeSource,
+    host::state_dirs::NodeSource,
     packages::Inspection,
     probe::{
         cluster::LiveSettings,

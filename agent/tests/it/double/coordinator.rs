@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     CLUSTER, PATIENCE, Site,
-    shelf::{self, Shelf},
+    package_store::{self, Shelf},
 };
 
 /// What the coordinator says to a permit request.
@@ -158,7 +158,7 @@ impl Coordinator {
         let incoming = self.files.server().unwrap().incoming(listener);
         let service = HostAgentLinkServer::new(Service(Arc::clone(&self.shared)))
             .max_decoding_message_size(grayfin_proto::MESSAGE_MAX);
-        let packages = PackagesServer::new(shelf::Service(Arc::clone(&self.shared)));
+        let packages = PackagesServer::new(package_store::Service(Arc::clone(&self.shared)));
         self.server = Some(tokio::spawn(async move {
             tonic::transport::Server::builder()
                 .add_service(service)

@@ -2,7 +2,7 @@
 
 pub(crate) mod coordinator;
 pub(crate) mod host;
-pub(crate) mod shelf;
+pub(crate) mod package_store;
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +15,7 @@ use grayfin_agent::{
     config::AgentConfig,
     coordinator_client::Canary,
     ledger::Ledger,
-    probe::{Applied, FactSource, LocalController},
+    probe::{ApplyOutcome, FactSource, LocalController},
     serve::{self, Backends},
 };
 use grayfin_proto::{
@@ -247,10 +247,10 @@ impl FactSource for Looker {
         _: &ClusterId,
         of: TemporarySetting,
         undo: bool,
-    ) -> Result<Applied, String> {
+    ) -> Result<ApplyOutcome, String> {
         let told = if undo { of.undo_script() } else { of.to_string() };
         host::Host::open(&self.world).note("told", &told);
-        Ok(Applied::Done)
+        Ok(ApplyOutcome::Done)
     }
 
     async fn trading_days(&self, _: &ClusterId, _: &str) -> Observed<BTreeSet<String>> {

@@ -231,7 +231,7 @@ impl<'a> ClusterNodeSettings<'a> {
                 ConditionResult::No => {}
                 ConditionResult::Yes => yes.push(self.evidence(node, condition)),
                 ConditionResult::Unknown(why) => {
-                    open.push(Evidence { value: why, ..node_evidence(node, "") })
+                    open.push(Evidence { value: why, ..node_evidence(node, "") });
                 }
             }
         }

@@ -6,7 +6,7 @@ mod campaigns;
 mod failures;
 mod file;
 mod openings;
+mod operator_commands;
 mod simulation;
-mod steering;
 mod watching;
 mod world;

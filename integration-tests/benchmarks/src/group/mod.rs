@@ -6,18 +6,18 @@
 //! Lock acquisition: one command that is checked and recorded on a majority, fsynced, asked for over
 //! mTLS, one after the other. With etcd it is a transaction that compares and puts.
 
+mod coordinators;
 mod etcd;
 mod orders;
-mod ours;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
+use self::coordinators::Coordinators;
 use self::etcd::Etcd;
-use self::ours::Ours;
-use super::table::{Aim, Figure, Row};
+use super::table::{Figure, Goal, Row};
 use integration_tests::demo::print_line;
 use integration_tests::suite;
 use integration_tests::{Lab, Options, wait};
@@ -73,9 +73,9 @@ struct Medians {
 
 /// Durations in microseconds, sorted when they are printed.
 #[derive(Debug, Default)]
-struct Times(Vec<u128>);
+struct Latencies(Vec<u128>);
 
-impl Times {
+impl Latencies {
     fn record(&mut self, since: Instant) {
         self.0.push(since.elapsed().as_micros());
     }
@@ -121,7 +121,7 @@ pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         ("kill -9 of the leader until the next write", own.failover, others.failover),
     ] {
         if let Some(ours) = ours {
-            Row::new(what, ours).with_baseline("etcd", theirs).with_goal(Aim::NoMore).print();
+            Row::new(what, ours).with_baseline("etcd", theirs).with_goal(Goal::NoMore).print();
         }
     }
     lab.down()?;
@@ -147,7 +147,7 @@ async fn measure_coordinators(
     arguments: &Arguments,
     medians: &mut Medians,
 ) -> anyhow::Result<()> {
-    measure(&mut Ours::prepare(lab).await?, arguments, medians).await
+    measure(&mut Coordinators::prepare(lab).await?, arguments, medians).await
 }
 
 async fn measure_etcd(
@@ -160,7 +160,7 @@ async fn measure_etcd(
 }
 
 async fn measure_orders(folder: &Path, failovers: usize) -> anyhow::Result<()> {
-    let mut times = Times::default();
+    let mut times = Latencies::default();
     let failed = orders::measure(folder, failovers, &mut times).await;
     if !times.0.is_empty() {
         times.print_summary("from kill -9 until the next host's agent has begun");
@@ -183,7 +183,7 @@ async fn measure(
     arguments: &Arguments,
     medians: &mut Medians,
 ) -> anyhow::Result<()> {
-    let mut writes = Times::default();
+    let mut writes = Latencies::default();
     let mut leader = group.leader().await?;
     for _ in 0..arguments.writes {
         let began = Instant::now();
@@ -194,7 +194,7 @@ async fn measure(
         }
     }
     medians.write = writes.print_summary("a command checked and recorded on a majority");
-    let (mut written, mut served) = (Times::default(), Times::default());
+    let (mut written, mut served) = (Latencies::default(), Latencies::default());
     let failed = measure_failovers(group, arguments.failovers, &mut written, &mut served).await;
     // Also those before one that failed.
     if !written.0.is_empty() {
@@ -210,8 +210,8 @@ async fn measure(
 async fn measure_failovers(
     group: &mut impl Group,
     times: usize,
-    written: &mut Times,
-    served: &mut Times,
+    written: &mut Latencies,
+    served: &mut Latencies,
 ) -> anyhow::Result<()> {
     for number in 0..times {
         let dead = group.leader().await?;

@@ -19,7 +19,7 @@ use grayfin_types::{
 };
 use tonic::transport::Channel;
 
-use super::{Times, options, retry_on_survivors};
+use super::{Latencies, options, retry_on_survivors};
 use crate::first_line_releases;
 use integration_tests::suite::{self, ROLLOUT_LIMIT};
 use integration_tests::{Lab, Options, Target};
@@ -42,7 +42,7 @@ const ACCEPTED: [&str; 8] = [
 pub(super) async fn measure(
     folder: &Path,
     failovers: usize,
-    times: &mut Times,
+    times: &mut Latencies,
 ) -> anyhow::Result<()> {
     let targets = first_line_releases();
     for number in 1.. {
@@ -66,7 +66,7 @@ async fn measure_rollout(
     lab: &Lab,
     clients: &[OperatorClient<Channel>],
     target: &str,
-    times: &mut Times,
+    times: &mut Latencies,
 ) -> anyhow::Result<()> {
     lab.wait_ready(target, &ACCEPTED).await?;
     let id = lab.start_rollout(target, &ACCEPTED).await?;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use fake_agent::{Agent, Dialect, Machine, Out, World};
+use fake_agent::{Agent, Dialect, HostState, Outbound, World};
 use grayfin_proto::{
     certificate_files::TlsFiles,
     certificates::{self, Identity},
@@ -22,8 +22,8 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::{Status, transport::Channel};
 
+use super::coordinator::CoordinatorProcess;
 use super::facts::Cluster;
-use super::site::Site;
 use crate::table::Figure;
 use integration_tests::{suite::FROM, wait};
 
@@ -62,7 +62,7 @@ struct Host {
     fleet: Arc<Fleet>,
     cluster: Arc<RwLock<Cluster>>,
     at: usize,
-    machine: Mutex<Machine>,
+    machine: Mutex<HostState>,
     /// In this session.
     has_looked: AtomicBool,
 }
@@ -76,9 +76,9 @@ struct FakeAgent {
 
 /// Stops the fake host agents on drop; otherwise thousands of them would reconnect for ever.
 #[derive(Debug)]
-pub(super) struct Running(Arc<Fleet>);
+pub(super) struct FleetGuard(Arc<Fleet>);
 
-impl std::ops::Deref for Running {
+impl std::ops::Deref for FleetGuard {
     type Target = Arc<Fleet>;
 
     fn deref(&self) -> &Arc<Fleet> {
@@ -86,7 +86,7 @@ impl std::ops::Deref for Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for FleetGuard {
     fn drop(&mut self) {
         self.0.tasks.lock().abort_all();
     }
@@ -94,8 +94,8 @@ impl Drop for Running {
 
 impl Fleet {
     /// Begins with none.
-    pub(super) fn start(site: &Site) -> Running {
-        Running(Arc::new(Self {
+    pub(super) fn start(site: &CoordinatorProcess) -> FleetGuard {
+        FleetGuard(Arc::new(Self {
             address: site.address.clone(),
             calling: Semaphore::new(CALLING),
             connected: AtomicUsize::new(0),
@@ -110,7 +110,7 @@ impl Fleet {
     /// Starts the host agents of a cluster; one of them measures echoes, if wanted.
     pub(super) fn spawn_cluster(
         self: &Arc<Self>,
-        site: &Site,
+        site: &CoordinatorProcess,
         cluster: &Arc<RwLock<Cluster>>,
         measures: bool,
     ) -> anyhow::Result<()> {
@@ -124,7 +124,7 @@ impl Fleet {
 
     fn fake_agent(
         self: &Arc<Self>,
-        site: &Site,
+        site: &CoordinatorProcess,
         cluster: &Arc<RwLock<Cluster>>,
         (at, name): (usize, &HostId),
         measures: bool,
@@ -133,7 +133,7 @@ impl Fleet {
             fleet: Arc::clone(self),
             cluster: Arc::clone(cluster),
             at,
-            machine: Mutex::new(Machine::new(FROM.parse()?)),
+            machine: Mutex::new(HostState::new(FROM.parse()?)),
             has_looked: AtomicBool::new(false),
         });
         let agent = Agent::new(&host, name, certificate(site, name)?, &self.address, Dialect::Same);
@@ -143,7 +143,7 @@ impl Fleet {
     /// Starts this many host agents, three for each cluster, with a common name prefix.
     pub(super) fn spawn_clusters(
         self: &Arc<Self>,
-        site: &Site,
+        site: &CoordinatorProcess,
         (name, hosts): (&str, usize),
         measures: bool,
     ) -> anyhow::Result<()> {
@@ -189,7 +189,7 @@ impl Fleet {
     /// Connects once as an unknown host, and returns the status of the refusal.
     pub(super) async fn connect_extra_host(
         self: &Arc<Self>,
-        site: &Site,
+        site: &CoordinatorProcess,
     ) -> anyhow::Result<Status> {
         let cluster = Cluster::new("late", 1)?;
         let host = cluster.hosts.first().context("one host")?.clone();
@@ -214,7 +214,7 @@ fn read(cluster: &RwLock<Cluster>) -> parking_lot::RwLockReadGuard<'_, Cluster> 
 
 /// Makes a host agent's certificate. Nobody needs it after a power loss: waiting for the disk would take longer, with
 /// thousands of them, than all that is measured.
-fn certificate(site: &Site, host: &HostId) -> anyhow::Result<TlsFiles> {
+fn certificate(site: &CoordinatorProcess, host: &HostId) -> anyhow::Result<TlsFiles> {
     let identity = Identity::HostAgent { host: host.clone(), generation: Generation(1) };
     let terms =
         certificates::CertParams { identity: &identity, clusters: &[], life: certificates::YEAR };
@@ -232,7 +232,7 @@ impl World for Host {
         read(&self.cluster).id.clone()
     }
 
-    fn with_host<T>(&self, _: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T {
+    fn with_host<T>(&self, _: &HostId, change: impl FnOnce(&mut HostState) -> T) -> T {
         change(&mut self.machine.lock())
     }
 
@@ -282,7 +282,7 @@ impl FakeAgent {
         };
         drop(turn);
         fleet.connected.fetch_add(1, Ordering::Relaxed);
-        let _here = Here(&self.host);
+        let _here = SessionGuard(&self.host);
         let (out, first_look) = (session.0.clone(), LOOK.mul_f64(rand::random_range(0.0..1.0)));
         tokio::select! {
             ended = self.agent.run_session(session, first_look) => ended,
@@ -293,7 +293,7 @@ impl FakeAgent {
     }
 
     /// Runs until the session ends.
-    async fn request_echoes(&self, out: Out) {
+    async fn request_echoes(&self, out: Outbound) {
         let (fleet, mut echoes) = (&self.host.fleet, self.agent.echo.subscribe());
         let mut ping = tokio::time::interval(PING);
         ping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -334,9 +334,9 @@ async fn poll_calendars(channel: Channel) -> Result<(), Status> {
 }
 
 /// Decrements the session count when the session ends.
-struct Here<'a>(&'a Host);
+struct SessionGuard<'a>(&'a Host);
 
-impl Drop for Here<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
         let Host { fleet, has_looked, .. } = self.0;
         if has_looked.swap(false, Ordering::Relaxed) {

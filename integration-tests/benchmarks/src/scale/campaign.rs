@@ -14,9 +14,9 @@ use grayfin_types::fleet::{
 use grayfin_types::plan::CanarySpec;
 
 use super::agents::Fleet;
-use super::site::Site;
+use super::coordinator::CoordinatorProcess;
 use super::{Arguments, idle, record_row};
-use crate::table::{Aim, Figure, Row, kib, ms};
+use crate::table::{Figure, Goal, Row, kib, ms};
 use integration_tests::demo::print_line;
 use integration_tests::suite::TO;
 use integration_tests::wait;
@@ -30,7 +30,10 @@ const CHECKED_MAX: Duration = Duration::from_secs(300);
 
 /// Measures the coordinator's memory, and one decision. It decides once a second, so that is what it uses of the
 /// processor in each second beyond what it used before the campaign.
-pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
+pub(super) async fn measure(
+    arguments: &Arguments,
+    site: &CoordinatorProcess,
+) -> anyhow::Result<Vec<Row>> {
     let (mut rows, clusters) = (Vec::new(), arguments.clusters);
     let fleet = Fleet::start(site);
     fleet.spawn_clusters(site, ("f", clusters * HOSTS), false)?;
@@ -49,7 +52,7 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
     let what = format!("coordinator with a campaign over {clusters} clusters, resident");
     let memory = Row::new(what, kib(after.memory.resident))
         .with_baseline("before it", Some(kib(before.memory.resident)));
-    record_row(&mut rows, memory.with_goal(Aim::Below(kib(256 << 10))));
+    record_row(&mut rows, memory.with_goal(Goal::Below(kib(256 << 10))));
     // A hundredth of a second is ten milliseconds.
     let decision_ms = (after.cpu_percent - before.cpu_percent).max(0.0) * 10.0;
     let decision = Row::new("one decision of that campaign", Figure::Ms(decision_ms));
@@ -57,12 +60,12 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
         "{:.1} % of a processor before the campaign, {:.1} % with it",
         before.cpu_percent, after.cpu_percent
     );
-    record_row(&mut rows, decision.with_goal(Aim::Below(ms(20))).with_note(note));
+    record_row(&mut rows, decision.with_goal(Goal::Below(ms(20))).with_note(note));
     Ok(rows)
 }
 
 /// Starts a campaign and returns when every cluster is checked: its only wave waits for an approval then.
-async fn start(site: &Site) -> anyhow::Result<()> {
+async fn start(site: &CoordinatorProcess) -> anyhow::Result<()> {
     let mut client = FleetClient::new(site.tls_files("operator").channel(&site.address)?);
     let wave = Wave { approval: true, ..Wave::catch_all("all") };
     let strategies = [(STRATEGY.to_owned(), Strategy { waves: vec![wave] })].into();

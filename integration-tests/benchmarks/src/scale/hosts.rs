@@ -7,9 +7,9 @@ use anyhow::{Context, bail, ensure};
 use grayfin_types::text::millis;
 
 use super::agents::Fleet;
-use super::site::Site;
+use super::coordinator::CoordinatorProcess;
 use super::{Arguments, idle, record_row, time_plan};
-use crate::table::{Aim, Figure, Row, kib, ms};
+use crate::table::{Figure, Goal, Row, kib, ms};
 use integration_tests::demo::print_line;
 use integration_tests::processes::ProcessId;
 
@@ -19,7 +19,10 @@ pub const LOST: &str = "sessions lost while nothing happens";
 /// Beside these the many are shown; they are one cluster.
 const FEW: usize = 3;
 
-pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::Result<Vec<Row>> {
+pub(super) async fn measure(
+    arguments: &Arguments,
+    site: &mut CoordinatorProcess,
+) -> anyhow::Result<Vec<Row>> {
     let (mut rows, wanted) = (Vec::new(), arguments.hosts);
     ensure!(wanted > FEW, "more than {FEW} hosts are needed");
     let calm = Duration::from_secs(arguments.idle_seconds);
@@ -51,12 +54,12 @@ pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::R
             .with_baseline(&beside, Some(few))
     };
     let memory = row("resident", kib(few.memory.resident), kib(many.memory.resident));
-    record_row(&mut rows, memory.with_goal(Aim::AtMost(kib(800 << 10))));
+    record_row(&mut rows, memory.with_goal(Goal::AtMost(kib(800 << 10))));
     let (few, many) = (Figure::Percent(few.cpu_percent), Figure::Percent(many.cpu_percent));
     let busy = row("part of one processor while nothing happens", few, many);
     let busy = busy.with_baseline("the played hosts", Some(Figure::Percent(played.cpu_percent)));
-    record_row(&mut rows, busy.with_goal(Aim::AtMost(Figure::Percent(20.0))));
-    let none = Aim::AtMost(Figure::Count(0.0));
+    record_row(&mut rows, busy.with_goal(Goal::AtMost(Figure::Percent(20.0))));
+    let none = Goal::AtMost(Figure::Count(0.0));
     record_row(&mut rows, Row::new(LOST, Figure::Count(f64::from(ended))).with_goal(none));
     all_there?;
     let refused = fleet.connect_extra_host(site).await?;
@@ -70,7 +73,7 @@ pub(super) async fn measure(arguments: &Arguments, site: &mut Site) -> anyhow::R
     let what = format!("kill -9 of the coordinator until all {hosts} hosts are back");
     let (coordinator, played) =
         (idle::cpu_time_ms(site.process()?)?, idle::cpu_time_ms(own)? - played_before);
-    let back = Row::new(what, ms(millis(began.elapsed()))).with_goal(Aim::AtMost(ms(60_000)));
+    let back = Row::new(what, ms(millis(began.elapsed()))).with_goal(Goal::AtMost(ms(60_000)));
     let (coordinator, played) = (ms(coordinator), ms(played));
     record_row(
         &mut rows,

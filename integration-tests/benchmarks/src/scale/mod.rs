@@ -7,11 +7,11 @@
 
 mod agents;
 mod campaign;
+mod coordinator;
 mod facts;
 mod hosts;
 mod page;
 mod plans;
-mod site;
 mod watchers;
 
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use grayfin_types::{
     text::millis,
 };
 
-use self::site::Site;
+use self::coordinator::CoordinatorProcess;
 use super::table::Row;
 use super::{Part, idle};
 use integration_tests::binaries::Binaries;
@@ -143,7 +143,7 @@ pub async fn measure(part: Part, arguments: &Arguments, folder: &Path) -> anyhow
             bail!("it needs no coordinator")
         }
     };
-    let mut site = Site::start(folder.to_owned(), seats).await?;
+    let mut site = CoordinatorProcess::start(folder.to_owned(), seats).await?;
     let measured = match part {
         Part::Hosts => Box::pin(hosts::measure(arguments, &mut site)).await,
         Part::Plans => Box::pin(plans::measure(arguments, &site)).await,
@@ -170,7 +170,7 @@ fn request(cluster: &str) -> anyhow::Result<PlanRequest> {
 }
 
 /// Requests a plan and returns how long that took, in milliseconds.
-async fn time_plan(site: &Site, cluster: &str) -> anyhow::Result<u64> {
+async fn time_plan(site: &CoordinatorProcess, cluster: &str) -> anyhow::Result<u64> {
     let mut operator = site.operator()?;
     let wanted = documents::to_document(&request(cluster)?);
     let began = std::time::Instant::now();

@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::agents::Fleet;
-use super::site::Site;
+use super::coordinator::CoordinatorProcess;
 use super::{ANSWER_MAX, Arguments, campaign, idle, record_row, watchers};
-use crate::table::{Aim, Row, Samples, kib, ms};
+use crate::table::{Goal, Row, Samples, kib, ms};
 use integration_tests::browser::send;
 
 /// Between two events: a page rests after it was drawn.
@@ -22,7 +22,10 @@ const QUIET: Duration = Duration::from_millis(300);
 /// How the page of all clusters shows that the one rollout is paused.
 const PAUSED: &str = ">paused</span>";
 
-pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
+pub(super) async fn measure(
+    arguments: &Arguments,
+    site: &CoordinatorProcess,
+) -> anyhow::Result<Vec<Row>> {
     let (clusters, viewers) = (arguments.clusters, arguments.watchers);
     let fleet = Fleet::start(site);
     fleet.spawn_clusters(site, ("f", clusters * campaign::HOSTS), false)?;
@@ -40,19 +43,19 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
     let row = Row::new(what, ms(all.percentile(99)))
         .with_baseline("one viewer", Some(ms(one.percentile(99))));
     let note = format!("median {} ms, one viewer {} ms", all.median(), one.median());
-    record_row(&mut rows, row.with_goal(Aim::Below(ms(1_000))).with_note(note));
+    record_row(&mut rows, row.with_goal(Goal::Below(ms(1_000))).with_note(note));
     let row = Row::new("coordinator with these viewers, resident", kib(after.memory.resident));
     let note = format!(
         "{:.1} % of a processor without them, {:.1} % with them",
         before.cpu_percent, after.cpu_percent
     );
     let row = row.with_baseline("without", Some(kib(before.memory.resident)));
-    record_row(&mut rows, row.with_goal(Aim::Below(kib(256 << 10))).with_note(note));
+    record_row(&mut rows, row.with_goal(Goal::Below(kib(256 << 10))).with_note(note));
     Ok(rows)
 }
 
 /// Returns the page's address and a cookie.
-async fn log_in(site: &Site) -> anyhow::Result<(String, String)> {
+async fn log_in(site: &CoordinatorProcess) -> anyhow::Result<(String, String)> {
     let mut web = WebClient::new(site.tls_files("operator").channel(&site.address)?);
     let link = web.login(Empty {}).await?.into_inner().url;
     let answer = send(Request::post(&link).body(String::new())?).await?;
@@ -64,7 +67,7 @@ async fn log_in(site: &Site) -> anyhow::Result<(String, String)> {
 /// Connects this many viewers, each over its own connection, and pauses and resumes the rollout. Returns the times from
 /// each request until the last viewer has the changed list, and the viewers.
 async fn measure_viewers(
-    site: &Site,
+    site: &CoordinatorProcess,
     rollout: &str,
     viewers: usize,
     events: usize,

@@ -8,10 +8,10 @@ use anyhow::{Context, ensure};
 use parking_lot::RwLock;
 
 use super::agents::Fleet;
+use super::coordinator::CoordinatorProcess;
 use super::facts::Cluster;
-use super::site::Site;
 use super::{Arguments, record_row, time_plan};
-use crate::table::{Aim, Figure, Row, Samples, ms};
+use crate::table::{Figure, Goal, Row, Samples, ms};
 
 /// Host agents of other clusters, three for each.
 pub(super) const OTHERS: usize = 99;
@@ -25,7 +25,10 @@ const PLANS: usize = 5;
 /// How long echoes are taken while nothing happens.
 const CALM: Duration = Duration::from_secs(3);
 
-pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
+pub(super) async fn measure(
+    arguments: &Arguments,
+    site: &CoordinatorProcess,
+) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     let fleet = Fleet::start(site);
     let planned = Arc::new(RwLock::new(Cluster::new(NAME, arguments.planned)?));
@@ -40,11 +43,11 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
     let few = time_plans(site, &planned, |it| it.set_placements(FEW_PLACES, 100_000)).await;
     let few = few.context("a plan with few places")?.median;
     fleet.longest_echo();
-    let row = |what: &str, took: &Took| {
+    let row = |what: &str, took: &PlanTimings| {
         let row =
             Row::new(what, took.median).with_baseline(&format!("{FEW_PLACES} places"), Some(few));
         let note = format!("the first one, with which the places came: {}", took.first);
-        row.with_goal(Aim::Below(ms(1_000))).with_note(note)
+        row.with_goal(Goal::Below(ms(1_000))).with_note(note)
     };
     let many = time_plans(site, &planned, |it| it.set_placements(arguments.places, 125)).await;
     let many = many.context("a plan with many places")?;
@@ -61,22 +64,22 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
 }
 
 /// How long plans took.
-struct Took {
+struct PlanTimings {
     median: Figure,
     first: Figure,
 }
 
 /// Changes the cluster's chunk placements and requests plans for it.
 async fn time_plans(
-    site: &Site,
+    site: &CoordinatorProcess,
     planned: &RwLock<Cluster>,
     change: impl FnOnce(&mut Cluster),
-) -> anyhow::Result<Took> {
+) -> anyhow::Result<PlanTimings> {
     change(&mut planned.write());
     let mut took = Vec::new();
     for _ in 0..PLANS {
         took.push(time_plan(site, NAME).await?);
     }
     let first = ms(took.first().copied().unwrap_or_default());
-    Ok(Took { median: took.into_iter().collect::<Samples>().median_ms(), first })
+    Ok(PlanTimings { median: took.into_iter().collect::<Samples>().median_ms(), first })
 }

@@ -13,9 +13,9 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use super::agents::Fleet;
-use super::site::Site;
+use super::coordinator::CoordinatorProcess;
 use super::{ANSWER_MAX, Arguments, idle, record_row, request};
-use crate::table::{Aim, Row, Samples, ms};
+use crate::table::{Goal, Row, Samples, ms};
 use integration_tests::processes::ProcessId;
 
 /// Hosts of the cluster whose rollout is watched.
@@ -26,7 +26,10 @@ const ATTACHING: usize = 64;
 /// machine. And whatever else follows from an event is over before the next one.
 const QUIET: Duration = Duration::from_millis(150);
 
-pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Result<Vec<Row>> {
+pub(super) async fn measure(
+    arguments: &Arguments,
+    site: &CoordinatorProcess,
+) -> anyhow::Result<Vec<Row>> {
     let fleet = Fleet::start(site);
     fleet.spawn_clusters(site, ("watched", HOSTS), false)?;
     fleet.wait_connected(HOSTS).await?;
@@ -48,12 +51,12 @@ pub(super) async fn measure(arguments: &Arguments, site: &Site) -> anyhow::Resul
         after.0.saturating_sub(before.0),
         after.1.saturating_sub(before.1)
     );
-    record_row(&mut rows, row.with_goal(Aim::Below(ms(50))).with_note(note));
+    record_row(&mut rows, row.with_goal(Goal::Below(ms(50))).with_note(note));
     Ok(rows)
 }
 
 /// Starts a rollout that nobody works on.
-pub(super) async fn start(site: &Site, cluster: &str) -> anyhow::Result<String> {
+pub(super) async fn start(site: &CoordinatorProcess, cluster: &str) -> anyhow::Result<String> {
     let wish = StartRequest {
         request_id: "bench-scale".to_owned(),
         request: Some(documents::to_document(&request(cluster)?)),
@@ -65,17 +68,17 @@ pub(super) async fn start(site: &Site, cluster: &str) -> anyhow::Result<String> 
 }
 
 /// A raw event with its arrival time. It is decoded later, see [`QUIET`].
-type Arrived = (Instant, Vec<u8>);
+type ReceivedEvent = (Instant, Vec<u8>);
 
 /// Connects this many watchers, each over its own connection, and pauses and resumes the rollout. Returns the times
 /// from each request until the last watcher has the event.
 async fn measure_watchers(
-    site: &Site,
+    site: &CoordinatorProcess,
     rollout: &str,
     watchers: usize,
     events: usize,
 ) -> anyhow::Result<Samples> {
-    let (seen, mut arrived) = mpsc::unbounded_channel::<Arrived>();
+    let (seen, mut arrived) = mpsc::unbounded_channel::<ReceivedEvent>();
     let (attached, mut ready) = mpsc::unbounded_channel::<()>();
     let attaching = Arc::new(Semaphore::new(ATTACHING));
     let mut watching = JoinSet::new();

@@ -17,7 +17,7 @@ use grayfin_types::{
 use crate::{
     agent::Fault,
     fleets::wish,
-    steering::failing,
+    operator_commands::failing,
     windows::tell,
     world::{Dice, World},
 };

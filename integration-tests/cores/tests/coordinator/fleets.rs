@@ -28,7 +28,7 @@ use grayfin_types::{
 use crate::{
     agent::Fault,
     model::{NEW, cluster, host, version},
-    steering::{code, failing, mend},
+    operator_commands::{code, failing, mend},
     world::{World, enrol, request},
 };
 

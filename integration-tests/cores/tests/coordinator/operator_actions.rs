@@ -19,8 +19,8 @@ use grayfin_types::{
 use crate::{
     agent::Fault,
     model::{NEW, OLD, cluster, host, version},
+    operator_commands::{code, failing, mend},
     properties::remedy,
-    steering::{code, failing, mend},
     world::World,
 };
 

@@ -18,7 +18,7 @@ use grayfin_types::{
 use crate::{
     bench::Bench,
     model::{NEW, cluster, host, version},
-    steering::code,
+    operator_commands::code,
     world::{World, request},
 };
 

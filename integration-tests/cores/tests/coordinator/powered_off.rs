@@ -16,7 +16,7 @@ use grayfin_types::{
 use crate::{
     agent::Fault,
     model::{alias, host},
-    steering::code,
+    operator_commands::code,
     world::{World, enrol, request},
 };
 

@@ -19,7 +19,7 @@ use grayfin_types::{
 use crate::{
     agent::Fault,
     model::{NEW, cluster, host, version},
-    steering::{failing, mend},
+    operator_commands::{failing, mend},
     world::{World, hasher},
 };
 

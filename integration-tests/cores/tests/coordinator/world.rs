@@ -21,7 +21,7 @@ use grayfin_types::{
 
 use crate::{
     agent::{FakeHostAgent, Said},
-    lists::Lists,
+    chunk_baseline::Lists,
     model::{Model, NEW, cluster, host, standing, version},
 };
 

@@ -5,9 +5,9 @@
 mod amounts;
 mod chunks;
 mod documents;
-mod earlier;
 mod fleets;
-mod knowledge;
-mod letters;
+mod json_compat;
+mod known_issues;
 mod limits;
+mod lookalikes;
 mod versions;

@@ -51,7 +51,7 @@ pub fn alias(kind: &str, host: &HostId) -> NodeAlias {
 
 /// The state of one fake host.
 #[derive(Debug, Clone)]
-pub struct Machine {
+pub struct HostState {
     /// What it runs.
     pub version: DdbVersion,
     /// Its nodes that were stopped.
@@ -76,7 +76,7 @@ pub struct Machine {
     pub asked: TemporarySettings,
 }
 
-impl Machine {
+impl HostState {
     /// One to which nothing has happened yet.
     pub fn new(version: DdbVersion) -> Self {
         Self {
@@ -102,7 +102,7 @@ pub trait World: std::fmt::Debug + Send + Sync + 'static {
     /// Its name.
     fn cluster(&self) -> ClusterId;
     /// Reads or changes a host.
-    fn with_host<T>(&self, host: &HostId, change: impl FnOnce(&mut Machine) -> T) -> T;
+    fn with_host<T>(&self, host: &HostId, change: impl FnOnce(&mut HostState) -> T) -> T;
     /// The facts that a host agent reports about its host.
     fn host_facts(&self, host: &HostId) -> HostFacts;
     /// The cluster facts that it reports for this request.
@@ -110,7 +110,7 @@ pub trait World: std::fmt::Debug + Send + Sync + 'static {
 }
 
 /// Replies to permit requests, by request.
-type Goes = watch::Sender<BTreeMap<u64, bool>>;
+type PermitReplies = watch::Sender<BTreeMap<u64, bool>>;
 
 /// A fake host agent.
 #[derive(Debug)]
@@ -150,10 +150,10 @@ struct Disk {
 }
 
 /// The channel to the coordinator.
-pub type Out = mpsc::Sender<FromHost>;
+pub type Outbound = mpsc::Sender<FromHost>;
 
 /// A session that was welcomed.
-pub type Session = (Out, Streaming<ToHost>, v1::Welcome);
+pub type Session = (Outbound, Streaming<ToHost>, v1::Welcome);
 
 fn canary_order(order: &v1::Order) -> CanaryOrder {
     documents::read("CanaryOrder", order.document.as_ref()).unwrap()
@@ -191,7 +191,7 @@ impl<W: World> Agent<W> {
         })
     }
 
-    fn host_state(&self) -> Machine {
+    fn host_state(&self) -> HostState {
         self.world.with_host(&self.host, |machine| machine.clone())
     }
 
@@ -290,7 +290,7 @@ impl<W: World> Agent<W> {
         }
         *self.told.lock().await = SentFacts::for_session(&welcome);
         self.resend(&out, welcome.committed_position).await;
-        let goes: Arc<Goes> = Arc::default();
+        let goes: Arc<PermitReplies> = Arc::default();
         let ordered = Arc::new(Notify::new());
         // It ends with the session.
         let mut work = tokio::task::JoinSet::new();
@@ -317,10 +317,10 @@ impl<W: World> Agent<W> {
             };
             match message.and_then(|m| m.message) {
                 Some(to_host::Message::Observe(observe)) => {
-                    self.handle_observe(&observe, &out).await
+                    self.handle_observe(&observe, &out).await;
                 }
                 Some(to_host::Message::Promise(request)) => {
-                    self.handle_promise(request, &out).await
+                    self.handle_promise(request, &out).await;
                 }
                 Some(to_host::Message::Order(order)) => {
                     self.handle_order(order, &out).await;
@@ -353,7 +353,7 @@ impl<W: World> Agent<W> {
     }
 
     /// Says what is true of its host.
-    pub async fn send_facts(&self, out: &Out) {
+    pub async fn send_facts(&self, out: &Outbound) {
         let (mut told, facts) = (self.told.lock().await, self.world.host_facts(&self.host));
         let message = match self.dialect() {
             Dialect::Same => told.encode(facts),
@@ -362,7 +362,7 @@ impl<W: World> Agent<W> {
         drop(out.send(from_host(message)).await);
     }
 
-    async fn handle_observe(&self, observe: &v1::Observe, out: &Out) {
+    async fn handle_observe(&self, observe: &v1::Observe, out: &Outbound) {
         let weighed = (observe.asked_ms, self.host_state().backup_bytes);
         let is_full = !observe.package_version.is_empty();
         if is_full {
@@ -382,7 +382,7 @@ impl<W: World> Agent<W> {
         }
     }
 
-    async fn handle_promise(&self, request: v1::PromiseRequest, out: &Out) {
+    async fn handle_promise(&self, request: v1::PromiseRequest, out: &Outbound) {
         let mut disk = self.disk.lock().await;
         let promised = !self.refuses.load(Ordering::SeqCst)
             && disk.core.promise(&self.world.cluster(), Token(request.token)).is_ok();
@@ -401,7 +401,7 @@ impl<W: World> Agent<W> {
         drop(out.send(from_host(from_host::Message::Promise(answer))).await);
     }
 
-    async fn handle_order(&self, order: v1::Order, out: &Out) {
+    async fn handle_order(&self, order: v1::Order, out: &Outbound) {
         let mut disk = self.disk.lock().await;
         let (response, _) = disk.core.order(&decode_order(&order));
         let answer = v1::OrderAnswer {
@@ -425,7 +425,7 @@ impl<W: World> Agent<W> {
     }
 
     /// Reports on the canary, unsolicited or in reply to an order.
-    async fn report_canary(&self, canary: &CanaryOrder, order: u64, out: &Out) {
+    async fn report_canary(&self, canary: &CanaryOrder, order: u64, out: &Outbound) {
         let lost = self.lost.load(Ordering::SeqCst);
         let status = CanaryStatus {
             sent: 100,
@@ -444,7 +444,7 @@ impl<W: World> Agent<W> {
         drop(out.send(from_host(from_host::Message::Canary(report))).await);
     }
 
-    /// Copies the ledger state that facts and hellos report into the [`Machine`]. Returns the ledger's position.
+    /// Copies the ledger state that facts and hellos report into the [`HostState`]. Returns the ledger's position.
     fn publish_ledger(&self, disk: &Disk) -> u64 {
         let state = &disk.core.state;
         let last_order = state.last_order_number(&self.world.cluster()).0;
@@ -455,7 +455,7 @@ impl<W: World> Agent<W> {
         state.position
     }
 
-    async fn send_reports(&self, disk: &mut Disk, out: &Out) {
+    async fn send_reports(&self, disk: &mut Disk, out: &Outbound) {
         self.publish_ledger(disk);
         while let Some(report) = disk.core.reports.get(disk.sent) {
             let report = from_host::Message::Report(self.dialect().wrap(report));
@@ -464,14 +464,19 @@ impl<W: World> Agent<W> {
         }
     }
 
-    async fn resend(&self, out: &Out, committed: u64) {
+    async fn resend(&self, out: &Outbound, committed: u64) {
         let mut disk = self.disk.lock().await;
         disk.sent = disk.core.reports.partition_point(|report| report.position <= committed);
         self.send_reports(&mut disk, out).await;
     }
 
     /// Carries out the steps that the core asks for.
-    async fn run_sequence(self: Arc<Self>, out: Out, goes: Arc<Goes>, ordered: Arc<Notify>) {
+    async fn run_sequence(
+        self: Arc<Self>,
+        out: Outbound,
+        goes: Arc<PermitReplies>,
+        ordered: Arc<Notify>,
+    ) {
         loop {
             let mut disk = self.disk.lock().await;
             let call = disk.core.advance();
@@ -487,7 +492,7 @@ impl<W: World> Agent<W> {
             match step.effect() {
                 _ if is_turn => {}
                 Effect::StopsDataNodes if undo => {
-                    self.world.with_host(&self.host, |m| m.down.clear())
+                    self.world.with_host(&self.host, |m| m.down.clear());
                 }
                 _ if undo => {}
                 Effect::ReadOnly if step == Step::Guard => {
@@ -512,8 +517,8 @@ impl<W: World> Agent<W> {
         &self,
         kinds: &[&str],
         token: Token,
-        out: &Out,
-        goes: &Goes,
+        out: &Outbound,
+        goes: &PermitReplies,
     ) -> Result<(), (Code, &'static str)> {
         let aliases: Vec<_> = kinds.iter().map(|kind| alias(kind, &self.host)).collect();
         while !aliases.iter().all(|alias| self.host_state().down.contains(alias)) {

@@ -2,8 +2,8 @@
 //!
 //! Nothing is taken for granted here. Failures are recorded, and the trial continues with what is left.
 
+mod assumptions;
 mod probes;
-mod questions;
 mod record;
 
 use std::time::Duration;
@@ -46,10 +46,10 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
         // One page of the manual wants it here, too.
         options.cluster_cfg.push("clusterName=trade".to_owned());
     }
-    options.cluster_cfg.push(questions::SUBSCRIBING.to_owned());
+    options.cluster_cfg.push(assumptions::SUBSCRIBING.to_owned());
     options
         .controller_cfg
-        .push(format!("dfsRecoveryWaitTime={}", questions::RECOVERY_WAIT.as_millis()));
+        .push(format!("dfsRecoveryWaitTime={}", assumptions::RECOVERY_WAIT.as_millis()));
     print_line(&format!("1. starting a cluster of {} …", vendor::name(old)));
     if let Some(lab) = bring_up(&mut trial, &folder.join("lab"), &options).await {
         Box::pin(run_scenario(&lab, &mut trial, arguments.one_host)).await;
@@ -58,10 +58,10 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
             print_line(
                 "5. starting a second cluster, of the new version, with zones, an MVCC group and Orca …",
             );
-            let options = questions::with_zones(vendor, new);
+            let options = assumptions::with_zones(vendor, new);
             if let Some(lab) = bring_up(&mut trial, &folder.join("zones"), &options).await {
-                Box::pin(questions::check_zones(&lab, &mut trial)).await;
-                Box::pin(questions::check_orca(&lab, &mut trial)).await;
+                Box::pin(assumptions::check_zones(&lab, &mut trial)).await;
+                Box::pin(assumptions::check_orca(&lab, &mut trial)).await;
                 trial.record_error("take the lab down", lab.down());
             }
         }
@@ -97,9 +97,9 @@ async fn run_scenario(lab: &Lab, trial: &mut Trial, is_alone: bool) {
     }
     print_line("2. asking what a rollout asks, and what only a real server can answer …");
     probes::record_doctor(lab, trial, "before").await;
-    Box::pin(questions::check_running_cluster(lab, trial)).await;
+    Box::pin(assumptions::check_running_cluster(lab, trial)).await;
     print_line("3. stopping and starting the nodes of one host by hand …");
-    let restarted = Box::pin(questions::check_restart(lab, trial)).await;
+    let restarted = Box::pin(assumptions::check_restart(lab, trial)).await;
     trial.record_error("restart the nodes of a host", restarted);
     print_line("4. upgrading …");
     let upgraded = Box::pin(upgrade(lab, trial, is_alone)).await;
@@ -129,7 +129,7 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
         return Ok(());
     }
     ready?;
-    let log = questions::logged_starts(lab);
+    let log = assumptions::logged_starts(lab);
     let observer = lab.observer()?;
     let id = lab.start_rollout(&to, &terms).await?;
     let mut events = Vec::new();
@@ -151,7 +151,7 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
             if stands(&status) { Ok(status.state) } else { Err(status.state.to_string()) }
         });
         if stood.await? == RolloutState::Paused {
-            questions::check_mixed_versions(lab, trial).await;
+            assumptions::check_mixed_versions(lab, trial).await;
             lab.steer("resume", &id).await?;
         }
         anyhow::Ok(())
@@ -160,7 +160,7 @@ async fn upgrade(lab: &Lab, trial: &mut Trial, is_alone: bool) -> anyhow::Result
     trial.events = events;
     both?;
     let (seen, status) = (observer.stop(), lab.rollout_status(&id).await?);
-    questions::check_new_log(lab, trial, &status, &log);
+    assumptions::check_new_log(lab, trial, &status, &log);
     let mut verdict = Verdict::default();
     let number = to.split('_').next().unwrap_or(&to);
     demo::checks::check_all(lab, &status, &seen, number, &mut verdict).await;

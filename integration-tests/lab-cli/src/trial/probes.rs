@@ -14,7 +14,7 @@ use standin::config::Role;
 use standin_lang::value::Value;
 use walkdir::WalkDir;
 
-use super::{Trial, questions};
+use super::{Trial, assumptions};
 use integration_tests::topology::Node;
 use integration_tests::vendor::{self, LICENCE, PROGRAM};
 use integration_tests::{Lab, ddb};
@@ -64,7 +64,7 @@ pub(super) fn record_packages(trial: &mut Trial, packages: [&Path; 2]) -> anyhow
     }
     strange.truncate(ERRORS_KEPT);
     trial.record_answer(
-        &questions::PLAIN_PACKAGE,
+        &assumptions::PLAIN_PACKAGE,
         Ok((strange.is_empty(), format!("other entries: {strange:?}"))),
     );
     Ok(())
@@ -117,7 +117,7 @@ pub(super) async fn record_doctor(lab: &Lab, trial: &mut Trial, when: &str) {
     trial.doctor.insert(when.to_owned(), serde_json::json!(record));
     // These can be large, so `doctor` only asks what Grayfin makes of them.
     for call in ["getClusterChunksStatus()", "getRecoveryTaskStatus()"] {
-        let answer = async { questions::leader(lab).await?.eval(call).await };
+        let answer = async { assumptions::leader(lab).await?.eval(call).await };
         let Ok(Value::Table(table)) = answer.await else {
             trial.record_observation(&format!("the call {call}"), "answer", "no table");
             continue;
@@ -182,7 +182,7 @@ pub(super) fn record_log_lines(lab: &Lab, trial: &mut Trial, have_run: bool) {
         let lines = [last(LINES_KEPT, &is_awaited), last(ERRORS_KEPT, &is_error)].concat();
         let cut = |line: &str| grayfin_types::text::truncate_foreign(line).into_owned();
         trial.logs.entry(node.alias().to_owned()).or_default().extend(lines.into_iter().map(cut));
-        if have_run && node.host == questions::restarted_host(lab) {
+        if have_run && node.host == assumptions::restarted_host(lab) {
             let thing = format!("the log of a {}", role_name(node.role));
             for (what, all) in awaited {
                 let is_there = all.iter().any(|words| text.contains(words));
@@ -203,7 +203,7 @@ pub(super) fn record_log_lines(lab: &Lab, trial: &mut Trial, have_run: bool) {
 
 /// Records the directories that belong neither to a package nor to us, on the host that was restarted.
 pub(super) fn record_dirs(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
-    let host = lab.host(questions::restarted_host(lab))?;
+    let host = lab.host(assumptions::restarted_host(lab))?;
     let server = lab.paths().server(&host.name, lab.cluster());
     let mut shipped = Vec::new();
     for package in lab.options().vendor.packages().into_iter().flatten() {
@@ -261,7 +261,7 @@ pub(super) async fn record_upgrade_dialogue(lab: &Lab, trial: &mut Trial) -> any
     let done =
         lab.run_on(machine, work.clone(), &["sh", "-c", &script], Duration::from_mins(5)).await?;
     let thing = "upgrade.sh, answered y, 2 and the version";
-    trial.record_observation(thing, "its end", questions::describe_exit(&done));
+    trial.record_observation(thing, "its end", assumptions::describe_exit(&done));
     for file in marked {
         let is_kept = fs::read(copy.join(file)).is_ok_and(|it| it == b"mine");
         trial.record_observation(thing, file, if is_kept { "kept" } else { "replaced" });

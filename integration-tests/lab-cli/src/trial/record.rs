@@ -1,7 +1,7 @@
 //! The file of a trial: the observations, with names redacted, and how they differ from our assumptions.
 //!
 //! Our assumptions are what the same trial observes on the simulated server (`beliefs.txt`), and a yes to each
-//! [question](super::questions).
+//! [question](super::assumptions).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::questions::{self, Question};
+use super::assumptions::{self, Assumption};
 use integration_tests::demo::print_line;
 use integration_tests::vendor;
 
@@ -22,7 +22,7 @@ const FORM: u32 = 1;
 const BELIEFS: &str = include_str!("beliefs.txt");
 
 /// By subject, then by aspect: every value that was observed.
-type Seen = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
+type Observations = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
 /// The result of testing an assumption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub struct Trial {
     pub(super) events: Vec<String>,
     /// The lines of each node about its starts and stops, and its last errors.
     pub(super) logs: BTreeMap<String, Vec<String>>,
-    seen: Seen,
+    seen: Observations,
     /// The reports of `doctor`, before and after.
     pub(super) doctor: BTreeMap<String, Value>,
     /// What must not be in the file, and what stands there for it.
@@ -62,7 +62,7 @@ pub struct Trial {
 
 impl Trial {
     pub(super) fn new(packages: [&Path; 2], folder: &Path) -> Self {
-        let unasked = |question: &Question| {
+        let unasked = |question: &Assumption| {
             let seen = "the trial did not come to it".to_owned();
             (
                 question.name.to_owned(),
@@ -73,7 +73,7 @@ impl Trial {
             form: FORM,
             grayfin: env!("CARGO_PKG_VERSION").to_owned(),
             packages: packages.map(vendor::name).into(),
-            questions: questions::ALL.iter().map(unasked).collect(),
+            questions: assumptions::ALL.iter().map(unasked).collect(),
             ..Self::default()
         };
         trial.redact(&folder.display().to_string(), "LAB");
@@ -110,7 +110,7 @@ impl Trial {
     /// An error says why the question could not be asked: a server that lacks a function has not contradicted us.
     pub(super) fn record_answer(
         &mut self,
-        question: &Question,
+        question: &Assumption,
         found: anyhow::Result<(bool, String)>,
     ) {
         let (holds, seen) = match found {
@@ -246,8 +246,8 @@ impl Trial {
     }
 }
 
-fn beliefs() -> Seen {
-    let (mut all, mut thing) = (Seen::new(), "");
+fn beliefs() -> Observations {
+    let (mut all, mut thing) = (Observations::new(), "");
     for line in BELIEFS.lines().filter(|line| !line.starts_with('#')) {
         match line.strip_prefix("  ").and_then(|it| it.split_once(" = ")) {
             Some((part, ways)) => {
@@ -292,7 +292,7 @@ mod tests {
         );
         trial.record_observation("the end of a data node", "on SIGTERM", "signal 6");
         trial.record_observation("the end of a data node", "colour", "blue");
-        trial.record_answer(&questions::ALL[0], Ok((false, "db says no".to_owned())));
+        trial.record_answer(&assumptions::ALL[0], Ok((false, "db says no".to_owned())));
         let file = dir.path().join("file");
         trial.write(&file).unwrap();
         assert!(Trial::ensure_writable(&file).is_err());

@@ -23,7 +23,7 @@ const JUMP_MAX_MS: i64 = 12 * 60 * 60 * 1_000;
 
 /// The process that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum Victim {
     Coordinator(u8),
     /// Whichever coordinator leads.
     Leader,
@@ -34,9 +34,9 @@ pub(super) enum Who {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// kill -9, and started again.
-    Kill(Who),
+    Kill(Victim),
     /// SIGSTOP, and SIGCONT.
-    Stop(Who),
+    Stop(Victim),
     /// The host that is worked on loses its power, and boots.
     PowerLoss,
     /// A coordinator's machine hears nobody and is heard by nobody.
@@ -65,13 +65,13 @@ impl Fault {
         let hosts = u8::try_from(lab.topology().hosts.len()).unwrap_or(u8::MAX);
         let (coordinator, host) = (rng.random_range(1..=coordinators), rng.random_range(1..=hosts));
         let mut all = vec![
-            Self::Kill(Who::Coordinator(coordinator)),
-            Self::Kill(Who::Leader),
-            Self::Kill(Who::Leader),
-            Self::Kill(Who::Agent(host)),
-            Self::Stop(Who::Coordinator(coordinator)),
-            Self::Stop(Who::Leader),
-            Self::Stop(Who::Agent(host)),
+            Self::Kill(Victim::Coordinator(coordinator)),
+            Self::Kill(Victim::Leader),
+            Self::Kill(Victim::Leader),
+            Self::Kill(Victim::Agent(host)),
+            Self::Stop(Victim::Coordinator(coordinator)),
+            Self::Stop(Victim::Leader),
+            Self::Stop(Victim::Agent(host)),
             Self::PowerLoss,
             Self::CoordinatorClock(coordinator),
             Self::HostClock(host),
@@ -93,7 +93,7 @@ impl Fault {
             ],
         });
         let place = rng.random_range(0..all.len());
-        all.into_iter().nth(place).unwrap_or(Self::Kill(Who::Leader))
+        all.into_iter().nth(place).unwrap_or(Self::Kill(Victim::Leader))
     }
 
     /// Injects the fault and lets it pass. Returns its name if it took place.
@@ -150,12 +150,12 @@ impl Fault {
 
     const fn name(self) -> &'static str {
         match self {
-            Self::Kill(Who::Coordinator(_)) => "coordinator killed (kill -9)",
-            Self::Kill(Who::Leader) => "leading coordinator killed (kill -9)",
-            Self::Kill(Who::Agent(_)) => "host agent killed (kill -9)",
-            Self::Stop(Who::Coordinator(_)) => "coordinator stood still (SIGSTOP)",
-            Self::Stop(Who::Leader) => "leading coordinator stood still (SIGSTOP)",
-            Self::Stop(Who::Agent(_)) => "host agent stood still (SIGSTOP)",
+            Self::Kill(Victim::Coordinator(_)) => "coordinator killed (kill -9)",
+            Self::Kill(Victim::Leader) => "leading coordinator killed (kill -9)",
+            Self::Kill(Victim::Agent(_)) => "host agent killed (kill -9)",
+            Self::Stop(Victim::Coordinator(_)) => "coordinator stood still (SIGSTOP)",
+            Self::Stop(Victim::Leader) => "leading coordinator stood still (SIGSTOP)",
+            Self::Stop(Victim::Agent(_)) => "host agent stood still (SIGSTOP)",
             Self::PowerLoss => "host lost its power and booted",
             Self::CutCoordinator(_) => "coordinator cut off",
             Self::CutOneWay(_) => "coordinator heard by nobody (one way)",
@@ -170,7 +170,7 @@ impl Fault {
     }
 }
 
-impl Who {
+impl Victim {
     async fn target(self, lab: &Lab) -> anyhow::Result<Target> {
         Ok(match self {
             Self::Coordinator(number) => Target::Coordinator(number),

@@ -9,7 +9,7 @@ use grayfin_types::rollout::{EngineRows, RolloutState, RolloutStatus};
 use super::Verdict;
 use crate::Lab;
 use crate::observer::Report;
-use crate::verdict::Doubtful;
+use crate::verdict::MaybeFlaky;
 
 /// Acknowledged canary rows a second, over the whole rollout.
 const ROWS_PER_SECOND_MIN: u64 = 50;
@@ -86,7 +86,7 @@ fn check_one_host_down(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
     ensure!(seen.overlaps().is_empty(), "{:?}", seen.overlaps());
     let mean = seen.last_sample_ms / seen.samples.max(1);
     if mean > SAMPLE_GAP_MEAN_MAX_MS {
-        return Err(Doubtful(format!("the observer looked every {mean} ms only")).into());
+        return Err(MaybeFlaky(format!("the observer looked every {mean} ms only")).into());
     }
     let down: Vec<String> = seen
         .downtime_by_host(&lab.cluster().name)
@@ -157,7 +157,7 @@ fn check_canary_rate(status: &RolloutStatus) -> anyhow::Result<String> {
     let rate = status.canary.acknowledged * 1000 / millis;
     if rate < ROWS_PER_SECOND_MIN {
         let text = format!("only {rate} rows a second over {:.1} s", seconds(millis));
-        return Err(Doubtful(text).into());
+        return Err(MaybeFlaky(text).into());
     }
     Ok(format!("{rate} rows a second over {:.1} s", seconds(millis)))
 }

@@ -23,11 +23,11 @@ use grayfin_types::rollout::RolloutStatus;
 
 use crate::binaries::Binaries;
 use crate::observer::Report;
-use crate::rollout::Finished;
+use crate::rollout::CliOutput;
 use crate::runner::flaky_summary;
 use crate::suite::combined_output;
 use crate::vendor::Vendor;
-use crate::verdict::{self, Doubtful};
+use crate::verdict::{self, MaybeFlaky};
 use crate::{Lab, Options};
 
 /// What is installed at first, and what is upgraded to.
@@ -168,7 +168,7 @@ async fn run_once(arguments: &Arguments) -> anyhow::Result<Outcome> {
     }
     if verdict.failed.is_empty() {
         print_tally(&verdict);
-        let gone = lab.down().map_err(|error| Doubtful(format!("{error:#}")));
+        let gone = lab.down().map_err(|error| MaybeFlaky(format!("{error:#}")));
         return gone.map_or_else(|error| excuse_if_late(error.into()), |()| Ok(Outcome::Held));
     }
     if !verdict.wrong
@@ -275,10 +275,10 @@ async fn run_rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(Rollou
     let seen = observer.stop();
     let all: Vec<RolloutStatus> = lab.cli_json(&["rollout", "list", "--json"]).await?;
     let Some(status) = all.into_iter().next() else {
-        let done = Finished { code, out, err: String::new() };
+        let done = CliOutput { code, out, err: String::new() };
         let text = format!("no rollout began: {}", combined_output(&done));
         return Err(if done.is_transient_refusal() {
-            Doubtful(text).into()
+            MaybeFlaky(text).into()
         } else {
             anyhow!(text)
         });

@@ -101,7 +101,7 @@ impl Isolation {
 
 /// The processes of a machine, as stored in `machine.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Running {
+struct MachineRecord {
     boot_id: String,
     /// `unshare`, or the first process itself where there are no namespaces.
     outer: ProcessId,
@@ -132,8 +132,8 @@ impl Machine {
     }
 
     /// The stored record, if it belongs to this boot.
-    fn read_record(&self) -> Option<Running> {
-        let running: Running =
+    fn read_record(&self) -> Option<MachineRecord> {
+        let running: MachineRecord =
             serde_json::from_slice(&std::fs::read(self.record_path()).ok()?).ok()?;
         (running.boot_id == processes::boot_id()).then_some(running)
     }
@@ -191,7 +191,7 @@ impl Machine {
                     .context("the namespace has no first process")?
             }
         };
-        let running = Running { boot_id: processes::boot_id(), outer, init };
+        let running = MachineRecord { boot_id: processes::boot_id(), outer, init };
         std::fs::write(self.record_path(), serde_json::to_vec(&running)?)
             .context("note the machine")?;
         Ok(owner)

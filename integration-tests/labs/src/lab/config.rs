@@ -97,7 +97,7 @@ mod tests {
     use standin::config::{AgentConfig, ClusterConfig, ClusterNodes, ControllerConfig};
 
     use super::*;
-    use crate::topology::{Range, Topology};
+    use crate::topology::{AddressRange, Topology};
 
     #[test]
     fn the_node_can_read_what_is_written() {
@@ -107,7 +107,7 @@ mod tests {
             dedicated_controllers: true,
             ..Options::default()
         };
-        let topology = Topology::new(&options, Range { a: 20, b: 1 }).unwrap();
+        let topology = Topology::new(&options, AddressRange { a: 20, b: 1 }).unwrap();
         let trade = &topology.clusters[0];
         let read = ControllerConfig::parse("c", &controller(trade, 4, &options).unwrap()).unwrap();
         assert!(read.ha);

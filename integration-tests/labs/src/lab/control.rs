@@ -14,9 +14,9 @@ use standin::faults::{Faults, Kind};
 use tokio::net::UnixStream;
 
 use super::Lab;
+use crate::address_range;
 use crate::hostns;
 use crate::processes::ProcessId;
-use crate::range;
 use crate::topology::{Cluster, Node};
 use crate::wait;
 
@@ -188,7 +188,7 @@ impl Lab {
     /// Switches a machine on; nothing of the database or of Grayfin runs on it yet. It goes with the
     /// lab's maker if that is this program, and lives on otherwise.
     pub async fn switch_on(&self, machine: &str) -> anyhow::Result<()> {
-        let claim = range::reclaim(self.spec.topology.range);
+        let claim = address_range::reclaim(self.spec.topology.range);
         let mut owner = self.machine(machine).switch_on(claim).await?;
         self.plug_in(machine)?;
         self.add_account(machine).await?;

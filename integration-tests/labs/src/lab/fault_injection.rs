@@ -20,7 +20,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(120);
 
 /// What a lab records to check these invariants.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct SafetyLog {
     /// What its observers see.
     reports: Mutex<Vec<Arc<Mutex<Report>>>>,
     /// Hosts that a test disturbed itself, by name.
@@ -29,7 +29,7 @@ pub(super) struct Memory {
     deletes_rows: AtomicBool,
 }
 
-impl Memory {
+impl SafetyLog {
     /// Retains an observer's report.
     pub(super) fn add_report(&self, report: Arc<Mutex<Report>>) {
         self.reports.lock().push(report);
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn hosts_that_were_down_together_are_harm_unless_the_test_did_it() {
-        let memory = Memory::default();
+        let memory = SafetyLog::default();
         assert_eq!(memory.overlapping_downtime(), None);
         memory.add_report(Arc::new(Mutex::new(seen())));
         assert_eq!(memory.overlapping_downtime().unwrap(), "`h1` and `h2` were down together");

@@ -12,7 +12,7 @@ use grayfin_proto::certificates::{self, Identity};
 use grayfin_types::Generation;
 use toml::{Table, Value};
 
-use super::{Lab, Question};
+use super::{Lab, Query};
 use crate::ddb;
 use crate::hostns::Command;
 use crate::topology::{Cluster, Coordinator, Host};
@@ -317,7 +317,7 @@ impl Lab {
     /// Waits until every host agent is connected to the coordinators.
     pub async fn wait_hosts_connected(&self) -> anyhow::Result<()> {
         wait::until("every host agent to be connected", JOIN_LIMIT, || async {
-            let answer = self.query(Question::Hosts).await.map_err(|e| format!("{e:#}"))?;
+            let answer = self.query(Query::Hosts).await.map_err(|e| format!("{e:#}"))?;
             let connected = connected_hosts(&answer);
             let missing: Vec<&str> = self
                 .spec

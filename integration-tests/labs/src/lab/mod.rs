@@ -6,18 +6,18 @@
 //! concurrently.
 
 mod account;
-mod answers;
 mod config;
 mod control;
 mod database;
 mod fault_injection;
-mod fresh;
+mod fresh_hosts;
 pub(crate) mod grayfin;
 mod health;
-mod names;
+mod hostnames;
 pub mod net;
 mod paths;
 mod programs;
+mod queries;
 mod status;
 mod up;
 
@@ -31,19 +31,19 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 
+use crate::address_range;
 use crate::ddb::Ddb;
 use crate::hostns::{self, Isolation, Machine};
-use crate::observer::{Observer, Watched};
+use crate::observer::{Observer, WatchedNode};
 use crate::processes::{self, ProcessId};
-use crate::range;
 use crate::relay::Relay;
 use crate::topology::{Cluster, Host, Node, Options, Topology};
 use crate::wait;
 
 pub use account::temp_lab_dir;
-pub(crate) use answers::Question;
 pub use control::Target;
 pub use paths::Paths;
+pub(crate) use queries::Query;
 pub use status::{MachineStatus, NodeStatus, Status};
 
 /// What was killed may still be writing its last file while the lab's folder is removed.
@@ -69,9 +69,9 @@ pub struct Lab {
     keeps_files: bool,
     /// One in front of each coordinator, if the options say so and this program brought it up.
     relays: Vec<Relay>,
-    memory: fault_injection::Memory,
+    memory: fault_injection::SafetyLog,
     /// Connections to the coordinators, made when something is asked first.
-    operators: Mutex<Vec<answers::Operator>>,
+    operators: Mutex<Vec<queries::Operator>>,
 }
 
 impl Lab {
@@ -97,7 +97,7 @@ impl Lab {
 
     fn new(paths: Paths, spec: Spec, ours: bool) -> Self {
         let (owned, operators) = (Mutex::default(), Mutex::default());
-        let (relays, memory) = (Vec::new(), fault_injection::Memory::default());
+        let (relays, memory) = (Vec::new(), fault_injection::SafetyLog::default());
         let keeps_files = false;
         Self { paths, spec, owned, ours, keeps_files, relays, memory, operators }
     }
@@ -141,7 +141,7 @@ impl Lab {
         for process in processes::belonging_to(self.paths.root(), &self.paths.bin_dir()) {
             process.signal(rustix::process::Signal::KILL);
         }
-        range::remove_lock_file(self.spec.topology.range);
+        address_range::remove_lock_file(self.spec.topology.range);
         outcome
     }
 
@@ -201,12 +201,12 @@ impl Lab {
     }
 
     /// Every node, as an observer identifies it.
-    pub(crate) fn watched_nodes(&self) -> Vec<Watched> {
+    pub(crate) fn watched_nodes(&self) -> Vec<WatchedNode> {
         let mut watched = Vec::new();
         for cluster in &self.spec.topology.clusters {
             for node in &cluster.nodes {
                 let Some(host) = self.spec.topology.host(node.host) else { continue };
-                watched.push(Watched {
+                watched.push(WatchedNode {
                     alias: node.alias().to_owned(),
                     role: node.role,
                     host: host.name.clone(),

@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 
 use super::Lab;
+use crate::address_range;
 use crate::hostns::Isolation;
-use crate::range;
 
 /// The machine with the bridge.
 const SWITCH: &str = "switch";
@@ -32,7 +32,7 @@ impl Lab {
         if self.spec.isolation != Isolation::Networks {
             return Ok(());
         }
-        let claim = range::reclaim(self.spec.topology.range);
+        let claim = address_range::reclaim(self.spec.topology.range);
         let owner = self.machine(SWITCH).switch_on(claim).await?;
         self.hold_machine(owner);
         let switch = self.network_of(SWITCH)?;

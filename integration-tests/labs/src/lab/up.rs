@@ -10,15 +10,15 @@ use standin::config::Role;
 use standin::package::Release;
 
 use super::{Lab, Paths, Spec, config, net};
+use crate::address_range::{self, Claim};
 use crate::binaries::Binaries;
 use crate::hostns::Isolation;
 use crate::packages::Packages;
-use crate::range::{self, Claim};
 use crate::relay::Relay;
 use crate::tools;
-use crate::topology::{Cluster, Host, Node, Options, Range, Topology};
+use crate::topology::{AddressRange, Cluster, Host, Node, Options, Topology};
 use crate::vendor;
-use crate::verdict::Doubtful;
+use crate::verdict::MaybeFlaky;
 
 /// What is installed, and what can be upgraded to.
 enum Software {
@@ -43,7 +43,8 @@ pub(super) async fn bring_up(
         })
     };
     let release = options.is_simulated().then(modelled).transpose()?;
-    Topology::new(options, Range { a: 16, b: 0 }).map_err(|reason| anyhow::anyhow!(reason))?;
+    Topology::new(options, AddressRange { a: 16, b: 0 })
+        .map_err(|reason| anyhow::anyhow!(reason))?;
     let vendor = options.vendor.packages().map(|both| both.map(Path::to_owned));
     let (binaries, software) = tokio::task::spawn_blocking(|| {
         let binaries = Binaries::ensure()?;
@@ -66,7 +67,7 @@ pub(super) async fn bring_up(
     if !matches!(isolation, Isolation::Namespaces | Isolation::Networks) {
         tracing::warn!("{}", isolation.describe());
     }
-    let claim = range::claim()?;
+    let claim = address_range::claim()?;
     let topology = Topology::new(options, claim.range).map_err(|reason| anyhow::anyhow!(reason))?;
     let paths = Paths::create(folder)?;
     let spec = Spec { options: options.clone(), topology, isolation };
@@ -86,7 +87,7 @@ pub(super) async fn bring_up(
     tracing::info!(elapsed = ?started.elapsed(), range = %claim.range, "files are in place");
     // Nothing of the database or of Grayfin runs yet: what fails here is this machine's affair.
     let on = Box::pin(switch_on(&mut lab, claim)).await;
-    on.map_err(|error| Doubtful(format!("{error:#}")))?;
+    on.map_err(|error| MaybeFlaky(format!("{error:#}")))?;
     // The controllers need a while to elect their leader.
     start_controllers(&lab).await?;
     start_grayfin(&lab).await?;

@@ -4,7 +4,7 @@
 //! what `tests/labs/crash-matrix.txt` shows; a test compares the two, so that a new step or a new kind of ledger entry
 //! cannot be forgotten: [`reachability`] fails on one that it does not know.
 
-mod awaited;
+mod expected;
 mod run;
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 use grayfin_types::step::Step;
 
-pub use run::{Places, Run, drive};
+pub use run::{KillPoints, Run, drive};
 
 /// Who is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ impl CrashTarget {
 
 /// When a rollout on a lab reaches a fail point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Passed {
+pub enum Reachability {
     /// On each host that goes well.
     Going,
     /// On one host of a rollout at least: the canary writes and is read from one, all set
@@ -53,8 +53,8 @@ pub enum Passed {
 ///
 /// # Errors
 /// If the fail point is of no known kind.
-pub fn reachability(place: &str) -> anyhow::Result<Passed> {
-    use Passed::{Boot, Elsewhere, Going, OneHost, Undo};
+pub fn reachability(place: &str) -> anyhow::Result<Reachability> {
+    use Reachability::{Boot, Elsewhere, Going, OneHost, Undo};
     let (stem, _) = split_side(place)?;
     let parts: Vec<&str> = stem.split('.').collect();
     Ok(match parts.as_slice() {
@@ -99,7 +99,7 @@ pub fn reachability(place: &str) -> anyhow::Result<Passed> {
 
 /// How a cell must end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum CellOutcome {
     /// The host comes up with the new version, and nobody is asked for.
     Succeeds,
     /// The host comes back with the old version because its machine was restarted; the rollout halts,
@@ -111,7 +111,7 @@ pub enum End {
     AsBefore,
 }
 
-impl End {
+impl CellOutcome {
     /// What the table says.
     const fn letter(self) -> &'static str {
         match self {
@@ -127,21 +127,23 @@ impl End {
 ///
 /// # Errors
 /// If the fail point is of no known kind.
-pub fn expected_outcome(place: &str, victim: CrashTarget) -> anyhow::Result<Option<End>> {
+pub fn expected_outcome(place: &str, victim: CrashTarget) -> anyhow::Result<Option<CellOutcome>> {
     let passed = reachability(place)?;
     // In the middle of its own write only the host agent can be killed.
     if is_torn(place) && victim == CrashTarget::Coordinator {
         return Ok(None);
     }
     Ok(match (passed, victim) {
-        (Passed::Elsewhere(_), _) => None,
-        (Passed::Boot, CrashTarget::Machine) => Some(End::AsBefore),
-        (Passed::Boot, CrashTarget::Agent | CrashTarget::Coordinator | CrashTarget::Both) => None,
-        (Passed::Undo, _) => Some(End::Undone),
-        (Passed::Going, CrashTarget::Machine) if is_down_without_backup(place)? => {
-            Some(End::TurnsBack)
+        (Reachability::Elsewhere(_), _) => None,
+        (Reachability::Boot, CrashTarget::Machine) => Some(CellOutcome::AsBefore),
+        (Reachability::Boot, CrashTarget::Agent | CrashTarget::Coordinator | CrashTarget::Both) => {
+            None
         }
-        (Passed::Going | Passed::OneHost, _) => Some(End::Succeeds),
+        (Reachability::Undo, _) => Some(CellOutcome::Undone),
+        (Reachability::Going, CrashTarget::Machine) if is_down_without_backup(place)? => {
+            Some(CellOutcome::TurnsBack)
+        }
+        (Reachability::Going | Reachability::OneHost, _) => Some(CellOutcome::Succeeds),
     })
 }
 
@@ -209,11 +211,11 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
         let sides = places.iter().filter_map(|it| it.strip_prefix(stem)?.strip_prefix('.'));
         let sides: Vec<&str> = sides.filter(|side| !side.contains('.')).collect();
         let row = match reachability(place)? {
-            Passed::Going => "by each host".to_owned(),
-            Passed::OneHost => "by one host".to_owned(),
-            Passed::Undo => "on the way back".to_owned(),
-            Passed::Boot => "by a host that boots".to_owned(),
-            Passed::Elsewhere(why) => format!("not here: {why}"),
+            Reachability::Going => "by each host".to_owned(),
+            Reachability::OneHost => "by one host".to_owned(),
+            Reachability::Undo => "on the way back".to_owned(),
+            Reachability::Boot => "by a host that boots".to_owned(),
+            Reachability::Elsewhere(why) => format!("not here: {why}"),
         };
         let mut cells = Vec::new();
         for victim in CrashTarget::ALL {
@@ -229,7 +231,8 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
 fn cell(stem: &str, sides: &[&str], victim: CrashTarget) -> anyhow::Result<String> {
     let mut letters = Vec::new();
     for side in sides {
-        letters.extend(expected_outcome(&format!("{stem}.{side}"), victim)?.map(End::letter));
+        letters
+            .extend(expected_outcome(&format!("{stem}.{side}"), victim)?.map(CellOutcome::letter));
     }
     Ok(match letters.first() {
         None => "–".to_owned(),
@@ -247,35 +250,41 @@ mod tests {
         for place in ["ledger.blessed.before", "act.dance.stop.after", "nonsense"] {
             assert!(reachability(place).is_err(), "{place}");
         }
-        assert_eq!(reachability("act.execute.stop.after").unwrap(), Passed::Going);
-        assert_eq!(reachability("ledger.undone.stop.torn").unwrap(), Passed::Undo);
+        assert_eq!(reachability("act.execute.stop.after").unwrap(), Reachability::Going);
+        assert_eq!(reachability("ledger.undone.stop.torn").unwrap(), Reachability::Undo);
     }
 
     #[test]
     fn a_coordinator_cannot_be_killed_in_the_middle_of_the_agents_write() {
         let place = "ledger.promised.torn";
         assert_eq!(expected_outcome(place, CrashTarget::Coordinator).unwrap(), None);
-        assert_eq!(expected_outcome(place, CrashTarget::Both).unwrap(), Some(End::Succeeds));
+        assert_eq!(
+            expected_outcome(place, CrashTarget::Both).unwrap(),
+            Some(CellOutcome::Succeeds)
+        );
         let place = "ledger.promised.after";
-        assert_eq!(expected_outcome(place, CrashTarget::Coordinator).unwrap(), Some(End::Succeeds));
+        assert_eq!(
+            expected_outcome(place, CrashTarget::Coordinator).unwrap(),
+            Some(CellOutcome::Succeeds)
+        );
     }
 
     /// From the durable begin of `quiesce` to the durable end of `backup`.
     #[test]
     fn a_machine_turns_its_host_back_only_between_the_first_stop_and_the_backup() {
         for (place, expected) in [
-            ("act.check.quiesce.after", End::Succeeds),
-            ("ledger.started.quiesce.torn", End::Succeeds),
-            ("ledger.started.quiesce.after", End::TurnsBack),
-            ("ledger.going_down.before", End::TurnsBack),
-            ("act.settle.stop.before", End::TurnsBack),
-            ("act.verify.backup.after", End::TurnsBack),
-            ("ledger.finished.backup.torn", End::TurnsBack),
-            ("ledger.finished.backup.after", End::Succeeds),
-            ("act.settle.upgrade.before", End::Succeeds),
-            ("ledger.first_start.before", End::Succeeds),
-            ("ledger.undone.upgrade.before", End::Undone),
-            ("ledger.host_restarted.torn", End::AsBefore),
+            ("act.check.quiesce.after", CellOutcome::Succeeds),
+            ("ledger.started.quiesce.torn", CellOutcome::Succeeds),
+            ("ledger.started.quiesce.after", CellOutcome::TurnsBack),
+            ("ledger.going_down.before", CellOutcome::TurnsBack),
+            ("act.settle.stop.before", CellOutcome::TurnsBack),
+            ("act.verify.backup.after", CellOutcome::TurnsBack),
+            ("ledger.finished.backup.torn", CellOutcome::TurnsBack),
+            ("ledger.finished.backup.after", CellOutcome::Succeeds),
+            ("act.settle.upgrade.before", CellOutcome::Succeeds),
+            ("ledger.first_start.before", CellOutcome::Succeeds),
+            ("ledger.undone.upgrade.before", CellOutcome::Undone),
+            ("ledger.host_restarted.torn", CellOutcome::AsBefore),
         ] {
             assert_eq!(
                 expected_outcome(place, CrashTarget::Machine).unwrap(),
@@ -283,7 +292,7 @@ mod tests {
                 "{place}"
             );
             let agent = expected_outcome(place, CrashTarget::Agent).unwrap();
-            assert_ne!(agent, Some(End::TurnsBack), "{place}");
+            assert_ne!(agent, Some(CellOutcome::TurnsBack), "{place}");
         }
     }
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::{HostPhase, HostStatus, RolloutState, RolloutStatus};
 
-use super::awaited::Awaited;
-use super::{CrashTarget, Passed, is_torn, reachability};
+use super::expected::Expectations;
+use super::{CrashTarget, Reachability, is_torn, reachability};
 use crate::lab::grayfin::FAILPOINT;
 use crate::processes::ProcessId;
 use crate::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT};
@@ -24,7 +24,7 @@ const STATUS_EVERY: Duration = Duration::from_millis(400);
 
 /// The fail points at which a host agent is to stop, and who is killed there.
 #[derive(Debug, Clone)]
-pub struct Places {
+pub struct KillPoints {
     /// Who is killed.
     pub victim: CrashTarget,
     /// Places that are left.
@@ -33,7 +33,7 @@ pub struct Places {
     pub sabotage: Option<String>,
 }
 
-impl Places {
+impl KillPoints {
     /// Kills the victim at each of these fail points.
     pub fn for_victim(victim: CrashTarget, left: Vec<String>) -> Self {
         Self { victim, left, sabotage: None }
@@ -53,13 +53,13 @@ impl Places {
 /// Cells of one rollout.
 #[derive(Debug, Clone, Default)]
 pub struct Run {
-    pub hosts: BTreeMap<u8, Places>,
+    pub hosts: BTreeMap<u8, KillPoints>,
     /// Places that some host passes, nobody knows beforehand which; left until one has.
     pub shared: Vec<String>,
 }
 
 /// What a host's agent is found doing.
-enum Met {
+enum AgentFinding {
     At(u8, String),
     /// It stands at a place while another host is worked on.
     Beside(u8),
@@ -88,7 +88,10 @@ impl Run {
         self.shared.retain(|it| it != place);
         if asked == places.left.len() + self.shared.len() {
             // Another host's agent was met there meanwhile; this one still stands.
-            ensure!(reachability(place)? == Passed::OneHost, "nobody asked for a stop at {place}");
+            ensure!(
+                reachability(place)? == Reachability::OneHost,
+                "nobody asked for a stop at {place}"
+            );
         }
         suite::print_line(&format!("host {host}: {:?} killed at {place}", places.victim));
         Ok(Some(places.victim))
@@ -195,21 +198,21 @@ pub async fn drive(
         run.arm(lab, *host).await?;
     }
     let id = start(lab).await?;
-    let (mut awaited, mut boots) = (Awaited::default(), Boots::default());
+    let (mut awaited, mut boots) = (Expectations::default(), Boots::default());
     loop {
         let met = wait_for_finding(lab, &id, &run, &awaited);
         let (host, place) = match boots.run_concurrently(met).await? {
-            Met::At(host, place) => (host, place),
-            Met::Beside(host) => {
+            AgentFinding::At(host, place) => (host, place),
+            AgentFinding::Beside(host) => {
                 run.arm(lab, host).await?;
                 continue;
             }
-            Met::Halted(host, status) => {
+            AgentFinding::Halted(host, status) => {
                 suite::print_line(&format!("halted, retried: {}", suite::summary(&status)));
                 awaited.record_resumed(host);
                 continue;
             }
-            Met::Over(status) => {
+            AgentFinding::Over(status) => {
                 let left: Vec<&String> =
                     run.hosts.values().flat_map(|it| &it.left).chain(&run.shared).collect();
                 ensure!(left.is_empty(), "never passed: {left:?}; {}", suite::summary(&status));
@@ -236,8 +239,8 @@ async fn wait_for_finding(
     lab: &Lab,
     id: &str,
     run: &Run,
-    awaited: &Awaited,
-) -> anyhow::Result<Met> {
+    awaited: &Expectations,
+) -> anyhow::Result<AgentFinding> {
     let over = Cell::new(None);
     // What the last look at the rollout showed, and when the next is due.
     let seen = RefCell::new((String::new(), Instant::now()));
@@ -248,7 +251,7 @@ async fn wait_for_finding(
         if let [(host, place), ..] = stopped.as_slice()
             && run.hosts.get(host).is_none_or(|it| it.victim != CrashTarget::Machine)
         {
-            return Ok(Ok(Met::At(*host, place.clone())));
+            return Ok(Ok(AgentFinding::At(*host, place.clone())));
         }
         if let (shown, due) = &*seen.borrow()
             && stopped.is_empty()
@@ -261,12 +264,12 @@ async fn wait_for_finding(
         if let Some((first, place)) = stopped.first().cloned() {
             // No second host may lose its power while one is down: that one comes first.
             let Some(working) = lab.active_host(&status).map_err(words)? else {
-                return Ok(Ok(Met::At(first, place)));
+                return Ok(Ok(AgentFinding::At(first, place)));
             };
             let found = stopped.into_iter().find(|(host, _)| *host == working);
             // The host that is worked on may need this one's agent: its place is met another time.
-            let Some((host, place)) = found else { return Ok(Ok(Met::Beside(first))) };
-            return Ok(Ok(Met::At(host, place)));
+            let Some((host, place)) = found else { return Ok(Ok(AgentFinding::Beside(first))) };
+            return Ok(Ok(AgentFinding::At(host, place)));
         }
         if status.state.is_final() {
             // The last host agent may still tidy up.
@@ -274,7 +277,7 @@ async fn wait_for_finding(
             over.set(Some(since));
             return match run.has_remaining() && since.elapsed() < TIDY_LIMIT {
                 true => Err("it is over, and places are left".to_owned()),
-                false => Ok(Ok(Met::Over(status))),
+                false => Ok(Ok(AgentFinding::Over(status))),
             };
         }
         // After a boot a host that had come back is brought up once more.
@@ -286,7 +289,10 @@ async fn wait_for_finding(
                 Err(wrong) => return Ok(Err(wrong)),
             };
             lab.check_host_version(host, FROM).await?;
-            return Ok(lab.apply_suggestion(id).await?.map(|()| Met::Halted(host, status)));
+            return Ok(lab
+                .apply_suggestion(id)
+                .await?
+                .map(|()| AgentFinding::Halted(host, status)));
         }
         Err(suite::summary(&status))
     })

@@ -9,7 +9,7 @@ use crate::processes::{self, ProcessId};
 
 /// A node to look for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Watched {
+pub struct WatchedNode {
     /// The node's name in its cluster.
     pub alias: String,
     /// Controller, DolphinDB agent, data node or compute node.
@@ -26,14 +26,14 @@ pub struct Watched {
 
 /// A process that is a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct NodeProcess {
     pub(super) process: ProcessId,
     /// Its place in the list of nodes.
     pub(super) node: usize,
 }
 
 /// Live processes of every node, by its alias.
-pub(crate) fn processes_by_alias(watched: &[Watched]) -> BTreeMap<String, BTreeSet<ProcessId>> {
+pub(crate) fn processes_by_alias(watched: &[WatchedNode]) -> BTreeMap<String, BTreeSet<ProcessId>> {
     let mut all: BTreeMap<String, BTreeSet<ProcessId>> =
         watched.iter().map(|node| (node.alias.clone(), BTreeSet::new())).collect();
     for found in processes::all_pids().into_iter().filter_map(|pid| identify(pid, watched)) {
@@ -45,7 +45,7 @@ pub(crate) fn processes_by_alias(watched: &[Watched]) -> BTreeMap<String, BTreeS
 }
 
 /// Says which node a process is.
-pub(super) fn identify(pid: i32, watched: &[Watched]) -> Option<Found> {
+pub(super) fn identify(pid: i32, watched: &[WatchedNode]) -> Option<NodeProcess> {
     let program = processes::executable(pid)?;
     let folder = program.parent()?;
     if !watched.iter().any(|node| node.server == folder) {
@@ -56,7 +56,7 @@ pub(super) fn identify(pid: i32, watched: &[Watched]) -> Option<Found> {
         return None;
     }
     let node = watched.iter().position(|node| is_node(node, folder, &arguments))?;
-    Some(Found { process: ProcessId::from_pid(pid)?, node })
+    Some(NodeProcess { process: ProcessId::from_pid(pid)?, node })
 }
 
 /// A DolphinDB agent starts a node by forking: until the child has become the node, it looks like its parent.
@@ -67,7 +67,7 @@ fn is_fork_before_exec(pid: i32, program: &Path, arguments: &[String]) -> bool {
 }
 
 /// Controllers and DolphinDB agents are one per installation; the others are told apart by alias.
-fn is_node(node: &Watched, folder: &Path, arguments: &[String]) -> bool {
+fn is_node(node: &WatchedNode, folder: &Path, arguments: &[String]) -> bool {
     if node.server != folder || option_value(arguments, "-mode") != Some(node.role.as_str()) {
         return false;
     }
@@ -95,8 +95,8 @@ fn contains_alias(argument: &str, alias: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn watched(alias: &str, role: Role) -> Watched {
-        Watched {
+    fn watched(alias: &str, role: Role) -> WatchedNode {
+        WatchedNode {
             alias: alias.into(),
             role,
             host: "host43".into(),

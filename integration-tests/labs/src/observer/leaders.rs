@@ -7,7 +7,7 @@ use grayfin_types::text::millis;
 use standin::config::Role;
 use tokio::sync::watch;
 
-use super::{ASK_EVERY, Shared};
+use super::{ASK_EVERY, SharedReport};
 use crate::ddb::Ddb;
 use crate::topology::Cluster;
 
@@ -15,7 +15,7 @@ use crate::topology::Cluster;
 const ANSWER_LIMIT: Duration = Duration::from_millis(400);
 
 /// Asks until told to stop.
-pub(super) fn run(clusters: Vec<Cluster>, report: &Shared, mut stop: watch::Receiver<bool>) {
+pub(super) fn run(clusters: Vec<Cluster>, report: &SharedReport, mut stop: watch::Receiver<bool>) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -17,12 +17,12 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use identify::Watched;
+pub use identify::WatchedNode;
 pub(crate) use identify::processes_by_alias;
 pub use report::{LeaderChange, LeaderSample, NodeRecord, Overlap, ProcessSample, Report, Span};
 
 use crate::topology::Cluster;
-use crate::wait::{self, PastDeadline};
+use crate::wait::{self, DeadlineExceeded};
 
 /// Between two samples: under the 50 ms that are promised, with room for a busy machine.
 const SAMPLE_EVERY: Duration = Duration::from_millis(30);
@@ -33,19 +33,19 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 const FIRST_LOOK_LIMIT: Duration = Duration::from_secs(30);
 
 /// The report that the threads share.
-type Shared = Arc<Mutex<Report>>;
+type SharedReport = Arc<Mutex<Report>>;
 
 /// A running observer.
 #[derive(Debug)]
 pub struct Observer {
-    report: Shared,
+    report: SharedReport,
     stop: watch::Sender<bool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Observer {
     /// Starts to look; returns after the first look, so that nothing from now on is missed.
-    pub fn start(watched: Vec<Watched>, clusters: Vec<Cluster>) -> anyhow::Result<Self> {
+    pub fn start(watched: Vec<WatchedNode>, clusters: Vec<Cluster>) -> anyhow::Result<Self> {
         let report = Arc::new(Mutex::new(Report::new(&watched)));
         let (stop, stopped) = watch::channel(false);
         let mut observer = Self { report, stop, threads: Vec::new() };
@@ -58,7 +58,7 @@ impl Observer {
         while observer.report.lock().samples == 0 {
             if started.elapsed() >= FIRST_LOOK_LIMIT {
                 let (what, missing) = ("the observer to look".to_owned(), "no look yet".to_owned());
-                return Err(PastDeadline { what, limit: FIRST_LOOK_LIMIT, missing }.into());
+                return Err(DeadlineExceeded { what, limit: FIRST_LOOK_LIMIT, missing }.into());
             }
             wait::pause_thread(Duration::from_millis(1));
         }
@@ -77,7 +77,7 @@ impl Observer {
     }
 
     /// The live report, for reading later.
-    pub(crate) fn shared_report(&self) -> Shared {
+    pub(crate) fn shared_report(&self) -> SharedReport {
         Arc::clone(&self.report)
     }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::identify::Watched;
-use super::sample::Seen;
+use super::identify::WatchedNode;
+use super::sample::NodeSample;
 use crate::processes::ProcessId;
 
 /// A time in which something was down. Times are milliseconds since the observer's start.
@@ -108,7 +108,7 @@ pub struct Report {
 
 impl Report {
     /// A report of nothing yet.
-    pub(super) fn new(watched: &[Watched]) -> Self {
+    pub(super) fn new(watched: &[WatchedNode]) -> Self {
         let nodes = watched.iter().map(|node| NodeRecord {
             alias: node.alias.clone(),
             host: node.host.clone(),
@@ -128,7 +128,7 @@ impl Report {
     }
 
     /// Adds one look at all nodes, in their order.
-    pub(super) fn add_sample(&mut self, at_ms: u64, seen: &[Seen]) {
+    pub(super) fn add_sample(&mut self, at_ms: u64, seen: &[NodeSample]) {
         if self.samples > 0 {
             let gap = at_ms.saturating_sub(self.last_sample_ms);
             self.longest_gap_ms = self.longest_gap_ms.max(gap);
@@ -266,8 +266,8 @@ mod tests {
     use super::*;
 
     fn report() -> Report {
-        let watched: Vec<Watched> = [("a1", "h1"), ("a2", "h1"), ("b1", "h2")]
-            .map(|(alias, host)| Watched {
+        let watched: Vec<WatchedNode> = [("a1", "h1"), ("a2", "h1"), ("b1", "h2")]
+            .map(|(alias, host)| WatchedNode {
                 alias: alias.into(),
                 role: Role::DataNode,
                 host: host.into(),
@@ -279,9 +279,9 @@ mod tests {
         Report::new(&watched)
     }
 
-    fn look(up: [bool; 3]) -> Vec<Seen> {
+    fn look(up: [bool; 3]) -> Vec<NodeSample> {
         let process = ProcessId { pid: 1, started: 1 };
-        let one = |up: bool| Seen { processes: vec![process], listening: up };
+        let one = |up: bool| NodeSample { processes: vec![process], listening: up };
         up.map(one).to_vec()
     }
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use grayfin_types::text::millis;
 use tokio::sync::watch;
 
-use super::identify::{Found, Watched, identify};
-use super::{SAMPLE_EVERY, Shared};
+use super::identify::{NodeProcess, WatchedNode, identify};
+use super::{SAMPLE_EVERY, SharedReport};
 use crate::processes::{self, ProcessId};
 use crate::wait;
 
@@ -23,7 +23,7 @@ const LOOK_MAX: Duration = Duration::from_secs(1);
 const SLOW_LOOKS_MAX: u32 = 5;
 
 /// Looks until told to stop, and then once more.
-pub(super) fn run(watched: &[Watched], report: &Shared, stop: &watch::Receiver<bool>) {
+pub(super) fn run(watched: &[WatchedNode], report: &SharedReport, stop: &watch::Receiver<bool>) {
     let mut sampler = Sampler::default();
     let started = Instant::now();
     loop {
@@ -41,7 +41,7 @@ pub(super) fn run(watched: &[Watched], report: &Shared, stop: &watch::Receiver<b
 
 /// One sample of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Seen {
+pub(super) struct NodeSample {
     /// Its live processes.
     pub(super) processes: Vec<ProcessId>,
     /// Its port is open.
@@ -51,13 +51,13 @@ pub(super) struct Seen {
 /// Caches which process is which node, so that sampling stays cheap.
 #[derive(Debug, Default)]
 struct Sampler {
-    known: BTreeMap<i32, Found>,
+    known: BTreeMap<i32, NodeProcess>,
     others: BTreeMap<i32, u32>,
 }
 
 impl Sampler {
     /// Samples until everything was seen within a moment.
-    fn consistent_sample(&mut self, watched: &[Watched]) -> Vec<Seen> {
+    fn consistent_sample(&mut self, watched: &[WatchedNode]) -> Vec<NodeSample> {
         for _ in 0..SLOW_LOOKS_MAX {
             let began = Instant::now();
             let seen = self.sample(watched);
@@ -68,7 +68,7 @@ impl Sampler {
         self.sample(watched)
     }
 
-    fn sample(&mut self, watched: &[Watched]) -> Vec<Seen> {
+    fn sample(&mut self, watched: &[WatchedNode]) -> Vec<NodeSample> {
         let pids: BTreeSet<i32> = processes::all_pids().into_iter().collect();
         self.known.retain(|pid, _| pids.contains(pid));
         self.others.retain(|pid, _| pids.contains(pid));
@@ -77,7 +77,7 @@ impl Sampler {
         }
         let mut listening = self.listening(watched);
         let runs = |index: usize| self.known.values().any(|found| found.node == index);
-        let silent = |node: &Watched| !listening.contains(&node.address);
+        let silent = |node: &WatchedNode| !listening.contains(&node.address);
         // The kernel tells of its sockets piece by piece, and may pass one over while another one is closed.
         if watched.iter().enumerate().any(|(index, node)| silent(node) && runs(index)) {
             listening.extend(self.listening(watched));
@@ -85,7 +85,7 @@ impl Sampler {
         watched
             .iter()
             .enumerate()
-            .map(|(index, node)| Seen {
+            .map(|(index, node)| NodeSample {
                 processes: self
                     .known
                     .values()
@@ -98,7 +98,7 @@ impl Sampler {
     }
 
     /// Addresses that somebody listens on.
-    fn listening(&self, watched: &[Watched]) -> BTreeSet<String> {
+    fn listening(&self, watched: &[WatchedNode]) -> BTreeSet<String> {
         let mut listening = processes::listening();
         // A lab may have networks of its own.
         if watched.iter().any(|node| !node.address.starts_with("127.")) {
@@ -109,7 +109,7 @@ impl Sampler {
         listening
     }
 
-    fn learn(&mut self, pid: i32, watched: &[Watched]) {
+    fn learn(&mut self, pid: i32, watched: &[WatchedNode]) {
         if let Some(found) = self.known.get(&pid) {
             if found.process.is_alive() {
                 return;

@@ -5,8 +5,8 @@
 //! immediately; so does a panic in the log of a host agent or a coordinator. A lab that cannot run on this machine has
 //! shown nothing: the suite continues, and fails at its end.
 
-mod choice;
-mod left_out;
+mod ignored;
+mod selection;
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ use crate::binaries::{self, Binaries};
 use crate::hostns::Isolation;
 use crate::in_lab::max_concurrent_labs;
 use crate::verdict::Verdict;
-use left_out::LeftOut;
+use ignored::IgnoredTests;
 
 /// What the names of the logs of a lab's first and second run end with.
 const FIRST: &str = "";
@@ -52,7 +52,7 @@ pub struct Arguments {
 
 /// The outcome of one run of a lab.
 #[derive(Debug)]
-struct Run {
+struct LabRun {
     name: String,
     log: PathBuf,
     seconds: u64,
@@ -64,12 +64,12 @@ struct Run {
 /// Runs the suite; fails if a test or a lab does.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let part = arguments.part.as_deref();
-    let left_out = LeftOut::for_part(part);
+    let left_out = IgnoredTests::for_part(part);
     let has_labs = left_out.iter().all(|tests| part != Some(tests.name()));
     let mut names = Vec::new();
     let program = tokio::task::spawn_blocking(build_test_binary).await??;
     if has_labs {
-        names = choice::choose(&list_labs(&program).await?, part)?;
+        names = selection::choose(&list_labs(&program).await?, part)?;
     }
     if arguments.list {
         let others = left_out.into_iter().map(|tests| tests.name().to_owned());
@@ -183,7 +183,7 @@ fn build_test_binary() -> anyhow::Result<PathBuf> {
     let output = cargo.stderr(Stdio::inherit()).output().context("run `cargo test --no-run`")?;
     anyhow::ensure!(output.status.success(), "the labs could not be built: {}", output.status);
     let messages = String::from_utf8(output.stdout).context("read what Cargo built")?;
-    choice::executable(&messages).context("Cargo built no program `labs`")
+    selection::executable(&messages).context("Cargo built no program `labs`")
 }
 
 /// The labs in a test binary. They are marked `ignore` there, so that `cargo test` skips them.
@@ -201,7 +201,7 @@ async fn run_lab(
     name: String,
     logs: PathBuf,
     run: &'static str,
-) -> anyhow::Result<Run> {
+) -> anyhow::Result<LabRun> {
     let log = log_path(&logs, &name, run);
     let verdict = log.with_extension("verdict");
     fs::remove_file(&verdict).ok();
@@ -223,7 +223,7 @@ async fn run_lab(
     let failed = (!status.success()).then(|| Verdict::read(&verdict));
     let said = fs::read(&log).unwrap_or_default();
     let skipped = skip_reason(&String::from_utf8_lossy(&said));
-    Ok(Run { name, log, seconds, failed, skipped })
+    Ok(LabRun { name, log, seconds, failed, skipped })
 }
 
 /// Why a lab could not run, as its log says.
@@ -231,8 +231,8 @@ fn skip_reason(log: &str) -> Option<String> {
     log.lines().find_map(|line| Some(line.split_once(SKIPPED)?.1.to_owned()))
 }
 
-fn print_outcome(run: &Run) -> anyhow::Result<()> {
-    let Run { name, seconds, skipped, .. } = run;
+fn print_outcome(run: &LabRun) -> anyhow::Result<()> {
+    let LabRun { name, seconds, skipped, .. } = run;
     match (&run.failed, skipped) {
         (None, None) => print(&format!("ok      {name} ({seconds} s)\n")),
         (None, Some(why)) => print(&format!("skipped {name}: {why}\n")),
@@ -244,7 +244,7 @@ fn print_outcome(run: &Run) -> anyhow::Result<()> {
 }
 
 /// Shows the end of a failed lab's log, which also says where its files are.
-fn report_failure<T>(passed: usize, run: &Run) -> anyhow::Result<T> {
+fn report_failure<T>(passed: usize, run: &LabRun) -> anyhow::Result<T> {
     let log = fs::read(&run.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = log.lines().collect();

@@ -12,7 +12,7 @@ use std::path::Path;
 use anyhow::ensure;
 use grayfin_types::rollout::{HostPhase, RolloutStatus};
 use integration_tests::binaries::Binaries;
-use integration_tests::matrix::{self, CrashTarget, End, Passed, Places, Run};
+use integration_tests::matrix::{self, CellOutcome, CrashTarget, KillPoints, Reachability, Run};
 use integration_tests::suite::{self, CANARY, FROM, RESTART_INTERVAL_S, ROLLOUT_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 
@@ -92,23 +92,23 @@ async fn pass(victim: CrashTarget, places: Vec<String>) {
         let hosts = lab.host_order().await?;
         let mut run = Run::default();
         for host in &hosts {
-            run.hosts.insert(*host, Places::for_victim(victim, Vec::new()));
+            run.hosts.insert(*host, KillPoints::for_victim(victim, Vec::new()));
         }
         let mut going = 0;
         for place in places {
             let Some(end) = matrix::expected_outcome(&place, victim)? else { continue };
             let mut host = hosts[0];
             match matrix::reachability(&place)? {
-                Passed::OneHost => {
+                Reachability::OneHost => {
                     run.shared.push(place);
                     continue;
                 }
-                Passed::Undo | Passed::Boot | Passed::Elsewhere(_) => {}
+                Reachability::Undo | Reachability::Boot | Reachability::Elsewhere(_) => {}
                 // The first host has enough with its way back.
-                Passed::Going => {
+                Reachability::Going => {
                     host = hosts[going % hosts.len()];
                     going += 1;
-                    if (place == SPOIL_AT || end == End::TurnsBack) && host == hosts[0] {
+                    if (place == SPOIL_AT || end == CellOutcome::TurnsBack) && host == hosts[0] {
                         host = hosts[1 + going % 2];
                     }
                     // Who is killed in closing may tidy up in another way; the others pass the

@@ -12,8 +12,8 @@ use grayfin_types::{
     rollout::{RolloutState, RolloutStatus},
     step::Step,
 };
-use integration_tests::suite::{self, CANARY, Changed, FROM, TO};
-use integration_tests::verdict::Doubtful;
+use integration_tests::suite::{self, CANARY, FROM, FileOverride, TO};
+use integration_tests::verdict::MaybeFlaky;
 use integration_tests::{Lab, Options, Target};
 
 /// What a script that does not end is given; the good one takes a second.
@@ -107,7 +107,7 @@ async fn source_changes(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     });
     if status.await?.state != RolloutState::Halted {
         // On a busy machine the writer may stand still for as long as that.
-        return Err(Doubtful("nothing was written while the backup was taken".to_owned()).into());
+        return Err(MaybeFlaky("nothing was written while the backup was taken".to_owned()).into());
     }
     lab.wait_halted(id, &[name, "Backup", "notes.txt"]).await?;
     lab.shell(host, &format!("touch {file}.enough")).await?;
@@ -161,9 +161,13 @@ async fn disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended(
 }
 
 /// The site's script on a host, changed for a while.
-fn script(lab: &Lab, host: u8, change: impl FnOnce(&str) -> String) -> anyhow::Result<Changed> {
+fn script(
+    lab: &Lab,
+    host: u8,
+    change: impl FnOnce(&str) -> String,
+) -> anyhow::Result<FileOverride> {
     let path = server(lab, host)?.join("clusterDemo/upgrade.sh");
-    Changed::edit(&path, change)
+    FileOverride::edit(&path, change)
 }
 
 /// Lets the script fall into one trap: the host comes back as it was, the rollout says what the
@@ -172,7 +176,7 @@ async fn trap(
     lab: &Lab,
     id: &str,
     host: u8,
-    changed: Changed,
+    changed: FileOverride,
     names: &[&str],
 ) -> anyhow::Result<()> {
     let name = lab.host(host)?.name.clone();

@@ -14,7 +14,7 @@ use grayfin_types::{
     Code,
     rollout::{Explanation, HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, Changed, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
@@ -362,7 +362,7 @@ async fn a_node_that_runs_and_that_the_leader_does_not_hear_is_not_to_be_started
 /// Settings that were saved before a rollout come into force with it: that is mentioned and holds nothing up.
 async fn saved_settings_are_mentioned(lab: &Lab, file: &str) -> anyhow::Result<()> {
     let setting = "maxPartitionNumPerQuery";
-    let _saved = Changed::edit(Path::new(file), |text| format!("{text}{setting}=70000\n"))?;
+    let _saved = FileOverride::edit(Path::new(file), |text| format!("{text}{setting}=70000\n"))?;
     wait::until("the saved setting to be mentioned", NOTICE_LIMIT, || async {
         let answer = lab.preflight(TO, &CANARY).await.map_err(|error| format!("{error:#}"))?;
         let risks = answer.assessment.iter().flat_map(|found| &found.risks);

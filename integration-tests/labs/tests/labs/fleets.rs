@@ -10,7 +10,7 @@ use grayfin_types::fleet::{
 };
 use integration_tests::observer::{Observer, Report, Span};
 use integration_tests::suite::{self, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
-use integration_tests::verdict::Doubtful;
+use integration_tests::verdict::MaybeFlaky;
 use integration_tests::{Lab, Options, wait};
 use jiff::Timestamp;
 use standin::config::Role;
@@ -152,7 +152,7 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
         ensure!(said.contains("no maintenance window is open"), "{said}");
         if Timestamp::now() >= opens {
             let text = "the host took until the next window: this proves nothing";
-            return Err(Doubtful(text.to_owned()).into());
+            return Err(MaybeFlaky(text.to_owned()).into());
         }
         // The second cluster is not to stand still at the same place.
         lab.restart_agent(host).await?;

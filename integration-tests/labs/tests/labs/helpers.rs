@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use integration_tests::processes::{self, ProcessId};
-use integration_tests::suite::{self, CANARY, Changed, FROM, NOTICE_LIMIT, TO};
+use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 use rustix::process::{Pid, Signal, getsid};
 
@@ -23,7 +23,7 @@ const SETTLING: [&str; 2] = ["act.settle.upgrade.before", "act.settle.upgrade.af
 struct Stray {
     /// It writes the time here, again and again.
     beats: PathBuf,
-    _script: Changed,
+    _script: FileOverride,
 }
 
 impl Stray {
@@ -43,7 +43,7 @@ impl Stray {
             planted = planted.display(),
             beats = beats.display(),
         );
-        let script = Changed::edit(&script, |text| {
+        let script = FileOverride::edit(&script, |text| {
             text.replace("unzip $name", &format!("{stray}unzip $name"))
         })?;
         Ok(Self { beats, _script: script })

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use integration_tests::processes::{self, ProcessId};
-use integration_tests::{Lab, Options, Target, range, wait};
+use integration_tests::{Lab, Options, Target, address_range, wait};
 use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -79,11 +79,11 @@ async fn it_is_healthy_is_observed_and_leaves_nothing() {
     drop(observer);
 
     let claimed = lab.topology().range;
-    assert!(range::is_claimed(claimed));
+    assert!(address_range::is_claimed(claimed));
     assert_eq!(Lab::open(&folder).unwrap().topology(), lab.topology());
     lab.down().unwrap();
     assert_eq!(processes_under(&folder), []);
-    assert!(!folder.exists() && no_mounts_under(&folder) && !range::is_claimed(claimed));
+    assert!(!folder.exists() && no_mounts_under(&folder) && !address_range::is_claimed(claimed));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,7 +163,7 @@ async fn killed_on_the_way_up_its_machines_go_by_themselves_and_down_tidies_up()
     child.kill().unwrap();
     child.wait().unwrap();
     wait::until_true("the machines to be off", LIMIT, || async {
-        processes_under(&folder).is_empty() && !range::is_claimed(claimed)
+        processes_under(&folder).is_empty() && !address_range::is_claimed(claimed)
     })
     .await
     .unwrap();

@@ -62,16 +62,12 @@
 //! - a host is silent and down: `lock break`, `host declare-dead`. If it only stood still, its agent brings it up and stops
 //!   nothing, and it needs a new certificate
 
-mod again;
 mod bench;
-mod blameless;
 mod builds;
 mod chaos;
 mod compat;
 mod coordinators;
 mod crashes;
-mod cuts;
-mod deaf;
 mod disks;
 mod doctor;
 mod faults;
@@ -84,10 +80,13 @@ mod group_by_name;
 mod guards;
 mod hangs;
 mod helpers;
+mod ignored_sigterm;
 mod lab;
 mod language;
 mod linear;
+mod link_loss;
 mod locks;
+mod node_self_check;
 mod official_client;
 mod other_tools;
 mod package;
@@ -98,15 +97,16 @@ mod readme;
 mod recovery;
 mod refusals;
 mod replaced;
+mod restartability;
 mod restored;
 mod scale;
 mod services;
 mod sites;
 mod starts;
 mod topologies;
+mod transient_failures;
 mod trial;
 mod units;
 mod variants;
 mod waiting;
 mod web;
-mod witness;

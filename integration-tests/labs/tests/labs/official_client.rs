@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use integration_tests::topology::Node;
-use integration_tests::verdict::Doubtful;
+use integration_tests::verdict::MaybeFlaky;
 use integration_tests::{Lab, Options, Target, suite, wait};
 use rustix::fs::FlockOperation;
 use standin::config::Role;
@@ -183,7 +183,7 @@ impl<'lab> Client<'lab> {
     async fn line(&mut self) -> anyhow::Result<Option<String>> {
         let line = wait::within("the client to say something", LIMIT, self.lines.recv()).await?;
         // A row whose transaction is rolled back, because a node is too late for it, ends the document's script.
-        let ended = || Doubtful("the client has ended; what it said is above".to_owned());
+        let ended = || MaybeFlaky("the client has ended; what it said is above".to_owned());
         let line = line.ok_or_else(ended)?;
         Ok(Some(line).filter(|line| !line.ends_with(DONE)))
     }

@@ -15,7 +15,7 @@ use grayfin_types::{
     events::{Event, EventBody},
     rollout::{HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, Changed, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
+use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 use standin::config::Role;
 use standin::faults::Kind;
@@ -184,7 +184,7 @@ async fn a_site_that_raised_its_replication_factor_upgrades_without_an_override(
             let file = work.join("config/controller.cfg");
             let three =
                 |text: &str| text.replace("dfsReplicationFactor=2", "dfsReplicationFactor=3");
-            raised.push(Changed::edit(&file, three)?);
+            raised.push(FileOverride::edit(&file, three)?);
             lab.restart(&Target::Node(node.alias().to_owned())).await?;
             lab.wait_healthy().await?;
         }

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use grayfin_types::{Code, rollout::RolloutState};
 use integration_tests::binaries::Binaries;
 use integration_tests::packages::Packages;
-use integration_tests::suite::{self, Changed, FROM, NOTICE_LIMIT, Refusal, TO};
+use integration_tests::suite::{self, FROM, FileOverride, NOTICE_LIMIT, Refusal, TO};
 use integration_tests::verdict::Verdict;
 use integration_tests::{Lab, Options, Target, wait};
 use standin::config::Role;
@@ -46,22 +46,22 @@ async fn damaged_zips(lab: &Lab) -> anyhow::Result<()> {
     let mut bytes = std::fs::read(zip(lab, 2)?)?;
     let middle = bytes.len() / 2;
     *bytes.get_mut(middle).context("a zip has bytes")? ^= 0x10;
-    let _damaged = Changed::replace(&zip(lab, 2)?, Some(&bytes))?;
+    let _damaged = FileOverride::replace(&zip(lab, 2)?, Some(&bytes))?;
     let half = bytes.get(..middle).context("a zip has bytes")?;
-    let _cut = Changed::replace(&zip(lab, 3)?, Some(half))?;
+    let _cut = FileOverride::replace(&zip(lab, 3)?, Some(half))?;
     let names = &["host44", "host45", "V2.00.8.12.zip"];
     lab.ensure_refused(&refusal(Code::PackageCorrupt, names)).await
 }
 
 async fn missing_zip(lab: &Lab) -> anyhow::Result<()> {
-    let _changed = Changed::replace(&zip(lab, 3)?, None)?;
+    let _changed = FileOverride::replace(&zip(lab, 3)?, None)?;
     lab.ensure_refused(&refusal(Code::PackageMissing, &["host45"])).await
 }
 
 async fn other_version_inside(lab: &Lab) -> anyhow::Result<()> {
     let other = Release::find("2.00.9.4").context("it is modelled")?;
     let other = lab.paths().packages("host44").join(other.zip_name());
-    let _changed = Changed::replace(&zip(lab, 2)?, Some(&std::fs::read(other)?))?;
+    let _changed = FileOverride::replace(&zip(lab, 2)?, Some(&std::fs::read(other)?))?;
     let names = &["host44", "V2.00.8.12.zip", "2.00.9"];
     lab.ensure_refused(&refusal(Code::PackageWrongVersion, names)).await
 }
@@ -75,7 +75,7 @@ async fn zips_that_differ(lab: &Lab) -> anyhow::Result<()> {
     let other = folder.path().join("other.zip");
     let packages = tokio::task::spawn_blocking(|| Packages::ensure(&Binaries::ensure()?)).await??;
     packages.builder().write_zip_of(&release, &files, &other)?;
-    let _changed = Changed::replace(&zip(lab, 3)?, Some(&std::fs::read(other)?))?;
+    let _changed = FileOverride::replace(&zip(lab, 3)?, Some(&std::fs::read(other)?))?;
     lab.ensure_refused(&refusal(Code::PackageDiffers, &["host45"])).await
 }
 
@@ -90,7 +90,7 @@ async fn too_little_room(lab: &Lab) -> anyhow::Result<()> {
             })
             .collect()
     };
-    let changed = Changed::edit(&path, huge)?;
+    let changed = FileOverride::edit(&path, huge)?;
     lab.restart(&Target::Coordinator(1)).await?;
     lab.wait_hosts_connected().await?;
     let refused = lab.ensure_refused(&refusal(Code::DiskTooSmall, &["host43", "host45"])).await;
@@ -118,7 +118,7 @@ async fn wrong_password(lab: &Lab) -> anyhow::Result<()> {
     let user = "watchman";
     let client = lab.ddb("node43")?;
     client.run(&format!("createUser(\"{user}\", \"right horse\", , true)")).await?;
-    let _changed = Changed::edit(&credentials(lab, 2)?, |_| {
+    let _changed = FileOverride::edit(&credentials(lab, 2)?, |_| {
         format!(
             "[probe]\nuser = \"{user}\"\npassword = \"wrong horse\"\n\
              [operate]\nuser = \"admin\"\npassword = \"123456\"\n"
@@ -150,12 +150,13 @@ async fn missing_right(lab: &Lab) -> anyhow::Result<()> {
     };
     let (probe, operate) =
         (entry("probe", "admin", "123456"), entry("operate", "porter", "a long word"));
-    let _changed = Changed::edit(&credentials(lab, 3)?, |_| format!("{probe}{operate}"))?;
+    let _changed = FileOverride::edit(&credentials(lab, 3)?, |_| format!("{probe}{operate}"))?;
     lab.ensure_refused(&refusal(Code::RightMissing, &["host45", "porter", "startDataNode"])).await
 }
 
 async fn unreadable_credentials(lab: &Lab) -> anyhow::Result<()> {
-    let _changed = Changed::edit(&credentials(lab, 1)?, |text| format!("this is no toml\n{text}"))?;
+    let _changed =
+        FileOverride::edit(&credentials(lab, 1)?, |text| format!("this is no toml\n{text}"))?;
     let expected = refusal(Code::ConfigUnreadable, &["host43", "credentials.toml", "line 1"]);
     lab.ensure_refused(&Refusal { also: &[Code::FactUnknown], ..expected }).await
 }
@@ -163,7 +164,7 @@ async fn unreadable_credentials(lab: &Lab) -> anyhow::Result<()> {
 async fn unreadable_line(lab: &Lab) -> anyhow::Result<()> {
     let path = config(lab, 2, "cluster.cfg")?;
     let lines = std::fs::read_to_string(&path)?.lines().count();
-    let _changed = Changed::edit(&path, |text| format!("{text}what is this\n"))?;
+    let _changed = FileOverride::edit(&path, |text| format!("{text}what is this\n"))?;
     let place = format!("cluster.cfg:{}", lines + 1);
     let names = ["host44", place.as_str(), "what is this"];
     let expected = Refusal { names: &names, ..refusal(Code::ConfigUnreadable, &[]) };
@@ -171,7 +172,7 @@ async fn unreadable_line(lab: &Lab) -> anyhow::Result<()> {
 }
 
 async fn nodes_that_differ(lab: &Lab) -> anyhow::Result<()> {
-    let _changed = Changed::edit(&config(lab, 3, "cluster.nodes")?, |text| {
+    let _changed = FileOverride::edit(&config(lab, 3, "cluster.nodes")?, |text| {
         text.replace(":8923:node44b,", ":8999:node44b,")
     })?;
     lab.ensure_refused(&refusal(Code::NodesDiffer, &["host45", "cluster.nodes"])).await
@@ -213,7 +214,7 @@ async fn other_variant(lab: &Lab) -> anyhow::Result<()> {
 /// is the file that they need to start again.
 async fn under_licence(lab: &Lab, licence: &License, expected: &Refusal<'_>) -> anyhow::Result<()> {
     let path = lab.paths().server("host44", lab.cluster()).join("dolphindb.lic");
-    let _changed = Changed::replace(&path, Some(licence.to_text().as_bytes()))?;
+    let _changed = FileOverride::replace(&path, Some(licence.to_text().as_bytes()))?;
     lab.ensure_refused(expected).await
 }
 
@@ -235,7 +236,7 @@ async fn plugin_of_another_version(lab: &Lab) -> anyhow::Result<()> {
     let described = std::fs::read_to_string(&path).unwrap_or_default();
     let text = b"mysql,libPluginMySQL.so,1.30.22\n";
     ensure!(!described.starts_with("mysql,libPluginMySQL.so,1.30.22"), "it is so already");
-    let _changed = Changed::replace(&path, Some(text))?;
+    let _changed = FileOverride::replace(&path, Some(text))?;
     let expected = refusal(Code::PluginMismatch, &["host44", "mysql", "1.30.22"]);
     lab.ensure_refused(&expected).await
 }

@@ -13,18 +13,18 @@ use grayfin_types::{
     Code,
     rollout::{HostPhase, RolloutState, RolloutStatus},
 };
-use integration_tests::suite::{self, CANARY, Changed, FROM, NOTICE_LIMIT, TO};
+use integration_tests::suite::{self, CANARY, FROM, FileOverride, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 
 /// Where the number of the ledger's form stands: behind its eight letters.
 const FORM_AT: usize = 8;
 
 /// A ledger as a newer host agent would leave it: of a form that this build does not know.
-fn of_a_newer_form(ledger: &Path) -> anyhow::Result<Changed> {
+fn of_a_newer_form(ledger: &Path) -> anyhow::Result<FileOverride> {
     let mut bytes = fs::read(ledger)?;
     let form = bytes.get_mut(FORM_AT);
     *form.ok_or_else(|| anyhow::anyhow!("the ledger is empty"))? = u8::MAX;
-    Changed::replace(ledger, Some(&bytes))
+    FileOverride::replace(ledger, Some(&bytes))
 }
 
 /// In the middle of a host its agent is replaced by one that cannot read the ledger: that one ends at

@@ -58,14 +58,16 @@ fn one_host_shows_all_but_the_upgrade() -> anyhow::Result<()> {
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 fn the_second_package_contradicts_what_its_kept_trial_does() -> anyhow::Result<()> {
     let folder = lab::temp_lab_dir("grayfin-")?;
-    let packed = Command::new(Binaries::ensure()?.folder.join("second"))
+    let packed = Command::new(Binaries::ensure()?.folder.join("minimal-server"))
         .arg("pack")
         .arg(folder.path())
         .status()?;
     ensure!(packed.success(), "{packed}");
     let packages = VERSIONS.map(|it| folder.path().join(format!("DolphinDB_Linux64_V{it}.zip")));
     let Some(trial) = trial(folder.path(), packages, &[])? else { return Ok(()) };
-    let kept = Trial::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("trials/second.json"))?;
+    let kept = Trial::read(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("../lab-cli/trials/minimal-server.json"),
+    )?;
     let outcome = |it: &Trial| (it.failures.len(), it.compare().0.len());
     ensure!(outcome(&trial) == outcome(&kept), "{}", trial.replay());
     Ok(())

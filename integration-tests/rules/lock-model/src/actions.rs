@@ -16,7 +16,7 @@ use grayfin_types::{
     step::Step,
 };
 
-use crate::display::{CLUSTERS, GROUP, Told, cluster, host, rollout, rollout_of};
+use crate::values::{CLUSTERS, GROUP, SequenceKind, cluster, host, rollout, rollout_of};
 
 /// A command in compact form. Of two unnamed numbers, the first is the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -58,7 +58,7 @@ pub enum OperatorAction {
     /// That turn has nothing left to do, and takes the next step to its end.
     EndTurn,
     /// An operator's act.
-    Operator(u8, Act),
+    Operator(u8, ControlVerb),
     /// A host agent answered a promise request.
     Promise {
         /// The host whose agent answers.
@@ -83,7 +83,7 @@ pub enum OperatorAction {
         /// Taken up.
         yes: bool,
         /// The sequence's state then.
-        told: Option<Told>,
+        told: Option<SequenceKind>,
         /// The ledger's position then.
         position: u16,
     },
@@ -93,7 +93,7 @@ pub enum OperatorAction {
         host: u8,
         token: u8,
         /// Where the sequence stands.
-        told: Told,
+        told: SequenceKind,
         /// Where in its ledger.
         position: u16,
     },
@@ -103,7 +103,7 @@ pub enum OperatorAction {
 
 /// What operators do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Act {
+pub enum ControlVerb {
     /// Begin no other host.
     Pause,
     /// Go on after a pause.
@@ -259,7 +259,7 @@ fn agent_command(deed: OperatorAction) -> Option<Cmd> {
                 why: String::new(),
                 ledger_position: position.into(),
                 chain: String::new(),
-                state: told.map(Told::to_state),
+                state: told.map(SequenceKind::to_state),
             })
         }
         OperatorAction::Report { host: of, token, told, position } => Cmd::Reported {
@@ -291,29 +291,29 @@ fn agent_command(deed: OperatorAction) -> Option<Cmd> {
     })
 }
 
-fn control(state: &State, of: u8, act: Act) -> Option<Control> {
+fn control(state: &State, of: u8, act: ControlVerb) -> Option<Control> {
     let of = cluster(of);
     let active = state.active_rollout(&of).map(|r| r.id.clone());
     let action = match act {
-        Act::Pause => ControlAction::Pause,
-        Act::Resume => ControlAction::Resume,
-        Act::Abort => ControlAction::Abort,
-        Act::Retry => ControlAction::Retry,
-        Act::Skip => ControlAction::Skip { host: None },
-        Act::SkipHost(out) => ControlAction::Skip { host: Some(host(out)) },
-        Act::Rollback => ControlAction::RollbackHost,
-        Act::Break => ControlAction::BreakLock { token: state.locks.get(&of)?.token },
-        Act::Attest(gone) => {
+        ControlVerb::Pause => ControlAction::Pause,
+        ControlVerb::Resume => ControlAction::Resume,
+        ControlVerb::Abort => ControlAction::Abort,
+        ControlVerb::Retry => ControlAction::Retry,
+        ControlVerb::Skip => ControlAction::Skip { host: None },
+        ControlVerb::SkipHost(out) => ControlAction::Skip { host: Some(host(out)) },
+        ControlVerb::Rollback => ControlAction::RollbackHost,
+        ControlVerb::Break => ControlAction::BreakLock { token: state.locks.get(&of)?.token },
+        ControlVerb::Attest(gone) => {
             let token = operator_actions::known_tokens(state, &host(gone)).into_iter().next()?;
             ControlAction::AttestPoweredOff { host: host(gone), token }
         }
-        Act::GiveBack => ControlAction::GiveBack,
-        Act::Start => return None,
+        ControlVerb::GiveBack => ControlAction::GiveBack,
+        ControlVerb::Start => return None,
     };
     // An abort or a retry of an ended rollout with a broken lock brings its host up.
     let broken = || state.broken.iter().find(|b| b.cluster == of).map(|b| b.rollout.clone());
     let any = || state.rollouts.values().find(|r| r.cluster == of).map(|r| r.id.clone());
-    let turn = (act == Act::GiveBack).then(turn_id);
+    let turn = (act == ControlVerb::GiveBack).then(turn_id);
     let rollout = turn.or(active).or_else(broken).or_else(any)?;
     Some(Control {
         // Every act is a new wish; the memory of answers is taken out of the state below.

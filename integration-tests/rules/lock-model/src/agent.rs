@@ -8,7 +8,7 @@ use grayfin_agent_core::{
     entries::{self, Authority, Event, Order, Task},
     fence::{self, OrderVerdict, PromiseVerdict, ReadmissionVerdict},
     host_sequence::{
-        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+        self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
     },
 };
 use grayfin_coordinator_core::state::OrderKind;
@@ -22,12 +22,12 @@ use grayfin_types::{
 
 use crate::{
     actions::enrolment_id,
-    display::{
-        Asked, CLUSTERS, GROUP, Message, Told, cluster, cluster_number, cluster_of, host, is_turn,
-        plan, rollout, to_u8, turn,
-    },
     intern::{Interner, Memo},
     rules::Rule,
+    values::{
+        CLUSTERS, GROUP, Message, MessageKind, SequenceKind, cluster, cluster_number, cluster_of,
+        host, is_turn, plan, rollout, to_u8, turn,
+    },
 };
 
 /// A sequence has far fewer turns than this; more would be an endless loop.
@@ -76,10 +76,10 @@ pub enum Input {
 
 /// A report that the ledger makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Reported {
+pub struct LedgerReport {
     pub token: u8,
     /// Where the sequence stands.
-    pub told: Told,
+    pub told: SequenceKind,
     /// The entry's position.
     pub position: u16,
 }
@@ -93,7 +93,7 @@ pub struct AgentProcess {
     pub boot: u8,
     /// The fold.
     pub state: State,
-    pub reports: Vec<Reported>,
+    pub reports: Vec<LedgerReport>,
 }
 
 /// How a host agent answers.
@@ -109,7 +109,7 @@ pub enum Reply {
         /// Taken up.
         yes: bool,
         /// The sequence's state then.
-        told: Option<Told>,
+        told: Option<SequenceKind>,
         /// It was recorded just now.
         fresh: bool,
     },
@@ -176,8 +176,8 @@ impl AgentProcess {
             let next = self.reports.len().saturating_add(1);
             let counted = u16::try_from(next).unwrap_or(u16::MAX);
             let position = if exact { self.position() } else { counted };
-            let (token, told) = (to_u8(made.token.0), Told::from_state(state));
-            self.reports.push(Reported { token, told, position });
+            let (token, told) = (to_u8(made.token.0), SequenceKind::from_state(state));
+            self.reports.push(LedgerReport { token, told, position });
         }
         if !exact {
             self.state.position = 1;
@@ -240,8 +240,8 @@ impl Agents {
         match input {
             Input::Welcome { incarnation, term } => self.welcome(life, incarnation, term),
             Input::Message(message) => match message.asked {
-                Asked::Promise(of) => Reply::Promise(self.promise(life, message, of)),
-                Asked::Order { number, kind, rollout } => {
+                MessageKind::Promise(of) => Reply::Promise(self.promise(life, message, of)),
+                MessageKind::Order { number, kind, rollout } => {
                     self.order(life, message, number, kind, rollout)
                 }
             },
@@ -348,11 +348,11 @@ impl Agents {
                     life.state.floor = floor;
                     life.state.lock = lock;
                 }
-                let told = answer.state.as_ref().map(Told::from_state);
+                let told = answer.state.as_ref().map(SequenceKind::from_state);
                 Reply::Order { yes: answer.accepted, told, fresh: answer.accepted }
             }
             OrderVerdict::Repeat(answer) => {
-                let told = answer.state.as_ref().map(Told::from_state);
+                let told = answer.state.as_ref().map(SequenceKind::from_state);
                 Reply::Order { yes: answer.accepted, told, fresh: false }
             }
             OrderVerdict::Refuse(_) => Reply::Order { yes: false, told: None, fresh: false },
@@ -365,7 +365,7 @@ impl Agents {
         for _ in 0..TURNS_MAX {
             let boot_id = life.boot_id();
             let Some(lock) = &life.state.lock else { return };
-            let seen = Circumstances { boot_id: &boot_id, outcome: outcome.take() };
+            let seen = SequenceInput { boot_id: &boot_id, outcome: outcome.take() };
             let (down, is_turn) = (lock.is_disturbed(), lock.is_turn());
             match host_sequence::next_action(lock, &seen) {
                 NextAction::Rest => return,
@@ -455,6 +455,6 @@ fn failure(step: Step) -> StepFailure {
     StepFailure { step, code: Code::StopFailed, message: String::new() }
 }
 
-const fn success() -> Success {
-    Success { seen: String::new(), took_ms: 1 }
+const fn success() -> StepSuccess {
+    StepSuccess { seen: String::new(), took_ms: 1 }
 }

@@ -14,22 +14,22 @@ use grayfin_coordinator_core::{
 use grayfin_types::{Incarnation, Seq, Term, Token, plan::Plan, rollout::RolloutState, rule};
 
 use crate::{
-    actions::{Act, OperatorAction, command},
-    display::{
-        self, Asked, CLUSTERS, GROUP, Told, cluster, cluster_number, cluster_of, host, host_number,
-        rollout, rollout_number, rollout_of, to_u8,
-    },
+    actions::{ControlVerb, OperatorAction, command},
     intern::{Interner, Memo},
     rules::{Bounds, Rule},
+    values::{
+        self, CLUSTERS, GROUP, MessageKind, SequenceKind, cluster, cluster_number, cluster_of,
+        host, host_number, rollout, rollout_number, rollout_of, to_u8,
+    },
 };
 
 /// What a coordinator wants to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Want {
+pub struct OutgoingMessage {
     /// To which host's agent.
     pub to: u8,
     pub token: u8,
-    pub asked: Asked,
+    pub asked: MessageKind,
 }
 
 /// A coordinators' state, and what follows from it.
@@ -37,7 +37,7 @@ pub struct Want {
 pub struct CoordinatorProcess {
     pub state: State,
     /// What it wants to send.
-    pub wants: BTreeSet<Want>,
+    pub wants: BTreeSet<OutgoingMessage>,
 }
 
 impl CoordinatorProcess {
@@ -97,7 +97,7 @@ impl CoordinatorProcess {
 
 /// The result of an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Done {
+pub struct ActionResult {
     /// The state that follows.
     pub life: u32,
     /// It was not refused or ignored; for a permit: it is allowed.
@@ -108,7 +108,7 @@ pub struct Done {
 #[derive(Debug)]
 pub struct Coordinators {
     lives: Interner<CoordinatorProcess>,
-    done: Memo<(u32, OperatorAction), Done>,
+    done: Memo<(u32, OperatorAction), ActionResult>,
     /// Ledger positions are exact, because ledgers may be lost.
     exact: bool,
     /// The core's rules that are left out, by their names there.
@@ -162,16 +162,16 @@ impl Coordinators {
     /// Tells whether the client gives its turn back after a signal.
     pub fn trusts_signal(&self) -> bool {
         rule::set_mutants(self.left_out);
-        ToolExit::Signalled.proves_completion(&display::turn().tool)
+        ToolExit::Signalled.proves_completion(&values::turn().tool)
     }
 
     /// Applies an action.
-    pub fn step(&self, life: u32, deed: OperatorAction) -> Done {
+    pub fn step(&self, life: u32, deed: OperatorAction) -> ActionResult {
         self.done.get((life, deed), || {
             let before = self.get(life);
             let mut state = before.state.clone();
             rule::set_mutants(self.left_out);
-            let yes = if let OperatorAction::Operator(of, Act::Start) = deed {
+            let yes = if let OperatorAction::Operator(of, ControlVerb::Start) = deed {
                 start(&mut state, rollout_of(of, true), false)
             } else {
                 match command(&state, deed).map(|cmd| run(&mut state, cmd)) {
@@ -191,7 +191,7 @@ impl Coordinators {
             }
             // Most deeds change nothing that counts, which is seen sooner than a state is written out.
             let next = if state == before.state { life } else { self.intern(state) };
-            Done { life: next, yes }
+            ActionResult { life: next, yes }
         })
     }
 
@@ -212,14 +212,14 @@ fn run(state: &mut State, cmd: Cmd) -> Response {
 
 /// Starts a rollout and takes it through staging, which disturbs nothing.
 fn start(state: &mut State, number: u8, tool: bool) -> bool {
-    let turn = display::is_turn(number, tool).then(display::turn);
+    let turn = values::is_turn(number, tool).then(values::turn);
     let of = cluster_of(number);
     let hosts: Vec<_> = state.hosts_of(&cluster(of)).map(|e| e.host.clone()).collect();
     let stage = Cmd::Stage { rollout: rollout(number), hosts: hosts.clone(), watched: None };
     let begin = RolloutStart {
         request_id: format!("start-{number}"),
         rollout: rollout(number),
-        plan: Plan { turn, ..display::plan(of, hosts.into_iter()) },
+        plan: Plan { turn, ..values::plan(of, hosts.into_iter()) },
         findings: Vec::new(),
         by: "ann".to_owned(),
     };
@@ -239,7 +239,7 @@ fn start(state: &mut State, number: u8, tool: bool) -> bool {
         let told = None;
         let answer =
             OperatorAction::Answer { host, of, number, token: 0, yes: true, told, position: 0 };
-        let staged = OperatorAction::Report { host, token: 0, told: Told::Up, position: 0 };
+        let staged = OperatorAction::Report { host, token: 0, told: SequenceKind::Up, position: 0 };
         for deed in [answer, staged] {
             let cmd = command(state, deed).expect("answers and reports always fit");
             drop(run(state, cmd));
@@ -281,7 +281,9 @@ fn strip(state: &mut State, exact: bool) {
             run.attempt = 0;
             run.started_ms = None;
             run.last_go = None;
-            if let Some(state) = run.sequence().map(|state| Told::from_state(state).to_state()) {
+            if let Some(state) =
+                run.sequence().map(|state| SequenceKind::from_state(state).to_state())
+            {
                 run.record_sequence(&state);
             }
         }
@@ -289,7 +291,7 @@ fn strip(state: &mut State, exact: bool) {
 }
 
 /// Asks the real decision what is to be sent while every host agent is connected.
-fn outgoing_messages(state: &State) -> BTreeSet<Want> {
+fn outgoing_messages(state: &State) -> BTreeSet<OutgoingMessage> {
     let mut view = View::default();
     for enrolment in state.hosts.values() {
         let connection = AgentConnection {
@@ -301,15 +303,15 @@ fn outgoing_messages(state: &State) -> BTreeSet<Want> {
         view.on_connected(&enrolment.host, connection);
     }
     let wanted = decide(state, &view, 1).wanted;
-    let promises = wanted.promises.iter().map(|p| Want {
+    let promises = wanted.promises.iter().map(|p| OutgoingMessage {
         to: host_number(&p.host),
         token: to_u8(p.token.0),
-        asked: Asked::Promise(cluster_number(&p.cluster)),
+        asked: MessageKind::Promise(cluster_number(&p.cluster)),
     });
-    let orders = wanted.orders.iter().map(|o| Want {
+    let orders = wanted.orders.iter().map(|o| OutgoingMessage {
         to: host_number(&o.host),
         token: to_u8(o.order.token.0),
-        asked: Asked::Order {
+        asked: MessageKind::Order {
             number: to_u8(o.order.number.0),
             kind: o.order.kind,
             rollout: rollout_number(&o.order.rollout),

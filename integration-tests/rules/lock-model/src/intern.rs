@@ -7,18 +7,18 @@ use parking_lot::RwLock;
 /// Values by number, and numbers by the value's text.
 #[derive(Debug)]
 pub struct Interner<T> {
-    kept: RwLock<Kept<T>>,
+    kept: RwLock<InternTable<T>>,
 }
 
 #[derive(Debug)]
-struct Kept<T> {
+struct InternTable<T> {
     numbers: HashMap<String, u32>,
     values: Vec<Arc<T>>,
 }
 
 impl<T> Default for Interner<T> {
     fn default() -> Self {
-        Self { kept: RwLock::new(Kept { numbers: HashMap::new(), values: Vec::new() }) }
+        Self { kept: RwLock::new(InternTable { numbers: HashMap::new(), values: Vec::new() }) }
     }
 }
 

@@ -61,11 +61,11 @@
 
 pub mod actions;
 pub mod agent;
-mod carry;
 pub mod coordinator;
-pub mod display;
 pub mod intern;
 pub mod model;
 pub mod properties;
 pub mod rules;
+mod transitions;
+pub mod values;
 pub mod world;

@@ -6,13 +6,13 @@ use grayfin_types::step::Step;
 use stateright::{Model, Property};
 
 use crate::{
-    actions::{Act, OperatorAction},
+    actions::{ControlVerb, OperatorAction},
     agent::{Agents, Input, Reply, SequenceOutcome},
     coordinator::Coordinators,
-    display::{Asked, HOSTS, Message, cluster_of, to_u8},
     properties,
     rules::{Bounds, Rule},
-    world::{Host, Left, Tool, World},
+    values::{HOSTS, Message, MessageKind, cluster_of, to_u8},
+    world::{Budget, Host, Tool, World},
 };
 
 /// A turn is withdrawn again each time that its host agent refuses to close, until the agent's report says that it is at
@@ -159,32 +159,32 @@ impl Protocol {
             }
             Tool::Ended => true,
         };
-        let give_back = gives_back.then_some(OperatorAction::Operator(0, Act::GiveBack));
+        let give_back = gives_back.then_some(OperatorAction::Operator(0, ControlVerb::GiveBack));
         let withdraw = (world.left.withdrawals > 0).then_some(OperatorAction::Withdraw);
-        let deeds = [OperatorAction::EndTurn, OperatorAction::Operator(0, Act::Start)];
+        let deeds = [OperatorAction::EndTurn, OperatorAction::Operator(0, ControlVerb::Start)];
         let deeds = deeds.into_iter().chain(withdraw).chain(give_back);
         let possible = deeds.filter(|deed| self.coordinators.step(life, *deed).life != life);
         out.extend(possible.map(|deed| ModelEvent::ForTool(group, deed)));
     }
 
     /// What operators may do about a cluster.
-    fn offer_controls(world: &World, mut offer: impl FnMut(Act)) {
+    fn offer_controls(world: &World, mut offer: impl FnMut(ControlVerb)) {
         for act in [
-            Act::Pause,
-            Act::Resume,
-            Act::Abort,
-            Act::Retry,
-            Act::Skip,
-            Act::Rollback,
-            Act::Break,
-            Act::Start,
+            ControlVerb::Pause,
+            ControlVerb::Resume,
+            ControlVerb::Abort,
+            ControlVerb::Retry,
+            ControlVerb::Skip,
+            ControlVerb::Rollback,
+            ControlVerb::Break,
+            ControlVerb::Start,
         ] {
             offer(act);
         }
         for host in Self::hosts() {
-            offer(Act::SkipHost(host));
+            offer(ControlVerb::SkipHost(host));
             if world.host(host).off && !world.host(host).attested {
-                offer(Act::Attest(host));
+                offer(ControlVerb::Attest(host));
             }
         }
     }
@@ -260,7 +260,7 @@ impl Protocol {
             out.push(ModelEvent::Hello(group, number));
             return;
         }
-        let enrolled = state.state.hosts.get(&crate::display::host(number));
+        let enrolled = state.state.hosts.get(&crate::values::host(number));
         if enrolled.is_some_and(|e| e.stale_ledger.is_some()) {
             out.push(ModelEvent::Readmit(group, number));
         }
@@ -318,10 +318,10 @@ impl Protocol {
         let (host, token) = (message.to, message.token);
         let position = self.agents.get(life).position();
         let deed = match (reply, message.asked) {
-            (Reply::Promise(yes), Asked::Promise(of)) => {
+            (Reply::Promise(yes), MessageKind::Promise(of)) => {
                 OperatorAction::Promise { of, host, token, yes, position }
             }
-            (Reply::Order { yes, told, .. }, Asked::Order { number, rollout, .. }) => {
+            (Reply::Order { yes, told, .. }, MessageKind::Order { number, rollout, .. }) => {
                 OperatorAction::Answer {
                     of: cluster_of(rollout),
                     host,
@@ -345,7 +345,7 @@ impl Protocol {
         let after = self.agents.get(life);
         let host = next.host_mut(message.to);
         host.life = life;
-        if let (Reply::Order { fresh: true, .. }, Asked::Order { kind, .. }) =
+        if let (Reply::Order { fresh: true, .. }, MessageKind::Order { kind, .. }) =
             (reply, message.asked)
         {
             let token = 1_u16 << message.token;
@@ -416,8 +416,10 @@ impl Protocol {
             return false;
         }
         match message.asked {
-            Asked::Promise(_) => message.token > agent.floor(),
-            Asked::Order { number, rollout, .. } => number > agent.last_order(cluster_of(rollout)),
+            MessageKind::Promise(_) => message.token > agent.floor(),
+            MessageKind::Order { number, rollout, .. } => {
+                number > agent.last_order(cluster_of(rollout))
+            }
         }
     }
 }
@@ -450,7 +452,7 @@ impl Model for Protocol {
             state_copy: None,
             ledger_copy: None,
             tool: if self.bounds.tool { Tool::Waits } else { Tool::Absent },
-            left: Left {
+            left: Budget {
                 withdrawals: WITHDRAWALS,
                 acts,
                 faults,

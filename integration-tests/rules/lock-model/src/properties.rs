@@ -3,8 +3,8 @@
 use stateright::Property;
 
 use crate::{
-    display::{Asked, TOOL_HOST, to_u8},
     model::Protocol,
+    values::{MessageKind, TOOL_HOST, to_u8},
     world::{Host, Tool, World},
 };
 
@@ -66,7 +66,7 @@ fn stays_closed(_: &Protocol, world: &World) -> bool {
 }
 
 fn orders_end(_: &Protocol, world: &World) -> bool {
-    let is_late = |asked| matches!(asked, Asked::Order { number, .. } if number > ORDERS_MAX);
+    let is_late = |asked| matches!(asked, MessageKind::Order { number, .. } if number > ORDERS_MAX);
     !world.net.iter().any(|message| is_late(message.asked))
 }
 

@@ -1,6 +1,6 @@
 //! Rules that can be left out, to see that the checker finds what they are there for.
 
-use crate::display::HOSTS;
+use crate::values::HOSTS;
 
 /// A rule of S1, S2 or S3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

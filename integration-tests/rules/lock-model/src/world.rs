@@ -1,6 +1,6 @@
 //! A state of the model: what each party knows, the messages in flight, and the ground truth.
 
-use crate::display::{HOSTS, Message};
+use crate::values::{HOSTS, Message};
 
 /// A host, its agent, and its ground truth, whatever anybody has recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -33,7 +33,7 @@ pub struct Host {
 
 /// The remaining budget of bounded events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Left {
+pub struct Budget {
     /// Withdrawals of the tool's turn.
     pub withdrawals: u8,
     /// Operators' acts.
@@ -81,7 +81,7 @@ pub struct World {
     pub ledger_copy: Option<(u8, u32)>,
     pub tool: Tool,
     /// What may still happen.
-    pub left: Left,
+    pub left: Budget,
 }
 
 impl World {

@@ -13,13 +13,13 @@ use std::{
 
 use grayfin_types::rule::{BREAKABLE, VARIABLE};
 
-mod judged;
 mod mutations;
 mod ports;
+mod test_cases;
 
-pub use judged::{JUDGED, Judged};
 pub use mutations::{MUTATIONS, Mutation};
 pub use ports::free_port;
+pub use test_cases::{JUDGED, MutationCase};
 
 /// More side by side would only wait for each other, and for the tests beside them.
 const AT_ONCE: usize = 2;
@@ -39,7 +39,7 @@ pub fn every_mutation_is_caught(program: &str) -> Result<(), String> {
     if !BREAKABLE {
         return Err("mutations are compiled into debug builds only".to_owned());
     }
-    let own: Vec<&Judged> = JUDGED.iter().filter(|one| one.program == program).collect();
+    let own: Vec<&MutationCase> = JUDGED.iter().filter(|one| one.program == program).collect();
     if own.is_empty() {
         return Err(format!("no mutation is judged by a test of `{program}`"));
     }
@@ -64,12 +64,12 @@ pub fn every_mutation_is_caught(program: &str) -> Result<(), String> {
 }
 
 #[expect(clippy::print_stderr, reason = "one line for whoever runs it with `--nocapture`")]
-fn print_result(one: &Judged, caught: bool) {
+fn print_result(one: &MutationCase, caught: bool) {
     eprintln!("{} {}: {}", if caught { "caught" } else { "MISSED" }, one.name, one.test);
 }
 
 /// Runs one test with its mutation on.
-fn check_caught(one: &Judged) -> Result<(), String> {
+fn check_caught(one: &MutationCase) -> Result<(), String> {
     let mutation = Mutation::find(one.name).ok_or("there is no such mutation")?;
     let (code, text) = run(one, mutation).map_err(|e| format!("`timeout` and the test: {e}"))?;
     let failed = text.contains(&format!("test {} ... FAILED", one.test));
@@ -79,7 +79,7 @@ fn check_caught(one: &Judged) -> Result<(), String> {
     Err(format!("`{}` did not fail with `{}` (exit code {code:?}):\n{text}", one.test, one.words))
 }
 
-fn run(one: &Judged, mutation: &Mutation) -> io::Result<(Option<i32>, String)> {
+fn run(one: &MutationCase, mutation: &Mutation) -> io::Result<(Option<i32>, String)> {
     // A file and not a pipe: what a broken rule leaves running would keep a pipe open.
     let mut said = tempfile::tempfile()?;
     let status = Command::new("timeout")

@@ -7,7 +7,7 @@
 //! 2. `cargo sim mutations --find 3000 NAME` looks for a seed that finds it: write that into the simulator's
 //!    `tests/mutations.txt`. One that is `rare` there is only found by such a search: repeat it before a release. A change
 //!    of the cores moves what happens in every seed; without a name the command prints the file anew.
-//! 3. Where the simulator does not reach, add a line to `judged.rs`, with its test and the words with which that fails.
+//! 3. Where the simulator does not reach, add a line to `test_cases.rs`, with its test and the words with which that fails.
 //! 4. Add a row to the simulator's `tests/clauses.txt`.
 
 /// A way to break the rules on purpose.

@@ -5,7 +5,7 @@
 
 use grayfin_agent_core::{
     EntryBody, HostLock, LedgerEntry, State, entries, fold,
-    host_sequence::{ActionOutcome, PrecheckResult, StepFailure, Success},
+    host_sequence::{ActionOutcome, PrecheckResult, StepFailure, StepSuccess},
 };
 use grayfin_types::{
     Code, Generation, HostId, LedgerId, OrderNumber,
@@ -14,7 +14,7 @@ use grayfin_types::{
 
 use crate::{
     canary::Writer,
-    deaths::Side,
+    crash_points::Side,
     facts::ProbeFault,
     message::{FromHost, SimEvent},
     world::World,
@@ -151,7 +151,7 @@ pub struct HostAgent {
     /// The last outcome of this life.
     pub outcome: Option<ActionOutcome>,
     /// The same for staging.
-    pub staged: Option<(OrderNumber, Result<Success, StepFailure>)>,
+    pub staged: Option<(OrderNumber, Result<StepSuccess, StepFailure>)>,
     pub call: Option<Call>,
     /// Requests for a permit so far.
     pub requests: u64,
@@ -422,7 +422,7 @@ impl World {
         let Some(call) = self.agents[h].call.take() else { return };
         let step = call.step;
         let failed = |(code, message)| StepFailure { step, code, message };
-        let success = Success { seen: "done".to_owned(), took_ms: 1 };
+        let success = StepSuccess { seen: "done".to_owned(), took_ms: 1 };
         let agent = &mut self.agents[h];
         match call.what {
             CallKind::Check => {

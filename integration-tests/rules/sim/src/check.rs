@@ -7,7 +7,7 @@ use grayfin_agent_core::{
 };
 use grayfin_types::{Code, Token, step::Step};
 
-use crate::{cluster::Tree, world::World};
+use crate::{cluster::InstalledSoftware, world::World};
 
 /// Looks are this far apart at most, with their way to the coordinator, when nothing is wrong: a bad
 /// state that lasts longer must have been seen.
@@ -99,9 +99,9 @@ impl World {
             }
             Task::Close => {
                 // A lock that was broken may be closed while a later one is open: that one goes on.
-                let whole = before
-                    .filter(|b| b.token == token)
-                    .is_none_or(|b| !b.is_disturbed() || self.cluster.hosts[h].tree != Tree::Half);
+                let whole = before.filter(|b| b.token == token).is_none_or(|b| {
+                    !b.is_disturbed() || self.cluster.hosts[h].tree != InstalledSoftware::Half
+                });
                 self.truth.expect("S3", whole, || {
                     format!("token {token} is closed and the host is half-way")
                 });
@@ -185,7 +185,7 @@ impl World {
                 self.check_sequence_end(h, state);
             }
             Event::Failed { code: Code::Aborted, step, .. } => {
-                self.check_no_late_reversal(before, *step)
+                self.check_no_late_reversal(before, *step);
             }
             Event::HostRestarted { .. } => self.tally.record("host restarted under a lock"),
             Event::Started { .. }
@@ -278,7 +278,8 @@ impl World {
     /// Checks what must hold after every event.
     pub(crate) fn check_invariants(&mut self) {
         for h in 0..self.agents.len() {
-            let whole = self.cluster.all_up(h) && self.cluster.hosts[h].tree != Tree::Half;
+            let whole =
+                self.cluster.all_up(h) && self.cluster.hosts[h].tree != InstalledSoftware::Half;
             let truth = &mut self.truth.hosts[h];
             if truth.untold && whole && self.agents[h].state.lock.is_none() {
                 // No one alive knows of its lock, and nothing is left of it.
@@ -291,7 +292,8 @@ impl World {
             format!("hosts {disturbed:?} are disturbed at once")
         });
         for h in 0..self.agents.len() {
-            let half = self.cluster.hosts[h].tree == Tree::Half && self.cluster.any_running(h);
+            let half = self.cluster.hosts[h].tree == InstalledSoftware::Half
+                && self.cluster.any_running(h);
             self.truth.expect("S6", !half, || format!("host {h} runs while it is replaced"));
             let up = self.cluster.all_up(h);
             let truth = &mut self.truth.hosts[h];

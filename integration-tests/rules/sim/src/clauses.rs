@@ -11,7 +11,8 @@ use grayfin_types::{
 };
 
 use crate::{
-    check::SEEN_MS, cluster::Tree, facts::ProbeFault, operator::policy, site::Starts, world::World,
+    check::SEEN_MS, cluster::InstalledSoftware, facts::ProbeFault, operator::policy,
+    site::Startability, world::World,
 };
 
 /// Gates that no operator can set aside (S9).
@@ -74,7 +75,7 @@ impl World {
     /// refused by the new ones, and an operator has it upgraded as it is.
     fn is_excused(&self, h: usize) -> bool {
         let host = &self.cluster.hosts[h];
-        let refused = host.starts == Starts::OnlyNew && host.tree == Tree::Old;
+        let refused = host.starts == Startability::OnlyNew && host.tree == InstalledSoftware::Old;
         refused || self.cluster.hosts.iter().any(|host| host.dead)
     }
 

@@ -8,7 +8,7 @@ use grayfin_types::{
     ClusterId, DdbVersion, HostId, NodeAlias, Token, host::NodeSpec, ids::NodeRole,
 };
 
-use crate::{facts::FACTOR, lists::Kept, rng::Rng, site::Starts};
+use crate::{chunk_baseline::StoredBaseline, facts::FACTOR, rng::Rng, site::Startability};
 
 /// What hosts run before.
 pub const OLD: &str = "2.00.8.10";
@@ -19,7 +19,7 @@ const ELECTION_MS: u64 = 250;
 
 /// The software on a host's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tree {
+pub enum InstalledSoftware {
     /// The version before.
     Old,
     /// Some files of this, some of that: nothing may run.
@@ -80,7 +80,7 @@ pub struct Host {
     /// Grows with each start of the machine.
     pub boot: u64,
     /// The software on disk.
-    pub tree: Tree,
+    pub tree: InstalledSoftware,
     /// The new version has run here and rewritten the metadata.
     pub rewritten: bool,
     /// Nothing of the installation can be started (S6).
@@ -106,9 +106,9 @@ pub struct Host {
     /// A helper process of a dead host agent goes on with the copy until then.
     pub helper_until: Option<u64>,
     /// What becomes of a start.
-    pub starts: Starts,
+    pub starts: Startability,
     /// The chunks that had too few replicas before a rollout, if its host agent has listed them.
-    pub list: Option<Kept>,
+    pub list: Option<StoredBaseline>,
 }
 
 impl Host {
@@ -156,10 +156,10 @@ pub struct Cluster {
 
 /// The effect of a node's start on the ground truth, for the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CameUp {
+pub struct NodeStart {
     pub node: usize,
     /// The software that it started from.
-    pub tree: Tree,
+    pub tree: InstalledSoftware,
     /// The metadata had been rewritten by the new version before.
     pub rewritten: bool,
     pub interlock: bool,
@@ -308,7 +308,7 @@ impl Cluster {
     }
 
     /// What happens by itself. Returns which nodes came up.
-    pub fn tick(&mut self, now_ms: u64) -> Vec<CameUp> {
+    pub fn tick(&mut self, now_ms: u64) -> Vec<NodeStart> {
         let mut came = Vec::new();
         for node in 0..self.nodes.len() {
             if self.nodes[node].stopping_at.is_some_and(|at| at <= now_ms) {
@@ -327,7 +327,7 @@ impl Cluster {
         came
     }
 
-    fn come_up(&mut self, node: usize, now_ms: u64) -> Option<CameUp> {
+    fn come_up(&mut self, node: usize, now_ms: u64) -> Option<NodeStart> {
         let host = self.nodes[node].host;
         let machine = &mut self.hosts[host];
         let one = &mut self.nodes[node];
@@ -342,7 +342,7 @@ impl Cluster {
             one.dud_starts -= 1;
             return None;
         }
-        let seen = CameUp {
+        let seen = NodeStart {
             node,
             tree: machine.tree,
             rewritten: machine.rewritten,
@@ -352,8 +352,8 @@ impl Cluster {
         one.ticks += 1;
         one.since_ms = now_ms;
         one.stopping_at = None;
-        one.version = parse_version(if machine.tree == Tree::New { NEW } else { OLD });
-        machine.rewritten |= machine.tree == Tree::New;
+        one.version = parse_version(if machine.tree == InstalledSoftware::New { NEW } else { OLD });
+        machine.rewritten |= machine.tree == InstalledSoftware::New;
         machine.ran_ms = now_ms;
         if one.spec.role == NodeRole::DataNode {
             machine.scratch = false;
@@ -472,7 +472,7 @@ fn machine(number: usize, units_on: bool) -> Host {
         on: true,
         dead: false,
         boot: 1,
-        tree: Tree::Old,
+        tree: InstalledSoftware::Old,
         rewritten: false,
         interlock: false,
         units_on,
@@ -485,7 +485,7 @@ fn machine(number: usize, units_on: bool) -> Host {
         forgets_memory: false,
         scratch: false,
         helper_until: None,
-        starts: Starts::Well,
+        starts: Startability::Well,
         list: None,
     }
 }

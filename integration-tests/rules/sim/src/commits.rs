@@ -15,24 +15,30 @@ use crate::{
 
 /// The state before a commit.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Before {
+pub(crate) struct PreCommit {
     lock: Option<(Token, HostId, LockStage)>,
     state: Option<RolloutState>,
 }
 
 impl World {
-    pub(crate) fn snapshot_pre_commit(&self, g: usize, _: &Cmd) -> Before {
+    pub(crate) fn snapshot_pre_commit(&self, g: usize, _: &Cmd) -> PreCommit {
         let state = &self.groups[g].state;
         let active = state.active_rollout(&self.cluster.id);
         let lock = state.locks.get(&self.cluster.id);
-        Before {
+        PreCommit {
             lock: lock.map(|h| (h.token, h.host.clone(), h.stage)),
             state: active.map(|r| r.state),
         }
     }
 
     /// Checks what a group just committed.
-    pub(crate) fn check_commit(&mut self, g: usize, before: &Before, cmd: &Cmd, answer: &Response) {
+    pub(crate) fn check_commit(
+        &mut self,
+        g: usize,
+        before: &PreCommit,
+        cmd: &Cmd,
+        answer: &Response,
+    ) {
         let state = &self.groups[g].state;
         let now = state.locks.get(&self.cluster.id).map(|h| (h.token, h.host.clone(), h.stage));
         if let Some((token, host, stage)) = &before.lock
@@ -123,7 +129,7 @@ impl World {
         });
     }
 
-    fn check_grant(&mut self, g: usize, before: &Before, host: &HostId, token: Token) {
+    fn check_grant(&mut self, g: usize, before: &PreCommit, host: &HostId, token: Token) {
         let Some(h) = self.host_index(host) else { return };
         let staged = self.cluster.hosts[h].staged || self.is_turn(g);
         self.truth.expect("S5", staged, || format!("`{host}` is held and has no package"));

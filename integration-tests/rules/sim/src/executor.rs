@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::{
     agent::{Call, CallKind, StepFault},
-    cluster::{Backup, Tree},
+    cluster::{Backup, InstalledSoftware},
     facts::{ProbeFault, guard},
     world::World,
 };
@@ -134,8 +134,8 @@ impl World {
             (Effect::StopsDataNodes, false) => !self.is_running(h, |role| self.stops_early(role)),
             (Effect::StopsControllers, false) => !self.cluster.any_running(h),
             (Effect::BacksUp, false) => host.interlock && self.has_backup(h),
-            (Effect::ReplacesSoftware, false) => host.tree == Tree::New,
-            (Effect::ReplacesSoftware, true) => host.tree == Tree::Old,
+            (Effect::ReplacesSoftware, false) => host.tree == InstalledSoftware::New,
+            (Effect::ReplacesSoftware, true) => host.tree == InstalledSoftware::Old,
             (Effect::StartsNodes, _) => self.cluster.all_up(h),
             (Effect::StopsDataNodes | Effect::StopsControllers, true) => false,
         }
@@ -216,9 +216,9 @@ impl World {
                         },
                     ));
                 }
-                host.tree == Tree::New
+                host.tree == InstalledSoftware::New
             }
-            Effect::StartsNodes => host.tree == Tree::New && self.cluster.all_up(h),
+            Effect::StartsNodes => host.tree == InstalledSoftware::New && self.cluster.all_up(h),
         };
         Ok(if done { PrecheckResult::AlreadyDone } else { PrecheckResult::Ready })
     }
@@ -295,10 +295,10 @@ impl World {
         }
         self.check_swap(h);
         if call.at == 1 {
-            self.cluster.hosts[h].tree = Tree::Half;
+            self.cluster.hosts[h].tree = InstalledSoftware::Half;
             return Flow::Wait(self.dice.between(10, 60));
         }
-        self.cluster.hosts[h].tree = Tree::New;
+        self.cluster.hosts[h].tree = InstalledSoftware::New;
         FINE
     }
 
@@ -397,11 +397,11 @@ impl World {
                     return fail(Code::UndoImpossible, "the metadata was rewritten");
                 }
                 self.check_undo(h);
-                if call.at == 1 && self.cluster.hosts[h].tree != Tree::Old {
-                    self.cluster.hosts[h].tree = Tree::Half;
+                if call.at == 1 && self.cluster.hosts[h].tree != InstalledSoftware::Old {
+                    self.cluster.hosts[h].tree = InstalledSoftware::Half;
                     return Flow::Wait(20);
                 }
-                self.cluster.hosts[h].tree = Tree::Old;
+                self.cluster.hosts[h].tree = InstalledSoftware::Old;
                 FINE
             }
             Effect::BacksUp => {

@@ -16,7 +16,7 @@ use grayfin_types::{
     reason::Observed,
 };
 
-use crate::cluster::{Cluster, NEW, Node, OLD, Tree, parse_version};
+use crate::cluster::{Cluster, InstalledSoftware, NEW, Node, OLD, parse_version};
 
 /// Copies of each chunk.
 pub const FACTOR: u32 = 2;
@@ -123,8 +123,8 @@ fn is_recovering(cluster: &Cluster, chunk: &crate::cluster::Chunk) -> bool {
 }
 
 fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
-    type Key = (&'static str, Vec<NodeAlias>, Vec<NodeAlias>);
-    let mut groups: BTreeMap<Key, (u64, String)> = BTreeMap::new();
+    type PlacementKey = (&'static str, Vec<NodeAlias>, Vec<NodeAlias>);
+    let mut groups: BTreeMap<PlacementKey, (u64, String)> = BTreeMap::new();
     let mut unsettled = Vec::new();
     for chunk in &cluster.chunks {
         let alias = |(n, _): &&(usize, u64)| cluster.nodes[*n].spec.alias.clone();
@@ -179,9 +179,9 @@ fn chunk_facts(cluster: &Cluster) -> ChunkFacts {
 pub fn host_facts(cluster: &Cluster, host: usize, standing: AgentStatus, look: u64) -> HostFacts {
     let machine = &cluster.hosts[host];
     let installed = match machine.tree {
-        Tree::Old => Observed::Known(parse_version(OLD)),
-        Tree::New => Observed::Known(parse_version(NEW)),
-        Tree::Half => Observed::Unknown("the installation is half-way".to_owned()),
+        InstalledSoftware::Old => Observed::Known(parse_version(OLD)),
+        InstalledSoftware::New => Observed::Known(parse_version(NEW)),
+        InstalledSoftware::Half => Observed::Unknown("the installation is half-way".to_owned()),
     };
     let volume = |purpose: &str| VolumeFacts {
         path: format!("/{purpose}"),

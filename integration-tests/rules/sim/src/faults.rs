@@ -27,18 +27,18 @@ use grayfin_types::{ids::NodeRole, step::Step};
 
 use crate::{
     agent::StepFault,
-    cluster::{NEW, OLD, Tree, parse_version},
-    deaths::{Count, CrashPoint},
+    cluster::{InstalledSoftware, NEW, OLD, parse_version},
+    crash_points::{Counter, CrashPoint},
     facts::ProbeFault,
     late::LATE_FROM,
-    membership::Before,
+    membership::PreChangeState,
     message::SimEvent,
     rng::Rng,
     world::World,
 };
 
 /// Where a process dies: `(writes to go, before the write)`.
-type Death = Option<(u64, bool)>;
+type CrashCountdown = Option<(u64, bool)>;
 
 /// Makes another stream of chance of the same seed.
 const SIDE: u64 = 0x05ea_f00d;
@@ -82,8 +82,8 @@ pub struct Chaos {
     lossy_until: u64,
     doubling_until: u64,
     skew: Vec<i64>,
-    deaths: Vec<Death>,
-    commit_death: Death,
+    deaths: Vec<CrashCountdown>,
+    commit_death: CrashCountdown,
     thawed: Vec<Option<u64>>,
     /// A backup of the coordinators' state that was taken.
     pub(crate) backup: Option<(State, u64)>,
@@ -107,7 +107,7 @@ pub struct Chaos {
     /// Neither of these happens.
     pub(crate) as_before: bool,
     /// What the coordinators knew before the first of those.
-    pub(crate) before: Option<Before>,
+    pub(crate) before: Option<PreChangeState>,
 }
 
 impl Chaos {
@@ -198,7 +198,7 @@ impl World {
 
     pub(crate) fn dies_at_write(&mut self, h: usize) -> Option<CrashPoint> {
         let drawn = count_down(&mut self.chaos.deaths[h]);
-        drawn.map(CrashPoint::from_seed_draw).or_else(|| self.planned_crash(Count::Writes))
+        drawn.map(CrashPoint::from_seed_draw).or_else(|| self.planned_crash(Counter::Writes))
     }
 
     pub(crate) fn dies_at_commit(&mut self) -> Option<bool> {
@@ -453,7 +453,7 @@ impl World {
     /// A node of a host that is up again answers with the old version.
     fn fault_version(&mut self) {
         let up = |h: &usize| {
-            self.cluster.hosts[*h].tree == Tree::New
+            self.cluster.hosts[*h].tree == InstalledSoftware::New
                 && self.truth.hosts[*h].disturbed.is_some()
                 && self.cluster.all_up(*h)
         };
@@ -494,14 +494,14 @@ impl World {
         for node in &mut self.cluster.nodes {
             node.deaf = false;
             node.dud_starts = 0;
-            if node.up && self.cluster.hosts[node.host].tree == Tree::New {
+            if node.up && self.cluster.hosts[node.host].tree == InstalledSoftware::New {
                 node.version = parse_version(NEW);
             }
         }
     }
 }
 
-fn count_down(death: &mut Death) -> Option<bool> {
+fn count_down(death: &mut CrashCountdown) -> Option<bool> {
     let (left, before) = (*death)?;
     if left > 0 {
         *death = Some((left - 1, before));

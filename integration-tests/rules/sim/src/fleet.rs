@@ -16,7 +16,7 @@ use grayfin_types::{ClusterId, HostId};
 use crate::{
     campaign::CampaignRequests,
     cluster::Cluster,
-    deaths::Crashes,
+    crash_points::CrashPlan,
     rng::Rng,
     run::{LIVENESS_MS, Outcome, describe_stall},
     tally::Tally,
@@ -41,7 +41,7 @@ const HOSTS: [usize; 3] = [3, 4, 5];
 
 /// A cluster's relation to the others of its fleet.
 #[derive(Debug)]
-pub struct Among {
+pub struct FleetMembership {
     /// All of them. The first one's operator looks after the fleet as a whole.
     pub clusters: Vec<ClusterId>,
     /// How many hosts they have together.
@@ -103,7 +103,7 @@ impl Fleet {
             if wishes.campaign {
                 world.settings.use_default_recovery(world.site.crowded);
             }
-            world.fleet = Some(Among {
+            world.fleet = Some(FleetMembership {
                 clusters: clusters.clone(),
                 hosts,
                 wishes: wishes.clone(),
@@ -217,7 +217,7 @@ impl Fleet {
             tally: Tally::default(),
             virtual_ms: last.now_ms,
             happenings: 0,
-            deaths: Crashes::default(),
+            deaths: CrashPlan::default(),
             trace: last.trace.take().unwrap_or_default(),
         };
         for mut world in self.worlds {

@@ -1,4 +1,4 @@
-//! The faults injected at a planned crash point ([`crate::deaths`]). Seeds draw each of them as well; here one is tied
+//! The faults injected at a planned crash point ([`crate::crash_points`]). Seeds draw each of them as well; here one is tied
 //! to a single write, commit or moment.
 
 use std::{fmt, str::FromStr};
@@ -11,7 +11,7 @@ use grayfin_types::step::Step;
 
 use crate::{
     agent::CallKind,
-    deaths::{Count, CrashPoint, Side},
+    crash_points::{Counter, CrashPoint, Side},
     world::World,
 };
 
@@ -97,7 +97,7 @@ impl World {
             return false;
         }
         self.deaths.within.push((what, step));
-        let Some(place) = self.planned_crash(Count::Moments) else { return false };
+        let Some(place) = self.planned_crash(Counter::Moments) else { return false };
         self.inject_at_agent(h, place);
         true
     }

@@ -10,7 +10,7 @@ pub const LATE_FROM: u64 = 1_100_000_000_000;
 
 /// An effect that arrives late.
 #[derive(Debug, Clone)]
-pub enum Coming {
+pub enum DelayedEffect {
     /// A controller carries a call out, if it is still the same process.
     Call {
         /// The controller, by its place in the cluster.
@@ -42,7 +42,7 @@ impl World {
         let thaws = self.thaws_in(host);
         if thaws > 0 {
             let life = self.agents[host].life;
-            self.schedule(thaws, SimEvent::Late(Coming::Down { host, life, token, nodes }));
+            self.schedule(thaws, SimEvent::Late(DelayedEffect::Down { host, life, token, nodes }));
             return;
         }
         self.check_down(host, token, &nodes);
@@ -58,16 +58,16 @@ impl World {
         }
     }
 
-    pub(crate) fn apply_delayed(&mut self, what: Coming) {
+    pub(crate) fn apply_delayed(&mut self, what: DelayedEffect) {
         match what {
-            Coming::Call { node, ticks, effect, undo } => {
+            DelayedEffect::Call { node, ticks, effect, undo } => {
                 let one = &self.cluster.nodes[node];
                 if one.up && one.ticks == ticks {
                     self.tally.record("controller carried out a call that nobody waited for");
                     self.apply_call(node, effect, undo);
                 }
             }
-            Coming::Down { host, life, token, nodes } => {
+            DelayedEffect::Down { host, life, token, nodes } => {
                 if self.is_alive(host, life) {
                     self.tally.record("host agent stood still between its intent and the act");
                     self.go_down(host, token, nodes);

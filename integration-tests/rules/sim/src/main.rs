@@ -4,8 +4,8 @@ use std::{io::Write, ops::Range, process::ExitCode, time::Instant};
 
 use clap::{Parser, Subcommand};
 use grayfin_sim::{
-    deaths::{CrashPoint, SCENARIOS, Scenario, Share, explore},
-    fixed, mutations,
+    crash_points::{CrashPoint, SCENARIOS, Sampling, Scenario, explore},
+    fixed_seeds, mutations,
     run::{Outcome, replay_command, run, seed_ranges},
     tally::Tally,
 };
@@ -101,7 +101,7 @@ fn main() -> anyhow::Result<ExitCode> {
             Ok(if missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
         }
         Command::Telling => {
-            write!(out, "{}", fixed::covering_seeds()?)?;
+            write!(out, "{}", fixed_seeds::covering_seeds()?)?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Deaths { scenario, first, second, at, mutation } => {
@@ -110,7 +110,7 @@ fn main() -> anyhow::Result<ExitCode> {
             if let Some(scenario) = scenario.filter(|_| !at.is_empty()) {
                 return print(&mut out, &scenario.replay(&at, mutation), mutation);
             }
-            explore_crashes(&mut out, scenario, Share { first, second }, mutation)
+            explore_crashes(&mut out, scenario, Sampling { first, second }, mutation)
         }
         Command::Run { seeds, from, seed, mutation, failures, pairs } => {
             let mutation = mutation.map(|name| mutations::find(&name)).transpose()?;
@@ -131,7 +131,7 @@ fn main() -> anyhow::Result<ExitCode> {
 fn explore_crashes(
     out: &mut impl Write,
     scenario: Option<Scenario>,
-    share: Share,
+    share: Sampling,
     mutation: Option<&'static str>,
 ) -> anyhow::Result<ExitCode> {
     let mut broken = 0;

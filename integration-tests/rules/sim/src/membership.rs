@@ -22,7 +22,7 @@ const COORDINATORS_MAX: usize = 5;
 
 /// The coordinators' state before the group changed, as a copy of their directories holds it.
 #[derive(Debug, Clone)]
-pub struct Before {
+pub struct PreChangeState {
     state: State,
     membership: u64,
     /// How many voted then.
@@ -57,7 +57,7 @@ impl World {
 
     fn request_group_change(&mut self, what: GroupAction, r: usize) -> bool {
         let group = &self.groups[0];
-        let before = Before {
+        let before = PreChangeState {
             state: group.state.clone(),
             membership: group.membership,
             voters: group.members().count(),

@@ -10,7 +10,7 @@ use grayfin_types::{
     temporary_settings::TemporarySettings,
 };
 
-use crate::late::Coming;
+use crate::late::DelayedEffect;
 
 /// From a coordinator to a host agent.
 #[derive(Debug, Clone)]
@@ -132,7 +132,7 @@ pub enum SimEvent {
         life: u64,
     },
     /// Something comes late.
-    Late(Coming),
+    Late(DelayedEffect),
     /// Something goes wrong.
     Fault,
     /// The coordinators' group changes.

@@ -64,13 +64,13 @@ const MAIN: usize = 13;
 
 /// The pairs seen so far.
 #[derive(Debug, Clone, Default)]
-pub struct Pairs {
+pub struct FaultPairs {
     /// Kinds in the rollout that runs; none while none runs.
     now: Option<Vec<usize>>,
     met: BTreeMap<(usize, usize), u64>,
 }
 
-impl Pairs {
+impl FaultPairs {
     /// Something happened; it may be a fault.
     pub(crate) fn record(&mut self, what: &str) {
         let Some(now) = &mut self.now else { return };
@@ -121,7 +121,7 @@ impl Pairs {
 }
 
 /// A triangle: each kind with those above it.
-impl fmt::Display for Pairs {
+impl fmt::Display for FaultPairs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "rollouts in which two kinds of faults met:")?;
         write!(f, "{:34}", "")?;

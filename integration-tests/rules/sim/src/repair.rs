@@ -8,7 +8,7 @@ use grayfin_coordinator_core::{
 };
 use grayfin_types::{Code, HostId, RolloutId, Token, host_sequence::SequenceState, step::Step};
 
-use crate::{agent::LedgerTrust, cluster::Tree, site::Starts, world::World};
+use crate::{agent::LedgerTrust, cluster::InstalledSoftware, site::Startability, world::World};
 
 impl World {
     /// People start what they stopped, attest what is dead, readmit what has a stale ledger.
@@ -71,10 +71,12 @@ impl World {
         if forgot && host.interlock {
             host.interlock = false;
             match host.tree {
-                Tree::Half => host.tree = Tree::Old,
+                InstalledSoftware::Half => host.tree = InstalledSoftware::Old,
                 // Whoever opens it sees which software it is that starts then.
-                Tree::New => drop(self.truth.hosts[h].first_start.get_or_insert(Token(0))),
-                Tree::Old => {}
+                InstalledSoftware::New => {
+                    self.truth.hosts[h].first_start.get_or_insert(Token(0));
+                }
+                InstalledSoftware::Old => {}
             }
             self.tally.record("interlock that an old ledger forgot removed by a person");
         }
@@ -114,10 +116,11 @@ impl World {
         let host = &mut self.cluster.hosts[h];
         host.interlock = false;
         host.units_on = host.units_before;
-        if host.tree == Tree::Half {
-            host.tree = if host.rewritten { Tree::New } else { Tree::Old };
+        if host.tree == InstalledSoftware::Half {
+            host.tree =
+                if host.rewritten { InstalledSoftware::New } else { InstalledSoftware::Old };
         }
-        if host.tree == Tree::New {
+        if host.tree == InstalledSoftware::New {
             self.truth.hosts[h].first_start.get_or_insert(Token(0));
         }
         for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
@@ -194,11 +197,12 @@ impl World {
         host.interlock = false;
         host.units_on = host.units_before;
         host.helper_until = None;
-        if host.tree == Tree::Half {
-            host.tree = if host.rewritten { Tree::New } else { Tree::Old };
+        if host.tree == InstalledSoftware::Half {
+            host.tree =
+                if host.rewritten { InstalledSoftware::New } else { InstalledSoftware::Old };
         }
-        if host.starts == Starts::OnlyNew && host.tree == Tree::Old {
-            host.tree = Tree::New;
+        if host.starts == Startability::OnlyNew && host.tree == InstalledSoftware::Old {
+            host.tree = InstalledSoftware::New;
             self.tally.record("new version installed by hand where the old one cannot start");
         }
         if !self.cluster.all_up(h) {
@@ -209,7 +213,7 @@ impl World {
             }
             for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
                 // A person may start the new version: that it is proven is the point.
-                if self.cluster.hosts[h].tree == Tree::New {
+                if self.cluster.hosts[h].tree == InstalledSoftware::New {
                     self.truth.hosts[h].first_start.get_or_insert(Token(0));
                 }
                 self.cluster.start(node, self.now_ms + 20);

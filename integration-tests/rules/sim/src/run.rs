@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    deaths::Crashes,
+    crash_points::CrashPlan,
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
     fleet::{FLEETS_FROM, Fleet},
@@ -37,7 +37,7 @@ pub struct Outcome {
     /// How many happenings the run had.
     pub happenings: u64,
     /// Deaths that were planned, and what was counted for them.
-    pub deaths: Crashes,
+    pub deaths: CrashPlan,
     /// What happened, if it was asked for.
     pub trace: Vec<String>,
 }
@@ -114,7 +114,7 @@ fn with_mutation(
             tally: Tally::default(),
             virtual_ms: 0,
             happenings: 0,
-            deaths: Crashes::default(),
+            deaths: CrashPlan::default(),
             trace: Vec::new(),
         }
     })

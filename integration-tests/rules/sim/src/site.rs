@@ -7,7 +7,7 @@
 use grayfin_agent_core::HostLock;
 use grayfin_types::{Code, Token, host::Problem, plan::RecoveryPolicy};
 
-use crate::{cluster::Tree, rng::Rng, world::World};
+use crate::{cluster::InstalledSoftware, rng::Rng, world::World};
 
 /// The first seed of a range that is played apart: see [`crate::run::seed_ranges`].
 pub const SITES_FROM: u64 = 10_000_000_000_000;
@@ -20,7 +20,7 @@ const PROVEN_MS: u64 = 100;
 
 /// Whether a machine's nodes come up when they are started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Starts {
+pub enum Startability {
     /// They do.
     Well,
     /// They do not until somebody mends it, and nobody sees that while they run.
@@ -32,20 +32,20 @@ pub enum Starts {
     OnlyNew,
 }
 
-impl Starts {
+impl Startability {
     /// Tells whether nodes come up from this software.
-    pub fn allows(self, tree: Tree) -> bool {
+    pub fn allows(self, tree: InstalledSoftware) -> bool {
         match self {
             Self::Well => true,
             Self::Never { .. } => false,
-            Self::OnlyNew => tree == Tree::New,
+            Self::OnlyNew => tree == InstalledSoftware::New,
         }
     }
 }
 
 /// What is to go wrong at the site.
 #[derive(Debug)]
-pub struct Site {
+pub struct SiteFaults {
     dice: Rng,
     there: bool,
     /// The other hosts have no room for copies of one that stays away, and DolphinDB would make some.
@@ -62,7 +62,7 @@ pub struct Site {
     saved: Option<(usize, Option<Token>)>,
 }
 
-impl Site {
+impl SiteFaults {
     /// Draws what will be.
     pub fn new(seed: u64) -> Self {
         let mut dice = Rng::new(seed ^ SIDE);
@@ -87,11 +87,11 @@ impl World {
         let unfit = self.site.unfit.filter(|(_, at_ms)| self.now_ms >= *at_ms);
         if let Some((h, _)) = unfit.filter(|(h, _)| calm(self, *h)) {
             self.site.unfit = None;
-            self.cluster.hosts[h].starts = Starts::Never { since_ms: self.now_ms };
+            self.cluster.hosts[h].starts = Startability::Never { since_ms: self.now_ms };
             self.log_trace(|w| format!("FAULT {} could not start again", w.agents[h].id));
             self.tally.record("host that could not start again");
         }
-        let old = |h: &usize| self.cluster.hosts[*h].tree == Tree::Old;
+        let old = |h: &usize| self.cluster.hosts[*h].tree == InstalledSoftware::Old;
         let old: Vec<usize> = (0..self.agents.len()).filter(old).collect();
         let between = self.truth.hosts.iter().all(|host| host.disturbed.is_none());
         let Some(h) = old.first().copied().filter(|h| between && calm(self, *h)) else { return };
@@ -103,7 +103,7 @@ impl World {
         }
         if self.site.dies && old.len() == 1 {
             self.site.dies = false;
-            self.cluster.hosts[h].starts = Starts::OnlyNew;
+            self.cluster.hosts[h].starts = Startability::OnlyNew;
             for node in self.cluster.nodes_of(h).collect::<Vec<_>>() {
                 self.cluster.mark_exited(node, self.now_ms);
             }
@@ -118,8 +118,8 @@ impl World {
     pub(crate) fn clear_site_faults(&mut self) {
         self.site.saved = None;
         for host in &mut self.cluster.hosts {
-            if matches!(host.starts, Starts::Never { .. }) {
-                host.starts = Starts::Well;
+            if matches!(host.starts, Startability::Never { .. }) {
+                host.starts = Startability::Well;
             }
         }
     }
@@ -141,7 +141,7 @@ impl World {
             return Ok(());
         }
         let unproven = grayfin_types::rule::mutant_active("next-start-proven");
-        if matches!(self.cluster.hosts[h].starts, Starts::Never { .. }) && !unproven {
+        if matches!(self.cluster.hosts[h].starts, Startability::Never { .. }) && !unproven {
             self.tally.record("guard spared a host that could not start again");
             return Err((Code::MayNotRestart, "a node could not start again".to_owned()));
         }
@@ -160,13 +160,13 @@ impl World {
     pub(crate) fn start_problems(&self, h: usize) -> Vec<Problem> {
         let detail = "it could not start again".to_owned();
         let problem = Problem { code: Code::MayNotRestart, subject: "a node".to_owned(), detail };
-        let never = matches!(self.cluster.hosts[h].starts, Starts::Never { .. });
+        let never = matches!(self.cluster.hosts[h].starts, Startability::Never { .. });
         never.then_some(problem).into_iter().collect()
     }
 
     /// S14, when the first node of a host goes down.
     pub(crate) fn check_startable(&mut self, h: usize) {
-        let Starts::Never { since_ms } = self.cluster.hosts[h].starts else { return };
+        let Startability::Never { since_ms } = self.cluster.hosts[h].starts else { return };
         let first = self.truth.hosts[h].disturbed.is_none();
         let known = first && self.now_ms > since_ms + PROVEN_MS && !self.has_thawed(h);
         self.truth.expect("S14", !known, || format!("host {h} goes down and cannot start again"));
@@ -187,7 +187,9 @@ impl World {
     pub(crate) fn dead_host_override(&mut self) -> Option<(String, String)> {
         let dead = |h: usize| {
             let host = &self.cluster.hosts[h];
-            host.starts == Starts::OnlyNew && host.tree == Tree::Old && !self.cluster.all_up(h)
+            host.starts == Startability::OnlyNew
+                && host.tree == InstalledSoftware::Old
+                && !self.cluster.all_up(h)
         };
         let named = |why: &grayfin_types::reason::Reason| {
             why.code == Code::NodeDown && why.remedy.contains("--override nodes-up=REASON")

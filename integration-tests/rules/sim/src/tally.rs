@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::pairs::Pairs;
+use crate::pairs::FaultPairs;
 
 /// What happened in a run, for the tables that are printed.
 #[derive(Debug, Clone, Default)]
 pub struct Tally {
     counts: BTreeMap<&'static str, u64>,
     /// Which kinds of faults met.
-    pub pairs: Pairs,
+    pub pairs: FaultPairs,
 }
 
 impl Tally {

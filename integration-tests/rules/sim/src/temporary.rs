@@ -28,7 +28,7 @@ use grayfin_types::{
 use crate::{
     agent::{LedgerTrust, WriteOutcome},
     check::SEEN_MS,
-    late::Coming,
+    late::DelayedEffect,
     message::SimEvent,
     rng::Rng,
     world::World,
@@ -48,7 +48,7 @@ const AGAIN_MS: u64 = 4_000;
 
 /// What a process of a DolphinDB controller has set; the next one begins with what is configured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Memory {
+struct ControllerSettings {
     ticks: u64,
     interval_s: u64,
     suspended: bool,
@@ -56,7 +56,7 @@ struct Memory {
 
 /// A host agent's call to its controller that is in progress.
 #[derive(Debug)]
-struct Telling {
+struct SettingsCall {
     asked: TemporarySettings,
     process: Option<u64>,
     left: VecDeque<TemporarySetting>,
@@ -64,11 +64,11 @@ struct Telling {
 
 /// What one process of a host agent knows of its controller.
 #[derive(Debug, Default)]
-struct Keeper {
+struct Reconciler {
     life: u64,
     asked: TemporarySettings,
     taken: (u64, Option<u64>),
-    telling: Option<Telling>,
+    telling: Option<SettingsCall>,
     /// It goes on by itself.
     busy: bool,
     problem: Option<String>,
@@ -81,8 +81,8 @@ pub struct Settings {
     site_s: u64,
     suspends: bool,
     pub(crate) dice: Rng,
-    memory: BTreeMap<usize, Memory>,
-    keepers: BTreeMap<usize, Keeper>,
+    memory: BTreeMap<usize, ControllerSettings>,
+    keepers: BTreeMap<usize, Reconciler>,
     /// Since when each controller's process runs.
     up_since: BTreeMap<usize, (u64, u64)>,
     /// Since when something is missing while a host is down.
@@ -139,9 +139,13 @@ impl World {
     }
 
     /// What a controller has set now; none if it does not run.
-    fn current_settings(&self, node: usize) -> Option<Memory> {
+    fn current_settings(&self, node: usize) -> Option<ControllerSettings> {
         let one = self.cluster.nodes.get(node).filter(|one| one.up)?;
-        let own = Memory { ticks: one.ticks, interval_s: self.settings.site_s, suspended: false };
+        let own = ControllerSettings {
+            ticks: one.ticks,
+            interval_s: self.settings.site_s,
+            suspended: false,
+        };
         let memory = self.settings.memory.get(&node).filter(|memory| memory.ticks == one.ticks);
         Some(memory.copied().unwrap_or(own))
     }
@@ -155,13 +159,14 @@ impl World {
 
     /// Whether a controller runs and lacks the settings that a host's downtime needs.
     fn lacks_settings(&self, node: usize) -> bool {
-        let lacks = |it: Memory| it.interval_s > 0 || it.suspended != self.settings.suspends;
+        let lacks =
+            |it: ControllerSettings| it.interval_s > 0 || it.suspended != self.settings.suspends;
         self.current_settings(node).is_some_and(lacks)
     }
 
     /// Names the controllers in which something is not as the site had it.
     pub(crate) fn changed_controllers(&self) -> Vec<String> {
-        let own = |it: Memory| it.interval_s == self.settings.site_s && !it.suspended;
+        let own = |it: ControllerSettings| it.interval_s == self.settings.site_s && !it.suspended;
         let changed = |node: &usize| self.current_settings(*node).is_some_and(|it| !own(it));
         let nodes = self.cluster.controllers().filter(changed);
         nodes.map(|node| self.cluster.nodes[node].spec.alias.to_string()).collect()
@@ -183,11 +188,11 @@ impl World {
         });
     }
 
-    fn reconciler(&mut self, h: usize) -> &mut Keeper {
+    fn reconciler(&mut self, h: usize) -> &mut Reconciler {
         let life = self.agents[h].life;
         let keeper = self.settings.keepers.entry(h).or_default();
         if keeper.life != life {
-            *keeper = Keeper { life, ..Keeper::default() };
+            *keeper = Reconciler { life, ..Reconciler::default() };
         }
         keeper
     }
@@ -286,7 +291,7 @@ impl World {
             return None;
         }
         let left = if process.is_some() { changed.into() } else { VecDeque::new() };
-        self.reconciler(h).telling = Some(Telling { asked, process, left });
+        self.reconciler(h).telling = Some(SettingsCall { asked, process, left });
         Some(self.settings.dice.between(1, 20))
     }
 
@@ -329,7 +334,7 @@ impl World {
         {
             // It stands still with the call, and carries it out when nobody waits for it any more.
             let after = self.settings.dice.between(1, CALL_LIVES_MS);
-            let call = Coming::Call { node, ticks: memory.ticks, effect, undo };
+            let call = DelayedEffect::Call { node, ticks: memory.ticks, effect, undo };
             self.schedule(after, SimEvent::Late(call));
             if self.settings.dice.percent(40) {
                 self.kill_agent(h);

@@ -7,19 +7,19 @@ use grayfin_types::{HostId, host::AgentStatus, ids::NodeRole};
 
 use crate::{
     agent::HostAgent,
-    cluster::{CameUp, Cluster, Tree},
-    deaths::Crashes,
+    cluster::{Cluster, InstalledSoftware, NodeStart},
+    crash_points::CrashPlan,
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
     facts::{ProbeFault, cluster_facts, host_facts},
     faults::Chaos,
-    fleet::Among,
+    fleet::FleetMembership,
     group::Group,
     message::{FromHost, SimEvent},
     operator::Operator,
     rng::Rng,
     service::Service,
-    site::Site,
+    site::SiteFaults,
     tally::Tally,
     temporary::Settings,
     tools::{TOOLS_FROM, Tools},
@@ -54,7 +54,7 @@ pub struct World {
     /// What goes wrong.
     pub chaos: Chaos,
     /// Who dies where, on purpose.
-    pub deaths: Crashes,
+    pub deaths: CrashPlan,
     /// Who steers.
     pub operator: Operator,
     /// What DolphinDB's controllers have set.
@@ -62,7 +62,7 @@ pub struct World {
     /// Who restarts nodes without being asked.
     pub service: Service,
     /// What is wrong at the site.
-    pub site: Site,
+    pub site: SiteFaults,
     /// Other tools that take turns.
     pub tools: Tools,
     /// A service manager spares data nodes when their DolphinDB agent ends: so it goes first.
@@ -70,7 +70,7 @@ pub struct World {
     /// Data nodes go first after all, where no controller would start them again.
     pub vendor_order: bool,
     /// The fleet that the cluster belongs to, if there are others.
-    pub fleet: Option<Among>,
+    pub fleet: Option<FleetMembership>,
     /// What happened, for people.
     pub trace: Option<Vec<String>>,
     /// Happenings so far.
@@ -95,7 +95,7 @@ impl World {
         let coordinators = if dice.percent(50) { 3 } else { 1 };
         // What goes wrong at sites is about upgrades.
         let has_tools = seed >= TOOLS_FROM && place.is_none();
-        let site = Site::new(if has_tools { 0 } else { seed });
+        let site = SiteFaults::new(if has_tools { 0 } else { seed });
         let mut cluster = Cluster::new(hosts, &mut dice);
         cluster.crowded = site.crowded;
         // With three hosts no room for new partitions would be left.
@@ -118,7 +118,7 @@ impl World {
             truth,
             tally: Tally::default(),
             chaos,
-            deaths: Crashes::default(),
+            deaths: CrashPlan::default(),
             operator,
             settings: Settings::new(seed, site.crowded),
             service: Service::new(seed),
@@ -318,8 +318,8 @@ impl World {
         for h in 0..self.cluster.hosts.len() {
             if self.cluster.hosts[h].helper_until.is_some_and(|until| until <= self.now_ms) {
                 self.cluster.hosts[h].helper_until = None;
-                if self.cluster.hosts[h].tree == Tree::Half {
-                    self.cluster.hosts[h].tree = Tree::New;
+                if self.cluster.hosts[h].tree == InstalledSoftware::Half {
+                    self.cluster.hosts[h].tree = InstalledSoftware::New;
                     self.tally.record("helper of a dead host agent changed the installation");
                 }
             }
@@ -369,19 +369,21 @@ impl World {
     }
 
     /// A DolphinDB node came up.
-    fn check_node_start(&mut self, up: CameUp) {
+    fn check_node_start(&mut self, up: NodeStart) {
         let node = &self.cluster.nodes[up.node];
         let (host, alias, role) = (node.host, node.spec.alias.clone(), node.spec.role);
         self.log_trace(|_| format!("{alias} comes up from {:?}", up.tree));
         let first_start = self.truth.hosts[host].first_start;
         let words = || format!("`{alias}` came up from {:?}", up.tree);
-        self.truth.expect("S6", up.tree != Tree::Half && !up.interlock, words);
-        self.truth.expect("S12", up.tree != Tree::Old || !up.rewritten, || {
+        self.truth.expect("S6", up.tree != InstalledSoftware::Half && !up.interlock, words);
+        self.truth.expect("S12", up.tree != InstalledSoftware::Old || !up.rewritten, || {
             format!("`{alias}` started with the old version on metadata of the new one")
         });
-        self.truth.expect("S12", up.tree != Tree::New || first_start.is_some(), || {
-            format!("`{alias}` runs the new version and no first start was recorded")
-        });
+        self.truth.expect(
+            "S12",
+            up.tree != InstalledSoftware::New || first_start.is_some(),
+            || format!("`{alias}` runs the new version and no first start was recorded"),
+        );
         if role == NodeRole::Controller {
             self.tally.record("controller came up");
         }

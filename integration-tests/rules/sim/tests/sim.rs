@@ -11,10 +11,10 @@ use std::{
 };
 
 use grayfin_sim::{
-    deaths::{Scenario, Share, explore},
+    crash_points::{Sampling, Scenario, explore},
     down::VENDOR_ORDER,
     executor::AGENT_FIRST_FROM,
-    fixed,
+    fixed_seeds,
     fleet::FLEETS_FROM,
     injected_faults::InjectedFault,
     late::LATE_FROM,
@@ -80,14 +80,14 @@ fn all_good(seeds: impl Iterator<Item = u64>) -> Tally {
 
 #[test]
 fn no_rule_is_broken_over_the_fixed_seeds_and_everything_interesting_happens() {
-    let (some, others) = fixed::split_seeds();
+    let (some, others) = fixed_seeds::split_seeds();
     let mut tally = all_good(some.into_iter());
-    if !fixed::missing_coverage(&tally).is_empty() {
+    if !fixed_seeds::missing_coverage(&tally).is_empty() {
         let hint = b"`cargo sim telling` names fewer seeds that show everything\n";
         std::io::stdout().write_all(hint).unwrap();
         tally.add(&all_good(others.into_iter()));
     }
-    let never = fixed::missing_coverage(&tally);
+    let never = fixed_seeds::missing_coverage(&tally);
     assert!(never.is_empty(), "these never happened or met over the fixed seeds: {never:?}");
 }
 
@@ -117,7 +117,7 @@ fn seeds_that_failed_once_are_good_now() {
 /// A part of `cargo sim deaths`: some writes and commits, and every step for everything that strikes.
 #[test]
 fn nothing_breaks_when_something_strikes_at_any_write_commit_or_step_and_again_in_the_recovery() {
-    let share = Share { first: 31, second: 60 };
+    let share = Sampling { first: 31, second: 60 };
     let within = |blow: &InjectedFault| !blow.applies_to_commits();
     let every: BTreeSet<(InjectedFault, Step)> = InjectedFault::ALL
         .into_iter()

@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use crate::controller::NodeStatus;
 use crate::ids::{Alias, ChunkId, NodeRole, Tid};
 use crate::meta::{
-    ChunkCommit, ChunkPlace, ClusterConfig, Command, Database, Refused, Table, Users,
+    ApplyError, ChunkCommit, ChunkPlace, ClusterConfig, Command, Database, Table, Users,
 };
 use crate::raft::Index;
 
 /// A request to the leading controller.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum LeaderRequest {
     /// I live.
     Heartbeat(Heartbeat),
     /// These chunks are on my disk.
@@ -203,7 +203,7 @@ pub struct Record {
 
 /// A chunk and where it can be read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Readable {
+pub struct ChunkLocation {
     pub place: ChunkPlace,
     /// The version to read.
     pub version: u64,
@@ -280,7 +280,7 @@ pub struct Start {
     pub settings: Vec<(String, String)>,
 }
 
-/// The answer to an [`Ask`] or an [`Order`].
+/// The answer to an [`LeaderRequest`] or an [`Order`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// Done, nothing to say.
@@ -293,7 +293,7 @@ pub enum Answer {
     /// This controller leads, but is not ready yet.
     NotReady,
     /// To a heartbeat.
-    Alive(Box<Alive>),
+    Alive(Box<HeartbeatAck>),
     /// To a report.
     Reported {
         /// Transactions to commit: chunk and transaction.
@@ -303,31 +303,31 @@ pub enum Answer {
         /// Chunks to forget.
         delete: Vec<ChunkId>,
     },
-    /// To [`Ask::Begin`]: go on.
+    /// To [`LeaderRequest::Begin`]: go on.
     Granted(Vec<Grant>),
-    /// To [`Ask::Begin`]: this client's request was already run.
+    /// To [`LeaderRequest::Begin`]: this client's request was already run.
     Duplicate {
         /// Rows it inserted then.
         rows: u64,
     },
-    /// To [`Ask::Begin`]: another transaction has the chunk; try again soon.
+    /// To [`LeaderRequest::Begin`]: another transaction has the chunk; try again soon.
     Busy {
         /// The chunk's path.
         path: String,
     },
-    /// To [`Ask::Commit`]: the transaction is rolled back.
+    /// To [`LeaderRequest::Commit`]: the transaction is rolled back.
     RolledBack,
-    /// To [`Ask::Nodes`].
+    /// To [`LeaderRequest::Nodes`].
     Nodes(Vec<NodeStatus>),
-    /// To [`Ask::Outcome`]: was it committed?
+    /// To [`LeaderRequest::Outcome`]: was it committed?
     Outcome(bool),
-    /// To [`Ask::Databases`].
+    /// To [`LeaderRequest::Databases`].
     Databases(Vec<String>),
-    /// To [`Ask::Database`].
+    /// To [`LeaderRequest::Database`].
     Database(Option<(Database, Vec<Table>)>),
-    /// To [`Ask::Table`].
+    /// To [`LeaderRequest::Table`].
     Table(Option<Box<TableView>>),
-    /// To [`Ask::Change`], when it does not fit.
+    /// To [`LeaderRequest::Change`], when it does not fit.
     Refused(String),
     /// To [`Order::Read`].
     Records {
@@ -338,7 +338,7 @@ pub enum Answer {
         /// Is there more before the version that was asked for?
         more: bool,
     },
-    /// To [`Ask::Recovered`]: copy further, up to this version.
+    /// To [`LeaderRequest::Recovered`]: copy further, up to this version.
     Continue {
         /// The version now.
         version: u64,
@@ -349,7 +349,7 @@ pub enum Answer {
 
 /// The leader's answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Alive {
+pub struct HeartbeatAck {
     /// Please report all chunks, with this ticket.
     pub report: Option<Index>,
     /// Users, if the node's are old.
@@ -363,11 +363,11 @@ pub struct Alive {
 pub struct TableView {
     pub database: Database,
     pub table: Table,
-    pub chunks: Vec<Readable>,
+    pub chunks: Vec<ChunkLocation>,
 }
 
-impl From<Refused> for Answer {
-    fn from(refused: Refused) -> Self {
+impl From<ApplyError> for Answer {
+    fn from(refused: ApplyError) -> Self {
         Self::Refused(refused.to_string())
     }
 }

@@ -7,7 +7,7 @@ mod world;
 use std::collections::{BTreeMap, BTreeSet};
 
 use standin_model::controller::{ChunkState, Input, TaskKind, TaskStatus};
-use standin_model::message::{Answer, Ask};
+use standin_model::message::{Answer, LeaderRequest};
 use standin_model::meta::Command;
 use standin_model::{ChunkId, Rng, Timing};
 use world::World;
@@ -266,11 +266,11 @@ fn dropping_needs_the_nodes_and_frees_the_disks() {
     let drop = Command::DropTable { db: "dfs://d".to_owned(), name: "t".to_owned() };
     world.crash("dn3");
     world.run_for(12_000);
-    let refused = world.ask_now("dn1", Ask::Change(drop.clone()));
+    let refused = world.ask_now("dn1", LeaderRequest::Change(drop.clone()));
     assert!(matches!(&refused, Answer::Failed(t) if t.contains("S01013")), "{refused:?}");
     world.start("dn3");
     world.run_for(5_000);
-    assert_eq!(world.ask_now("dn1", Ask::Change(drop)), Answer::Done);
+    assert_eq!(world.ask_now("dn1", LeaderRequest::Change(drop)), Answer::Done);
     world.run_for(1_000);
     for n in 1..=3 {
         assert_eq!(world.member(&format!("dn{n}")).expect("up").chunks().count(), 0);
@@ -281,13 +281,13 @@ fn dropping_needs_the_nodes_and_frees_the_disks() {
 fn nodes_start_and_stop_through_the_agents() {
     let mut world = ready(10, Timing::default());
     let nodes = vec!["dn2".to_owned()];
-    let stop = Ask::StopNodes { nodes: nodes.clone(), wait: true };
+    let stop = LeaderRequest::StopNodes { nodes: nodes.clone(), wait: true };
     assert_eq!(world.ask_now("dn1", stop), Answer::Done);
     world.run_for(100);
     assert!(!world.is_up("dn2"));
-    let unknown = Ask::StartNodes { nodes: vec!["nobody".to_owned()] };
+    let unknown = LeaderRequest::StartNodes { nodes: vec!["nobody".to_owned()] };
     assert!(matches!(world.ask_now("dn1", unknown), Answer::Failed(_)));
-    assert_eq!(world.ask_now("dn1", Ask::StartNodes { nodes }), Answer::Done);
+    assert_eq!(world.ask_now("dn1", LeaderRequest::StartNodes { nodes }), Answer::Done);
     world.run_until(5_000, "it is ready", |w| w.member("dn2").is_some_and(|m| m.is_ready()));
 }
 
@@ -295,7 +295,7 @@ fn nodes_start_and_stop_through_the_agents() {
 fn the_restart_interval_brings_back_what_crashed_but_not_what_was_stopped() {
     let timing = Timing { restart_ms: Some(10_000), ..Timing::default() };
     let mut world = ready(11, timing);
-    let stop = Ask::StopNodes { nodes: vec!["dn2".to_owned()], wait: true };
+    let stop = LeaderRequest::StopNodes { nodes: vec!["dn2".to_owned()], wait: true };
     assert_eq!(world.ask_now("dn1", stop), Answer::Done);
     world.crash("dn3");
     world.run_for(60_000);

@@ -3,7 +3,7 @@
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use standin_lang::value::{Cell, Table, Type, Value, Vector, cast_cell, format};
-use standin_lang::wire::{self, Limits, Reader};
+use standin_lang::wire::{self, Limits, Recipient};
 
 /// Partition types by their numbers in scripts.
 pub(crate) const VALUE: i64 = 1;
@@ -48,7 +48,7 @@ pub(crate) struct TableSpec {
 
 /// Writes a value as text.
 pub(crate) fn to_hex(value: &Value) -> Result<String, String> {
-    let bytes = wire::encode(value, Reader::Node).map_err(|error| error.to_string())?;
+    let bytes = wire::encode(value, Recipient::Node).map_err(|error| error.to_string())?;
     Ok(HEXLOWER.encode(&bytes))
 }
 
@@ -100,19 +100,19 @@ impl Level {
 }
 
 /// A partition level, parsed for use.
-struct Reading {
+struct ParsedLevel {
     kind: i64,
     scheme: Vector,
 }
 
 /// A scheme over a table's columns, read for use.
 pub(crate) struct Partitioner {
-    levels: Vec<(Reading, usize)>,
+    levels: Vec<(ParsedLevel, usize)>,
 }
 
 /// Where a row goes.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Place {
+pub(crate) enum RowPlacement {
     /// To this partition.
     Key(String),
     /// To a partition of a VALUE level that does not exist yet: the level and the value.
@@ -131,7 +131,7 @@ impl Partitioner {
                 .iter()
                 .position(|(name, _)| name.eq_ignore_ascii_case(column))
                 .ok_or_else(|| format!("the partition column {column} does not exist"))?;
-            levels.push((Reading { kind: level.kind, scheme: level.vector() }, position));
+            levels.push((ParsedLevel { kind: level.kind, scheme: level.vector() }, position));
         }
         if levels.len() != database.levels.len() {
             return Err("the number of partition columns does not fit the scheme".to_owned());
@@ -140,20 +140,20 @@ impl Partitioner {
     }
 
     /// Where a row of a typed table goes.
-    pub(crate) fn place(&self, table: &Table, row: usize) -> Place {
+    pub(crate) fn place(&self, table: &Table, row: usize) -> RowPlacement {
         let mut parts = Vec::new();
         for (number, (level, position)) in self.levels.iter().enumerate() {
             let column = table.columns().get(*position).map(|(_, column)| column);
             let Some((ty, cell)) = column.and_then(|c| Some((c.ty, c.cells.get(row)?))) else {
-                return Place::Outside;
+                return RowPlacement::Outside;
             };
             match level.place(ty, cell) {
-                Place::Key(part) => parts.push(part),
-                Place::New(_, value) => return Place::New(number, value),
-                Place::Outside => return Place::Outside,
+                RowPlacement::Key(part) => parts.push(part),
+                RowPlacement::New(_, value) => return RowPlacement::New(number, value),
+                RowPlacement::Outside => return RowPlacement::Outside,
             }
         }
-        Place::Key(parts.join(LEVELS))
+        RowPlacement::Key(parts.join(LEVELS))
     }
 
     /// The keys of partitions that a script names: by path, or by a value of the first level.
@@ -173,8 +173,8 @@ impl Partitioner {
                     return Err("the stand-in does not model partitions given by level".to_owned());
                 };
                 match level.place(scalar.ty, &scalar.cell) {
-                    Place::Key(key) => Ok(key),
-                    Place::New(..) | Place::Outside => {
+                    RowPlacement::Key(key) => Ok(key),
+                    RowPlacement::New(..) | RowPlacement::Outside => {
                         Err("The partition does not exist.".to_owned())
                     }
                 }
@@ -183,22 +183,22 @@ impl Partitioner {
     }
 }
 
-impl Reading {
-    fn place(&self, ty: Type, cell: &Cell) -> Place {
+impl ParsedLevel {
+    fn place(&self, ty: Type, cell: &Cell) -> RowPlacement {
         match self.kind {
             VALUE => {
                 let Some(value) = cast_cell(ty, cell, self.scheme.ty).filter(|v| !v.is_null())
                 else {
-                    return Place::Outside;
+                    return RowPlacement::Outside;
                 };
                 if self.scheme.cells.contains(&value) {
-                    Place::Key(value_key(self.scheme.ty, &value))
+                    RowPlacement::Key(value_key(self.scheme.ty, &value))
                 } else {
-                    Place::New(0, value)
+                    RowPlacement::New(0, value)
                 }
             }
-            RANGE => self.range(ty, cell).map_or(Place::Outside, Place::Key),
-            _ => self.hash(ty, cell).map_or(Place::Outside, Place::Key),
+            RANGE => self.range(ty, cell).map_or(RowPlacement::Outside, RowPlacement::Key),
+            _ => self.hash(ty, cell).map_or(RowPlacement::Outside, RowPlacement::Key),
         }
     }
 
@@ -277,11 +277,11 @@ mod tests {
         let partitioner = Partitioner::new(&spec(levels), &table_spec()).unwrap();
         let day = 86_400_000;
         let place = |ms, id| partitioner.place(&rows(ms, id), 0);
-        assert_eq!(place(19_358 * day + 5, 50), Place::Key("20230101/50_100".to_owned()));
-        assert_eq!(place(19_359 * day, 49), Place::Key("20230102/0_50".to_owned()));
-        assert_eq!(place(19_360 * day, 49), Place::New(0, Cell::Int(19_360)));
-        assert_eq!(place(19_359 * day, 100), Place::Outside);
-        assert_eq!(place(19_359 * day, -1), Place::Outside);
+        assert_eq!(place(19_358 * day + 5, 50), RowPlacement::Key("20230101/50_100".to_owned()));
+        assert_eq!(place(19_359 * day, 49), RowPlacement::Key("20230102/0_50".to_owned()));
+        assert_eq!(place(19_360 * day, 49), RowPlacement::New(0, Cell::Int(19_360)));
+        assert_eq!(place(19_359 * day, 100), RowPlacement::Outside);
+        assert_eq!(place(19_359 * day, -1), RowPlacement::Outside);
     }
 
     #[test]
@@ -294,7 +294,7 @@ mod tests {
         let keys: std::collections::BTreeSet<String> = (0..50)
             .map(|id| {
                 let place = partitioner.place(&rows(0, id), 0);
-                let Place::Key(key) = place else { panic!("{place:?}") };
+                let RowPlacement::Key(key) = place else { panic!("{place:?}") };
                 key
             })
             .collect();

@@ -5,7 +5,7 @@ use grayfin_agent_core::{
     entries::{Authority, Event, Order, Task},
     fence::{self, OrderVerdict},
     host_sequence::{
-        self, ActionOutcome, Circumstances, NextAction, PrecheckResult, StepFailure, Success,
+        self, ActionOutcome, NextAction, PrecheckResult, SequenceInput, StepFailure, StepSuccess,
     },
 };
 use grayfin_types::{
@@ -46,8 +46,8 @@ pub(crate) fn failure(step: Step) -> StepFailure {
     StepFailure { step, code: Code::StopFailed, message: "it did not".to_owned() }
 }
 
-pub(crate) fn success() -> Success {
-    Success { seen: "fine".to_owned(), took_ms: 1 }
+pub(crate) fn success() -> StepSuccess {
+    StepSuccess { seen: "fine".to_owned(), took_ms: 1 }
 }
 
 /// Makes the first run of `step` fail.
@@ -161,7 +161,7 @@ impl Driver {
     /// What comes next now.
     pub(crate) fn next(&self) -> NextAction {
         let boot_id = self.boot_id();
-        let seen = Circumstances { boot_id: &boot_id, outcome: self.outcome.clone() };
+        let seen = SequenceInput { boot_id: &boot_id, outcome: self.outcome.clone() };
         self.state
             .lock
             .as_ref()

@@ -68,7 +68,7 @@ pub(super) enum Ret {
 }
 
 #[derive(Debug, Clone)]
-struct Held {
+struct HeldLock {
     host: Host,
     token: u64,
     stage: Stage,
@@ -80,7 +80,7 @@ struct Held {
 pub(super) struct Locks {
     hosts: Host,
     last: u64,
-    held: Option<Held>,
+    held: Option<HeldLock>,
     /// Tokens that an operator broke and that are not closed.
     broken: BTreeSet<(Host, u64)>,
     down: Option<(Host, u64)>,
@@ -93,7 +93,7 @@ impl Locks {
     }
 
     /// Returns the lock if it is this one at this stage.
-    fn lock_at_stage(&mut self, host: Host, token: u64, stage: Stage) -> Option<&mut Held> {
+    fn lock_at_stage(&mut self, host: Host, token: u64, stage: Stage) -> Option<&mut HeldLock> {
         self.held.as_mut().filter(|h| h.host == host && h.token == token && h.stage == stage)
     }
 
@@ -156,7 +156,7 @@ impl SequentialSpec for Locks {
                 }
                 self.last += 1;
                 let (token, promised) = (self.last, BTreeSet::new());
-                self.held = Some(Held { host, token, stage: Stage::Asking, promised });
+                self.held = Some(HeldLock { host, token, stage: Stage::Asking, promised });
                 return Ret::Token(token);
             }
             Op::Look => {
@@ -192,7 +192,7 @@ enum Entry {
 }
 
 #[derive(Debug, Default)]
-struct Recorded {
+struct Recording {
     entries: Vec<Entry>,
     operations: usize,
 }
@@ -205,11 +205,11 @@ pub(super) struct Pending(usize);
 /// A history that is being recorded. An operation that began and never ended has an unknown outcome.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    recorded: Mutex<Recorded>,
+    recorded: Mutex<Recording>,
 }
 
 impl History {
-    fn recording(&self) -> MutexGuard<'_, Recorded> {
+    fn recording(&self) -> MutexGuard<'_, Recording> {
         self.recorded.lock()
     }
 

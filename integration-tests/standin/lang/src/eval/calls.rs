@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::ast::{Arg, Expr};
 use super::host::BoxFuture;
-use super::interpreter::{Fault, Frame, Interpreter, Result};
+use super::interpreter::{EvalError, Frame, Interpreter, Result};
 use super::{CallError, Scan, functions, ops, parser, rows};
 use crate::value::{Cell, Function, Type, Value, Vector, format, time};
 
@@ -54,7 +54,7 @@ impl Interpreter<'_> {
                 // A column or variable may have a function's name: `count`, `version`, `size`.
                 Some(_) | None if self.is_function(name) => {}
                 Some(value) => return Err(not_callable(&value)),
-                None => return Err(Fault::Token { line: *line, token: name.clone() }),
+                None => return Err(EvalError::Token { line: *line, token: name.clone() }),
             }
             if name == "table" && args.iter().any(|arg| arg.alias.is_some()) {
                 return self.aliased_table(args).await;
@@ -83,7 +83,7 @@ impl Interpreter<'_> {
             let function = match self.lookup(name) {
                 Some(Value::Function(function)) => function,
                 Some(_) | None if self.is_function(name) => Function::named(name),
-                Some(_) | None => return Err(Fault::Token { line, token: name.to_owned() }),
+                Some(_) | None => return Err(EvalError::Token { line, token: name.to_owned() }),
             };
             let function = function.bind(vec![Some(first)]);
             let values = self.arguments(&function, args).await?;
@@ -125,7 +125,7 @@ impl Interpreter<'_> {
             }
             for arg in args.iter().skip(values.len()) {
                 let (Some(name), Some(expr)) = (&arg.name, &arg.value) else {
-                    return Err(Fault::Text("a plain argument behind a named one".to_owned()));
+                    return Err(EvalError::Text("a plain argument behind a named one".to_owned()));
                 };
                 let filled = function.bound.iter().filter(|place| place.is_some()).count();
                 let place = self.parameter_index(function, name)?.saturating_sub(filled);
@@ -146,7 +146,7 @@ impl Interpreter<'_> {
         let place = match &function.source {
             Some(source) => {
                 let definition = parser::definition(source, self.limits.depth)
-                    .map_err(|error| Fault::Token { line: error.line, token: error.token })?;
+                    .map_err(|error| EvalError::Token { line: error.line, token: error.token })?;
                 definition.parameters.iter().position(|(name, _)| name == wanted)
             }
             None => {
@@ -154,7 +154,7 @@ impl Interpreter<'_> {
                 names.and_then(|names| names.iter().position(|name| *name == wanted))
             }
         };
-        place.ok_or_else(|| Fault::Unmodelled(format!("{}({wanted}=…)", function.name)))
+        place.ok_or_else(|| EvalError::Unmodelled(format!("{}({wanted}=…)", function.name)))
     }
 
     /// Evaluates one argument. A function that changes its first argument gets the variable.
@@ -210,11 +210,11 @@ impl Interpreter<'_> {
     ) -> BoxFuture<'e, Result<Value>> {
         Box::pin(async move {
             let definition = parser::definition(source, self.limits.depth)
-                .map_err(|error| Fault::Token { line: error.line, token: error.token })?;
+                .map_err(|error| EvalError::Token { line: error.line, token: error.token })?;
             if values.len() > definition.parameters.len() {
                 let (expected, found) = (definition.parameters.len(), values.len());
                 let text = format!("the function expects {expected} argument(s), not {found}");
-                return Err(Fault::Text(text));
+                return Err(EvalError::Text(text));
             }
             let mut locals = BTreeMap::new();
             let mut values = values.into_iter();
@@ -231,7 +231,7 @@ impl Interpreter<'_> {
             self.frames.truncate(frames);
             match outcome {
                 Ok(value) => Ok(value.unwrap_or(Value::Nothing)),
-                Err(Fault::Return(value)) => Ok(value),
+                Err(EvalError::Return(value)) => Ok(value),
                 Err(fault) => Err(fault),
             }
         })
@@ -252,7 +252,7 @@ impl Interpreter<'_> {
                 let fallback = shared || name == "schema";
                 let kept = if fallback { values.clone() } else { Vec::new() };
                 return match self.host_call(name, values).await {
-                    Err(Fault::Function(_)) if fallback => self.call_special(name, kept).await,
+                    Err(EvalError::Function(_)) if fallback => self.call_special(name, kept).await,
                     outcome => outcome,
                 };
             }
@@ -276,8 +276,8 @@ impl Interpreter<'_> {
         Box::pin(async move {
             match self.host.call(self.session, name, values).await {
                 Ok(value) => Ok(value),
-                Err(CallError::Error(text)) => Err(Fault::Verbatim(text)),
-                Err(CallError::Unknown) => Err(Fault::Function(name.to_owned())),
+                Err(CallError::Error(text)) => Err(EvalError::Verbatim(text)),
+                Err(CallError::Unknown) => Err(EvalError::Function(name.to_owned())),
             }
         })
     }
@@ -313,7 +313,7 @@ impl Interpreter<'_> {
                     match self.lookup(&name) {
                         Some(Value::Function(function)) => Ok(function.into()),
                         _ if self.is_function(&name) => Ok(Value::function(name)),
-                        _ => Err(Fault::Function(name)),
+                        _ => Err(EvalError::Function(name)),
                     }
                 }
                 "unifiedCall" => {
@@ -333,7 +333,7 @@ impl Interpreter<'_> {
                         other => other,
                     })
                 }
-                _ => Err(Fault::Function(name.to_owned())),
+                _ => Err(EvalError::Function(name.to_owned())),
             }
         })
     }
@@ -357,7 +357,7 @@ impl Interpreter<'_> {
             let vectors: Vec<_> = values.into_iter().skip(1).collect();
             let lengths = vectors.iter().filter_map(Value::as_vector).map(Vector::len);
             let Some(length) = lengths.max() else {
-                return Err(Fault::Unmodelled("each without a vector".to_owned()));
+                return Err(EvalError::Unmodelled("each without a vector".to_owned()));
             };
             let mut results = Vec::new();
             for place in 0..length {
@@ -384,9 +384,9 @@ impl Interpreter<'_> {
                 }
                 Value::Reference(name) => match self.lookup(&name) {
                     Some(Value::Table(table)) => table,
-                    _ => return Err(Fault::Text(format!("{name} is no table"))),
+                    _ => return Err(EvalError::Text(format!("{name} is no table"))),
                 },
-                other => return Err(Fault::Text(format!("schema of {}", ops::kind(&other)))),
+                other => return Err(EvalError::Text(format!("schema of {}", ops::kind(&other)))),
             };
             Ok(Value::dictionary([("colDefs", Value::Table(table.column_definitions()))]))
         })
@@ -398,17 +398,17 @@ impl Interpreter<'_> {
         let name = match target {
             Value::Reference(name) => name,
             Value::Scalar(scalar) => scalar.cell.as_str().unwrap_or("").to_owned(),
-            other => return Err(Fault::Text(format!("{} cannot grow", ops::kind(&other)))),
+            other => return Err(EvalError::Text(format!("{} cannot grow", ops::kind(&other)))),
         };
         let limit = self.limits.cells;
         let Some(variable) = self.variable(&name) else {
-            return Err(Fault::Text(format!("no variable {name}")));
+            return Err(EvalError::Text(format!("no variable {name}")));
         };
         let rows = match variable {
             Value::Table(table) => {
                 let data = rows::rows_for(table, data)?;
                 if (table.rows() + data.rows()).saturating_mul(table.columns().len()) > limit {
-                    return Err(Fault::Text(format!("a table of more than {limit} cells")));
+                    return Err(EvalError::Text(format!("a table of more than {limit} cells")));
                 }
                 table.append(&data).map_err(|error| error.to_string())?
             }
@@ -419,13 +419,13 @@ impl Interpreter<'_> {
                     .unwrap_or_else(|| Vector::empty(vector.ty));
                 let mut data = data.cast(vector.ty).ok_or_else(|| "types differ".to_owned())?;
                 if vector.len() + data.len() > limit {
-                    return Err(Fault::Text(format!("a vector of more than {limit} cells")));
+                    return Err(EvalError::Text(format!("a vector of more than {limit} cells")));
                 }
                 let rows = data.len();
                 vector.cells.append(&mut data.cells);
                 rows
             }
-            other => return Err(Fault::Text(format!("{} cannot grow", ops::kind(other)))),
+            other => return Err(EvalError::Text(format!("{} cannot grow", ops::kind(other)))),
         };
         self.charge_variable(&name)?;
         Ok(rows)
@@ -437,7 +437,7 @@ impl Interpreter<'_> {
             let mut columns = Vec::with_capacity(args.len());
             for (place, arg) in args.iter().enumerate() {
                 let Some(expr) = &arg.value else {
-                    return Err(Fault::Text("a column is missing".to_owned()));
+                    return Err(EvalError::Text("a column is missing".to_owned()));
                 };
                 let name =
                     arg.alias.clone().unwrap_or_else(|| super::query::derived_name(expr, place));
@@ -448,6 +448,6 @@ impl Interpreter<'_> {
     }
 }
 
-fn not_callable(value: &Value) -> Fault {
-    Fault::Text(format!("{} cannot be called", ops::kind(value)))
+fn not_callable(value: &Value) -> EvalError {
+    EvalError::Text(format!("{} cannot be called", ops::kind(value)))
 }

@@ -22,8 +22,8 @@ pub(super) fn index(target: &Value, index: &Value) -> Outcome {
             let vector =
                 target.to_vector().ok_or_else(|| format!("{} has no elements", kind(target)))?;
             match resolve_index(index, vector.len())? {
-                Places::One(place) => Ok(vector.get(place)),
-                Places::Many(places) => Ok(bounds::pick(&vector, &places)?.into()),
+                Selection::One(place) => Ok(vector.get(place)),
+                Selection::Many(places) => Ok(bounds::pick(&vector, &places)?.into()),
             }
         }
     }
@@ -36,8 +36,8 @@ fn index_table(target: &Value, index: &Value) -> Outcome {
         return Ok(Value::Vector(column.clone()));
     }
     match resolve_index(index, table.rows())? {
-        Places::Many(places) => Ok(Value::Table(bounds::pick_rows(table, &places)?)),
-        Places::One(row) => {
+        Selection::Many(places) => Ok(Value::Table(bounds::pick_rows(table, &places)?)),
+        Selection::One(row) => {
             let names = table.columns().iter().map(|(name, _)| name.clone());
             let values = table.columns().iter().map(|(_, column)| column.get(row));
             Ok(Value::dictionary(names.zip(values)))
@@ -46,31 +46,31 @@ fn index_table(target: &Value, index: &Value) -> Outcome {
 }
 
 /// Which elements an index names.
-enum Places {
+enum Selection {
     One(usize),
     Many(Vec<usize>),
 }
 
-fn resolve_index(index: &Value, length: usize) -> Result<Places, String> {
+fn resolve_index(index: &Value, length: usize) -> Result<Selection, String> {
     let beyond = usize::MAX;
     let place = |cell: &Cell| cell.as_i64().and_then(|n| usize::try_from(n).ok()).unwrap_or(beyond);
     match index {
-        Value::Scalar(scalar) if scalar.ty.is_number() => Ok(Places::One(place(&scalar.cell))),
+        Value::Scalar(scalar) if scalar.ty.is_number() => Ok(Selection::One(place(&scalar.cell))),
         Value::Pair(pair) => {
             let ends: Vec<_> = pair.cells.iter().map(place).collect();
             let from = ends.first().copied().unwrap_or(0).min(length);
             let to = ends.get(1).copied().unwrap_or(0).min(length);
-            Ok(Places::Many((from..to).collect()))
+            Ok(Selection::Many((from..to).collect()))
         }
         Value::Vector(flags) if flags.ty == Type::Bool => {
             if flags.len() != length {
                 return Err("a boolean index must have one element for each row".to_owned());
             }
             let set = |at: &usize| flags.cells.get(*at).and_then(truth).unwrap_or(false);
-            Ok(Places::Many((0..length).filter(set).collect()))
+            Ok(Selection::Many((0..length).filter(set).collect()))
         }
         Value::Vector(places) if places.ty.is_number() => {
-            Ok(Places::Many(places.cells.iter().map(place).collect()))
+            Ok(Selection::Many(places.cells.iter().map(place).collect()))
         }
         other => Err(format!("{} is no index", kind(other))),
     }

@@ -9,7 +9,7 @@ use crate::value::{Cell, Function, Scalar, Table, Type, Value, Vector, cast_cell
 
 /// Why evaluation stopped.
 #[derive(Debug)]
-pub(super) enum Fault {
+pub(super) enum EvalError {
     /// A run-time error; the statement's text goes in front.
     Text(String),
     /// The host's words, which go out as they are.
@@ -24,13 +24,13 @@ pub(super) enum Fault {
     Return(Value),
 }
 
-impl From<String> for Fault {
+impl From<String> for EvalError {
     fn from(text: String) -> Self {
         Self::Text(text)
     }
 }
 
-pub(super) type Result<T> = std::result::Result<T, Fault>;
+pub(super) type Result<T> = std::result::Result<T, EvalError>;
 
 /// Names that are values in every script. The partition types are DolphinDB's own numbers.
 const CONSTANTS: &[(&str, i32)] = &[
@@ -78,7 +78,7 @@ impl<'h> Interpreter<'h> {
             for statement in statements {
                 last = self.statement(statement).await.map_err(|fault| match fault {
                     // Only the innermost statement is quoted.
-                    Fault::Text(text) => Fault::Verbatim(quote(&statement.text, &text)),
+                    EvalError::Text(text) => EvalError::Verbatim(quote(&statement.text, &text)),
                     other => other,
                 })?;
             }
@@ -126,11 +126,11 @@ impl<'h> Interpreter<'h> {
                         Some(expr) => self.eval(expr).await?,
                         None => Value::Nothing,
                     };
-                    Err(Fault::Return(value))
+                    Err(EvalError::Return(value))
                 }
                 StatementKind::Throw(expr) => {
                     let value = self.eval(expr).await?;
-                    Err(Fault::Text(crate::value::format::text(&value)))
+                    Err(EvalError::Text(crate::value::format::text(&value)))
                 }
                 StatementKind::If { .. }
                 | StatementKind::For { .. }
@@ -174,7 +174,7 @@ impl<'h> Interpreter<'h> {
                 StatementKind::Try { body, name, handler } => {
                     let frames = self.frames.len();
                     let text = match self.nested(body).await {
-                        Err(Fault::Text(text) | Fault::Verbatim(text)) => text,
+                        Err(EvalError::Text(text) | EvalError::Verbatim(text)) => text,
                         other => return other,
                     };
                     // What was open when the error came is no longer.
@@ -204,7 +204,7 @@ impl<'h> Interpreter<'h> {
     /// Goes one level deeper; every level must be left again.
     pub(super) fn enter(&mut self) -> Result<()> {
         if self.session.nesting >= self.limits.depth {
-            return Err(Fault::Text(format!("nested deeper than {}", self.limits.depth)));
+            return Err(EvalError::Text(format!("nested deeper than {}", self.limits.depth)));
         }
         self.session.nesting += 1;
         Ok(())
@@ -232,7 +232,7 @@ impl<'h> Interpreter<'h> {
         // 4 KiB are about as much work as an expression.
         self.steps += 1 + bytes / 4096;
         if self.steps > self.limits.steps {
-            return Err(Fault::Text(format!("more than {} steps", self.limits.steps)));
+            return Err(EvalError::Text(format!("more than {} steps", self.limits.steps)));
         }
         Ok(())
     }
@@ -286,10 +286,10 @@ impl<'h> Interpreter<'h> {
     /// Does `name[index] = value` for dictionaries and vectors.
     fn assign_at(&mut self, name: &str, index: &Value, value: Value) -> Result<()> {
         let Value::Scalar(index) = index else {
-            return Err(Fault::Unmodelled(format!("{name}[{}] = …", ops::kind(index))));
+            return Err(EvalError::Unmodelled(format!("{name}[{}] = …", ops::kind(index))));
         };
         let Some(target) = self.variable(name) else {
-            return Err(Fault::Text(format!("{name} has no value yet")));
+            return Err(EvalError::Text(format!("{name} has no value yet")));
         };
         let bad = || format!("{} cannot be put into {name}", ops::kind(&value));
         match target {
@@ -314,7 +314,7 @@ impl<'h> Interpreter<'h> {
                 let old = place.and_then(|place| vector.cells.get_mut(place));
                 *old.ok_or_else(|| format!("{name} has no such element"))? = cell;
             }
-            other => return Err(Fault::Text(format!("{} has no elements", ops::kind(other)))),
+            other => return Err(EvalError::Text(format!("{} has no elements", ops::kind(other)))),
         }
         self.charge_variable(name)
     }
@@ -337,7 +337,7 @@ impl<'h> Interpreter<'h> {
         if self.is_function(name) {
             return Ok(Value::function(name));
         }
-        Err(Fault::Token { line, token: name.to_owned() })
+        Err(EvalError::Token { line, token: name.to_owned() })
     }
 
     /// Evaluates an expression.
@@ -409,7 +409,7 @@ impl<'h> Interpreter<'h> {
                 Ok(Vector::new(Type::Bool, vec![Cell::Int(1); table.rows()]).into())
             }
             Some(Frame::Locals(_)) | None => {
-                Err(Fault::Text("* has a meaning in select only".to_owned()))
+                Err(EvalError::Text("* has a meaning in select only".to_owned()))
             }
         }
     }
@@ -424,7 +424,7 @@ impl<'h> Interpreter<'h> {
             Value::Table(table) => table.column(name).map(|column| Value::Vector(column.clone())),
             _ => None,
         };
-        found.ok_or_else(|| Fault::Text(format!("{} has no member {name}", ops::kind(&target))))
+        found.ok_or_else(|| EvalError::Text(format!("{} has no member {name}", ops::kind(&target))))
     }
 
     /// Binds arguments: `f{a,,b}`.
@@ -437,7 +437,7 @@ impl<'h> Interpreter<'h> {
             let function = match self.eval(callee).await? {
                 Value::Function(function) => function,
                 other => {
-                    return Err(Fault::Text(format!("{} cannot be called", ops::kind(&other))));
+                    return Err(EvalError::Text(format!("{} cannot be called", ops::kind(&other))));
                 }
             };
             let mut bound = Vec::with_capacity(args.len());
@@ -468,7 +468,7 @@ pub(super) fn quote(statement: &str, text: &str) -> String {
     format!("{short} => {text}")
 }
 
-impl From<CallError> for Fault {
+impl From<CallError> for EvalError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Error(text) => Self::Verbatim(text),

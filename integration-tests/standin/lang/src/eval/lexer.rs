@@ -35,7 +35,7 @@ pub(super) enum Kind {
 
 /// Where reading stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Unreadable {
+pub(super) struct LexError {
     pub(super) line: usize,
     pub(super) token: String,
 }
@@ -47,7 +47,7 @@ const OPERATORS: &[&str] = &[
 ];
 
 /// Splits a source into tokens; the last is `End`.
-pub(super) fn tokenize(source: &str) -> Result<Vec<Token>, Unreadable> {
+pub(super) fn tokenize(source: &str) -> Result<Vec<Token>, LexError> {
     let mut lexer = Lexer { source, at: 0, line: 1, tokens: Vec::new(), open: Vec::new() };
     while lexer.step()? {}
     lexer.push(Kind::End, lexer.at);
@@ -77,15 +77,15 @@ impl Lexer<'_> {
     }
 
     /// Returns the error for what stands here: the word, or the single character.
-    fn error_here(&self) -> Unreadable {
+    fn error_here(&self) -> LexError {
         let rest = self.rest();
         let word: String = rest.chars().take_while(|c| is_name(*c)).take(40).collect();
         let token = if word.is_empty() { rest.chars().take(1).collect() } else { word };
-        Unreadable { line: self.line, token }
+        LexError { line: self.line, token }
     }
 
     /// Reads one token or skips blanks; false at the end.
-    fn step(&mut self) -> Result<bool, Unreadable> {
+    fn step(&mut self) -> Result<bool, LexError> {
         let Some(first) = self.rest().chars().next() else { return Ok(false) };
         let start = self.at;
         if first == '\n' {
@@ -116,7 +116,7 @@ impl Lexer<'_> {
         Ok(true)
     }
 
-    fn operator(&mut self) -> Result<(), Unreadable> {
+    fn operator(&mut self) -> Result<(), LexError> {
         let rest = self.rest();
         let Some(operator) = OPERATORS.iter().copied().find(|op| rest.starts_with(op)) else {
             return Err(self.error_here());
@@ -152,7 +152,7 @@ impl Lexer<'_> {
         self.push(Kind::Name(name), start);
     }
 
-    fn quoted(&mut self, quote: char) -> Result<(), Unreadable> {
+    fn quoted(&mut self, quote: char) -> Result<(), LexError> {
         let start = self.at;
         let mut text = String::new();
         let mut chars = self.rest().char_indices().skip(1);
@@ -204,7 +204,7 @@ impl Lexer<'_> {
         self.push(Kind::Backtick(texts), start);
     }
 
-    fn number(&mut self) -> Result<(), Unreadable> {
+    fn number(&mut self) -> Result<(), LexError> {
         let start = self.at;
         if let Some(length) = self.temporal_length() {
             let text = self.source.get(start..start + length).unwrap_or("");
@@ -377,8 +377,8 @@ mod tests {
 
     #[test]
     fn what_is_no_token_is_named_with_its_line() {
-        assert_eq!(tokenize("1\n#x"), Err(Unreadable { line: 2, token: "#".into() }));
-        assert_eq!(tokenize("12abc"), Err(Unreadable { line: 1, token: "12abc".into() }));
+        assert_eq!(tokenize("1\n#x"), Err(LexError { line: 2, token: "#".into() }));
+        assert_eq!(tokenize("12abc"), Err(LexError { line: 1, token: "12abc".into() }));
         assert!(tokenize("\"open").is_err());
         assert!(tokenize("2023.13.01").is_err());
     }

@@ -35,7 +35,7 @@ pub use host::{
     UNKNOWN_FUNCTION,
 };
 
-use self::interpreter::{Fault, Interpreter};
+use self::interpreter::{EvalError, Interpreter};
 use crate::value::{Cell, Function, Scalar, Type, Value};
 
 /// Tells whether the evaluator has a function of this name itself.
@@ -74,7 +74,7 @@ pub async fn run_script(
     let mut interpreter = Interpreter::new(host, session);
     let value = match interpreter.run(&statements).await {
         Ok(value) => value,
-        Err(Fault::Return(value)) => Some(value),
+        Err(EvalError::Return(value)) => Some(value),
         Err(fault) => return Err(explain(host, source, fault)),
     };
     finish(host, session, value).await
@@ -105,7 +105,9 @@ pub async fn run_function(
     let outcome = match interpreter.eval(&expr).await {
         Ok(Value::Function(function)) => interpreter.apply(&function, args).await,
         Ok(_) => return Err(unknown()),
-        Err(Fault::Token { .. }) if matches!(expr, ast::Expr::Name { .. }) => return Err(unknown()),
+        Err(EvalError::Token { .. }) if matches!(expr, ast::Expr::Name { .. }) => {
+            return Err(unknown());
+        }
         Err(fault) => Err(fault),
     };
     match outcome {
@@ -131,7 +133,7 @@ pub async fn apply(
         Err(fault) => fault,
     };
     match fault {
-        Fault::Function(unknown) if unknown == function.name => Err(CallError::Unknown),
+        EvalError::Function(unknown) if unknown == function.name => Err(CallError::Unknown),
         fault => Err(CallError::Error(explain(host, &function.name, fault))),
     }
 }
@@ -168,23 +170,23 @@ async fn finish(
 }
 
 /// Returns the client's text for a fault, and reports what the stand-in does not have.
-fn explain(host: &dyn Host, source: &str, fault: Fault) -> String {
+fn explain(host: &dyn Host, source: &str, fault: EvalError) -> String {
     match fault {
-        Fault::Text(text) => interpreter::quote(source, &text),
-        Fault::Verbatim(text) => text,
-        Fault::Token { line, token } => {
+        EvalError::Text(text) => interpreter::quote(source, &text),
+        EvalError::Verbatim(text) => text,
+        EvalError::Token { line, token } => {
             host.record_unmodelled(source);
             unrecognized(line, &token)
         }
-        Fault::Function(name) => {
+        EvalError::Function(name) => {
             host.record_unmodelled(source);
             format!("{UNKNOWN_FUNCTION} {name}")
         }
-        Fault::Unmodelled(what) => {
+        EvalError::Unmodelled(what) => {
             host.record_unmodelled(&what);
             format!("the stand-in does not model {what}")
         }
-        Fault::Return(_) => "return outside of a function".to_owned(),
+        EvalError::Return(_) => "return outside of a function".to_owned(),
     }
 }
 

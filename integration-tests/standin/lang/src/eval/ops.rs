@@ -84,12 +84,12 @@ pub(super) fn condition(value: &Value) -> Result<bool, String> {
 }
 
 /// One operand, ready for broadcasting: a scalar repeats, a vector does not.
-enum Side {
+enum Operand {
     One(Scalar),
     Many(Vector),
 }
 
-impl Side {
+impl Operand {
     fn from_value(value: &Value) -> Option<Self> {
         if value.is_null() && matches!(value, Value::Nothing) {
             return Some(Self::One(Scalar::new(Type::Void, Cell::Null)));
@@ -131,7 +131,7 @@ impl Side {
 }
 
 fn broadcast(operator: Binary, left: &Value, right: &Value) -> Outcome {
-    let (Some(l), Some(r)) = (Side::from_value(left), Side::from_value(right)) else {
+    let (Some(l), Some(r)) = (Operand::from_value(left), Operand::from_value(right)) else {
         return Err(format!("{} cannot be combined with {}", kind(left), kind(right)));
     };
     let length = match (l.len(), r.len()) {

@@ -1,7 +1,7 @@
 //! Tokens to statements. Expressions and SQL are in `expressions`.
 
 use super::ast::{Binary, Definition, Expr, Statement, StatementKind};
-use super::lexer::{self, Kind, Token, Unreadable};
+use super::lexer::{self, Kind, LexError, Token};
 
 /// Why a source is not a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,8 +12,8 @@ pub(super) struct SyntaxError {
     pub(super) before: Option<(usize, String)>,
 }
 
-impl From<Unreadable> for SyntaxError {
-    fn from(unreadable: Unreadable) -> Self {
+impl From<LexError> for SyntaxError {
+    fn from(unreadable: LexError) -> Self {
         Self { line: unreadable.line, token: unreadable.token, before: None }
     }
 }

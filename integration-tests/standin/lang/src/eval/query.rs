@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::ast::{Binary, Expr, Select, Unary};
 use super::host::BoxFuture;
-use super::interpreter::{Fault, Frame, Interpreter, Result};
+use super::interpreter::{EvalError, Frame, Interpreter, Result};
 use super::rows::columns_of_one_length;
 use super::{Condition, Operator, Scan, bounds, ops};
 use crate::value::{Cell, Scalar, Table, Value, Vector};
@@ -81,9 +81,9 @@ impl Interpreter<'_> {
                 }
                 Value::Scalar(Scalar { cell: Cell::Text(name), .. }) => match self.lookup(&name) {
                     Some(Value::Table(table)) => Ok(table),
-                    _ => Err(Fault::Text(format!("{name} is no table"))),
+                    _ => Err(EvalError::Text(format!("{name} is no table"))),
                 },
-                other => Err(Fault::Text(format!("select from {}", ops::kind(&other)))),
+                other => Err(EvalError::Text(format!("select from {}", ops::kind(&other)))),
             }
         })
     }
@@ -99,7 +99,7 @@ impl Interpreter<'_> {
             let value = self.eval(expr).await?;
             match self.frames.pop() {
                 Some(Frame::Columns(table)) => Ok((value, table)),
-                Some(Frame::Locals(_)) | None => Err(Fault::Text("lost the table".to_owned())),
+                Some(Frame::Locals(_)) | None => Err(EvalError::Text("lost the table".to_owned())),
             }
         })
     }
@@ -116,9 +116,10 @@ impl Interpreter<'_> {
                 }
                 Value::Scalar(_) if ops::condition(&value)? => Ok(table),
                 Value::Scalar(_) => Ok(table.pick(&[])),
-                other => {
-                    Err(Fault::Text(format!("where needs a condition, not {}", ops::kind(&other))))
-                }
+                other => Err(EvalError::Text(format!(
+                    "where needs a condition, not {}",
+                    ops::kind(&other)
+                ))),
             }
         })
     }
@@ -171,7 +172,7 @@ impl Interpreter<'_> {
                     let part = bounds::pick_rows(table, rows)?;
                     let (value, _) = self.eval_over(part, expr).await?;
                     if value.as_vector().is_some() {
-                        return Err(Fault::Text(format!("{name} is no aggregate")));
+                        return Err(EvalError::Text(format!("{name} is no aggregate")));
                     }
                     values.push(value);
                 }

@@ -33,7 +33,7 @@ pub(super) mod tag {
 
 /// Who reads the bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reader {
+pub enum Recipient {
     /// A client: a function goes as FUNCTIONDEF with its text, a database as text.
     Client,
     /// Another stand-in: functions keep their bound arguments, handles stay handles.
@@ -44,7 +44,7 @@ pub enum Reader {
 ///
 /// # Errors
 /// `Unsendable` for what has no form for this reader.
-pub fn encode(value: &Value, reader: Reader) -> Result<Vec<u8>, Error> {
+pub fn encode(value: &Value, reader: Recipient) -> Result<Vec<u8>, Error> {
     let mut encoder = Encoder { out: Vec::new(), reader };
     encoder.value(value)?;
     Ok(encoder.out)
@@ -52,7 +52,7 @@ pub fn encode(value: &Value, reader: Reader) -> Result<Vec<u8>, Error> {
 
 struct Encoder {
     out: Vec<u8>,
-    reader: Reader,
+    reader: Recipient,
 }
 
 impl Encoder {
@@ -80,7 +80,7 @@ impl Encoder {
             Value::Table(table) => self.table(table),
             Value::Function(function) => self.function(function),
             Value::TableHandle(handle) => {
-                if self.reader == Reader::Client {
+                if self.reader == Recipient::Client {
                     return Err(Error::Unsendable("a DFS table"));
                 }
                 self.private(tag::TABLE_HANDLE);
@@ -89,7 +89,7 @@ impl Encoder {
                 Ok(())
             }
             Value::Database(database) => {
-                if self.reader == Reader::Client {
+                if self.reader == Recipient::Client {
                     return self.value(&Value::string(format::text(value)));
                 }
                 self.private(tag::DATABASE);
@@ -210,7 +210,7 @@ impl Encoder {
     }
 
     fn function(&mut self, function: &Function) -> Result<(), Error> {
-        if self.reader == Reader::Client {
+        if self.reader == Recipient::Client {
             self.word(Type::FunctionDef.code(), form::SCALAR);
             self.out.push(u8::from(function.source.is_some()));
             self.text(function.source.as_deref().unwrap_or(&function.name));

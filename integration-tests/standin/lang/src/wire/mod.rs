@@ -11,7 +11,7 @@ mod request;
 mod tests;
 
 pub use decode::decode;
-pub use encode::{Reader, encode};
+pub use encode::{Recipient, encode};
 pub use reply::{Reply, encode_reply, write_reply};
 pub use request::{Body, Credentials, Flags, Request};
 

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncBufRead, AsyncWrite, AsyncWriteExt};
 
 use super::decode::Decoder;
-use super::encode::{Reader, encode};
+use super::encode::{Recipient, encode};
 use super::{Error, Limits, line};
 use crate::value::Value;
 
@@ -37,7 +37,7 @@ pub fn encode_reply(
     }
     let object = match outcome {
         Ok(None | Some(Value::Nothing)) => Ok(None),
-        Ok(Some(value)) => encode(value, Reader::Client).map(Some).map_err(|e| e.to_string()),
+        Ok(Some(value)) => encode(value, Recipient::Client).map(Some).map_err(|e| e.to_string()),
         Err(text) => Err(text.clone()),
     };
     match object {

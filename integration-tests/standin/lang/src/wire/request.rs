@@ -5,7 +5,7 @@ use std::fmt;
 use tokio::io::{AsyncBufRead, AsyncReadExt};
 
 use super::decode::Decoder;
-use super::encode::{Reader, encode};
+use super::encode::{Recipient, encode};
 use super::{Error, Limits, line};
 use crate::value::Value;
 
@@ -170,7 +170,7 @@ impl Request {
         }
         let mut bytes = format!("{head}\n{body}").into_bytes();
         for value in values {
-            bytes.extend(encode(value, Reader::Node)?);
+            bytes.extend(encode(value, Recipient::Node)?);
         }
         Ok(bytes)
     }

@@ -69,7 +69,7 @@ fn examples() -> Vec<(&'static str, Value)> {
 #[test]
 fn captured_bytes_are_written() {
     for (hex, value) in examples() {
-        assert_eq!(encode(&value, Reader::Client).unwrap(), bytes(hex), "{value:?}");
+        assert_eq!(encode(&value, Recipient::Client).unwrap(), bytes(hex), "{value:?}");
     }
 }
 
@@ -131,13 +131,13 @@ fn every_type_survives_a_round_trip() {
     for (ty, cell) in cases {
         let null = if ty.is_text() { Cell::text("") } else { Cell::Null };
         let scalar = Value::scalar(ty, cell.clone());
-        assert_eq!(decoded(&encode(&scalar, Reader::Client).unwrap()), scalar);
+        assert_eq!(decoded(&encode(&scalar, Recipient::Client).unwrap()), scalar);
         let nothing = Value::Scalar(Scalar::new(ty, null.clone()));
-        assert_eq!(decoded(&encode(&nothing, Reader::Client).unwrap()), nothing);
+        assert_eq!(decoded(&encode(&nothing, Recipient::Client).unwrap()), nothing);
         let vector = Value::Vector(Vector::new(ty, vec![cell.clone(), null, cell]));
-        assert_eq!(decoded(&encode(&vector, Reader::Client).unwrap()), vector);
+        assert_eq!(decoded(&encode(&vector, Recipient::Client).unwrap()), vector);
         let set = Value::Set(vector.to_vector().unwrap());
-        assert_eq!(decoded(&encode(&set, Reader::Client).unwrap()), set);
+        assert_eq!(decoded(&encode(&set, Recipient::Client).unwrap()), set);
     }
 }
 
@@ -150,9 +150,9 @@ fn matrices_and_pairs_survive_a_round_trip() {
         columns: 2,
         cells: Vector::ints([1, 2]),
     });
-    assert_eq!(decoded(&encode(&matrix, Reader::Client).unwrap()), matrix);
+    assert_eq!(decoded(&encode(&matrix, Recipient::Client).unwrap()), matrix);
     let pair = Value::Pair(Vector::ints([1, 0]));
-    assert_eq!(decoded(&encode(&pair, Reader::Client).unwrap()), pair);
+    assert_eq!(decoded(&encode(&pair, Recipient::Client).unwrap()), pair);
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn nodes_exchange_functions_with_their_arguments() {
     let outer = Value::Function(
         Function::defined("f", "def f(a){ return a }").bind(vec![Some(Value::Function(inner))]),
     );
-    assert_eq!(decoded(&encode(&outer, Reader::Node).unwrap()), outer);
+    assert_eq!(decoded(&encode(&outer, Recipient::Node).unwrap()), outer);
     // A client gets the definition as text.
-    let Value::Function(seen) = decoded(&encode(&outer, Reader::Client).unwrap()) else {
+    let Value::Function(seen) = decoded(&encode(&outer, Recipient::Client).unwrap()) else {
         panic!("not a function");
     };
     assert_eq!(seen.name, "def f(a){ return a }");
@@ -366,7 +366,7 @@ proptest! {
         for little in [true, false] {
             if let Ok((value, _)) = decode(&object, little, &limits) {
                 // What can be read can be written, or is said to be unsendable.
-                match encode(&value, Reader::Node) {
+                match encode(&value, Recipient::Node) {
                     Ok(bytes) => prop_assert!(decode(&bytes, true, &wide).is_ok()),
                     Err(error) => prop_assert!(matches!(error, Error::Unsendable(_))),
                 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::txn::partition_key;
-use super::{Controller, Waiting};
+use super::{Controller, PendingApply};
 use crate::ids::{Alias, ChunkId, Millis, NodeRole, RequestId};
-use crate::message::{Answer, Ask, Readable, TableView};
+use crate::message::{Answer, ChunkLocation, LeaderRequest, TableView};
 use crate::meta::{Chunk, Command};
 
 impl Controller {
@@ -21,7 +21,7 @@ impl Controller {
         }
         match self.raft.propose(now, command) {
             Some(index) => {
-                self.waiting.insert(index, Waiting::Change { request, victims });
+                self.waiting.insert(index, PendingApply::Change { request, victims });
             }
             None => self.reply(request, Answer::NotLeader { leader: None }),
         }
@@ -54,30 +54,34 @@ impl Controller {
         }
     }
 
-    pub(super) fn look_up(&self, now: Millis, ask: &Ask) -> Answer {
+    pub(super) fn look_up(&self, now: Millis, ask: &LeaderRequest) -> Answer {
         match ask {
-            Ask::Nodes => Answer::Nodes(self.node_statuses(now)),
-            Ask::Databases => Answer::Databases(self.meta.databases.keys().cloned().collect()),
-            Ask::Database { path } => {
+            LeaderRequest::Nodes => Answer::Nodes(self.node_statuses(now)),
+            LeaderRequest::Databases => {
+                Answer::Databases(self.meta.databases.keys().cloned().collect())
+            }
+            LeaderRequest::Database { path } => {
                 let found = self.meta.databases.get(path).map(|database| {
                     let tables = self.meta.tables.get(path).into_iter();
                     (database.clone(), tables.flat_map(|t| t.values().cloned()).collect())
                 });
                 Answer::Database(found)
             }
-            Ask::Table { db, name } => Answer::Table(self.table_view(db, name).map(Box::new)),
-            Ask::Heartbeat(_)
-            | Ask::Report(_)
-            | Ask::Goodbye { .. }
-            | Ask::Begin(_)
-            | Ask::Commit { .. }
-            | Ask::Abort { .. }
-            | Ask::Outcome { .. }
-            | Ask::Unreachable { .. }
-            | Ask::Change(_)
-            | Ask::Recovered { .. }
-            | Ask::StartNodes { .. }
-            | Ask::StopNodes { .. } => Answer::Failed("not a question".to_owned()),
+            LeaderRequest::Table { db, name } => {
+                Answer::Table(self.table_view(db, name).map(Box::new))
+            }
+            LeaderRequest::Heartbeat(_)
+            | LeaderRequest::Report(_)
+            | LeaderRequest::Goodbye { .. }
+            | LeaderRequest::Begin(_)
+            | LeaderRequest::Commit { .. }
+            | LeaderRequest::Abort { .. }
+            | LeaderRequest::Outcome { .. }
+            | LeaderRequest::Unreachable { .. }
+            | LeaderRequest::Change(_)
+            | LeaderRequest::Recovered { .. }
+            | LeaderRequest::StartNodes { .. }
+            | LeaderRequest::StopNodes { .. } => Answer::Failed("not a question".to_owned()),
         }
     }
 
@@ -91,8 +95,8 @@ impl Controller {
         })
     }
 
-    fn chunk_location(&self, chunk: &Chunk) -> Readable {
-        Readable {
+    fn chunk_location(&self, chunk: &Chunk) -> ChunkLocation {
+        ChunkLocation {
             place: chunk.place.clone(),
             version: chunk.version,
             rows: chunk.rows,

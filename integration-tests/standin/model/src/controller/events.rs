@@ -1,7 +1,7 @@
 //! A controller's inputs and actions.
 
 use crate::ids::{Alias, RequestId};
-use crate::message::{Answer, Ask, Order};
+use crate::message::{Answer, LeaderRequest, Order};
 use crate::raft::{self, Persist, Term};
 
 /// An event for the controller.
@@ -21,7 +21,7 @@ pub enum Input {
         /// The driver's number for it.
         request: RequestId,
         /// What is asked.
-        ask: Ask,
+        ask: LeaderRequest,
     },
     /// What became of an [`Action::Order`] with that token.
     Ordered {
@@ -71,12 +71,12 @@ pub enum Action {
         order: Order,
     },
     /// Worth a line in the log.
-    Notice(Notice),
+    Notice(LogEvent),
 }
 
 /// Events that a controller writes to its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
+pub enum LogEvent {
     /// It follows.
     Following {
         term: Term,

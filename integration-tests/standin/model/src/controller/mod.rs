@@ -15,14 +15,14 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::events::{Action, Input, Notice};
-use self::nodes::{Batch, Known};
+pub use self::events::{Action, Input, LogEvent};
+use self::nodes::{Batch, KnownNode};
 use self::recovery::Tasks;
 pub use self::recovery::{Task, TaskKind, TaskStatus};
-use self::txn::{Holder, Place, Txn};
+use self::txn::{Holder, PartitionKey, Txn};
 pub use self::view::{ChunkState, ChunkStatus, NodeStatus};
 use crate::ids::{Alias, ChunkId, Millis, RequestId};
-use crate::message::{Answer, Ask, Order};
+use crate::message::{Answer, LeaderRequest, Order};
 use crate::meta::{ClusterConfig, Command, Metadata, User};
 use crate::raft::{self, HardState, Index, Log, Raft};
 use crate::rng::Rng;
@@ -66,7 +66,7 @@ pub struct Settings {
 
 /// What is done once a proposed entry is applied.
 #[derive(Debug)]
-enum Waiting {
+enum PendingApply {
     Change { request: RequestId, victims: BTreeMap<Alias, Vec<ChunkId>> },
     Commit(crate::ids::Tid),
     Recovery { request: RequestId, task: u64 },
@@ -74,13 +74,13 @@ enum Waiting {
 
 /// State that only the leader has, and drops when it loses leadership.
 #[derive(Debug)]
-struct Leading {
+struct LeaderState {
     since: Millis,
     first_index: Index,
     initialized: bool,
-    nodes: BTreeMap<Alias, Known>,
+    nodes: BTreeMap<Alias, KnownNode>,
     txns: BTreeMap<crate::ids::Tid, Txn>,
-    locks: BTreeMap<Place, Holder>,
+    locks: BTreeMap<PartitionKey, Holder>,
     tasks: Tasks,
     batches: BTreeMap<u64, Batch>,
     tokens: BTreeMap<u64, u64>,
@@ -93,8 +93,8 @@ pub struct Controller {
     raft: Raft,
     meta: Metadata,
     rng: Rng,
-    leading: Option<Leading>,
-    waiting: BTreeMap<Index, Waiting>,
+    leading: Option<LeaderState>,
+    waiting: BTreeMap<Index, PendingApply>,
     recovery_suspended: bool,
     next_number: u64,
     out: Vec<Action>,
@@ -224,7 +224,7 @@ impl Controller {
         self.schedule_recovery(now);
     }
 
-    fn on_request(&mut self, now: Millis, request: RequestId, ask: Ask) {
+    fn on_request(&mut self, now: Millis, request: RequestId, ask: LeaderRequest) {
         if !self.is_leader(now) {
             let leader = self.raft.leader().filter(|l| **l != self.settings.me).cloned();
             return self.reply(request, Answer::NotLeader { leader });
@@ -233,38 +233,41 @@ impl Controller {
             return self.reply(request, Answer::NotReady);
         }
         match ask {
-            Ask::Heartbeat(heartbeat) => self.on_heartbeat(now, request, heartbeat),
-            Ask::Report(report) => self.on_report(now, request, report),
-            Ask::Goodbye { alias, incarnation } => {
+            LeaderRequest::Heartbeat(heartbeat) => self.on_heartbeat(now, request, heartbeat),
+            LeaderRequest::Report(report) => self.on_report(now, request, report),
+            LeaderRequest::Goodbye { alias, incarnation } => {
                 self.on_goodbye(now, &alias, incarnation);
                 self.reply(request, Answer::Done);
             }
-            Ask::Outcome { tid } => {
+            LeaderRequest::Outcome { tid } => {
                 let answer = self.outcome(tid);
                 self.reply(request, answer);
             }
-            Ask::Unreachable { alias } => {
+            LeaderRequest::Unreachable { alias } => {
                 self.mark_node_down(now, &alias);
                 self.reply(request, Answer::Done);
             }
-            Ask::Begin(begin) => self.on_begin(now, request, begin),
-            Ask::Commit { tid, written, at_ms } => {
+            LeaderRequest::Begin(begin) => self.on_begin(now, request, begin),
+            LeaderRequest::Commit { tid, written, at_ms } => {
                 self.on_commit(now, request, tid, &written, at_ms);
             }
-            Ask::Abort { tid } => {
+            LeaderRequest::Abort { tid } => {
                 self.abort(tid);
                 self.reply(request, Answer::Done);
             }
-            Ask::Nodes | Ask::Databases | Ask::Database { .. } | Ask::Table { .. } => {
+            LeaderRequest::Nodes
+            | LeaderRequest::Databases
+            | LeaderRequest::Database { .. }
+            | LeaderRequest::Table { .. } => {
                 let answer = self.look_up(now, &ask);
                 self.reply(request, answer);
             }
-            Ask::Change(command) => self.on_change(now, request, command),
-            Ask::Recovered { task, alias, version } => {
+            LeaderRequest::Change(command) => self.on_change(now, request, command),
+            LeaderRequest::Recovered { task, alias, version } => {
                 self.on_recovered(now, request, task, &alias, version);
             }
-            Ask::StartNodes { nodes } => self.on_start_nodes(now, request, &nodes),
-            Ask::StopNodes { nodes, wait } => self.on_stop_nodes(request, &nodes, wait),
+            LeaderRequest::StartNodes { nodes } => self.on_start_nodes(now, request, &nodes),
+            LeaderRequest::StopNodes { nodes, wait } => self.on_stop_nodes(request, &nodes, wait),
         }
     }
 
@@ -292,10 +295,10 @@ impl Controller {
                 raft::Output::RoleChanged { term, leader, leading } => {
                     let notice = if leading {
                         self.start_leading(now);
-                        Notice::Leading { term }
+                        LogEvent::Leading { term }
                     } else {
                         self.stop_leading();
-                        Notice::Following { term, leader }
+                        LogEvent::Following { term, leader }
                     };
                     self.out.push(Action::Notice(notice));
                 }
@@ -304,7 +307,7 @@ impl Controller {
     }
 
     fn start_leading(&mut self, now: Millis) {
-        self.leading = Some(Leading {
+        self.leading = Some(LeaderState {
             since: now,
             first_index: self.raft.log().last_index(),
             initialized: false,
@@ -324,10 +327,10 @@ impl Controller {
         let mut requests: Vec<RequestId> = Vec::new();
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             match waiting {
-                Waiting::Change { request, .. } | Waiting::Recovery { request, .. } => {
+                PendingApply::Change { request, .. } | PendingApply::Recovery { request, .. } => {
                     requests.push(request);
                 }
-                Waiting::Commit(_) => {}
+                PendingApply::Commit(_) => {}
             }
         }
         requests.extend(leading.txns.into_values().flat_map(|txn| txn.waiters));
@@ -359,9 +362,9 @@ impl Controller {
         true
     }
 
-    fn on_applied(&mut self, now: Millis, waiting: Waiting, answer: Answer) {
+    fn on_applied(&mut self, now: Millis, waiting: PendingApply, answer: Answer) {
         match waiting {
-            Waiting::Change { request, victims } => {
+            PendingApply::Change { request, victims } => {
                 if answer == Answer::Done {
                     for (to, chunks) in victims {
                         let order = Order::Delete { chunks };
@@ -370,9 +373,9 @@ impl Controller {
                 }
                 self.reply(request, answer);
             }
-            Waiting::Commit(tid) => self.on_committed(tid, &answer),
-            Waiting::Recovery { request, task } => {
-                self.on_task_applied(now, request, task, &answer)
+            PendingApply::Commit(tid) => self.on_committed(tid, &answer),
+            PendingApply::Recovery { request, task } => {
+                self.on_task_applied(now, request, task, &answer);
             }
         }
     }
@@ -397,6 +400,6 @@ impl Controller {
         }
         leading.initialized = true;
         leading.housekeeping_at = now;
-        self.out.push(Action::Notice(Notice::Initialized));
+        self.out.push(Action::Notice(LogEvent::Initialized));
     }
 }

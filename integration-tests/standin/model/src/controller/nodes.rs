@@ -1,13 +1,13 @@
 //! Node liveness, and starting and stopping nodes through the DolphinDB agents.
 
-use super::{Action, Controller, Notice};
+use super::{Action, Controller, LogEvent};
 use crate::ids::{Alias, Millis, NodeRole, RequestId};
-use crate::message::{Alive, Answer, Heartbeat, NodeStats, Order, Start};
+use crate::message::{Answer, Heartbeat, HeartbeatAck, NodeStats, Order, Start};
 use crate::meta::NodeInfo;
 
 /// What the leader knows about a node that is not a controller.
 #[derive(Debug, Default)]
-pub(super) struct Known {
+pub(super) struct KnownNode {
     pub(super) incarnation: u64,
     pub(super) heard_at: Millis,
     pub(super) online: bool,
@@ -54,13 +54,13 @@ impl Controller {
         let report = (keeps_chunks && !known.reported).then_some(applied);
         if came {
             leading.tasks.dirty = true;
-            self.out.push(Action::Notice(Notice::Online(beat.alias)));
+            self.out.push(Action::Notice(LogEvent::Online(beat.alias)));
         }
         let users = (beat.users_revision != self.meta.users_revision)
             .then(|| (self.meta.users_revision, self.meta.users.clone()));
         let config = (beat.config_revision != self.meta.config_revision)
             .then(|| (self.meta.config_revision, self.meta.config.clone()));
-        self.reply(request, Answer::Alive(Box::new(Alive { report, users, config })));
+        self.reply(request, Answer::Alive(Box::new(HeartbeatAck { report, users, config })));
     }
 
     pub(super) fn on_goodbye(&mut self, now: Millis, alias: &Alias, incarnation: u64) {
@@ -92,7 +92,7 @@ impl Controller {
             self.abort(tid);
         }
         self.tasks_lost_node(now, alias);
-        self.out.push(Action::Notice(Notice::Offline(alias.clone())));
+        self.out.push(Action::Notice(LogEvent::Offline(alias.clone())));
     }
 
     /// Finds the nodes that have been silent for too long.
@@ -110,7 +110,7 @@ impl Controller {
         }
     }
 
-    pub(super) fn node(&self, alias: &str) -> Option<&Known> {
+    pub(super) fn node(&self, alias: &str) -> Option<&KnownNode> {
         self.leading.as_ref()?.nodes.get(alias)
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::txn::{Holder, partition_key};
-use super::{Action, Controller, Notice, Waiting};
+use super::{Action, Controller, LogEvent, PendingApply};
 use crate::ids::{Alias, ChunkId, Millis, RequestId};
 use crate::message::{Answer, Order};
 use crate::meta::{Chunk, Command};
@@ -369,7 +369,7 @@ impl Controller {
                 replaces: task.replaces,
             };
             if let Some(index) = self.raft.propose(now, command) {
-                self.waiting.insert(index, Waiting::Recovery { request, task: id });
+                self.waiting.insert(index, PendingApply::Recovery { request, task: id });
             }
             return;
         }
@@ -411,7 +411,7 @@ impl Controller {
         if task.attempts >= ATTEMPTS_MAX {
             self.end_task(now, id, TaskStatus::Aborted, &reason);
         }
-        self.out.push(Action::Notice(Notice::RecoveryFailed { path, reason }));
+        self.out.push(Action::Notice(LogEvent::RecoveryFailed { path, reason }));
     }
 
     fn end_task(&mut self, now: Millis, id: u64, status: TaskStatus, reason: &str) {

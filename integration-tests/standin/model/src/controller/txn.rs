@@ -3,13 +3,13 @@
 //! Nothing of a running transaction is replicated. A leader commits only what it began itself, so
 //! after a change of leadership a transaction is either in the log or rolled back.
 
-use super::{Controller, Waiting};
+use super::{Controller, PendingApply};
 use crate::ids::{Alias, ChunkId, Millis, RequestId, Tid};
 use crate::message::{Answer, Begin, Grant, Written, chunk_commits};
 use crate::meta::{ChunkPlace, Command};
 
 /// A partition of a table: what is locked.
-pub(super) type Place = (String, String, String);
+pub(super) type PartitionKey = (String, String, String);
 
 /// Who holds a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Txn {
 }
 
 /// The lock of a chunk.
-pub(super) fn partition_key(place: &ChunkPlace) -> Place {
+pub(super) fn partition_key(place: &ChunkPlace) -> PartitionKey {
     (place.db.clone(), place.table.clone(), place.key.clone())
 }
 
@@ -148,7 +148,7 @@ impl Controller {
             chunks: chunk_commits(&txn.grants, written),
         };
         if let Some(index) = self.raft.propose(now, command) {
-            self.waiting.insert(index, Waiting::Commit(tid));
+            self.waiting.insert(index, PendingApply::Commit(tid));
         }
     }
 

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::asks::Purpose;
+use super::leader_requests::Purpose;
 use super::{Action, Member};
 use crate::ids::{ChunkId, Millis, Tid};
-use crate::message::{Answer, Ask, ChunkReport, Payload, Record};
+use crate::message::{Answer, ChunkReport, LeaderRequest, Payload, Record};
 use crate::meta::ChunkPlace;
 
 /// A chunk as a node has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Local {
+pub struct LocalChunk {
     /// Identity and place.
     pub place: ChunkPlace,
     /// The newest committed version.
@@ -55,14 +55,14 @@ pub enum StoreOp {
 
 /// All chunks of a node.
 #[derive(Debug)]
-pub(super) struct Chunks(BTreeMap<ChunkId, Local>);
+pub(super) struct Chunks(BTreeMap<ChunkId, LocalChunk>);
 
 impl Chunks {
-    pub(super) fn new(chunks: Vec<Local>) -> Self {
+    pub(super) fn new(chunks: Vec<LocalChunk>) -> Self {
         Self(chunks.into_iter().map(|chunk| (chunk.place.id, chunk)).collect())
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Local> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &LocalChunk> {
         self.0.values()
     }
 
@@ -76,7 +76,7 @@ impl Chunks {
     }
 
     fn chunks_of(&self, tid: Tid) -> Vec<ChunkId> {
-        let waits = |chunk: &&Local| chunk.pending.is_some_and(|pending| pending.tid == tid);
+        let waits = |chunk: &&LocalChunk| chunk.pending.is_some_and(|pending| pending.tid == tid);
         self.0.values().filter(waits).map(|chunk| chunk.place.id).collect()
     }
 
@@ -132,7 +132,7 @@ impl Member {
     }
 
     pub(super) fn create_chunk(&mut self, place: ChunkPlace) {
-        let local = Local { place: place.clone(), version: 0, pending: None };
+        let local = LocalChunk { place: place.clone(), version: 0, pending: None };
         self.chunks.0.insert(place.id, local);
         self.store(StoreOp::Create(place));
     }
@@ -171,7 +171,7 @@ impl Member {
             if !self.txns.contains_key(tid) {
                 self.request_leader(
                     now,
-                    Ask::Outcome { tid: *tid },
+                    LeaderRequest::Outcome { tid: *tid },
                     Purpose::Ended(*tid),
                     deadline,
                 );

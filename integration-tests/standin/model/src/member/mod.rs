@@ -3,20 +3,22 @@
 //! It sends heartbeats to the leader, finds the leader again after a failover, coordinates the transactions of its
 //! clients and, if it is a data node, stores chunks.
 
-mod asks;
 mod chunks;
+mod leader_requests;
 mod recovery;
 mod txn;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::asks::{Pending, Purpose};
-pub use self::chunks::{Local, StoreOp, Undecided};
-use self::recovery::Copying;
+pub use self::chunks::{LocalChunk, StoreOp, Undecided};
+use self::leader_requests::{Pending, Purpose};
+use self::recovery::ChunkCopy;
 use self::txn::Txn;
 pub use self::txn::Write;
 use crate::ids::{Alias, ChunkId, Millis, NodeRole, RequestId, Tid};
-use crate::message::{Alive, Answer, Ask, Heartbeat, NodeStats, Order, Report, Start};
+use crate::message::{
+    Answer, Heartbeat, HeartbeatAck, LeaderRequest, NodeStats, Order, Report, Start,
+};
 use crate::meta::{ClusterConfig, Users};
 use crate::rng::Rng;
 use crate::timing::Timing;
@@ -49,7 +51,7 @@ pub enum CallError {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
     /// To a controller.
-    Ask(Ask),
+    Ask(LeaderRequest),
     /// To a node.
     Order(Order),
 }
@@ -72,7 +74,7 @@ pub enum Input {
         /// The driver's number.
         request: RequestId,
         /// What is asked.
-        ask: Ask,
+        ask: LeaderRequest,
     },
     /// This node's own evaluator inserts rows.
     Write {
@@ -162,7 +164,7 @@ pub struct Member {
     asks: BTreeMap<u64, Pending>,
     calls: BTreeMap<u64, Purpose>,
     txns: BTreeMap<Tid, Txn>,
-    copies: BTreeMap<u64, Copying>,
+    copies: BTreeMap<u64, ChunkCopy>,
     chunks: chunks::Chunks,
     /// What was undecided at the last heartbeat.
     undecided: BTreeSet<Tid>,
@@ -178,7 +180,7 @@ pub struct Member {
 impl Member {
     /// Starts with the chunks that are on its disk.
     #[must_use]
-    pub fn new(settings: Settings, chunks: Vec<Local>, now: Millis) -> Self {
+    pub fn new(settings: Settings, chunks: Vec<LocalChunk>, now: Millis) -> Self {
         let mut rng = Rng::new(settings.seed);
         let turn = usize::try_from(rng.below(64)).unwrap_or(0);
         Self {
@@ -252,7 +254,7 @@ impl Member {
     }
 
     /// The chunks on this node's disk.
-    pub fn chunks(&self) -> impl Iterator<Item = &Local> {
+    pub fn chunks(&self) -> impl Iterator<Item = &LocalChunk> {
         self.chunks.all()
     }
 
@@ -305,10 +307,10 @@ impl Member {
         let heartbeat_ms = self.settings.timing.heartbeat_ms;
         self.heartbeat_at = now + heartbeat_ms - self.rng.below(heartbeat_ms / 8);
         let deadline = now + self.settings.timing.heartbeat_timeout_ms;
-        self.request_leader(now, Ask::Heartbeat(beat), Purpose::Heartbeat, deadline);
+        self.request_leader(now, LeaderRequest::Heartbeat(beat), Purpose::Heartbeat, deadline);
     }
 
-    fn on_heartbeat_ack(&mut self, now: Millis, alive: Alive) {
+    fn on_heartbeat_ack(&mut self, now: Millis, alive: HeartbeatAck) {
         if let Some(users) = alive.users {
             self.users = users;
             self.out.push(Action::ViewChanged);
@@ -346,7 +348,7 @@ impl Member {
             chunks: self.chunks.reports(),
         };
         let deadline = now + self.settings.timing.heartbeat_timeout_ms;
-        self.request_leader(now, Ask::Report(report), Purpose::Report, deadline);
+        self.request_leader(now, LeaderRequest::Report(report), Purpose::Report, deadline);
     }
 
     fn on_reported(&mut self, now: Millis, answer: Answer) {
@@ -370,7 +372,7 @@ impl Member {
             return;
         }
         self.stopping = true;
-        let ask = Ask::Goodbye {
+        let ask = LeaderRequest::Goodbye {
             alias: self.settings.me.clone(),
             incarnation: self.settings.incarnation,
         };

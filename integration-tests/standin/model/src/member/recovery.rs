@@ -1,14 +1,14 @@
 //! Copying a chunk from another node, as the leader ordered.
 
-use super::asks::Purpose;
+use super::leader_requests::Purpose;
 use super::{Body, CallError, Member};
 use crate::ids::{Alias, ChunkId, Millis};
-use crate::message::{Answer, Ask, Order};
+use crate::message::{Answer, LeaderRequest, Order};
 use crate::meta::ChunkPlace;
 
 /// A chunk that is being copied to this node.
 #[derive(Debug)]
-pub(super) struct Copying {
+pub(super) struct ChunkCopy {
     chunk: ChunkId,
     source: Alias,
     upto: u64,
@@ -27,7 +27,7 @@ impl Member {
         if self.chunks.version(&chunk).is_none() {
             self.create_chunk(place);
         }
-        self.copies.insert(task, Copying { chunk, source, upto });
+        self.copies.insert(task, ChunkCopy { chunk, source, upto });
         self.copy_more(now, task);
     }
 
@@ -66,7 +66,7 @@ impl Member {
     }
 
     fn report_copy(&mut self, now: Millis, task: u64, version: Result<u64, String>) {
-        let ask = Ask::Recovered { task, alias: self.settings.me.clone(), version };
+        let ask = LeaderRequest::Recovered { task, alias: self.settings.me.clone(), version };
         let deadline = now + self.settings.timing.leader_wait_ms;
         self.request_leader(now, ask, Purpose::CopyReported(task), deadline);
     }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::asks::Purpose;
+use super::leader_requests::Purpose;
 use super::{Body, CallError, Member};
 use crate::ids::{Alias, ChunkId, Millis, RequestId, Tid};
-use crate::message::{Answer, Ask, Begin, Grant, Order, Payload, Written};
+use crate::message::{Answer, Begin, Grant, LeaderRequest, Order, Payload, Written};
 
 /// Wait before asking again for a chunk that another transaction has, in real milliseconds: it
 /// grows by this each time, as far as the most.
@@ -117,7 +117,7 @@ impl Member {
             keys: txn.write.parts.iter().map(|(key, _)| key.clone()).collect(),
             client: txn.write.client.clone(),
         };
-        self.request_leader(now, Ask::Begin(begin), Purpose::Begin(tid), deadline);
+        self.request_leader(now, LeaderRequest::Begin(begin), Purpose::Begin(tid), deadline);
     }
 
     pub(super) fn txn_wakeup(&self) -> Option<Millis> {
@@ -146,7 +146,7 @@ impl Member {
             None => {
                 // It may have been granted all the same.
                 let deadline = now + self.settings.timing.transaction_ms;
-                self.request_leader(now, Ask::Abort { tid }, Purpose::Nothing, deadline);
+                self.request_leader(now, LeaderRequest::Abort { tid }, Purpose::Nothing, deadline);
                 let text = "<ControllerNotAvail>The leader of the controllers is not available.";
                 self.end(tid, Answer::Failed(text.to_owned()));
             }
@@ -219,7 +219,7 @@ impl Member {
                 )
             });
             if tell {
-                let ask = Ask::Unreachable { alias: alias.clone() };
+                let ask = LeaderRequest::Unreachable { alias: alias.clone() };
                 self.request_leader(now, ask, Purpose::Nothing, deadline);
             }
         }
@@ -228,12 +228,12 @@ impl Member {
             return;
         }
         if let Some(text) = txn.failure.take() {
-            self.request_leader(now, Ask::Abort { tid }, Purpose::Nothing, deadline);
+            self.request_leader(now, LeaderRequest::Abort { tid }, Purpose::Nothing, deadline);
             self.roll_back(tid, text);
             return;
         }
         let (written, at_ms) = (txn.written(), txn.write.at_ms);
-        let ask = Ask::Commit { tid, written, at_ms };
+        let ask = LeaderRequest::Commit { tid, written, at_ms };
         self.request_leader(now, ask, Purpose::Commit(tid), deadline);
     }
 

@@ -3,47 +3,52 @@
 use std::collections::BTreeMap;
 
 use super::{
-    CLIENTS_MAX, Chunk, ChunkCommit, ClientSeq, Database, Metadata, RECENT_TIDS, Refused, Table,
+    ApplyError, CLIENTS_MAX, Chunk, ChunkCommit, ClientSeq, Database, Metadata, RECENT_TIDS, Table,
 };
 use crate::ids::{Alias, ChunkId, Tid};
 use crate::raft::Index;
 
 impl Metadata {
-    pub(super) fn create_database(&mut self, database: &Database) -> Result<(), Refused> {
+    pub(super) fn create_database(&mut self, database: &Database) -> Result<(), ApplyError> {
         if self.databases.contains_key(&database.path) {
-            return Err(Refused::Exists(database.path.clone()));
+            return Err(ApplyError::Exists(database.path.clone()));
         }
         self.databases.insert(database.path.clone(), database.clone());
         Ok(())
     }
 
-    pub(super) fn change_database(&mut self, database: &Database) -> Result<(), Refused> {
+    pub(super) fn change_database(&mut self, database: &Database) -> Result<(), ApplyError> {
         let known = self
             .databases
             .get_mut(&database.path)
-            .ok_or_else(|| Refused::Missing(database.path.clone()))?;
+            .ok_or_else(|| ApplyError::Missing(database.path.clone()))?;
         if known.revision + 1 != database.revision {
-            return Err(Refused::Conflict(database.path.clone()));
+            return Err(ApplyError::Conflict(database.path.clone()));
         }
         *known = database.clone();
         Ok(())
     }
 
-    pub(super) fn drop_database(&mut self, path: &str) -> Result<(), Refused> {
-        self.databases.remove(path).ok_or_else(|| Refused::Missing(path.to_owned()))?;
+    pub(super) fn drop_database(&mut self, path: &str) -> Result<(), ApplyError> {
+        self.databases.remove(path).ok_or_else(|| ApplyError::Missing(path.to_owned()))?;
         for table in self.tables.remove(path).into_iter().flat_map(BTreeMap::into_values) {
             self.remove_chunks(table.chunks.into_values());
         }
         Ok(())
     }
 
-    pub(super) fn create_table(&mut self, db: &str, name: &str, spec: &str) -> Result<(), Refused> {
+    pub(super) fn create_table(
+        &mut self,
+        db: &str,
+        name: &str,
+        spec: &str,
+    ) -> Result<(), ApplyError> {
         if !self.databases.contains_key(db) {
-            return Err(Refused::Missing(db.to_owned()));
+            return Err(ApplyError::Missing(db.to_owned()));
         }
         let tables = self.tables.entry(db.to_owned()).or_default();
         if tables.contains_key(name) {
-            return Err(Refused::Exists(format!("{db}/{name}")));
+            return Err(ApplyError::Exists(format!("{db}/{name}")));
         }
         self.tables_made += 1;
         let table = Table {
@@ -57,12 +62,12 @@ impl Metadata {
         Ok(())
     }
 
-    pub(super) fn drop_table(&mut self, db: &str, name: &str) -> Result<(), Refused> {
+    pub(super) fn drop_table(&mut self, db: &str, name: &str) -> Result<(), ApplyError> {
         let table = self
             .tables
             .get_mut(db)
             .and_then(|tables| tables.remove(name))
-            .ok_or_else(|| Refused::Missing(format!("{db}/{name}")))?;
+            .ok_or_else(|| ApplyError::Missing(format!("{db}/{name}")))?;
         self.remove_chunks(table.chunks.into_values());
         Ok(())
     }
@@ -72,8 +77,8 @@ impl Metadata {
         db: &str,
         name: Option<&str>,
         keys: &[String],
-    ) -> Result<(), Refused> {
-        let tables = self.tables.get_mut(db).ok_or_else(|| Refused::Missing(db.to_owned()))?;
+    ) -> Result<(), ApplyError> {
+        let tables = self.tables.get_mut(db).ok_or_else(|| ApplyError::Missing(db.to_owned()))?;
         let mut gone = Vec::new();
         for table in tables.values_mut().filter(|t| name.is_none_or(|n| n == t.name)) {
             gone.extend(keys.iter().filter_map(|key| table.chunks.remove(key)));
@@ -95,7 +100,7 @@ impl Metadata {
         at_ms: i64,
         client: Option<&(String, u64)>,
         commits: &[ChunkCommit],
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         for commit in commits {
             let version = self.chunks.get(&commit.place.id).map_or(0, |c| c.version);
             let place = &commit.place;
@@ -103,7 +108,7 @@ impl Metadata {
                 table.chunks.get(&place.key).is_none_or(|known| *known == place.id)
             });
             if version + 1 != commit.version || !fits {
-                return Err(Refused::Conflict(place.path.clone()));
+                return Err(ApplyError::Conflict(place.path.clone()));
             }
         }
         for commit in commits {
@@ -162,8 +167,8 @@ impl Metadata {
         alias: &Alias,
         version: Option<u64>,
         replaces: Option<&Alias>,
-    ) -> Result<(), Refused> {
-        let chunk = self.chunks.get_mut(&id).ok_or_else(|| Refused::Missing(id.to_string()))?;
+    ) -> Result<(), ApplyError> {
+        let chunk = self.chunks.get_mut(&id).ok_or_else(|| ApplyError::Missing(id.to_string()))?;
         match version {
             Some(version) => {
                 chunk.replicas.insert(alias.clone(), version.min(chunk.version));

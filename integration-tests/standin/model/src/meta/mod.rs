@@ -205,7 +205,7 @@ pub enum Command {
 
 /// Why a change was not made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum ApplyError {
     #[error("The database or table `{0}` already exists.")]
     Exists(String),
     #[error("The database or table `{0}` does not exist.")]
@@ -243,7 +243,7 @@ impl Metadata {
     ///
     /// # Errors
     /// If the change does not fit what is there; the metadata is then unchanged.
-    pub fn apply(&mut self, index: Index, command: &Command) -> Result<(), Refused> {
+    pub fn apply(&mut self, index: Index, command: &Command) -> Result<(), ApplyError> {
         self.applied = index;
         match command {
             Command::Noop => Ok(()),
@@ -273,7 +273,7 @@ impl Metadata {
             }
             Command::DropUser { name } => {
                 self.users_revision += 1;
-                self.users.remove(name).map(|_| ()).ok_or_else(|| Refused::Missing(name.clone()))
+                self.users.remove(name).map(|_| ()).ok_or_else(|| ApplyError::Missing(name.clone()))
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::log::{Index, Term};
-use super::{Leading, Message, Output, Raft, Role};
+use super::{LeaderProgress, Message, Output, Raft, Role};
 use crate::ids::{Alias, Millis};
 use crate::meta::Command;
 
@@ -127,7 +127,7 @@ impl Raft {
     fn become_leader(&mut self, now: Millis) {
         let next = self.log.last_index() + 1;
         let others = self.peers();
-        self.role = Role::Leader(Leading {
+        self.role = Role::Leader(LeaderProgress {
             next: others.iter().map(|m| (m.clone(), next)).collect(),
             matched: others.iter().map(|m| (m.clone(), 0)).collect::<BTreeMap<_, _>>(),
             // The votes that made it leader are the first signs of life.

@@ -132,7 +132,7 @@ pub enum Persist {
 }
 
 #[derive(Debug)]
-struct Leading {
+struct LeaderProgress {
     next: BTreeMap<Alias, Index>,
     matched: BTreeMap<Alias, Index>,
     acked_at: BTreeMap<Alias, Millis>,
@@ -144,7 +144,7 @@ enum Role {
     Follower,
     Asking(BTreeSet<Alias>),
     Candidate(BTreeSet<Alias>),
-    Leader(Leading),
+    Leader(LeaderProgress),
 }
 
 /// One controller's part in the group.

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use standin_model::controller::{self, Controller};
-use standin_model::member::{self, Body, CallError, Local, Member, StoreOp, Undecided, Write};
-use standin_model::message::{Answer, Ask, Order, Payload, Record};
+use standin_model::member::{self, Body, CallError, LocalChunk, Member, StoreOp, Undecided, Write};
+use standin_model::message::{Answer, LeaderRequest, Order, Payload, Record};
 use standin_model::meta::{ClusterConfig, Command, Database, NodeInfo, User};
 use standin_model::raft::{self, Entry, HardState, Log, Persist, Snapshot};
 use standin_model::{Alias, ChunkId, NodeRole, Rng, Tid, Timing};
@@ -19,7 +19,7 @@ pub(crate) struct ControllerDisk {
 
 #[derive(Default)]
 pub(crate) struct MemberDisk {
-    chunks: BTreeMap<ChunkId, Local>,
+    chunks: BTreeMap<ChunkId, LocalChunk>,
     records: BTreeMap<ChunkId, Vec<Record>>,
 }
 
@@ -375,7 +375,7 @@ impl World {
                     let origin = Origin::Ordered { alias: alias.to_owned(), run, token };
                     self.send(origin, to, Body::Order(order), 60_000);
                 }
-                controller::Action::Notice(controller::Notice::Leading { term }) => {
+                controller::Action::Notice(controller::LogEvent::Leading { term }) => {
                     self.leaders_seen.insert((term, alias.to_owned()));
                 }
                 controller::Action::Notice(_) => {}
@@ -438,14 +438,14 @@ impl World {
     }
 
     /// A client of the node `via` asks the leader.
-    pub(crate) fn ask(&mut self, via: &str, ask: Ask) -> u64 {
+    pub(crate) fn ask(&mut self, via: &str, ask: LeaderRequest) -> u64 {
         let id = self.sequence;
         let request = self.request(Origin::Client(id));
         self.step_member(via, member::Input::Ask { request, ask });
         id
     }
 
-    pub(crate) fn ask_now(&mut self, via: &str, ask: Ask) -> Answer {
+    pub(crate) fn ask_now(&mut self, via: &str, ask: LeaderRequest) -> Answer {
         let id = self.ask(via, ask);
         self.run_until(60_000, "an answer", |w| w.answers.contains_key(&id));
         self.answers[&id].clone()
@@ -482,14 +482,14 @@ impl World {
 
     pub(crate) fn make_table(&mut self) {
         let database = Database { path: "dfs://d".to_owned(), spec: String::new(), revision: 1 };
-        let made = self.ask_now("dn1", Ask::Change(Command::CreateDatabase(database)));
+        let made = self.ask_now("dn1", LeaderRequest::Change(Command::CreateDatabase(database)));
         assert_eq!(made, Answer::Done);
         let command = Command::CreateTable {
             db: "dfs://d".to_owned(),
             name: "t".to_owned(),
             spec: String::new(),
         };
-        assert_eq!(self.ask_now("dn1", Ask::Change(command)), Answer::Done);
+        assert_eq!(self.ask_now("dn1", LeaderRequest::Change(command)), Answer::Done);
     }
 
     /// Chunks on running nodes with rows that are neither in nor out.
@@ -500,7 +500,7 @@ impl World {
 
     /// All rows, once per live replica that counts.
     pub(crate) fn rows_by_replica(&mut self) -> BTreeMap<(String, Alias), Vec<u64>> {
-        let ask = Ask::Table { db: "dfs://d".to_owned(), name: "t".to_owned() };
+        let ask = LeaderRequest::Table { db: "dfs://d".to_owned(), name: "t".to_owned() };
         let Answer::Table(Some(view)) = self.ask_now("dn1", ask) else {
             panic!("no table");
         };
@@ -552,7 +552,7 @@ impl MemberDisk {
         match op {
             StoreOp::Create(place) => {
                 self.records.insert(place.id, Vec::new());
-                self.chunks.insert(place.id, Local { place, version: 0, pending: None });
+                self.chunks.insert(place.id, LocalChunk { place, version: 0, pending: None });
             }
             StoreOp::AppendPending { chunk, record } => {
                 let local = self.chunks.get_mut(&chunk).expect("created");

@@ -104,7 +104,7 @@ impl ClusterConfig {
     }
 
     /// What the node `alias` uses. Controllers and DolphinDB agents do not read this file.
-    pub fn effective(&self, alias: &str, role: Role) -> Effective {
+    pub fn effective(&self, alias: &str, role: Role) -> EffectiveConfig {
         let mut chosen: BTreeMap<&str, &ClusterEntry> = BTreeMap::new();
         match role {
             Role::Controller | Role::DdbAgent => {}
@@ -123,13 +123,13 @@ impl ClusterConfig {
             .into_iter()
             .map(|(key, entry)| (key.to_owned(), entry.value.replace(ALIAS_MACRO, alias)))
             .collect();
-        Effective { alias: alias.to_owned(), role, values }
+        EffectiveConfig { alias: alias.to_owned(), role, values }
     }
 }
 
 /// The values one node uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Effective {
+pub struct EffectiveConfig {
     /// The node.
     pub alias: String,
     pub role: Role,
@@ -137,7 +137,7 @@ pub struct Effective {
     pub values: BTreeMap<String, String>,
 }
 
-impl Effective {
+impl EffectiveConfig {
     /// Value of a key.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.values.get(key).map(String::as_str)

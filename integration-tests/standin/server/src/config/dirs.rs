@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::cluster::Effective;
+use super::cluster::EffectiveConfig;
 use super::properties::Properties;
 use crate::version::Version;
 
@@ -52,7 +52,7 @@ const NEW_STREAMING_HA: [u32; 4] = [3, 0, 5, 0];
 
 impl NodeDirs {
     /// Works the folders out; relative ones are relative to the node's home.
-    pub fn new(home: &Path, config: &Effective, version: &Version) -> Self {
+    pub fn new(home: &Path, config: &EffectiveConfig, version: &Version) -> Self {
         let dir = |key: &str, default: &str| home.join(config.get(key).unwrap_or(default));
         let volumes: Vec<PathBuf> = config
             .get("volumes")

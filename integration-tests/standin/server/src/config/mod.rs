@@ -14,7 +14,7 @@ mod process;
 mod properties;
 mod site;
 
-pub use cluster::{ClusterConfig, Effective, wildcard_matches};
+pub use cluster::{ClusterConfig, EffectiveConfig, wildcard_matches};
 pub use dirs::{ControllerDirs, NodeDirs};
 pub use error::Error;
 pub use nodes::{ClusterNodes, NodeEntry};

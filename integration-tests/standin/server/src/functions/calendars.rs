@@ -4,11 +4,15 @@
 use standin_lang::eval::CallError;
 use standin_lang::value::{Type, Value, Vector, time};
 
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::node::log::local_ms;
 
-pub(super) const FUNCTIONS: &[Function] =
-    &[f("getMarketCalendar", &["marketName", "startDate", "endDate"], On::Workers, By::Anybody)];
+pub(super) const FUNCTIONS: &[Function] = &[f(
+    "getMarketCalendar",
+    &["marketName", "startDate", "endDate"],
+    AllowedNodes::Workers,
+    AllowedUsers::Anybody,
+)];
 
 /// Calendars came with this version.
 const SINCE: [u32; 4] = [2, 0, 9, 0];

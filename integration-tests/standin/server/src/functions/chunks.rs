@@ -4,18 +4,18 @@ use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value};
 
 use super::table::{Rows, flag, int, nullable_int, text};
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::node::member::MemberMachine;
-use crate::node::{Brain, Node};
+use crate::node::{Node, NodeEngine};
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("getAllChunks", &[], On::Workers, By::Users),
-    f("getTransactionStatus", &[], On::Workers, By::Users),
-    f("getRedoLogGCStat", &[], On::Workers, By::Users),
-    f("flushOLAPCache", &[], On::Workers, By::Users),
-    f("flushTSDBCache", &[], On::Workers, By::Users),
-    f("flushPKEYCache", &[], On::Workers, By::Users),
-    f("flushComputeNodeMemCache", &[], On::Workers, By::Users),
+    f("getAllChunks", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("getTransactionStatus", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("getRedoLogGCStat", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("flushOLAPCache", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("flushTSDBCache", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("flushPKEYCache", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("flushComputeNodeMemCache", &[], AllowedNodes::Workers, AllowedUsers::Users),
 ];
 
 /// The engine for tables with a primary key came with this version.
@@ -58,7 +58,7 @@ async fn with_machine<R: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut MemberMachine) -> R + Send + 'static,
 ) -> Result<R, CallError> {
-    let Brain::Member(engine) = &node.brain else { return Err(CallError::Unknown) };
+    let NodeEngine::Member(engine) = &node.brain else { return Err(CallError::Unknown) };
     engine.with_machine(|machine, _| look(machine)).await.map_err(CallError::Error)
 }
 

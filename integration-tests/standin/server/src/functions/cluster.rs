@@ -3,25 +3,25 @@
 use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Type, Value, Vector};
 use standin_model::controller::{ChunkStatus, NodeStatus, Task, TaskKind, TaskStatus};
-use standin_model::message::{Answer, Ask};
+use standin_model::message::{Answer, LeaderRequest};
 use standin_model::{Millis, NodeRole};
 
 use super::table::{Rows, flag, int, nullable_int, real, text};
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::faults::Kind;
 use crate::node::controller::ControllerMachine;
 use crate::node::housekeeping;
 use crate::node::log::local_ms;
-use crate::node::{Brain, Node};
+use crate::node::{Node, NodeEngine};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("getClusterPerf", &["includeMaster"], On::Any, By::Anybody),
-    f("getClusterChunksStatus", &[], On::Controllers, By::Users),
-    f("getRecoveryTaskStatus", &[], On::Controllers, By::Users),
-    f("getStreamingRaftGroups", &[], On::Workers, By::Anybody),
-    f("getHaMvccRaftGroups", &[], On::Workers, By::Anybody),
-    f("checkpointHaMvcc", &["groupId"], On::Workers, By::Administrators),
+    f("getClusterPerf", &["includeMaster"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getClusterChunksStatus", &[], AllowedNodes::Controllers, AllowedUsers::Users),
+    f("getRecoveryTaskStatus", &[], AllowedNodes::Controllers, AllowedUsers::Users),
+    f("getStreamingRaftGroups", &[], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("getHaMvccRaftGroups", &[], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("checkpointHaMvcc", &["groupId"], AllowedNodes::Workers, AllowedUsers::Administrators),
 ];
 
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
@@ -46,7 +46,7 @@ pub(super) async fn with_leader<R: Send + 'static>(
     node: &Node,
     look: impl FnOnce(&mut ControllerMachine, Millis) -> R + Send + 'static,
 ) -> Result<R, CallError> {
-    let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
+    let NodeEngine::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
     let look = |m: &mut ControllerMachine, now: Millis| {
         if m.controller.is_initialized(now) {
             return Ok(look(m, now));
@@ -63,7 +63,7 @@ pub(super) async fn with_leader<R: Send + 'static>(
 
 /// All nodes as the leader sees them.
 pub(super) async fn nodes(node: &Node) -> Result<Vec<NodeStatus>, CallError> {
-    let answer = node.ask_leader(Ask::Nodes).await?;
+    let answer = node.ask_leader(LeaderRequest::Nodes).await?;
     let Answer::Nodes(nodes) = answer else {
         return Err(CallError::Error(format!("unexpected {answer:?}")));
     };
@@ -119,7 +119,7 @@ const PERF_EVERYWHERE: [u32; 4] = [3, 0, 0, 0];
 
 async fn cluster_perf(call: &Call<'_>) -> Outcome {
     let node = call.node;
-    let is_controller = matches!(node.brain, Brain::Controller(_));
+    let is_controller = matches!(node.brain, NodeEngine::Controller(_));
     if !is_controller && !node.shared.version.is_at_least(PERF_EVERYWHERE) {
         return Err(CallError::text("Only master or single mode supports function getClusterPerf"));
     }

@@ -6,16 +6,16 @@ use standin_lang::eval::CallError;
 use standin_lang::value::Value;
 
 use super::identity::{is_worker, texts};
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::config::{ControllerDirs, NodeDirs, Properties, Role};
 use crate::node::{Node, start};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("getConfig", &["key"], On::Any, By::Anybody),
-    f("loadClusterNodesConfigs", &[], On::Controllers, By::Anybody),
-    f("getClusterNodesCfg", &[], On::Controllers, By::Anybody),
-    f("getHomeDir", &[], On::Any, By::Anybody),
+    f("getConfig", &["key"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("loadClusterNodesConfigs", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
+    f("getClusterNodesCfg", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
+    f("getHomeDir", &[], AllowedNodes::Any, AllowedUsers::Anybody),
 ];
 
 /// What guests are told where `enableConfigAccessControl` is on.

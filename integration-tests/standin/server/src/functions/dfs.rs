@@ -2,11 +2,11 @@
 
 use standin_lang::eval::CallError;
 use standin_lang::value::{Database as DatabaseValue, Table, TableHandle, Type, Value, Vector};
-use standin_model::message::{Answer, Ask, TableView};
+use standin_model::message::{Answer, LeaderRequest, TableView};
 use standin_model::meta::{Command, Database};
 
 use super::identity::texts;
-use super::{By, Call, Function, On, Outcome, f, insert, users};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, insert, users};
 use crate::node::Node;
 use crate::node::shared::Shared;
 use crate::partition::{COMPO, DatabaseSpec, Level, Partitioner, TableSpec};
@@ -15,8 +15,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
     f(
         "database",
         &["directory", "partitionType", "partitionScheme", "locations", "engine", "atomic"],
-        On::Workers,
-        By::Anybody,
+        AllowedNodes::Workers,
+        AllowedUsers::Anybody,
     ),
     f(
         "createPartitionedTable",
@@ -37,24 +37,29 @@ pub(super) const FUNCTIONS: &[Function] = &[
             // The manual has it in the place of `sortColumns`.
             "primaryKey",
         ],
-        On::Workers,
-        By::Users,
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
     ),
-    f("loadTable", &["database", "tableName", "partitions", "memoryMode"], On::Workers, By::Users),
-    f("schema", &["tableOrDatabase"], On::Workers, By::Users),
-    f("tableInsert", &["table", "data"], On::Workers, By::Users),
-    f("append!", &["table", "data"], On::Workers, By::Users),
-    f("deleteRows", &["table", "data"], On::Workers, By::Users),
-    f("existsDatabase", &["dbUrl"], On::Workers, By::Users),
-    f("getClusterDFSDatabases", &[], On::Workers, By::Users),
-    f("existsTable", &["dbUrl", "tableName"], On::Workers, By::Users),
-    f("dropDatabase", &["directory"], On::Workers, By::Users),
-    f("dropTable", &["dbHandle", "tableName"], On::Workers, By::Users),
+    f(
+        "loadTable",
+        &["database", "tableName", "partitions", "memoryMode"],
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
+    ),
+    f("schema", &["tableOrDatabase"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("tableInsert", &["table", "data"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("append!", &["table", "data"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("deleteRows", &["table", "data"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("existsDatabase", &["dbUrl"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("getClusterDFSDatabases", &[], AllowedNodes::Workers, AllowedUsers::Users),
+    f("existsTable", &["dbUrl", "tableName"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("dropDatabase", &["directory"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("dropTable", &["dbHandle", "tableName"], AllowedNodes::Workers, AllowedUsers::Users),
     f(
         "dropPartition",
         &["dbHandle", "partitionPaths", "tableName", "forceDelete", "deleteSchema"],
-        On::Workers,
-        By::Users,
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
     ),
 ];
 
@@ -114,7 +119,7 @@ async fn find_database(
     node: &Node,
     path: &str,
 ) -> Result<Option<(Database, Vec<String>)>, CallError> {
-    let answer = node.ask_leader(Ask::Database { path: path.to_owned() }).await?;
+    let answer = node.ask_leader(LeaderRequest::Database { path: path.to_owned() }).await?;
     let Answer::Database(found) = answer else { return Err(unexpected(&answer)) };
     Ok(found
         .map(|(database, tables)| (database, tables.into_iter().map(|table| table.name).collect())))
@@ -144,7 +149,7 @@ async fn find_table(
     db: &str,
     name: &str,
 ) -> Result<Option<Box<TableView>>, CallError> {
-    let ask = Ask::Table { db: db.to_owned(), name: name.to_owned() };
+    let ask = LeaderRequest::Table { db: db.to_owned(), name: name.to_owned() };
     let answer = node.ask_leader(ask).await?;
     let Answer::Table(found) = answer else { return Err(unexpected(&answer)) };
     Ok(found)
@@ -207,7 +212,7 @@ async fn database(call: &Call<'_>) -> Outcome {
         return Ok(Value::Database(DatabaseValue { path }));
     }
     let database = Database { path: path.clone(), spec: spec(&wanted)?, revision: 1 };
-    call.node.ask_leader(Ask::Change(Command::CreateDatabase(database))).await?;
+    call.node.ask_leader(LeaderRequest::Change(Command::CreateDatabase(database))).await?;
     Ok(Value::Database(DatabaseValue { path }))
 }
 
@@ -255,7 +260,7 @@ fn check_cache(shared: &Shared, engine: &str) -> Result<(), CallError> {
 
 /// The databases that the caller may know of.
 async fn databases(call: &Call<'_>) -> Outcome {
-    let answer = call.node.ask_leader(Ask::Databases).await?;
+    let answer = call.node.ask_leader(LeaderRequest::Databases).await?;
     let Answer::Databases(paths) = answer else { return Err(unexpected(&answer)) };
     Ok(texts(paths.into_iter().filter(|path| users::has_any_right(call.session, path))))
 }
@@ -292,7 +297,7 @@ async fn create_table(call: &Call<'_>) -> Outcome {
         return Err(CallError::text("The primaryKey of a PKEY table has its partition columns."));
     }
     let command = Command::CreateTable { db: db.clone(), name: name.clone(), spec: spec(&table)? };
-    call.node.ask_leader(Ask::Change(command)).await?;
+    call.node.ask_leader(LeaderRequest::Change(command)).await?;
     Ok(Value::TableHandle(TableHandle { database: db, table: name }))
 }
 
@@ -305,7 +310,7 @@ async fn load_table(call: &Call<'_>) -> Outcome {
 }
 
 async fn run_drop(node: &Node, command: Command) -> Outcome {
-    node.ask_leader(Ask::Change(command)).await?;
+    node.ask_leader(LeaderRequest::Change(command)).await?;
     Ok(Value::Nothing)
 }
 

@@ -7,27 +7,27 @@ use standin_lang::eval::CallError;
 use standin_lang::value::{Type, Value, Vector};
 
 use super::table::{Rows, text};
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::config::Role;
 use crate::faults::Kind;
-use crate::node::{Brain, Node};
+use crate::node::{Node, NodeEngine};
 use crate::package::license::{CLIENT, License};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("version", &[], On::Any, By::Anybody),
-    f("getNodeAlias", &[], On::Any, By::Anybody),
-    f("getNodeType", &[], On::Any, By::Anybody),
-    f("getControllerAlias", &[], On::Any, By::Anybody),
-    f("getActiveMaster", &[], On::Controllers, By::Anybody),
-    f("isControllerInitialized", &[], On::Controllers, By::Anybody),
-    f("isDataNodeInitialized", &[], On::Workers, By::Anybody),
-    f("isNodeInitialized", &[], On::Any, By::Anybody),
-    f("getRequiredAPIVersion", &[], On::Any, By::Anybody),
-    f("isClientAuth", &[], On::Any, By::Anybody),
-    f("license", &["fileName", "pubKeyFile", "read"], On::Any, By::Anybody),
-    f("sleep", &["milliseconds"], On::Any, By::Anybody),
-    f("standinUnmodelled", &[], On::Any, By::Anybody),
+    f("version", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getNodeAlias", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getNodeType", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getControllerAlias", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getActiveMaster", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
+    f("isControllerInitialized", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
+    f("isDataNodeInitialized", &[], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("isNodeInitialized", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getRequiredAPIVersion", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("isClientAuth", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("license", &["fileName", "pubKeyFile", "read"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("sleep", &["milliseconds"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("standinUnmodelled", &[], AllowedNodes::Any, AllowedUsers::Anybody),
 ];
 
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
@@ -88,7 +88,7 @@ pub(super) fn version(node: &Node) -> String {
 
 /// On a follower the question goes to the leader.
 async fn controller_initialized(node: &Node) -> Outcome {
-    let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
+    let NodeEngine::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
     let look = |m: &mut crate::node::controller::ControllerMachine, now| {
         let leader = m.controller.raft().leader().cloned();
         (m.controller.is_leader(now), m.controller.is_initialized(now), leader)

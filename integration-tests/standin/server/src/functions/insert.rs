@@ -9,7 +9,7 @@ use standin_lang::eval::CallError;
 use standin_lang::value::{Cell, Table, TableHandle, Type, Value, Vector};
 use standin_model::Tid;
 use standin_model::member::{Input, Write};
-use standin_model::message::{Answer, Ask, Payload, TableView};
+use standin_model::message::{Answer, LeaderRequest, Payload, TableView};
 use standin_model::meta::{Command, Database};
 
 use super::dfs::{empty_table, parse, require_table};
@@ -17,8 +17,8 @@ use super::stream_groups::Entry;
 use super::{Call, Outcome, stream_groups, users};
 use crate::faults::Kind;
 use crate::node::log::local_ms;
-use crate::node::{Brain, Node, inserts, stop};
-use crate::partition::{DatabaseSpec, Level, Partitioner, Place, TableSpec, to_hex};
+use crate::node::{Node, NodeEngine, inserts, stop};
+use crate::partition::{DatabaseSpec, Level, Partitioner, RowPlacement, TableSpec, to_hex};
 
 /// Another client may add a partition at the same moment; then it is tried again.
 const ATTEMPTS: usize = 20;
@@ -47,7 +47,9 @@ pub(super) async fn insert(call: &mut Call<'_>, put: bool) -> Outcome {
     }
     let Value::TableHandle(handle) = call.arg(0).clone() else { return Err(CallError::Unknown) };
     users::check_table_write(call, if put { "TABLE_WRITE" } else { "TABLE_DELETE" }, &handle)?;
-    let Brain::Member(engine) = call.node.brain.clone() else { return Err(CallError::Unknown) };
+    let NodeEngine::Member(engine) = call.node.brain.clone() else {
+        return Err(CallError::Unknown);
+    };
     let node = call.node.clone();
     if put && node.shared.faults.take(Kind::CrashBeforeApply).is_some() {
         stop::die();
@@ -187,9 +189,9 @@ async fn split(
         let mut fresh: Vec<(usize, Cell)> = Vec::new();
         for row in 0..rows.rows() {
             match partitioner.place(rows, row) {
-                Place::Key(key) => places.entry(key).or_default().push(row),
-                Place::New(level, value) => fresh.push((level, value)),
-                Place::Outside => {}
+                RowPlacement::Key(key) => places.entry(key).or_default().push(row),
+                RowPlacement::New(level, value) => fresh.push((level, value)),
+                RowPlacement::Outside => {}
             }
         }
         if fresh.is_empty() || !put || policy(node) == Policy::Skip {
@@ -238,7 +240,7 @@ async fn add_partitions(
     }
     let spec = serde_json::to_string(&database).map_err(|e| CallError::Error(e.to_string()))?;
     let changed = Database { path: known.path.clone(), spec, revision: known.revision + 1 };
-    match node.ask_leader(Ask::Change(Command::ChangeDatabase(changed))).await {
+    match node.ask_leader(LeaderRequest::Change(Command::ChangeDatabase(changed))).await {
         // Refused: somebody was faster, and it is tried again with what is there now.
         Ok(_) => Ok(()),
         Err(CallError::Error(text)) if text.ends_with("was changed meanwhile.") => Ok(()),

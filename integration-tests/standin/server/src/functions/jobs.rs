@@ -7,7 +7,7 @@ use standin_lang::eval::{self, CallError, Session};
 use standin_lang::value::{Type, Value};
 
 use super::table::{Rows, int, nullable_int, text};
-use super::{By, Call, Caller, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Caller, Function, Outcome, f};
 use crate::config::{Role, wildcard_matches};
 use crate::node::Node;
 use crate::node::log::local_ms;
@@ -16,9 +16,9 @@ use crate::quirks::Quirk;
 use crate::store::{self, lines};
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("submitJob", &["jobId", "jobDesc", "jobDef"], On::Any, By::Users),
-    f("getRecentJobs", &["top"], On::Any, By::Anybody),
-    f("getConsoleJobs", &[], On::Any, By::Anybody),
+    f("submitJob", &["jobId", "jobDesc", "jobDef"], AllowedNodes::Any, AllowedUsers::Users),
+    f("getRecentJobs", &["top"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getConsoleJobs", &[], AllowedNodes::Any, AllowedUsers::Anybody),
     f(
         "scheduleJob",
         &[
@@ -31,10 +31,10 @@ pub(super) const FUNCTIONS: &[Function] = &[
             "frequency",
             "days",
         ],
-        On::Any,
-        By::Users,
+        AllowedNodes::Any,
+        AllowedUsers::Users,
     ),
-    f("getScheduledJobs", &["jobIdPattern"], On::Any, By::Anybody),
+    f("getScheduledJobs", &["jobIdPattern"], AllowedNodes::Any, AllowedUsers::Anybody),
 ];
 
 /// A batch job.

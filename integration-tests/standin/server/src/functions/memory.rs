@@ -13,7 +13,7 @@ use super::plugins::Plugin;
 use super::stream_groups::Logs;
 use super::{jobs, plugins, stream_files, stream_groups};
 use crate::node::shared::Shared;
-use crate::node::start::Refused;
+use crate::node::start::StartError;
 
 /// Texts that are remembered of what clients wanted and this stand-in does not have.
 const UNMODELLED_MAX: usize = 50;
@@ -88,15 +88,15 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Memory {
     /// What a start fills in: plugins to be preloaded, scheduled jobs from the disk.
-    pub(crate) fn load(shared: &Shared) -> Result<Self, Refused> {
+    pub(crate) fn load(shared: &Shared) -> Result<Self, StartError> {
         let memory = Self::default();
-        *locked(&memory.plugins) = plugins::preload(shared).map_err(Refused)?;
+        *locked(&memory.plugins) = plugins::preload(shared).map_err(StartError)?;
         if is_worker(shared.role) {
             for (group, entry) in stream_files::entries(shared) {
                 stream_groups::apply(&memory, group, entry);
             }
         }
-        *locked(&memory.scheduled) = jobs::load(shared).map_err(|e| Refused(e.to_string()))?;
+        *locked(&memory.scheduled) = jobs::load(shared).map_err(|e| StartError(e.to_string()))?;
         Ok(memory)
     }
 

@@ -37,7 +37,7 @@ pub(crate) type Outcome = Result<Value, CallError>;
 
 /// Where a function may be called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum On {
+enum AllowedNodes {
     Any,
     Controllers,
     /// Data and compute nodes.
@@ -46,7 +46,7 @@ enum On {
 
 /// Who may call it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum By {
+enum AllowedUsers {
     Anybody,
     /// Whoever is logged in.
     Users,
@@ -58,11 +58,16 @@ enum By {
 struct Function {
     name: &'static str,
     parameters: &'static [&'static str],
-    on: On,
-    by: By,
+    on: AllowedNodes,
+    by: AllowedUsers,
 }
 
-const fn f(name: &'static str, parameters: &'static [&'static str], on: On, by: By) -> Function {
+const fn f(
+    name: &'static str,
+    parameters: &'static [&'static str],
+    on: AllowedNodes,
+    by: AllowedUsers,
+) -> Function {
     Function { name, parameters, on, by }
 }
 
@@ -196,29 +201,35 @@ impl Caller {
     fn check(&self, session: &Session, function: &Function) -> Result<(), CallError> {
         let (role, name) = (self.node.shared.role, function.name);
         let placed = match function.on {
-            On::Any => true,
-            On::Controllers => role == Role::Controller,
-            On::Workers => matches!(role, Role::DataNode | Role::ComputeNode),
+            AllowedNodes::Any => true,
+            AllowedNodes::Controllers => role == Role::Controller,
+            AllowedNodes::Workers => matches!(role, Role::DataNode | Role::ComputeNode),
         };
         if !placed {
             return Err(CallError::Error(match function.on {
-                On::Controllers => format!("Only master or single mode supports function {name}"),
-                On::Any | On::Workers => {
+                AllowedNodes::Controllers => {
+                    format!("Only master or single mode supports function {name}")
+                }
+                AllowedNodes::Any | AllowedNodes::Workers => {
                     format!("Only data node or compute node supports function {name}")
                 }
             }));
         }
         let allowed = match function.by {
-            By::Anybody => true,
-            By::Users => !session.user.is_empty(),
-            By::Administrators => session.admin || session.rights.contains(name),
+            AllowedUsers::Anybody => true,
+            AllowedUsers::Users => !session.user.is_empty(),
+            AllowedUsers::Administrators => session.admin || session.rights.contains(name),
         };
         if allowed {
             return Ok(());
         }
         Err(CallError::Error(match function.by {
-            By::Administrators => format!("Only administrators can execute the function {name}."),
-            By::Anybody | By::Users => format!("Please log in to execute the function {name}."),
+            AllowedUsers::Administrators => {
+                format!("Only administrators can execute the function {name}.")
+            }
+            AllowedUsers::Anybody | AllowedUsers::Users => {
+                format!("Please log in to execute the function {name}.")
+            }
         }))
     }
 

@@ -5,21 +5,31 @@ use std::time::Duration;
 use standin_lang::eval::CallError;
 use standin_lang::value::Value;
 use standin_model::controller::Input;
-use standin_model::message::Ask;
+use standin_model::message::LeaderRequest;
 
-use super::{By, Call, Function, On, Outcome, cluster, f};
-use crate::node::{Brain, Node};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, cluster, f};
+use crate::node::{Node, NodeEngine};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("startDataNode", &["X"], On::Controllers, By::Administrators),
-    f("stopDataNode", &["X"], On::Controllers, By::Administrators),
-    f("setDatanodeRestartInterval", &["interval"], On::Controllers, By::Administrators),
-    f("getDatanodeRestartInterval", &[], On::Controllers, By::Administrators),
-    f("suspendRecovery", &[], On::Controllers, By::Administrators),
-    f("resumeRecovery", &[], On::Controllers, By::Administrators),
-    f("standinRecoveryIsSuspended", &[], On::Controllers, By::Anybody),
-    f("triggerNodeReport", &["nodeAlias", "chunkId"], On::Controllers, By::Administrators),
+    f("startDataNode", &["X"], AllowedNodes::Controllers, AllowedUsers::Administrators),
+    f("stopDataNode", &["X"], AllowedNodes::Controllers, AllowedUsers::Administrators),
+    f(
+        "setDatanodeRestartInterval",
+        &["interval"],
+        AllowedNodes::Controllers,
+        AllowedUsers::Administrators,
+    ),
+    f("getDatanodeRestartInterval", &[], AllowedNodes::Controllers, AllowedUsers::Administrators),
+    f("suspendRecovery", &[], AllowedNodes::Controllers, AllowedUsers::Administrators),
+    f("resumeRecovery", &[], AllowedNodes::Controllers, AllowedUsers::Administrators),
+    f("standinRecoveryIsSuspended", &[], AllowedNodes::Controllers, AllowedUsers::Anybody),
+    f(
+        "triggerNodeReport",
+        &["nodeAlias", "chunkId"],
+        AllowedNodes::Controllers,
+        AllowedUsers::Administrators,
+    ),
 ];
 
 /// `triggerNodeReport` came with this version.
@@ -40,11 +50,11 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
                 && !call.texts(0)?.iter().any(|name| name.contains(':')) => {}
         "startDataNode" => {
             let nodes = aliases(call).await?;
-            node.ask_leader(Ask::StartNodes { nodes }).await?;
+            node.ask_leader(LeaderRequest::StartNodes { nodes }).await?;
         }
         "stopDataNode" => {
             let (nodes, wait) = (aliases(call).await?, !node.shared.version.stops_asynchronously());
-            node.ask_leader(Ask::StopNodes { nodes, wait }).await?;
+            node.ask_leader(LeaderRequest::StopNodes { nodes, wait }).await?;
         }
         "setDatanodeRestartInterval" => set_restart_interval(call)?,
         "getDatanodeRestartInterval" => return restart_interval(node).await,
@@ -52,7 +62,9 @@ pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
         "resumeRecovery" => send_input(node, Input::SuspendRecovery(false))?,
         // A real server has no way to ask this.
         "standinRecoveryIsSuspended" => {
-            let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
+            let NodeEngine::Controller(engine) = &node.brain else {
+                return Err(CallError::Unknown);
+            };
             let suspended = engine.with_machine(|m, _| m.controller.recovery_is_suspended()).await;
             return Ok(Value::bool(suspended.map_err(CallError::Error)?));
         }
@@ -77,7 +89,7 @@ async fn aliases(call: &Call<'_>) -> Result<Vec<String>, CallError> {
 }
 
 fn send_input(node: &Node, input: Input) -> Result<(), CallError> {
-    let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
+    let NodeEngine::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
     engine.input(input);
     Ok(())
 }
@@ -98,7 +110,7 @@ fn set_restart_interval(call: &Call<'_>) -> Result<(), CallError> {
 }
 
 async fn restart_interval(node: &Node) -> Outcome {
-    let Brain::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
+    let NodeEngine::Controller(engine) = &node.brain else { return Err(CallError::Unknown) };
     let ms =
         engine.with_machine(|m, _| m.controller.restart_ms()).await.map_err(CallError::Error)?;
     let Some(ms) = ms else { return Ok(Value::int(0)) };

@@ -6,13 +6,14 @@ use standin_lang::eval::CallError;
 use standin_lang::value::Type;
 
 use super::table::{Rows, int, text};
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::config::Role;
 use crate::node::log::local_ms;
 use crate::node::shared::Shared;
 use crate::version::Version;
 
-pub(super) const FUNCTIONS: &[Function] = &[f("getLoadedPlugins", &[], On::Any, By::Anybody)];
+pub(super) const FUNCTIONS: &[Function] =
+    &[f("getLoadedPlugins", &[], AllowedNodes::Any, AllowedUsers::Anybody)];
 
 /// `getLoadedPlugins` came with this version.
 const LISTED_SINCE: [u32; 4] = [3, 0, 2, 0];

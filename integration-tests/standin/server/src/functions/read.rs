@@ -7,13 +7,13 @@ use standin_lang::eval::{CallError, Scan, Session};
 use standin_lang::value::{Table, TableHandle, Value};
 use standin_model::Alias;
 use standin_model::member::Input;
-use standin_model::message::{Answer, Order, Readable, Record};
+use standin_model::message::{Answer, ChunkLocation, Order, Record};
 
 use super::Caller;
 use super::dfs::{empty_table, parse, require_table};
 use super::users;
-use crate::net::{Question, Response};
-use crate::node::{Brain, Node};
+use crate::net::{PeerRequest, Response};
+use crate::node::{Node, NodeEngine};
 use crate::partition::{TableSpec, from_hex};
 
 /// Between two attempts to read while replicas are on their way.
@@ -33,29 +33,29 @@ pub(super) async fn table(
     loop {
         // Which replica is current may change between the question and the read: ask again.
         match attempt(node, handle, scan).await {
-            Err(Problem::Replica(text)) if since.elapsed() >= patience => {
+            Err(ReadError::Replica(text)) if since.elapsed() >= patience => {
                 return Err(CallError::Error(text));
             }
-            Err(Problem::Replica(_)) => tokio::time::sleep(PAUSE).await,
-            Err(Problem::Other(error)) => return Err(error),
+            Err(ReadError::Replica(_)) => tokio::time::sleep(PAUSE).await,
+            Err(ReadError::Other(error)) => return Err(error),
             Ok(table) => return Ok(table),
         }
     }
 }
 
-enum Problem {
+enum ReadError {
     /// No replica could be read just now.
     Replica(String),
     Other(CallError),
 }
 
-impl From<CallError> for Problem {
+impl From<CallError> for ReadError {
     fn from(error: CallError) -> Self {
         Self::Other(error)
     }
 }
 
-async fn attempt(node: &Node, handle: &TableHandle, scan: &Scan) -> Result<Table, Problem> {
+async fn attempt(node: &Node, handle: &TableHandle, scan: &Scan) -> Result<Table, ReadError> {
     let view = require_table(node, handle).await?;
     let mut table = empty_table(&parse(&view.table.spec)?);
     if scan.schema_only {
@@ -108,7 +108,7 @@ fn remove_rows(table: &Table, gone: &Table) -> Table {
 }
 
 /// Reads a chunk from this node if it can, otherwise from another replica.
-async fn chunk_records(node: &Node, chunk: &Readable) -> Result<Vec<Record>, Problem> {
+async fn chunk_records(node: &Node, chunk: &ChunkLocation) -> Result<Vec<Record>, ReadError> {
     let mut replicas: Vec<&Alias> = chunk.replicas.iter().collect();
     replicas.sort_by_key(|alias| **alias != node.shared.alias());
     let path = &chunk.place.path;
@@ -119,15 +119,15 @@ async fn chunk_records(node: &Node, chunk: &Readable) -> Result<Vec<Record>, Pro
             Err(text) => problem = format!("<DataNodeNotAvail>The data node {alias}: {text}"),
         }
     }
-    Err(Problem::Replica(problem))
+    Err(ReadError::Replica(problem))
 }
 
 async fn replica_records(
     node: &Node,
     alias: &Alias,
-    chunk: &Readable,
+    chunk: &ChunkLocation,
 ) -> Result<Vec<Record>, String> {
-    let Brain::Member(engine) = &node.brain else { return Err("not a data node".to_owned()) };
+    let NodeEngine::Member(engine) = &node.brain else { return Err("not a data node".to_owned()) };
     let limit = Duration::from_millis(node.shared.timing.heartbeat_timeout_ms);
     let (mut all, mut after) = (Vec::new(), 0);
     while after < chunk.version {
@@ -136,7 +136,7 @@ async fn replica_records(
             engine.request(|request| Input::Order { request, order }).await
         } else {
             let address = node.address(alias).await.map_err(|error| error.to_string())?;
-            match node.shared.peers.request(&address, Question::Order(order), limit).await {
+            match node.shared.peers.request(&address, PeerRequest::Order(order), limit).await {
                 Ok(Response::Answer(answer)) => answer,
                 Ok(_) => return Err("an unexpected answer".to_owned()),
                 Err(error) => return Err(format!("{error:?}")),

@@ -7,14 +7,14 @@ use standin_lang::eval::{self, CallError, Session};
 use standin_lang::value::{Cell, Function as FunctionValue, Matrix, Table, Value, Vector};
 use standin_model::NodeRole;
 
-use super::{By, Call, Caller, Function, On, Outcome, cluster, f};
-use crate::net::{Question, Response, Run};
+use super::{AllowedNodes, AllowedUsers, Call, Caller, Function, Outcome, cluster, f};
+use crate::net::{PeerRequest, RemoteCall, Response};
 use crate::node::Node;
 use crate::partition::{from_hex, to_hex};
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("rpc", &["nodeAlias", "func"], On::Any, By::Anybody),
-    f("pnodeRun", &["function", "nodes", "addNodeAlias"], On::Any, By::Anybody),
+    f("rpc", &["nodeAlias", "func"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("pnodeRun", &["function", "nodes", "addNodeAlias"], AllowedNodes::Any, AllowedUsers::Anybody),
 ];
 
 /// A call that stops nodes may take as long as they do.
@@ -76,12 +76,16 @@ pub(super) async fn run_internal_at(
     send(Arc::clone(node), alias.to_owned(), address, run).await
 }
 
-fn encode_call(session: &Session, function: &FunctionValue, args: &[Value]) -> Result<Run, String> {
+fn encode_call(
+    session: &Session,
+    function: &FunctionValue,
+    args: &[Value],
+) -> Result<RemoteCall, String> {
     let mut values = vec![to_hex(&Value::Function(function.clone()))?];
     for value in args {
         values.push(to_hex(value)?);
     }
-    Ok(Run {
+    Ok(RemoteCall {
         user: session.user.clone(),
         admin: session.admin,
         rights: session.rights.iter().cloned().collect(),
@@ -89,8 +93,8 @@ fn encode_call(session: &Session, function: &FunctionValue, args: &[Value]) -> R
     })
 }
 
-async fn send(node: Arc<Node>, alias: String, address: String, run: Run) -> Outcome {
-    match node.shared.peers.request(&address, Question::Run(run), LIMIT).await {
+async fn send(node: Arc<Node>, alias: String, address: String, run: RemoteCall) -> Outcome {
+    match node.shared.peers.request(&address, PeerRequest::Run(run), LIMIT).await {
         Ok(Response::Value(Ok(value))) => from_hex(&value).map_err(CallError::Error),
         Ok(Response::Value(Err(text))) => Err(CallError::Error(text)),
         Ok(Response::Yes | Response::Answer(_)) => {
@@ -107,7 +111,7 @@ async fn send(node: Arc<Node>, alias: String, address: String, run: Run) -> Outc
 }
 
 /// Applies a function here, as another node asked.
-pub(crate) async fn run_here(node: &Arc<Node>, run: Run) -> Result<String, String> {
+pub(crate) async fn run_here(node: &Arc<Node>, run: RemoteCall) -> Result<String, String> {
     let mut values = Vec::new();
     for value in &run.values {
         values.push(from_hex(value)?);

@@ -10,18 +10,28 @@ use standin_lang::eval::CallError;
 use standin_lang::value::{Function as FunctionValue, Value};
 
 use super::memory::{Memory, SharedTable};
-use super::{By, Call, Function, On, Outcome, f, remote, stream_files};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, remote, stream_files};
 use crate::faults::Kind;
 use crate::node::Node;
 use crate::node::shared::Shared;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("getStreamingLeader", &["groupId"], On::Workers, By::Anybody),
-    f("getHaMvccLeader", &["groupId"], On::Workers, By::Anybody),
-    f("standinGroupState", &["groupId"], On::Workers, By::Anybody),
-    f("standinGroupEntry", &["groupId", "number"], On::Workers, By::Anybody),
-    f("standinGroupWrite", &["groupId", "tableName", "change"], On::Workers, By::Users),
-    f("standinGroupAppend", &["groupId", "number", "tableName", "change"], On::Workers, By::Users),
+    f("getStreamingLeader", &["groupId"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("getHaMvccLeader", &["groupId"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("standinGroupState", &["groupId"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("standinGroupEntry", &["groupId", "number"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f(
+        "standinGroupWrite",
+        &["groupId", "tableName", "change"],
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
+    ),
+    f(
+        "standinGroupAppend",
+        &["groupId", "number", "tableName", "change"],
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
+    ),
 ];
 
 /// The settings that name the groups.

@@ -7,30 +7,33 @@ use standin_lang::value::{Cell, Table, Type, Value};
 
 use super::memory::SharedTable;
 use super::table::{Rows, flag, int, text};
-use super::{By, Call, Function, On, Outcome, f, stream_files, stream_groups, subscriptions};
+use super::{
+    AllowedNodes, AllowedUsers, Call, Function, Outcome, f, stream_files, stream_groups,
+    subscriptions,
+};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("streamTable", &[], On::Any, By::Anybody),
-    f("share", &["table", "sharedName"], On::Workers, By::Anybody),
+    f("streamTable", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("share", &["table", "sharedName"], AllowedNodes::Workers, AllowedUsers::Anybody),
     f(
         "enableTableShareAndPersistence",
         &["table", "tableName", "asynWrite", "compress", "cacheSize"],
-        On::Workers,
-        By::Users,
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
     ),
-    f("dropStreamTable", &["tableName", "force"], On::Workers, By::Users),
-    f("getStreamTables", &["option"], On::Workers, By::Anybody),
-    f("objs", &["shared"], On::Any, By::Anybody),
+    f("dropStreamTable", &["tableName", "force"], AllowedNodes::Workers, AllowedUsers::Users),
+    f("getStreamTables", &["option"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("objs", &["shared"], AllowedNodes::Any, AllowedUsers::Anybody),
     f(
         "haStreamTable",
         &["raftGroup", "table", "tableName", "cacheSize", "keyColumn", "retentionMinutes"],
-        On::Workers,
-        By::Users,
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
     ),
-    f("objByName", &["name", "sharedVar"], On::Any, By::Anybody),
-    f("getPersistenceMeta", &["table"], On::Workers, By::Anybody),
-    f("getStreamEngineStat", &["name"], On::Workers, By::Anybody),
+    f("objByName", &["name", "sharedVar"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getPersistenceMeta", &["table"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("getStreamEngineStat", &["name"], AllowedNodes::Workers, AllowedUsers::Anybody),
 ];
 
 /// How a stream table is told from others until it is shared.

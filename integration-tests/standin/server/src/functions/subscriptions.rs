@@ -5,7 +5,7 @@ use standin_lang::value::{Cell, Type, Value, Vector};
 
 use super::memory::{Subscriber, Subscription};
 use super::table::{Rows, int, nullable_int, text};
-use super::{By, Call, Function, On, Outcome, f, remote};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f, remote};
 use crate::node::Node;
 use crate::quirks::Quirk;
 
@@ -29,13 +29,18 @@ pub(super) const FUNCTIONS: &[Function] = &[
             "handlerNeedMsgId",
             "raftGroup",
         ],
-        On::Workers,
-        By::Users,
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
     ),
-    f("standinSubscriber", &["tableName", "site", "actionName"], On::Workers, By::Users),
-    f("getStreamingStat", &["stat"], On::Workers, By::Anybody),
-    f("filterStreamingStat", &["stat", "option"], On::Workers, By::Anybody),
-    f("filterEngineStat", &["stat", "option"], On::Workers, By::Anybody),
+    f(
+        "standinSubscriber",
+        &["tableName", "site", "actionName"],
+        AllowedNodes::Workers,
+        AllowedUsers::Users,
+    ),
+    f("getStreamingStat", &["stat"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("filterStreamingStat", &["stat", "option"], AllowedNodes::Workers, AllowedUsers::Anybody),
+    f("filterEngineStat", &["stat", "option"], AllowedNodes::Workers, AllowedUsers::Anybody),
 ];
 
 /// Orca, and with it the two filters, came with this version.

@@ -8,27 +8,37 @@ use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 use standin_lang::eval::{CallError, Session};
 use standin_lang::value::{TableHandle, Type, Value};
-use standin_model::message::Ask;
+use standin_model::message::LeaderRequest;
 use standin_model::meta::{Command, User};
 
 use super::identity::texts;
 use super::table::{Rows, flag, text};
-use super::{By, Call, Function, On, Outcome, f};
+use super::{AllowedNodes, AllowedUsers, Call, Function, Outcome, f};
 use crate::config::Role;
-use crate::node::session::Lock;
-use crate::node::{Brain, Node};
+use crate::node::session::LockoutPolicy;
+use crate::node::{Node, NodeEngine};
 use crate::quirks::Quirk;
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    f("login", &["userId", "password", "encrypted"], On::Any, By::Anybody),
-    f("logout", &["userId"], On::Any, By::Anybody),
-    f("getCurrentSessionAndUser", &[], On::Any, By::Anybody),
-    f("createUser", &["userId", "password", "groupIds", "isAdmin"], On::Any, By::Administrators),
-    f("deleteUser", &["userId"], On::Any, By::Administrators),
-    f("grant", &["userId", "accessType", "objs"], On::Any, By::Administrators),
-    f("revoke", &["userId", "accessType", "objs"], On::Any, By::Administrators),
-    f("getUserList", &[], On::Any, By::Administrators),
-    f("getUserAccess", &["userIds", "finalAccess"], On::Any, By::Administrators),
+    f("login", &["userId", "password", "encrypted"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("logout", &["userId"], AllowedNodes::Any, AllowedUsers::Anybody),
+    f("getCurrentSessionAndUser", &[], AllowedNodes::Any, AllowedUsers::Anybody),
+    f(
+        "createUser",
+        &["userId", "password", "groupIds", "isAdmin"],
+        AllowedNodes::Any,
+        AllowedUsers::Administrators,
+    ),
+    f("deleteUser", &["userId"], AllowedNodes::Any, AllowedUsers::Administrators),
+    f("grant", &["userId", "accessType", "objs"], AllowedNodes::Any, AllowedUsers::Administrators),
+    f("revoke", &["userId", "accessType", "objs"], AllowedNodes::Any, AllowedUsers::Administrators),
+    f("getUserList", &[], AllowedNodes::Any, AllowedUsers::Administrators),
+    f(
+        "getUserAccess",
+        &["userIds", "finalAccess"],
+        AllowedNodes::Any,
+        AllowedUsers::Administrators,
+    ),
 ];
 
 /// The words for a wrong name as well as for a wrong password.
@@ -119,7 +129,7 @@ pub(crate) async fn login(
     let locks = shared.is_on("enhancedSecurityVerification");
     let number = |key| shared.setting(key).and_then(|text| text.parse::<u32>().ok());
     let minutes = number("failedLoginLockTime").unwrap_or(10);
-    let lock = Lock {
+    let lock = LockoutPolicy {
         attempts: number("failedLoginAttempts").unwrap_or(5),
         time: shared.scaled(Duration::from_secs(60 * u64::from(minutes))),
     };
@@ -147,7 +157,7 @@ pub(crate) async fn login(
 }
 
 async fn change(node: &Node, command: Command) -> Outcome {
-    node.ask_leader(Ask::Change(command)).await?;
+    node.ask_leader(LeaderRequest::Change(command)).await?;
     Ok(Value::Nothing)
 }
 
@@ -158,10 +168,10 @@ async fn require_user(node: &Node, name: &str) -> Result<User, CallError> {
 
 async fn users(node: &Node) -> Result<Vec<(String, User)>, CallError> {
     let users = match &node.brain {
-        Brain::Controller(engine) => {
+        NodeEngine::Controller(engine) => {
             engine.with_machine(|m, _| m.controller.meta().users.clone()).await
         }
-        Brain::Member(engine) => engine.with_machine(|m, _| m.member.users().clone()).await,
+        NodeEngine::Member(engine) => engine.with_machine(|m, _| m.member.users().clone()).await,
     };
     Ok(users.map_err(CallError::Error)?.into_iter().collect())
 }

@@ -1,7 +1,7 @@
 //! Frames.
 
 use serde::{Deserialize, Serialize};
-use standin_model::message::{Answer, Ask, Order};
+use standin_model::message::{Answer, LeaderRequest, Order};
 use standin_model::{Alias, raft};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -34,7 +34,7 @@ pub(crate) enum Frame {
     /// A question with the asker's number.
     Ask {
         id: u64,
-        question: Question,
+        question: PeerRequest,
     },
     Answer {
         id: u64,
@@ -43,22 +43,22 @@ pub(crate) enum Frame {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum PeerRequest {
     /// Are you there?
     Ping,
     /// Stop gracefully.
     Shutdown,
     /// For a controller.
-    Ask(Ask),
+    Ask(LeaderRequest),
     /// For any other node.
     Order(Order),
     /// Apply a function.
-    Run(Run),
+    Run(RemoteCall),
 }
 
 /// A function to apply, in the name of a user of another node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Run {
+pub(crate) struct RemoteCall {
     pub(crate) user: String,
     pub(crate) admin: bool,
     pub(crate) rights: Vec<String>,

@@ -5,6 +5,6 @@ mod frame;
 mod peers;
 
 pub(crate) use frame::{
-    Frame, PREFACE_LEN, Question, Response, Run, preface, read_frame, write_frame,
+    Frame, PREFACE_LEN, PeerRequest, RemoteCall, Response, preface, read_frame, write_frame,
 };
 pub(crate) use peers::Peers;

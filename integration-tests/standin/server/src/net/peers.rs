@@ -12,7 +12,7 @@ use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use super::frame::{Frame, PREFACE_LEN, Question, Response, encode, preface, read_frame};
+use super::frame::{Frame, PREFACE_LEN, PeerRequest, Response, encode, preface, read_frame};
 use crate::version::Version;
 
 /// Frames that wait to be written; more than that means that the other side does not read.
@@ -20,20 +20,20 @@ const QUEUE: usize = 1_024;
 /// The kernel accepts a connection on this machine at once, or nobody listens.
 const CONNECT: Duration = Duration::from_secs(2);
 
-type Waiting = Mutex<Option<HashMap<u64, oneshot::Sender<Response>>>>;
+type PendingRequests = Mutex<Option<HashMap<u64, oneshot::Sender<Response>>>>;
 
 /// A connection; `waiting` is taken when it closes.
 #[derive(Debug)]
-struct Line {
+struct PeerConnection {
     queue: mpsc::Sender<Vec<u8>>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<PendingRequests>,
 }
 
 /// All connections of this node to others.
 #[derive(Debug)]
 pub(crate) struct Peers {
     preface: [u8; PREFACE_LEN],
-    lines: Mutex<HashMap<String, Arc<Line>>>,
+    lines: Mutex<HashMap<String, Arc<PeerConnection>>>,
     next: AtomicU64,
 }
 
@@ -45,7 +45,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     }
 }
 
-impl Line {
+impl PeerConnection {
     fn is_closed(&self) -> bool {
         self.queue.is_closed() || locked(&self.waiting).is_none()
     }
@@ -61,7 +61,7 @@ impl Peers {
     pub(crate) async fn request(
         &self,
         address: &str,
-        question: Question,
+        question: PeerRequest,
         limit: Duration,
     ) -> Result<Response, CallError> {
         let asked = async {
@@ -73,7 +73,7 @@ impl Peers {
                 Some(waiting) => waiting.insert(id, sender),
                 None => return Err(CallError::Gone),
             };
-            let forget = Forget { line: &line, id };
+            let forget = PendingGuard { line: &line, id };
             line.queue.send(frame).await.map_err(|_| CallError::Gone)?;
             let answer = receiver.await.map_err(|_| CallError::Gone);
             drop(forget);
@@ -91,7 +91,7 @@ impl Peers {
         }
     }
 
-    async fn connection(&self, address: &str) -> Result<Arc<Line>, CallError> {
+    async fn connection(&self, address: &str) -> Result<Arc<PeerConnection>, CallError> {
         if let Some(line) = locked(&self.lines).get(address).filter(|line| !line.is_closed()) {
             return Ok(Arc::clone(line));
         }
@@ -112,12 +112,12 @@ impl Peers {
 }
 
 /// Removes a request from the pending list on drop, even if its caller stopped waiting.
-struct Forget<'a> {
-    line: &'a Line,
+struct PendingGuard<'a> {
+    line: &'a PeerConnection,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         if let Some(waiting) = locked(&self.line.waiting).as_mut() {
             waiting.remove(&self.id);
@@ -126,10 +126,10 @@ impl Drop for Forget<'_> {
 }
 
 /// Starts to read and write; both end when the connection does.
-fn open(stream: TcpStream, preface: [u8; PREFACE_LEN]) -> Line {
+fn open(stream: TcpStream, preface: [u8; PREFACE_LEN]) -> PeerConnection {
     let (reader, mut writer) = stream.into_split();
     let (queue, mut frames) = mpsc::channel::<Vec<u8>>(QUEUE);
-    let waiting: Arc<Waiting> = Arc::new(Mutex::new(Some(HashMap::new())));
+    let waiting: Arc<PendingRequests> = Arc::new(Mutex::new(Some(HashMap::new())));
     let answers = Arc::clone(&waiting);
     let writing = tokio::spawn(async move {
         if writer.write_all(&preface).await.is_err() {
@@ -156,5 +156,5 @@ fn open(stream: TcpStream, preface: [u8; PREFACE_LEN]) -> Line {
         drop(locked(&answers).take());
         writing.abort();
     });
-    Line { queue, waiting }
+    PeerConnection { queue, waiting }
 }

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::shared::{Shared, config_role};
 use crate::config::ClusterConfig;
-use crate::net::{Question, Response};
+use crate::net::{PeerRequest, Response};
 use crate::options::HIDDEN_ARGUMENTS;
 use crate::quirks::Quirk;
 
@@ -28,7 +28,7 @@ const LOOK: Duration = Duration::from_millis(50);
 /// Starts a node, unless it is there. A node that is about to end does not count as there: the
 /// new process will find the port bound, as on a real host.
 pub(crate) async fn start_node(shared: &Shared, start: &Start) -> Answer {
-    if let Ok(Response::Yes) = shared.peers.request(&start.site, Question::Ping, PING).await {
+    if let Ok(Response::Yes) = shared.peers.request(&start.site, PeerRequest::Ping, PING).await {
         return Answer::Done;
     }
     match spawn(shared, start) {
@@ -98,7 +98,7 @@ fn write_config(shared: &Shared, start: &Start, path: &Path) -> io::Result<()> {
 
 /// Asks a node to stop; it may take its time.
 pub(crate) async fn stop_node(shared: &Shared, site: &str, wait: bool) -> Answer {
-    match shared.peers.request(site, Question::Shutdown, PING).await {
+    match shared.peers.request(site, PeerRequest::Shutdown, PING).await {
         Ok(_) => {}
         Err(CallError::Gone) => return Answer::Done,
         Err(CallError::Timeout) if !wait => {
@@ -111,7 +111,7 @@ pub(crate) async fn stop_node(shared: &Shared, site: &str, wait: bool) -> Answer
     }
     let gone = async {
         while !matches!(
-            shared.peers.request(site, Question::Ping, PING).await,
+            shared.peers.request(site, PeerRequest::Ping, PING).await,
             Err(CallError::Gone)
         ) {
             tokio::time::sleep(LOOK).await;

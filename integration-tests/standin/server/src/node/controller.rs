@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use standin_model::controller::{Action, Controller, Input, Notice};
+use standin_model::controller::{Action, Controller, Input, LogEvent};
 use standin_model::message::{Answer, Order};
 use standin_model::{Alias, Millis, raft};
 use tokio::sync::mpsc;
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use super::engine::{Engine, Machine};
 use super::shared::Shared;
 use crate::faults::Kind;
-use crate::net::{Question, Response};
+use crate::net::{PeerRequest, Response};
 use crate::store::{self, raft::RaftStore};
 
 /// Messages to one controller that wait to be sent; a network drops more.
@@ -101,11 +101,11 @@ impl ControllerMachine {
         });
     }
 
-    fn log_event(&mut self, notice: &Notice) {
+    fn log_event(&mut self, notice: &LogEvent) {
         let (log, alias) = (&self.shared.log, self.shared.alias().to_owned());
         match notice {
-            Notice::Following { .. } | Notice::Leading { .. } if !self.shared.ha => {}
-            Notice::Following { term, leader } => {
+            LogEvent::Following { .. } | LogEvent::Leading { .. } if !self.shared.ha => {}
+            LogEvent::Following { term, leader } => {
                 let leader = leader.as_deref().unwrap_or("unknown");
                 log.info(&format!(
                     "<Raft> Group DFSMaster {alias} became follower at term {term}, leader is \
@@ -115,13 +115,13 @@ impl ControllerMachine {
                     self.announce();
                 }
             }
-            Notice::Leading { term } => {
+            LogEvent::Leading { term } => {
                 log.info(&format!("<Raft> Group DFSMaster {alias} became leader at term {term}"));
             }
-            Notice::Initialized => self.announce(),
-            Notice::Online(node) => log.info(&format!("The node [{node}] is online.")),
-            Notice::Offline(node) => log.warning(&format!("The node [{node}] has gone offline.")),
-            Notice::RecoveryFailed { path, reason } => {
+            LogEvent::Initialized => self.announce(),
+            LogEvent::Online(node) => log.info(&format!("The node [{node}] is online.")),
+            LogEvent::Offline(node) => log.warning(&format!("The node [{node}] has gone offline.")),
+            LogEvent::RecoveryFailed { path, reason } => {
                 log.warning(&format!("The recovery of the chunk [{path}] failed: {reason}"));
             }
         }
@@ -189,7 +189,7 @@ async fn send_order(shared: &Shared, address: &str, order: Order) -> Result<Answ
         | Order::Recover { .. }
         | Order::Delete { .. } => Duration::from_millis(shared.timing.heartbeat_timeout_ms),
     };
-    match shared.peers.request(address, Question::Order(order), limit).await {
+    match shared.peers.request(address, PeerRequest::Order(order), limit).await {
         Ok(Response::Answer(answer)) => Ok(answer),
         Ok(Response::Yes | Response::Value(_)) => Err("an answer to something else".to_owned()),
         Err(error) => Err(format!("{address}: {error:?}")),

@@ -25,11 +25,11 @@ pub(crate) trait Machine: Send + 'static {
     fn next_wakeup(&self) -> Millis;
 }
 
-type Look<M> = Box<dyn FnOnce(&mut M, Millis) -> Result<(), store::Error> + Send>;
+type MachineFn<M> = Box<dyn FnOnce(&mut M, Millis) -> Result<(), store::Error> + Send>;
 
 enum Command<M: Machine> {
     Input(M::Input),
-    Look(Look<M>),
+    Look(MachineFn<M>),
 }
 
 /// The callers that wait for a response from the state machine.
@@ -132,7 +132,7 @@ impl<M: Machine> Engine<M> {
         look: impl FnOnce(&mut M, Millis) -> R + Send + 'static,
     ) -> Result<R, String> {
         let (sender, receiver) = oneshot::channel();
-        let look: Look<M> = Box::new(move |machine, now| {
+        let look: MachineFn<M> = Box::new(move |machine, now| {
             // Nobody may wait any more.
             drop(sender.send(look(machine, now)));
             Ok(())

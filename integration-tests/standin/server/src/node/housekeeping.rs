@@ -7,7 +7,7 @@ use std::time::Duration;
 use standin_model::member;
 use standin_model::message::NodeStats;
 
-use super::{Brain, Node, inserts};
+use super::{Node, NodeEngine, inserts};
 use crate::config::Role;
 use crate::functions::{jobs, stream_groups};
 use crate::quirks::Quirk;
@@ -22,7 +22,7 @@ const SOON: Duration = Duration::from_millis(10);
 
 /// Starts the tasks of a node.
 pub(crate) fn start(node: &Arc<Node>, left: Vec<PathBuf>) {
-    if matches!(node.brain, Brain::Controller(_)) {
+    if matches!(node.brain, NodeEngine::Controller(_)) {
         return;
     }
     tokio::spawn(tick(Arc::clone(node)));
@@ -49,7 +49,7 @@ async fn tick(node: Arc<Node>) {
     let pause = node.shared.scaled(COLLECT).max(LEAST);
     loop {
         let stats = stats(&node);
-        let Brain::Member(engine) = &node.brain else { return };
+        let NodeEngine::Member(engine) = &node.brain else { return };
         engine.input(member::Input::Stats(stats));
         if node.shared.role == Role::DataNode {
             let collect = |m: &mut super::member::MemberMachine, _| {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use standin_lang::value::{Table, format};
 use standin_model::Tid;
-use standin_model::message::{Answer, Ask};
+use standin_model::message::{Answer, LeaderRequest};
 
 use super::Node;
 use crate::faults::{APPLIED_NOT_ANSWERED, IN_FLIGHT, Insert, in_flight};
@@ -84,7 +84,7 @@ pub(crate) async fn settle(node: &Node, inserts: Vec<PathBuf>) {
             continue;
         };
         let outcome = loop {
-            match node.ask_leader(Ask::Outcome { tid: Tid(insert.tid) }).await {
+            match node.ask_leader(LeaderRequest::Outcome { tid: Tid(insert.tid) }).await {
                 Ok(Answer::Outcome(committed)) => break committed,
                 // Still running at the leader, or no leader: only a matter of time.
                 Ok(_) | Err(_) => {

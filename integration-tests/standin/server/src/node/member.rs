@@ -16,7 +16,7 @@ use super::engine::{Engine, Machine};
 use super::shared::Shared;
 use crate::config::Role;
 use crate::faults::Kind;
-use crate::net::{Question, Response};
+use crate::net::{PeerRequest, Response};
 use crate::partition::{from_hex, to_hex};
 use crate::store::chunk_file::read_records;
 use crate::store::node::NodeStore;
@@ -94,8 +94,8 @@ impl MemberMachine {
         let address = self.address(to);
         let (shared, engine) = (Arc::clone(&self.shared), self.engine.clone());
         let question = match body {
-            Body::Ask(ask) => Question::Ask(ask),
-            Body::Order(order) => Question::Order(order),
+            Body::Ask(ask) => PeerRequest::Ask(ask),
+            Body::Order(order) => PeerRequest::Order(order),
         };
         shared.clone().runtime.spawn(async move {
             let limit = Duration::from_millis(timeout_ms);

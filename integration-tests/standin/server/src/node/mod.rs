@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use standin_lang::eval::CallError;
-use standin_model::message::{Answer, Ask};
+use standin_model::message::{Answer, LeaderRequest};
 use standin_model::meta::{ClusterConfig, User};
 use standin_model::{Alias, controller as model_controller, member as model_member};
 
@@ -30,7 +30,7 @@ use crate::functions::memory::Memory;
 
 /// The state machine of a node.
 #[derive(Debug, Clone)]
-pub(crate) enum Brain {
+pub(crate) enum NodeEngine {
     Controller(Engine<ControllerMachine>),
     Member(Engine<MemberMachine>),
 }
@@ -39,7 +39,7 @@ pub(crate) enum Brain {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) brain: Brain,
+    pub(crate) brain: NodeEngine,
     pub(crate) sessions: Sessions,
     pub(crate) memory: Memory,
     pub(crate) ready: Arc<AtomicBool>,
@@ -50,12 +50,12 @@ const NO_LEADER: &str = "<ControllerNotAvail>The leader of the controllers is no
 
 impl Node {
     /// Asks the leading controller; on a controller that does not lead, says who does.
-    pub(crate) async fn ask_leader(&self, ask: Ask) -> Result<Answer, CallError> {
+    pub(crate) async fn ask_leader(&self, ask: LeaderRequest) -> Result<Answer, CallError> {
         let answer = match &self.brain {
-            Brain::Controller(engine) => {
+            NodeEngine::Controller(engine) => {
                 engine.request(|request| model_controller::Input::Ask { request, ask }).await
             }
-            Brain::Member(engine) => {
+            NodeEngine::Member(engine) => {
                 engine.request(|request| model_member::Input::Ask { request, ask }).await
             }
         };
@@ -88,10 +88,12 @@ impl Node {
     /// The cluster's configuration, as this node knows it.
     pub(crate) async fn cluster(&self) -> Result<ClusterConfig, CallError> {
         let found = match &self.brain {
-            Brain::Controller(engine) => {
+            NodeEngine::Controller(engine) => {
                 engine.with_machine(|m, _| m.controller.meta().config.clone()).await
             }
-            Brain::Member(engine) => engine.with_machine(|m, _| m.member.config().clone()).await,
+            NodeEngine::Member(engine) => {
+                engine.with_machine(|m, _| m.member.config().clone()).await
+            }
         };
         found.map_err(CallError::Error)
     }
@@ -100,14 +102,14 @@ impl Node {
     pub(crate) async fn user(&self, name: &str) -> Result<Option<User>, CallError> {
         let name = name.to_owned();
         let found = match &self.brain {
-            Brain::Controller(engine) => {
+            NodeEngine::Controller(engine) => {
                 let find = move |m: &mut ControllerMachine, _| {
                     let users = &m.controller.meta().users;
                     (!users.is_empty()).then(|| users.get(&name).cloned())
                 };
                 engine.with_machine(find).await
             }
-            Brain::Member(engine) => {
+            NodeEngine::Member(engine) => {
                 let find = move |m: &mut MemberMachine, _| {
                     let users = m.member.users();
                     (!users.is_empty()).then(|| users.get(&name).cloned())
@@ -121,8 +123,8 @@ impl Node {
     /// The server's words for a node that is still starting.
     pub(crate) fn not_ready(&self, service: &str) -> CallError {
         let (alias, tag, kind) = match self.brain {
-            Brain::Controller(_) => (self.shared.alias(), "ControllerNotReady", "controller"),
-            Brain::Member(_) => (self.shared.alias(), "DataNodeNotReady", "data node"),
+            NodeEngine::Controller(_) => (self.shared.alias(), "ControllerNotReady", "controller"),
+            NodeEngine::Member(_) => (self.shared.alias(), "DataNodeNotReady", "data node"),
         };
         CallError::Error(format!(
             "<{tag}>:The {kind} [{alias}] isn't ready for service [{service}] yet."
@@ -132,17 +134,19 @@ impl Node {
     /// The alias of the leading controller.
     pub(crate) async fn leader(&self) -> Result<Alias, CallError> {
         let known = match &self.brain {
-            Brain::Controller(engine) => {
+            NodeEngine::Controller(engine) => {
                 engine.with_machine(|m, _| m.controller.raft().leader().cloned()).await
             }
-            Brain::Member(engine) => engine.with_machine(|m, _| m.member.leader().cloned()).await,
+            NodeEngine::Member(engine) => {
+                engine.with_machine(|m, _| m.member.leader().cloned()).await
+            }
         };
         if let Some(leader) = known.map_err(CallError::Error)? {
             return Ok(leader);
         }
-        if let Brain::Member(engine) = &self.brain {
+        if let NodeEngine::Member(engine) = &self.brain {
             // Any question makes the node look for the leader.
-            self.ask_leader(Ask::Database { path: String::new() }).await?;
+            self.ask_leader(LeaderRequest::Database { path: String::new() }).await?;
             let leader = engine.with_machine(|m, _| m.member.leader().cloned()).await;
             return leader.map_err(CallError::Error)?.ok_or_else(|| self.not_leader(None));
         }
@@ -151,7 +155,7 @@ impl Node {
 
     /// The redirect that a following controller answers with; none for any other node.
     pub(crate) async fn redirect(&self) -> Option<CallError> {
-        let Brain::Controller(_) = &self.brain else { return None };
+        let NodeEngine::Controller(_) = &self.brain else { return None };
         let leader = self.leader().await.ok();
         (leader.as_deref() != Some(self.shared.alias())).then(|| self.not_leader(leader.as_deref()))
     }
@@ -177,14 +181,14 @@ impl Node {
             return false;
         }
         match &self.brain {
-            Brain::Controller(engine) => {
+            NodeEngine::Controller(engine) => {
                 let look = |m: &mut ControllerMachine, now| {
                     let led = m.controller.raft().leader().is_some();
                     m.controller.is_initialized(now) || (led && !m.controller.is_leader(now))
                 };
                 engine.with_machine(look).await.unwrap_or(false)
             }
-            Brain::Member(_) => self.ready.load(Ordering::Acquire),
+            NodeEngine::Member(_) => self.ready.load(Ordering::Acquire),
         }
     }
 }

@@ -17,10 +17,10 @@ use tokio::sync::mpsc;
 
 use super::log::local_ms;
 use super::session::Connection;
-use super::{Brain, Node, inserts};
+use super::{Node, NodeEngine, inserts};
 use crate::faults::Kind;
 use crate::functions::{Caller, remote, users};
-use crate::net::{Frame, PREFACE_LEN, Question, Response, preface, read_frame, write_frame};
+use crate::net::{Frame, PREFACE_LEN, PeerRequest, Response, preface, read_frame, write_frame};
 
 /// Connections when the configuration does not say.
 const CONNECTIONS_MAX: usize = 512;
@@ -235,7 +235,7 @@ async fn serve_peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<()
         hang_if_faulted(node, false).await;
         match frame {
             Frame::Raft { from, message } => {
-                if let Brain::Controller(engine) = &node.brain {
+                if let NodeEngine::Controller(engine) = &node.brain {
                     engine.input(controller::Input::Raft { from, message });
                 }
             }
@@ -254,30 +254,30 @@ async fn serve_peer(node: &Arc<Node>, stream: BufReader<TcpStream>) -> Result<()
     Ok(())
 }
 
-async fn respond(node: &Arc<Node>, question: Question) -> Response {
+async fn respond(node: &Arc<Node>, question: PeerRequest) -> Response {
     match question {
-        Question::Ping if node.shared.is_stopping() => {
+        PeerRequest::Ping if node.shared.is_stopping() => {
             Response::Answer(Answer::Failed("the node is stopping".to_owned()))
         }
-        Question::Ping => Response::Yes,
-        Question::Shutdown => {
+        PeerRequest::Ping => Response::Yes,
+        PeerRequest::Shutdown => {
             node.shared.request_stop();
             Response::Yes
         }
-        Question::Ask(ask) => {
-            let Brain::Controller(engine) = &node.brain else {
+        PeerRequest::Ask(ask) => {
+            let NodeEngine::Controller(engine) = &node.brain else {
                 return Response::Answer(Answer::Failed("not a controller".to_owned()));
             };
             let input = |request| controller::Input::Ask { request, ask };
             Response::Answer(engine.request(input).await)
         }
-        Question::Order(order) => Response::Answer(execute_order(node, order).await),
-        Question::Run(run) => Response::Value(remote::run_here(node, run).await),
+        PeerRequest::Order(order) => Response::Answer(execute_order(node, order).await),
+        PeerRequest::Run(run) => Response::Value(remote::run_here(node, run).await),
     }
 }
 
 async fn execute_order(node: &Arc<Node>, order: Order) -> Answer {
-    let Brain::Member(engine) = &node.brain else {
+    let NodeEngine::Member(engine) = &node.brain else {
         return Answer::Failed("a controller takes no orders".to_owned());
     };
     if matches!(order, Order::Recover { .. })

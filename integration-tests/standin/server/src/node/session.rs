@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// When wrong passwords lock a user out.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lock {
+pub(crate) struct LockoutPolicy {
     /// So many of them.
     pub(crate) attempts: u32,
     /// They count for this long, and the user stays locked out for as long.
@@ -15,7 +15,7 @@ pub(crate) struct Lock {
 }
 
 /// A user's name, and the address that the user comes from.
-pub(crate) type Who = (String, IpAddr);
+pub(crate) type LoginKey = (String, IpAddr);
 
 /// One client connection.
 #[derive(Clone, Debug)]
@@ -31,11 +31,11 @@ pub(crate) struct Connection {
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     open: Mutex<BTreeMap<u64, Connection>>,
-    wrong: Mutex<BTreeMap<Who, Wrong>>,
+    wrong: Mutex<BTreeMap<LoginKey, FailedLogins>>,
 }
 
 #[derive(Debug, Default)]
-struct Wrong {
+struct FailedLogins {
     times: VecDeque<Instant>,
     locked_at: Option<Instant>,
 }
@@ -78,12 +78,12 @@ impl Sessions {
     }
 
     /// Is this user locked out?
-    pub(crate) fn is_locked(&self, who: &Who, lock: &Lock) -> bool {
+    pub(crate) fn is_locked(&self, who: &LoginKey, lock: &LockoutPolicy) -> bool {
         let wrong = locked(&self.wrong);
         wrong.get(who).and_then(|w| w.locked_at).is_some_and(|at| at.elapsed() < lock.time)
     }
 
-    pub(crate) fn record_failed_login(&self, who: &Who, lock: &Lock) {
+    pub(crate) fn record_failed_login(&self, who: &LoginKey, lock: &LockoutPolicy) {
         let mut wrong = locked(&self.wrong);
         let wrong = wrong.entry(who.clone()).or_default();
         wrong.times.retain(|at| at.elapsed() < lock.time);
@@ -94,7 +94,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn record_successful_login(&self, who: &Who) {
+    pub(crate) fn record_successful_login(&self, who: &LoginKey) {
         locked(&self.wrong).remove(who);
     }
 }

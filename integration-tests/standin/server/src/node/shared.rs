@@ -21,7 +21,7 @@ use crate::version::Version;
 
 /// Where the files of a node are.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct NodePaths {
     /// HomeDir, as `getHomeDir()` answers it.
     pub(crate) home: PathBuf,
     /// The folder of this node alone: `<home>/<alias>` for controllers and DolphinDB agents.
@@ -42,7 +42,7 @@ pub(crate) struct Shared {
     pub(crate) version: Version,
     pub(crate) trailer: Trailer,
     pub(crate) license: License,
-    pub(crate) places: Places,
+    pub(crate) places: NodePaths,
     pub(crate) log: Log,
     pub(crate) faults: Faults,
     pub(crate) scale: f64,
@@ -66,7 +66,7 @@ impl Shared {
         (role, site): (Role, Site),
         (version, trailer): (Version, Trailer),
         license: License,
-        places: Places,
+        places: NodePaths,
         log: Log,
         (scale, timing): (f64, Timing),
         settings: BTreeMap<String, String>,

@@ -31,9 +31,9 @@ use crate::version::Version;
 
 /// Why a node does not start: for its log and its standard error.
 #[derive(Debug)]
-pub(crate) struct Refused(pub(crate) String);
+pub(crate) struct StartError(pub(crate) String);
 
-impl<E: std::error::Error> From<E> for Refused {
+impl<E: std::error::Error> From<E> for StartError {
     fn from(error: E) -> Self {
         Self(error.to_string())
     }
@@ -46,7 +46,7 @@ pub(crate) struct Started {
 }
 
 /// Starts the node that the command line asks for.
-pub(crate) async fn start(options: &Options, trailer: Trailer) -> Result<Started, Refused> {
+pub(crate) async fn start(options: &Options, trailer: Trailer) -> Result<Started, StartError> {
     let work = std::env::current_dir()?;
     let version: Version = trailer.version.parse()?;
     let log = Log::open(&work.join(&options.log_file), options.log_to, &version)?;
@@ -64,7 +64,7 @@ async fn start_logged(
     trailer: Trailer,
     work: PathBuf,
     log: Log,
-) -> Result<Started, Refused> {
+) -> Result<Started, StartError> {
     log.info(&format!(
         "This is a test double that stands in for DolphinDB {}; it is not DolphinDB.",
         trailer.version_line()
@@ -105,11 +105,14 @@ async fn start_logged(
     Ok(Started { node, failed })
 }
 
-async fn bind(site: &Site) -> Result<TcpListener, Refused> {
+async fn bind(site: &Site) -> Result<TcpListener, StartError> {
     // Binds with SO_REUSEADDR, so that only a living process is in the way.
     TcpListener::bind(site.address()).await.map_err(|error| {
         let code = error.raw_os_error().unwrap_or(0);
-        Refused(format!("Failed to bind the socket on port {} with error code {code}", site.port))
+        StartError(format!(
+            "Failed to bind the socket on port {} with error code {code}",
+            site.port
+        ))
     })
 }
 

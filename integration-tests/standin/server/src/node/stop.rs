@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::start::Started;
-use super::{Brain, Node};
+use super::{Node, NodeEngine};
 use crate::faults::Kind;
 use crate::store;
 
@@ -61,7 +61,7 @@ pub(crate) async fn run_until_exit(started: Started) -> std::io::Result<ExitCode
 
 /// Whether the node exits on a signal. In some versions a controller of several does not.
 async fn exits_on_signal(node: &Node) -> bool {
-    let Brain::Controller(engine) = &node.brain else { return true };
+    let NodeEngine::Controller(engine) = &node.brain else { return true };
     let leads = engine.with_machine(|m, now| m.controller.is_leader(now)).await.unwrap_or(false);
     let lan = node.shared.setting("lanCluster").is_none() || node.shared.is_on("lanCluster");
     !node.shared.ha || node.shared.version.controller_exits(lan, leads)
@@ -74,7 +74,7 @@ fn give_up(node: &Node, error: &store::Error) -> ExitCode {
 
 async fn stop(node: &Node, failed: &mut mpsc::UnboundedReceiver<store::Error>) {
     node.shared.begin_shutdown();
-    if let Brain::Member(engine) = &node.brain {
+    if let NodeEngine::Member(engine) = &node.brain {
         engine.input(member::Input::Stop);
         wait_for_transactions(node).await;
     }
@@ -87,8 +87,8 @@ async fn stop(node: &Node, failed: &mut mpsc::UnboundedReceiver<store::Error>) {
     let idle = Duration::from_millis(rand::rng().random_range(IDLE_MS));
     tokio::time::sleep(node.shared.scaled(idle)).await;
     let written = match &node.brain {
-        Brain::Controller(engine) => engine.with_machine(|m, _| m.checkpoint()).await,
-        Brain::Member(engine) => {
+        NodeEngine::Controller(engine) => engine.with_machine(|m, _| m.checkpoint()).await,
+        NodeEngine::Member(engine) => {
             let write = |m: &mut super::member::MemberMachine, _| match &mut m.store {
                 Some(store) => store.checkpoint(),
                 None => Ok(()),
@@ -110,7 +110,7 @@ async fn stop(node: &Node, failed: &mut mpsc::UnboundedReceiver<store::Error>) {
 /// Waits for the transactions this node coordinates, however long they take; for those of others
 /// only as long as their coordinators can be alive unnoticed.
 async fn wait_for_transactions(node: &Node) {
-    let Brain::Member(engine) = &node.brain else { return };
+    let NodeEngine::Member(engine) = &node.brain else { return };
     let patience = Duration::from_millis(node.shared.timing.heartbeat_timeout_ms * 2);
     let since = tokio::time::Instant::now();
     loop {

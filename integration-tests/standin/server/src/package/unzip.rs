@@ -25,7 +25,7 @@ const USAGE: u8 = 10;
 
 /// What to do with files that are already there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Existing {
+enum OverwritePolicy {
     Ask,
     Replace,
     Skip,
@@ -36,7 +36,7 @@ enum Existing {
 struct Request {
     archive: PathBuf,
     folder: PathBuf,
-    existing: Existing,
+    existing: OverwritePolicy,
     quiet: bool,
 }
 
@@ -60,7 +60,7 @@ pub fn run(
 
 fn parse(arguments: &[String]) -> Option<Request> {
     let (mut archive, mut folder) = (None, PathBuf::from("."));
-    let (mut existing, mut quiet) = (Existing::Ask, false);
+    let (mut existing, mut quiet) = (OverwritePolicy::Ask, false);
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         match argument.strip_prefix('-') {
@@ -69,8 +69,8 @@ fn parse(arguments: &[String]) -> Option<Request> {
                 for letter in letters.chars() {
                     match letter {
                         'q' => quiet = true,
-                        'o' => existing = Existing::Replace,
-                        'n' => existing = Existing::Skip,
+                        'o' => existing = OverwritePolicy::Replace,
+                        'n' => existing = OverwritePolicy::Skip,
                         _ => return None,
                     }
                 }
@@ -134,28 +134,28 @@ fn extract(
 /// Decides about a file that exists; the end of the input means "none of them".
 fn may_replace(
     target: &Path,
-    existing: &mut Existing,
+    existing: &mut OverwritePolicy,
     input: &mut dyn BufRead,
     output: &mut dyn Write,
 ) -> Result<bool, Failure> {
     loop {
         match *existing {
-            Existing::Replace => return Ok(true),
-            Existing::Skip => return Ok(false),
-            Existing::Ask => {}
+            OverwritePolicy::Replace => return Ok(true),
+            OverwritePolicy::Skip => return Ok(false),
+            OverwritePolicy::Ask => {}
         }
         write!(output, "replace {}? [y]es, [n]o, [A]ll, [N]one: ", target.display())
             .map_err(io_failure)?;
         output.flush().map_err(io_failure)?;
         let mut answer = String::new();
         if input.read_line(&mut answer).map_err(io_failure)? == 0 {
-            *existing = Existing::Skip;
+            *existing = OverwritePolicy::Skip;
         }
         match answer.trim() {
             "y" => return Ok(true),
             "n" => return Ok(false),
-            "A" => *existing = Existing::Replace,
-            "N" => *existing = Existing::Skip,
+            "A" => *existing = OverwritePolicy::Replace,
+            "N" => *existing = OverwritePolicy::Skip,
             _ => {}
         }
     }

@@ -9,7 +9,7 @@ use standin_model::message::{Payload, Record};
 use standin_model::meta::ChunkPlace;
 
 use super::Error;
-use super::node::{Held, Pending};
+use super::node::{Pending, StoredChunk};
 use crate::config::NodeDirs;
 
 /// Bytes of rows in one answer; more is fetched with another request.
@@ -51,7 +51,7 @@ fn safe_name(part: &str) -> String {
 
 /// Takes a chunk's state from its file where the list of chunks is behind it, or where the file
 /// lacks what the list says; then cuts off what is torn.
-pub(super) fn reconcile_with_file(path: &Path, held: &mut Held) -> Result<(), Error> {
+pub(super) fn reconcile_with_file(path: &Path, held: &mut StoredChunk) -> Result<(), Error> {
     let Ok(file) = File::open(path) else {
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).map_err(Error::io(folder))?;

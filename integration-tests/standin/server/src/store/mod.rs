@@ -4,7 +4,7 @@
 //! the files in its own form when it first starts; an older version refuses them.
 
 pub(crate) mod chunk_file;
-pub(crate) mod kept;
+pub(crate) mod extra_state;
 pub(crate) mod lines;
 pub(crate) mod node;
 pub(crate) mod raft;

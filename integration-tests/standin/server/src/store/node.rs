@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use standin_model::member::{Local, StoreOp, Undecided};
+use standin_model::member::{LocalChunk, StoreOp, Undecided};
 use standin_model::message::Record;
 use standin_model::meta::ChunkPlace;
 use standin_model::{ChunkId, Tid};
@@ -28,7 +28,7 @@ const CHECKPOINT_AFTER: usize = 5_000;
 
 /// A chunk and the committed length of its file.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct StoredChunk {
     pub(crate) place: ChunkPlace,
     pub(crate) version: u64,
     pub(crate) length: u64,
@@ -62,7 +62,7 @@ pub(crate) struct NodeStore {
     dirs: NodeDirs,
     version: Version,
     sync: bool,
-    chunks: BTreeMap<ChunkId, Held>,
+    chunks: BTreeMap<ChunkId, StoredChunk>,
     edits: LineFile,
     number: u64,
     edited: usize,
@@ -122,10 +122,10 @@ impl NodeStore {
     }
 
     /// The chunks, as the model knows them.
-    pub(crate) fn local_chunks(&self) -> Vec<Local> {
+    pub(crate) fn local_chunks(&self) -> Vec<LocalChunk> {
         self.chunks
             .values()
-            .map(|held| Local {
+            .map(|held| LocalChunk {
                 place: held.place.clone(),
                 version: held.version,
                 pending: held.pending.map(|p| Undecided { tid: p.tid, version: p.version }),
@@ -134,7 +134,7 @@ impl NodeStore {
     }
 
     /// The chunks with their sizes and files.
-    pub(crate) fn stored_chunks(&self) -> impl Iterator<Item = (&Held, PathBuf)> {
+    pub(crate) fn stored_chunks(&self) -> impl Iterator<Item = (&StoredChunk, PathBuf)> {
         self.chunks.values().map(|held| (held, file_of(&self.dirs, &held.place)))
     }
 
@@ -202,7 +202,7 @@ impl NodeStore {
         };
         make().map_err(Error::io(&path))?;
         self.edit(&Edit::Create(place.clone()))?;
-        let held = Held { place, version: 0, length: 0, rows: 0, pending: None };
+        let held = StoredChunk { place, version: 0, length: 0, rows: 0, pending: None };
         self.chunks.insert(held.place.id, held);
         Ok(())
     }
@@ -306,9 +306,10 @@ fn load(
     meta: &Path,
     number: u64,
     version: &Version,
-) -> Result<(BTreeMap<ChunkId, Held>, Option<Version>), Error> {
+) -> Result<(BTreeMap<ChunkId, StoredChunk>, Option<Version>), Error> {
     let mut chunks = BTreeMap::new();
-    let Some(file) = lines::read::<Held>(&meta.join(format!("checkpoint.{number}")), version)?
+    let Some(file) =
+        lines::read::<StoredChunk>(&meta.join(format!("checkpoint.{number}")), version)?
     else {
         return Ok((chunks, None));
     };
@@ -320,10 +321,10 @@ fn load(
     Ok((chunks, Some(file.version)))
 }
 
-fn replay(chunks: &mut BTreeMap<ChunkId, Held>, edit: Edit) {
+fn replay(chunks: &mut BTreeMap<ChunkId, StoredChunk>, edit: Edit) {
     match edit {
         Edit::Create(place) => {
-            let held = Held { place, version: 0, length: 0, rows: 0, pending: None };
+            let held = StoredChunk { place, version: 0, length: 0, rows: 0, pending: None };
             chunks.insert(held.place.id, held);
         }
         Edit::Pending { chunk, pending } => {
@@ -364,9 +365,9 @@ fn write_generation(
     number: u64,
     version: &Version,
     sync: bool,
-    chunks: &BTreeMap<ChunkId, Held>,
+    chunks: &BTreeMap<ChunkId, StoredChunk>,
 ) -> Result<LineFile, Error> {
-    let all: Vec<&Held> = chunks.values().collect();
+    let all: Vec<&StoredChunk> = chunks.values().collect();
     let edits = meta.join(format!("editlog.{number}"));
     // The edit log first: a checkpoint without one would be taken as the newest.
     let edits = LineFile::create::<Edit>(&edits, version, &[], sync)?;
@@ -422,7 +423,7 @@ mod tests {
         NodeStore::open(&dirs, &version, false, 0.05).unwrap()
     }
 
-    fn local(store: &NodeStore) -> Local {
+    fn local(store: &NodeStore) -> LocalChunk {
         store.local_chunks().pop().unwrap()
     }
 

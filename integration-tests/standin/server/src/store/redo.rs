@@ -10,7 +10,7 @@ use standin_model::Tid;
 
 /// One transaction whose redo log is still there.
 #[derive(Debug)]
-struct Kept {
+struct RedoEntry {
     path: PathBuf,
     table: String,
     written: Instant,
@@ -31,7 +31,7 @@ pub(crate) struct GcStat {
 pub(crate) struct Redo {
     folders: [PathBuf; 2],
     waits: [Duration; 2],
-    kept: BTreeMap<(Tid, usize), Kept>,
+    kept: BTreeMap<(Tid, usize), RedoEntry>,
 }
 
 /// The two engines: OLAP and TSDB.
@@ -74,7 +74,7 @@ impl Redo {
         let Some(folder) = self.folders.get(slot(is_tsdb)) else { return Ok(()) };
         let path = folder.join(format!("{tid}.log"));
         fs::write(&path, data)?;
-        let kept = Kept {
+        let kept = RedoEntry {
             path,
             table: table.to_owned(),
             written: Instant::now(),

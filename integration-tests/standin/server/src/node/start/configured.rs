@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 
 use standin_model::Timing;
 
-use super::Refused;
+use super::StartError;
 use crate::config::{
-    AgentConfig, ClusterConfig, ClusterNodes, ControllerConfig, Effective, Properties, Role, Site,
+    AgentConfig, ClusterConfig, ClusterNodes, ControllerConfig, EffectiveConfig, Properties, Role,
+    Site,
 };
-use crate::node::shared::{Places, Shared};
+use crate::node::shared::{NodePaths, Shared};
 use crate::options::Options;
 use crate::version::Version;
 
 /// What a node's own configuration says.
-pub(super) struct Configured {
+pub(super) struct NodeConfig {
     pub(super) site: Site,
     pub(super) settings: BTreeMap<String, String>,
     pub(super) ha: bool,
@@ -22,13 +23,13 @@ pub(super) struct Configured {
     pub(super) files: Option<(ClusterNodes, ClusterConfig)>,
 }
 
-pub(super) fn configure(options: &Options, work: &Path) -> Result<Configured, Refused> {
+pub(super) fn configure(options: &Options, work: &Path) -> Result<NodeConfig, StartError> {
     let path = work.join(&options.config);
     match options.mode {
         Role::Controller => configure_controller(options, work, &path),
         Role::DdbAgent => {
             let config = AgentConfig::load(&path)?;
-            Ok(Configured {
+            Ok(NodeConfig {
                 site: config.site.clone(),
                 settings: settings_of(&config.properties),
                 // A single controller is not a Raft group.
@@ -41,7 +42,7 @@ pub(super) fn configure(options: &Options, work: &Path) -> Result<Configured, Re
             let file = path.display().to_string();
             let properties = Properties::parse(&file, &std::fs::read_to_string(&path)?)?;
             let site =
-                options.site.clone().ok_or_else(|| Refused("-localSite is missing".into()))?;
+                options.site.clone().ok_or_else(|| StartError("-localSite is missing".into()))?;
             let controllers = properties
                 .get("sites")
                 .unwrap_or("")
@@ -50,7 +51,7 @@ pub(super) fn configure(options: &Options, work: &Path) -> Result<Configured, Re
                 .collect();
             let ha = properties.switch("standinHA")?.unwrap_or(false);
             let settings = settings_of(&properties);
-            Ok(Configured { site, settings, ha, controllers, files: None })
+            Ok(NodeConfig { site, settings, ha, controllers, files: None })
         }
     }
 }
@@ -59,10 +60,10 @@ fn configure_controller(
     options: &Options,
     work: &Path,
     path: &Path,
-) -> Result<Configured, Refused> {
+) -> Result<NodeConfig, StartError> {
     let config = ControllerConfig::load(path)?;
     let nodes = ClusterNodes::load(&work.join(&options.nodes_file))
-        .map_err(|error| Refused(format!("Failed to load the nodes file: {error}")))?;
+        .map_err(|error| StartError(format!("Failed to load the nodes file: {error}")))?;
     let cluster_path = work.join(&options.cluster_config);
     // A cluster may do without cluster.cfg.
     let cluster = match cluster_path.exists() {
@@ -74,7 +75,7 @@ fn configure_controller(
     } else {
         vec![config.site.clone()]
     };
-    Ok(Configured {
+    Ok(NodeConfig {
         site: config.site.clone(),
         settings: settings_of(&config.properties),
         ha: config.ha,
@@ -89,9 +90,9 @@ fn settings_of(properties: &Properties) -> BTreeMap<String, String> {
 
 pub(super) fn node_paths(
     options: &Options,
-    configured: &Configured,
+    configured: &NodeConfig,
     work: PathBuf,
-) -> Result<Places, Refused> {
+) -> Result<NodePaths, StartError> {
     let home = work.join(&options.home);
     let own = match options.mode {
         Role::Controller | Role::DdbAgent => home.join(&configured.site.alias),
@@ -103,19 +104,19 @@ pub(super) fn node_paths(
     let text = program.to_string_lossy();
     let program = PathBuf::from(text.strip_suffix(" (deleted)").unwrap_or(&text).to_owned());
     let server = program.parent().unwrap_or(&work).to_owned();
-    Ok(Places { home, own, work, server, program })
+    Ok(NodePaths { home, own, work, server, program })
 }
 
 /// The scale and the times of this node.
 pub(super) fn timing(
     settings: &BTreeMap<String, String>,
     version: &Version,
-) -> Result<(f64, Timing), Refused> {
+) -> Result<(f64, Timing), StartError> {
     let number = |key: &str, default: u64| match settings.get(key) {
         None => Ok(default),
         Some(text) => text
             .parse::<u64>()
-            .map_err(|_| Refused(format!("`{text}` is not a valid value of `{key}`"))),
+            .map_err(|_| StartError(format!("`{text}` is not a valid value of `{key}`"))),
     };
     let scale = settings.get("standinTimeScale").cloned();
     let scale = scale.or_else(|| std::env::var("STANDIN_TIME_SCALE").ok());
@@ -125,7 +126,7 @@ pub(super) fn timing(
             .parse::<f64>()
             .ok()
             .filter(|scale| (0.001..=100.0).contains(scale))
-            .ok_or_else(|| Refused(format!("`{text}` is not a valid standinTimeScale")))?,
+            .ok_or_else(|| StartError(format!("`{text}` is not a valid standinTimeScale")))?,
     };
     let heartbeat_timeout_ms = number("dfsChunkNodeHeartBeatTimeout", 8)?.max(1) * 1_000;
     let timing = Timing {
@@ -142,8 +143,8 @@ pub(super) fn timing(
 }
 
 /// The effective configuration of a data or compute node.
-pub(crate) fn effective(shared: &Shared) -> Effective {
-    Effective {
+pub(crate) fn effective(shared: &Shared) -> EffectiveConfig {
+    EffectiveConfig {
         alias: shared.alias().to_owned(),
         role: shared.role,
         values: shared.settings.clone(),

@@ -11,12 +11,12 @@ use standin_model::raft::Log as RaftLog;
 use standin_model::{Alias, NodeRole};
 use tokio::sync::mpsc;
 
-use super::{Refused, effective};
+use super::{StartError, effective};
 use crate::config::{
     ClusterConfig, ClusterNodes, ControllerDirs, NodeDirs, Properties, Role, Site,
 };
 use crate::functions::users;
-use crate::node::Brain;
+use crate::node::NodeEngine;
 use crate::node::controller::ControllerMachine;
 use crate::node::engine::Engine;
 use crate::node::log::Log;
@@ -57,7 +57,7 @@ fn model_config(nodes: &ClusterNodes, cluster: &ClusterConfig) -> ModelConfig {
 }
 
 /// The controllers that form the group: as replicated, or as the files say at the first start.
-fn group(stored: &RaftLog, controllers: &[Site], me: &str) -> Result<BTreeSet<Alias>, Refused> {
+fn group(stored: &RaftLog, controllers: &[Site], me: &str) -> Result<BTreeSet<Alias>, StartError> {
     let mut nodes = stored.snapshot().state.config.nodes.clone();
     for entry in stored.entries_from(0, usize::MAX) {
         if let Command::SetConfig(config) = entry.command {
@@ -76,7 +76,7 @@ fn group(stored: &RaftLog, controllers: &[Site], me: &str) -> Result<BTreeSet<Al
     if group.contains(me) {
         return Ok(group);
     }
-    Err(Refused(format!(
+    Err(StartError(format!(
         "Failed to start DFSMaster with the error message: `{me}` is not among the controllers."
     )))
 }
@@ -85,7 +85,7 @@ pub(super) fn start_controller(
     shared: &Arc<Shared>,
     files: Option<(ClusterNodes, ClusterConfig)>,
     failures: mpsc::UnboundedSender<store::Error>,
-) -> Result<Brain, Refused> {
+) -> Result<NodeEngine, StartError> {
     let text = shared.settings.iter().map(|(key, value)| format!("{key}={value}\n"));
     let properties = Properties::parse("controller.cfg", &text.collect::<String>())?;
     let dirs = ControllerDirs::new(&shared.places.home, shared.alias(), shared.ha, &properties);
@@ -137,18 +137,18 @@ pub(super) fn start_controller(
     let make = |engine: &Engine<ControllerMachine>| {
         ControllerMachine::new(controller, store, shared_too, engine.clone())
     };
-    Ok(Brain::Controller(Engine::start(shared.clock, make, failures)?))
+    Ok(NodeEngine::Controller(Engine::start(shared.clock, make, failures)?))
 }
 
 pub(super) fn start_member(
     shared: &Arc<Shared>,
     ready: &Arc<AtomicBool>,
     failures: mpsc::UnboundedSender<store::Error>,
-) -> Result<Brain, Refused> {
+) -> Result<NodeEngine, StartError> {
     let (mut store, mut chunks) = (None, Vec::new());
     let dirs = NodeDirs::new(&shared.places.home, &effective(shared), &shared.version);
     if matches!(shared.role, Role::DataNode | Role::ComputeNode) {
-        store::kept::open(&dirs, &shared.version)?;
+        store::extra_state::open(&dirs, &shared.version)?;
     }
     if shared.role == Role::DataNode {
         let sync = shared.is_on("dataSync");
@@ -170,7 +170,7 @@ pub(super) fn start_member(
     let make = |engine: &Engine<MemberMachine>| {
         MemberMachine::new(member, store, shared_too, engine.clone(), ready)
     };
-    Ok(Brain::Member(Engine::start(shared.clock, make, failures)?))
+    Ok(NodeEngine::Member(Engine::start(shared.clock, make, failures)?))
 }
 
 /// What a data node's log says about its disk.

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::Refused;
+use super::StartError;
 use crate::config::{ClusterConfig, ClusterNodes, Role};
 use crate::faults::{Faults, Kind};
 use crate::node::log::today;
-use crate::node::shared::Places;
+use crate::node::shared::NodePaths;
 use crate::options::Options;
 use crate::package::License;
 use crate::version::Version;
 
-pub(super) fn refuse_by_fault(own: &Path, version: &Version) -> Result<(), Refused> {
+pub(super) fn refuse_by_fault(own: &Path, version: &Version) -> Result<(), StartError> {
     match Faults::for_home(own).get(Kind::RefuseStartVersion) {
-        Some(refused) if refused == version.to_string() => {
-            Err(Refused(format!("The fault refuse_start_version keeps {version} from starting.")))
-        }
+        Some(refused) if refused == version.to_string() => Err(StartError(format!(
+            "The fault refuse_start_version keeps {version} from starting."
+        ))),
         Some(_) | None => Ok(()),
     }
 }
@@ -26,7 +26,7 @@ pub(super) fn check_cache_sizes(
     role: Role,
     settings: &BTreeMap<String, String>,
     version: &Version,
-) -> Result<(), Refused> {
+) -> Result<(), StartError> {
     if role != Role::DataNode || !version.is_at_least([3, 0, 5, 0]) {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub(super) fn check_cache_sizes(
     let Some(memory) = size("maxMemSize").filter(|memory| *memory > 0.0) else { return Ok(()) };
     for key in ["OLAPCacheEngineSize", "chunkCacheEngineMemSize", "TSDBCacheEngineSize"] {
         if size(key).is_some_and(|size| size > memory / 2.0) {
-            return Err(Refused(format!("{key} can't exceed 50% of maxMemSize ({memory} GB).")));
+            return Err(StartError(format!("{key} can't exceed 50% of maxMemSize ({memory} GB).")));
         }
     }
     Ok(())
@@ -44,12 +44,12 @@ pub(super) fn check_license(
     server: &Path,
     version: &Version,
     files: Option<&(ClusterNodes, ClusterConfig)>,
-) -> Result<License, Refused> {
+) -> Result<License, StartError> {
     let license = License::load(&server.join("dolphindb.lic"))
-        .map_err(|error| Refused(format!("Failed to load the license: {error}")))?;
+        .map_err(|error| StartError(format!("Failed to load the license: {error}")))?;
     // Dates of four, two and two digits compare as texts.
     if license.expiration < today() {
-        return Err(Refused("The license has expired.".to_owned()));
+        return Err(StartError("The license has expired.".to_owned()));
     }
     if !license.version.is_empty() {
         let cap: Version = license.version.parse()?;
@@ -58,14 +58,14 @@ pub(super) fn check_license(
             version.to_string().split('.').take(capped.len()).map(str::to_owned).collect();
         let own: Version = own.join(".").parse()?;
         if own > cap {
-            return Err(Refused(format!(
+            return Err(StartError(format!(
                 "The license supports versions up to {cap}; this server is {version}."
             )));
         }
     }
     let nodes = files.map_or(0, |(nodes, _)| nodes.nodes().len());
     if i32::try_from(nodes).unwrap_or(i32::MAX) > license.max_nodes {
-        return Err(Refused(format!(
+        return Err(StartError(format!(
             "The license allows {} nodes; the cluster has {nodes}.",
             license.max_nodes
         )));
@@ -78,20 +78,20 @@ pub(super) fn check_license(
 pub(super) fn check_init_script(
     options: &Options,
     settings: &BTreeMap<String, String>,
-    places: &Places,
+    places: &NodePaths,
     version: &Version,
-) -> Result<(), Refused> {
+) -> Result<(), StartError> {
     let configured = settings.get("init").map(PathBuf::from);
     let Some(script) = configured.or_else(|| options.script.clone()) else { return Ok(()) };
     let folders = [&places.home, &places.work, &places.server];
     let Some(path) = folders.iter().map(|folder| folder.join(&script)).find(|path| path.exists())
     else {
-        return Err(Refused(format!("Couldn't find the init script [{}].", script.display())));
+        return Err(StartError(format!("Couldn't find the init script [{}].", script.display())));
     };
     let text = std::fs::read_to_string(&path)?;
     let first = text.lines().next().unwrap_or("");
     if version.names_platform() && !first.contains(&version.to_string()) {
-        return Err(Refused(format!(
+        return Err(StartError(format!(
             "Can't recognize a function of the init script [{}]: it is not of version {version}.",
             path.display()
         )));

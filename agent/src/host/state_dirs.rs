@@ -1,0 +1,863 @@
+//! Where a node stores its state: pure, based on the manual's settings and defaults.
+//!
+//! The usual tutorial copies `dfsMeta` of another host's controller and mixes the labels up. In HA mode a controller's
+//! source of truth is `<home>/<alias>/raft`; a data node's is `<chunkMetaDir>/CHUNK_METADATA`.
+//!
+//! Where versions differ, the paths of all of them are listed: those that do not exist are skipped when the backup is
+//! taken. Directories that no setting or default accounts for are found as well.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Read},
+    path::{Component, Path, PathBuf},
+};
+
+use grayfin_types::{
+    host::{
+        BackupClass::{self, Must, Optional, Should},
+        BackupPart, NodeSpec,
+    },
+    ids::NodeRole,
+    reason::Observed,
+};
+use serde::{Deserialize, Serialize};
+use walkdir::{DirEntry, WalkDir};
+
+use crate::{
+    files::{PathExt, decode_path, encode_path, open_file, volumes::remote_mount_points},
+    host::config_files::expand_alias,
+    process::installation::OWN_PREFIX,
+};
+
+/// Measures the current size of each part, for the plan. Parts that are never copied may be of any size, and are not
+/// walked.
+pub fn measure_sizes(parts: &[BackupSource]) -> Vec<BackupPart> {
+    parts
+        .iter()
+        .map(|part| {
+            let path = part.path();
+            let bytes = match path.lstat() {
+                Ok(_) if part.class == Optional => {
+                    Observed::Unknown("it is not backed up".to_owned())
+                }
+                Err(e) if e.kind() == io::ErrorKind::NotFound => Observed::Known(None),
+                Err(e) => Observed::Unknown(e.to_string()),
+                Ok(_) => match tree_size(&path, &*part.exclusions()) {
+                    Ok(bytes) => Observed::Known(Some(bytes)),
+                    Err(why) => Observed::Unknown(why),
+                },
+            };
+            BackupPart {
+                node: part.node.clone(),
+                class: part.class,
+                what: part.what.clone(),
+                path: path.to_string_lossy().into_owned(),
+                bytes,
+            }
+        })
+        .collect()
+}
+
+/// Sums the file sizes of a part. Nodes modify it meanwhile: a file that disappears is skipped.
+pub(crate) fn tree_size(root: &Path, left_out: &dyn Fn(&Path) -> bool) -> Result<u64, String> {
+    let kept = |entry: &DirEntry| {
+        let path = entry.path();
+        let relative = path.strip_prefix(root).unwrap_or(path);
+        relative.as_os_str().is_empty() || !left_out(relative)
+    };
+    let mut bytes = 0_u64;
+    for entry in WalkDir::new(root).follow_root_links(false).into_iter().filter_entry(kept) {
+        match entry.and_then(|entry| entry.metadata()) {
+            Ok(found) if found.is_file() => bytes = bytes.saturating_add(found.len()),
+            Ok(_) => {}
+            Err(error) => match error.io_error() {
+                Some(why) if why.kind() == io::ErrorKind::NotFound => {}
+                Some(why) => {
+                    let path = error.path().unwrap_or(root).display();
+                    return Err(format!("`{path}` cannot be read: {why}"));
+                }
+                None => return Err(error.to_string()),
+            },
+        }
+    }
+    Ok(bytes)
+}
+
+/// Where a volume stores the rows themselves.
+pub(crate) const CHUNKS: &str = "CHUNKS";
+
+/// Settings for directories that hold software or user files, and no node state.
+const NO_STATE: [&str; 7] =
+    ["home", "workDir", "pluginDir", "moduleDir", "webRoot", "jiebaDictDir", "marketHolidayDir"];
+
+/// A state directory: part name, class, setting, default paths under the node's home, and description.
+type StateDirSpec =
+    (&'static str, BackupClass, &'static str, &'static [&'static str], &'static str);
+
+/// The state of data and compute nodes besides chunks.
+const WORKING_NODES: [StateDirSpec; 10] = [
+    (
+        "streamingHALog",
+        Should,
+        "streamingHALogDir",
+        &["log/streamingHALog"],
+        "Raft log of stream tables",
+    ),
+    // Before 3.00.5.
+    ("streamingHA", Should, "streamingHADir", &["log/streamLog"], "Raft log of stream tables"),
+    ("mvccHA", Should, "mvccTableHADir", &["log/mvccHA"], "Raft log of MVCC tables"),
+    // The manual names both places.
+    ("recoverLog", Should, "recoverLogDir", &["recoverLog", "log/recoverLog"], "recovery log"),
+    ("persistence", Should, "persistenceDir", &[], "persisted stream tables"),
+    (
+        "persistenceOffset",
+        Should,
+        "persistenceOffsetDir",
+        &["streamlog"],
+        "offsets of subscriptions",
+    ),
+    (
+        "staticTables",
+        Should,
+        "IOTDBStaticTableDir",
+        &["IOTDBStaticTable"],
+        "static tables of the IOTDB engine",
+    ),
+    (
+        "replication",
+        Should,
+        "clusterReplicationWorkDir",
+        &["clusterReplication"],
+        "what replication to another cluster has yet to send",
+    ),
+    ("batchJobs", Optional, "batchJobDir", &["batchJobs"], "output of batch jobs"),
+    (
+        "cache",
+        Optional,
+        "computeNodeCacheDir",
+        &["Disaggregation"],
+        "cache of a compute node, which fills again",
+    ),
+];
+
+/// Directories that only data nodes have.
+const DATA_NODES: [StateDirSpec; 4] = [
+    ("pkeyMeta", Must, "PKEYMetaLogDir", &["log/PKEYMeta"], "metadata of primary-key tables"),
+    ("redo", Should, "redoLogDir", &["log/redoLog"], "redo log"),
+    ("tsdbRedo", Should, "TSDBRedoLogDir", &["log/TSDBRedo"], "redo log of the TSDB engine"),
+    ("pkeyRedo", Should, "PKEYRedoLogDir", &["log/PKEYRedo"], "redo log of primary-key tables"),
+];
+
+/// Node directories that are rewritten at each start, or hold only diagnostic text.
+const PASSING: [(&str, &str); 3] = [
+    ("tempResultsSpillDir", "tempResults"),
+    ("traceLogDir", "traces"),
+    ("resourceSamplingLogDir", "resource"),
+];
+
+fn add_node_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    match node.spec.role {
+        NodeRole::Controller => add_controller_parts(node, parts),
+        NodeRole::DdbAgent => add_agent_parts(node, parts),
+        NodeRole::DataNode => add_data_parts(node, parts),
+        NodeRole::ComputeNode => add_worker_parts(node, parts),
+    }
+}
+
+/// The directories that must exist for a node that has run.
+pub(super) fn required_dirs(node: &NodeSource) -> Vec<PathBuf> {
+    let mut parts = Vec::new();
+    add_node_parts(node, &mut parts);
+    parts.iter().filter(|part| part.required).map(BackupSource::path).collect()
+}
+
+fn add_controller_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    let own = node.home.join(alias);
+    let ha = node.config.get("dfsHAMode").is_some_and(|mode| mode.eq_ignore_ascii_case("raft"));
+    let mut add = |id: &str, required, what: &str, path: &Path| {
+        parts.push(BackupSource::new(alias, id, Must, required, what, path));
+    };
+    add("raft", ha, "controller Raft log and snapshots", &own.join("raft"));
+    add("sysmgmt", false, "users, rights and jobs", &own.join("sysmgmt"));
+    add("keys", false, "keys of users and scheduled jobs", &own.join("keys"));
+    add("home-sysmgmt", false, "users, rights and jobs", &node.home.join("sysmgmt"));
+    add("home-keys", false, "keys of users and scheduled jobs", &node.home.join("keys"));
+    let default = if ha { own.join("dfsMeta") } else { node.home.clone() };
+    let meta = dir_setting(node, "dfsMetaDir").unwrap_or(default);
+    if ha && meta != own.join("dfsMeta") {
+        add("dfsMeta-default", false, "DFS metadata", &own.join("dfsMeta"));
+    }
+    let mut part = BackupSource::new(alias, "dfsMeta", Must, !ha, "DFS metadata", &meta);
+    if meta == node.home {
+        // Without HA the files are stored next to the homes of all nodes.
+        part.scope = Scope::FilesOnly;
+    }
+    parts.push(part);
+    add_keys_and_scripts(node, parts);
+}
+
+fn add_agent_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    let mut add = |id: &str, what: &str, path: PathBuf| {
+        parts.push(BackupSource::new(alias, id, Should, false, what, &path));
+    };
+    add("sysmgmt", "jobs", node.home.join(alias).join("sysmgmt"));
+    add("keys", "keys", node.home.join(alias).join("keys"));
+    add_keys_and_scripts(node, parts);
+}
+
+fn add_data_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    let volumes = volumes(node);
+    let first = volumes.first().cloned().unwrap_or_else(|| node.home.join("storage"));
+    let chunk_meta = dir_setting(node, "chunkMetaDir").unwrap_or(first);
+    let mut add = |id: &str, class, required, what: &str, path: PathBuf| {
+        parts.push(BackupSource::new(alias, id, class, required, what, &path));
+    };
+    add("chunkMeta", Must, true, "chunk metadata", chunk_meta.join("CHUNK_METADATA"));
+    add("chunkLog", Must, false, "transaction log of chunks", chunk_meta.join("LOG"));
+    add("database", Should, false, "database descriptions", chunk_meta.join("DATABASE"));
+    add("tranType", Should, false, "transaction types", chunk_meta.join("IOTRAN_TYPE"));
+    for (at, volume) in volumes.iter().enumerate().filter(|(_, v)| **v != chunk_meta) {
+        let (meta, log) = (volume.join("CHUNK_METADATA"), volume.join("LOG"));
+        add(&format!("volume{at}-chunkMeta"), Must, false, "chunk metadata", meta);
+        add(&format!("volume{at}-chunkLog"), Must, false, "transaction log of chunks", log);
+    }
+    let tsdb =
+        dir_setting(node, "TSDBRedoLogDir").unwrap_or_else(|| node.home.join("log/TSDBRedo"));
+    let tsdb_meta = tsdb.parent().unwrap_or(&node.home).join("TSDBMeta");
+    add("tsdbMeta", Must, false, "metadata of TSDB level files", tsdb_meta);
+    add_state_dirs(node, &DATA_NODES, parts);
+    add_oltp_parts(node, parts);
+    add_worker_parts(node, parts);
+}
+
+/// The OLTP engine keeps its tables in memory: these files are all that is left of them after a stop.
+fn add_oltp_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    let folder = node.home.join("IMOLTP");
+    parts.push(BackupSource::new(alias, "oltp", Must, false, "tables of the OLTP engine", &folder));
+    for (id, key, what) in [
+        ("oltpRedo", "IMOLTPRedoFilePath", "redo log of OLTP tables"),
+        ("oltpCheckpoint", "IMOLTPCheckpointFilePath", "checkpoint of OLTP tables"),
+    ] {
+        if let Some(value) = setting(node, key) {
+            // Unlike directory settings, these are relative to the engine's own directory.
+            parts.push(BackupSource::new(alias, id, Must, false, what, &folder.join(value)));
+        }
+    }
+}
+
+/// Jobs, streams and in-memory tables, of data and compute nodes.
+fn add_worker_parts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    let mut add = |id: &str, class, what: &str, name: &str| {
+        parts.push(BackupSource::new(alias, id, class, false, what, &node.home.join(name)));
+    };
+    add("sysmgmt", Must, "scheduled jobs", "sysmgmt");
+    add("keys", Must, "keys of scheduled jobs", "keys");
+    // These take precedence over those next to the executable, and no upgrade touches them.
+    add("modules", Optional, "modules of this node", "modules");
+    add("plugins", Optional, "plugins of this node", "plugins");
+    add_state_dirs(node, &WORKING_NODES, parts);
+    add_keys_and_scripts(node, parts);
+}
+
+fn add_state_dirs(node: &NodeSource, all: &[StateDirSpec], parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    for (id, class, key, defaults, what) in all {
+        let mut places = dir_list_setting(node, key);
+        if places.is_empty() {
+            places.extend(defaults.iter().map(|default| node.home.join(default)));
+        }
+        // A site may have named the node's home itself, or one above: that is not state as a whole.
+        let shared: Vec<PathBuf> =
+            places.iter().filter(|place| node.home.starts_with(place)).cloned().collect();
+        let name = defaults.first().and_then(|default| Path::new(default).file_name());
+        places.extend(shared.iter().filter_map(|place| Some(place.join(name?))));
+        for (at, place) in places.iter().enumerate() {
+            let id = if at == 0 { (*id).to_owned() } else { format!("{id}{}", at + 1) };
+            let mut part = BackupSource::new(alias, &id, *class, false, what, place);
+            if shared.contains(place) {
+                part.scope = Scope::FilesOnly;
+            }
+            parts.push(part);
+        }
+    }
+}
+
+/// Keys and scripts that the configuration names.
+fn add_keys_and_scripts(node: &NodeSource, parts: &mut Vec<BackupSource>) {
+    let alias = node.spec.alias.as_str();
+    if let Some(path) = dir_setting(node, "TDEKeyDir").or_else(|| dir_setting(node, "TDEKeyPath")) {
+        parts.push(BackupSource::new(
+            alias,
+            "tdeKeys",
+            Must,
+            false,
+            "keys of encrypted tables",
+            &path,
+        ));
+    }
+    for (key, default) in
+        [("startup", "startup.dos"), ("postStart", "postStart.dos"), ("init", "dolphindb.dos")]
+    {
+        // A relative script may also be in the work directory or next to the executable, which are parts of the
+        // installation.
+        let script = dir_setting(node, key).unwrap_or_else(|| node.home.join(default));
+        parts.push(BackupSource::new(alias, key, Should, false, "script run at start", &script));
+    }
+}
+
+/// Directories that the configuration names for data and state, with their settings.
+fn configured_dirs(node: &NodeSource) -> impl Iterator<Item = (&str, PathBuf)> {
+    let keys = node.config.keys().map(String::as_str);
+    let folders = keys.filter(|key| {
+        !NO_STATE.contains(key) && (key.ends_with("Dir") || key.ends_with("FilePath"))
+    });
+    folders.flat_map(|key| dir_list_setting(node, key).into_iter().map(move |folder| (key, folder)))
+}
+
+/// Directories of a node that need no backup.
+fn transient_dirs(node: &NodeSource) -> impl Iterator<Item = PathBuf> {
+    let place = |(key, default): &(&str, &str)| {
+        dir_setting(node, key).unwrap_or_else(|| node.home.join(default))
+    };
+    PASSING.iter().map(place).chain(cold_volumes(node))
+}
+
+/// Where a data node's chunks are stored; at least one.
+pub(crate) fn volumes(node: &NodeSource) -> Vec<PathBuf> {
+    let all = dir_list_setting(node, "volumes");
+    if all.is_empty() { vec![node.home.join("storage")] } else { all }
+}
+
+/// Local directories for cold user data.
+fn cold_volumes(node: &NodeSource) -> Vec<PathBuf> {
+    let value = setting(node, "coldVolumes").unwrap_or_default();
+    let folders = value.split(',').filter_map(|volume| volume.trim().strip_prefix("file:"));
+    folders.map(|folder| Path::new("/").join(folder.trim_start_matches('/'))).collect()
+}
+
+/// The value of a setting for this node.
+fn setting(node: &NodeSource, key: &str) -> Option<String> {
+    let value = node.config.get(key).map(|v| v.trim()).filter(|v| !v.is_empty())?;
+    Some(expand_alias(value, node.spec.alias.as_str()))
+}
+
+/// The directory that a key names; a relative one is relative to the node's home.
+fn dir_setting(node: &NodeSource, key: &str) -> Option<PathBuf> {
+    Some(node.home.join(setting(node, key)?))
+}
+
+/// The comma-separated directories that a key names.
+fn dir_list_setting(node: &NodeSource, key: &str) -> Vec<PathBuf> {
+    let value = setting(node, key).unwrap_or_default();
+    let all = value.split(',').map(str::trim).filter(|folder| !folder.is_empty());
+    all.map(|folder| node.home.join(folder)).collect()
+}
+
+// What belongs in a backup: pure, from each node's own running configuration. `nodes` says where a node stores its
+// state; here that is combined with the software.
+
+/// Suffixes of the files that capture a node's output, from the vendor's start scripts and from `nohup` itself.
+const OUTPUT: [&str; 2] = [".nohup", "nohup.out"];
+
+/// The suffix of logs.
+const LOG: &str = ".log";
+
+/// The part that is moved away while nothing may be started.
+const EXECUTABLE: &str = "executable";
+
+/// A node and where it stores its state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeSource {
+    pub spec: NodeSpec,
+    /// The result of `getHomeDir()`: `…/data` for a controller or DolphinDB agent, `…/data/<alias>` for the others.
+    pub home: PathBuf,
+    /// Configuration as the running node gave it, or `cluster.cfg` for one that is down.
+    pub config: BTreeMap<String, String>,
+}
+
+/// The installation itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstallationSource {
+    /// The directory with the executable.
+    pub server_dir: PathBuf,
+    /// The executable's name.
+    pub executable: String,
+    /// `clusterDemo`.
+    pub work_dir: PathBuf,
+    /// Directories inside the installation that are not software: packages, backups.
+    pub apart: Vec<PathBuf>,
+    pub unit_files: Vec<PathBuf>,
+}
+
+/// How much of a path belongs to a part.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Scope {
+    /// All of it.
+    Whole,
+    /// Only the files directly in it, except nodes' output: a start script writes there even while the interlock keeps
+    /// it from starting anything, as after a power loss. Core dumps are excluded too.
+    FilesOnly,
+    /// All of it but these paths, relative and encoded.
+    Without(Vec<String>),
+}
+
+/// Returns whether a path below a backup part is excluded.
+pub type Exclusions = Box<dyn Fn(&Path) -> bool + Send + Sync>;
+
+/// The source of one part of a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSource {
+    /// Its name in the backup, unique: `HActl43-raft`.
+    pub id: String,
+    /// The node it belongs to, empty for the installation itself.
+    pub node: String,
+    /// How much it matters.
+    pub class: BackupClass,
+    /// It must exist: a node that has run cannot be without it.
+    pub required: bool,
+    /// A human-readable description.
+    pub what: String,
+    /// The source path, encoded.
+    path: String,
+    /// How much of the path is included.
+    pub scope: Scope,
+}
+
+impl BackupSource {
+    pub(crate) fn new(
+        node: &str,
+        id: &str,
+        class: BackupClass,
+        required: bool,
+        what: &str,
+        path: &Path,
+    ) -> Self {
+        let id = if node.is_empty() { id.to_owned() } else { format!("{node}-{id}") };
+        Self {
+            id,
+            node: node.to_owned(),
+            class,
+            required,
+            what: what.to_owned(),
+            path: encode_path(path),
+            scope: Scope::Whole,
+        }
+    }
+
+    /// Whether the id is a single path component, which cannot escape its directory: it comes from a manifest, and
+    /// parts are restored to it.
+    pub fn has_plain_id(&self) -> bool {
+        let mut components = Path::new(&self.id).components();
+        let first = components.next();
+        matches!(first, Some(Component::Normal(name)) if name == self.id.as_str())
+    }
+
+    /// The source path.
+    pub fn path(&self) -> PathBuf {
+        decode_path(&self.path).unwrap_or_default()
+    }
+
+    /// Returns the filter for excluded paths under this part.
+    pub fn exclusions(&self) -> Exclusions {
+        let (path, is_software) = (self.path(), !self.is_metadata());
+        // In a node's state directory, a file named like a log may be one that the node needs.
+        let is_for_people = move |relative: &Path| {
+            let is_output = OUTPUT.iter().any(|ending| has_log_suffix(relative, ending));
+            is_output || (is_software && has_log_suffix(relative, LOG))
+        };
+        match &self.scope {
+            Scope::Whole => Box::new(|_| false),
+            // Only the caller sees the disk; entries under a skipped directory are skipped with it.
+            Scope::FilesOnly => Box::new(move |relative| {
+                let file = path.join(relative);
+                is_for_people(relative) || is_core_dump(&file) || file.is_directory()
+            }),
+            Scope::Without(left_out) => {
+                let left_out: Vec<PathBuf> =
+                    left_out.iter().filter_map(|path| decode_path(path)).collect();
+                Box::new(move |relative| {
+                    let name = relative.as_os_str().as_encoded_bytes();
+                    // Some sites start nodes in the executable's directory.
+                    let is_beside_it = is_software && relative.components().count() == 1;
+                    name.starts_with(OWN_PREFIX.as_bytes())
+                        || left_out.iter().any(|path| path == relative)
+                        || (is_software && is_for_people(relative))
+                        || (is_beside_it && is_core_dump(&path.join(relative)))
+                })
+            }
+        }
+    }
+
+    /// Excludes user data from a state directory that contains it: a site may use one directory for everything.
+    fn exclude_user_data(&mut self, volumes: &[PathBuf]) {
+        let path = self.path();
+        let below = |volume: &PathBuf| {
+            let volume = volume.strip_prefix(&path).ok()?;
+            let is_all = volume.as_os_str().is_empty();
+            Some(encode_path(if is_all { Path::new(CHUNKS) } else { volume }))
+        };
+        let data: Vec<String> = volumes.iter().filter_map(below).collect();
+        if self.scope == Scope::Whole && !data.is_empty() {
+            self.scope = Scope::Without(data);
+        }
+    }
+
+    /// Excludes the given directories that are inside this part, comparing canonical paths.
+    fn exclude_dirs(&mut self, folders: &[PathBuf]) {
+        let Ok(own) = self.path().realpath() else { return };
+        if let Scope::Without(left_out) = &mut self.scope {
+            let inside = folders.iter().filter_map(|folder| folder.strip_prefix(&own).ok());
+            left_out.extend(inside.filter(|it| !it.as_os_str().is_empty()).map(encode_path));
+            left_out.sort();
+            left_out.dedup();
+        }
+    }
+
+    /// Whether a directory is included in this part.
+    fn covers(&self, folder: &Path) -> bool {
+        let path = self.path();
+        let Ok(relative) = folder.strip_prefix(&path) else { return false };
+        match &self.scope {
+            Scope::Whole => true,
+            Scope::FilesOnly => false,
+            Scope::Without(left_out) => {
+                let mut left_out = left_out.iter().filter_map(|it| decode_path(it));
+                !left_out.any(|it| relative.starts_with(it))
+            }
+        }
+    }
+
+    /// Whether this part fully contains another that is no more important. Each comes with its path.
+    fn subsumes(&self, own: &Path, other: &Self, its: &Path) -> bool {
+        self.scope == Scope::Whole
+            && self.class <= other.class
+            && self.node == other.node
+            && its.starts_with(own)
+            && own != its
+    }
+
+    /// Resolves the part's path if it is a symlink: links are copied as links, but the target is what matters.
+    fn resolve_symlink(mut self) -> Self {
+        let path = self.path();
+        if self.id != EXECUTABLE
+            && path.lstat().is_ok_and(|found| found.is_symlink())
+            && let Ok(real) = path.realpath()
+        {
+            self.path = encode_path(&real);
+        }
+        self
+    }
+
+    /// The node or the installation, for messages.
+    pub fn owner(&self) -> String {
+        if self.node.is_empty() { "the installation".to_owned() } else { self.node.clone() }
+    }
+
+    /// Whether this is a directory unknown to Grayfin: it may be anybody's, and of any size.
+    pub fn is_stray(&self) -> bool {
+        let id = self.id.strip_prefix(&self.node).unwrap_or(&self.id);
+        id.trim_start_matches('-').starts_with(STRAY)
+    }
+
+    /// Whether this is a node's state, which the new version may change, and not software.
+    pub fn is_metadata(&self) -> bool {
+        !self.node.is_empty()
+    }
+}
+
+/// Whether a file's name has this suffix, or had it before rotation: `n1.log`, `n1.log.1`, `n1.log-20250101.gz`.
+fn has_log_suffix(file: &Path, ending: &str) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_number = |c: char| c.is_ascii_digit() || ['.', '-', '_'].contains(&c);
+    name.rsplit_once(ending)
+        .is_some_and(|(_, rest)| rest.trim_end_matches(".gz").chars().all(is_number))
+}
+
+/// Whether a file is a core dump: as large as the process's memory, and in its working directory. Sites choose the
+/// name, but it contains `core`.
+fn is_core_dump(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().as_encoded_bytes();
+    let mut head = [0_u8; 18];
+    name.windows(4).any(|part| part == b"core")
+        && open_file(file).is_ok_and(|mut file| file.read_exact(&mut head).is_ok())
+        // The last field is `e_type` (4 is `ET_CORE`), in either byte order.
+        && matches!(head, [0x7f, b'E', b'L', b'F', .., 4, 0] | [0x7f, b'E', b'L', b'F', .., 0, 4])
+}
+
+/// Selects the parts of this host's backup. Parts that do not exist are skipped when it is taken, unless they are
+/// required.
+pub fn select_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
+    let mut parts = Vec::new();
+    for node in nodes {
+        add_node_parts(node, &mut parts);
+        if node.spec.role == NodeRole::Controller {
+            // A controller may write large metadata to its working directory, whatever its home is.
+            let (alias, folder) = (node.spec.alias.as_str(), dfs_meta_dir(installation));
+            let what = "checkpoint of DFS metadata";
+            parts.push(BackupSource::new(alias, "dfsMeta-checkpoint", Must, false, what, &folder));
+        }
+    }
+    let volumes: Vec<PathBuf> = nodes.iter().flat_map(volumes).collect();
+    for part in &mut parts {
+        part.exclude_user_data(&volumes);
+    }
+    add_software_parts(installation, nodes, &mut parts);
+    // Nodes may share a directory (keys of controller and agent, several volumes on one path).
+    let mut unique: Vec<BackupSource> = Vec::new();
+    for part in parts {
+        match unique.iter_mut().find(|p| p.path == part.path && p.scope == part.scope) {
+            Some(known) => {
+                known.class = known.class.min(part.class);
+                known.required |= part.required;
+            }
+            None => unique.push(part),
+        }
+    }
+    let paths: Vec<PathBuf> = unique.iter().map(BackupSource::path).collect();
+    let all = || unique.iter().zip(&paths);
+    let inner = |part: &BackupSource, path: &Path| {
+        !part.required && all().any(|(outer, own)| outer.subsumes(own, part, path))
+    };
+    all().filter(|(part, path)| !inner(part, path)).map(|(part, _)| part.clone()).collect()
+}
+
+/// Selects the parts as they are on this host's disks: symlinks to directories are followed, and directories that may
+/// hold state but belong to no part are added. Those are never copied. Blocks for a few dozen path lookups.
+pub fn find_parts(installation: &InstallationSource, nodes: &[NodeSource]) -> Vec<BackupSource> {
+    let mut parts: Vec<BackupSource> =
+        select_parts(installation, nodes).into_iter().map(BackupSource::resolve_symlink).collect();
+    // A node may reach its directories by a different path than the one to the software.
+    let own = nodes.iter().flat_map(|node| {
+        let configured = configured_dirs(node).map(|(_, folder)| folder);
+        volumes(node).into_iter().chain([node.home.clone()]).chain(configured)
+    });
+    let own: Vec<PathBuf> = own.filter_map(|folder| folder.realpath().ok()).collect();
+    for part in parts.iter_mut().filter(|part| !part.is_metadata()) {
+        part.exclude_dirs(&own);
+    }
+    parts.extend(find_strays(installation, nodes, &parts));
+    parts
+}
+
+/// Where a controller may store metadata in its working directory.
+fn dfs_meta_dir(installation: &InstallationSource) -> PathBuf {
+    installation.work_dir.join("dfsMeta")
+}
+
+fn add_software_parts(
+    installation: &InstallationSource,
+    nodes: &[NodeSource],
+    parts: &mut Vec<BackupSource>,
+) {
+    let server = &installation.server_dir;
+    let config = installation.work_dir.join("config");
+    parts.push(BackupSource::new("", "config", Must, true, "configuration files", &config));
+    let mut work = BackupSource::new(
+        "",
+        "scripts",
+        Should,
+        false,
+        "scripts of the work folder",
+        &installation.work_dir,
+    );
+    work.scope = Scope::FilesOnly;
+    parts.push(work);
+    for (at, file) in installation.unit_files.iter().enumerate() {
+        parts.push(BackupSource::new(
+            "",
+            &format!("unit{at}"),
+            Should,
+            false,
+            "systemd unit",
+            file,
+        ));
+    }
+    let executable = server.join(&installation.executable);
+    parts.push(BackupSource::new("", EXECUTABLE, Must, true, "the executable", &executable));
+    let mut left_out = vec![installation.work_dir.clone(), dfs_meta_dir(installation), executable];
+    left_out.extend(installation.apart.iter().cloned());
+    for node in nodes {
+        left_out.push(node.home.clone());
+        left_out.extend(volumes(node));
+        left_out.extend(cold_volumes(node));
+        left_out.extend(configured_dirs(node).map(|(_, folder)| folder));
+    }
+    let mut left_out: Vec<String> = left_out
+        .iter()
+        .filter_map(|path| path.strip_prefix(server).ok())
+        .filter(|relative| !relative.as_os_str().is_empty())
+        .map(encode_path)
+        .collect();
+    left_out.sort();
+    left_out.dedup();
+    let mut part =
+        BackupSource::new("", "software", Must, true, "software, licence, plugins", server);
+    part.scope = Scope::Without(left_out);
+    parts.push(part);
+}
+
+// Directories where a node may store state that no part accounts for.
+//
+// The manual does not name every directory, and the next version may add one. They are not copied, as they may be
+// anything, and of any size; the plan lists them, so that an operator can decide.
+
+/// The id prefix of stray parts.
+const STRAY: &str = "stray";
+/// The most strays reported per host: more mean that unrelated data is stored there.
+const TOLD_MAX: usize = 20;
+/// The depth limit under a node's home: `log/NAME` is the deepest default.
+const LEVELS_MAX: usize = 4;
+
+/// The directories that are searched for state, and the paths already accounted for.
+struct SearchRoots<'a> {
+    parts: &'a [BackupSource],
+    /// The paths of the parts.
+    paths: Vec<PathBuf>,
+    /// Directories that are each searched separately.
+    roots: Vec<PathBuf>,
+    /// Data, caches and what is rewritten at each start.
+    known: Vec<PathBuf>,
+    /// Network file systems that no node uses. One may hang for days, so they are not searched.
+    far: Vec<PathBuf>,
+    found: Vec<BackupSource>,
+    /// Found beyond [`TOLD_MAX`].
+    more: usize,
+}
+
+/// Searches the nodes' homes, volumes and working directory, and each directory that their configuration names. Blocks
+/// for a few dozen path lookups.
+fn find_strays(
+    installation: &InstallationSource,
+    nodes: &[NodeSource],
+    parts: &[BackupSource],
+) -> Vec<BackupSource> {
+    let mut known = installation.apart.clone();
+    let mut roots: Vec<(&str, PathBuf)> = Vec::new();
+    for node in nodes {
+        let alias = node.spec.alias.as_str();
+        known.extend(transient_dirs(node));
+        if node.spec.role == NodeRole::DataNode {
+            let volumes = volumes(node);
+            known.extend(volumes.iter().map(|volume| volume.join(CHUNKS)));
+            roots.extend(volumes.into_iter().map(|volume| (alias, volume)));
+        }
+        roots.push((alias, node.home.clone()));
+    }
+    roots.push(("", installation.work_dir.join("log")));
+    // Somebody may have started a node in a folder where other things lie.
+    if installation.work_dir.starts_with(&installation.server_dir) {
+        roots.push(("", installation.work_dir.clone()));
+    }
+    let places: Vec<PathBuf> = roots.iter().map(|(_, root)| root.clone()).collect();
+    let paths = parts.iter().map(BackupSource::path).collect();
+    let mut far = remote_mount_points();
+    far.retain(|mount| !places.iter().any(|root| root.starts_with(mount)));
+    let mut search =
+        SearchRoots { parts, paths, roots: places, known, far, found: Vec::new(), more: 0 };
+    for (alias, root) in &roots {
+        search.search_dir(alias, root, 0);
+    }
+    for node in nodes {
+        for (key, folder) in configured_dirs(node) {
+            search.record_if_stray(
+                node.spec.alias.as_str(),
+                &folder,
+                &format!("folder of `{key}`"),
+            );
+        }
+    }
+    if let Some(last) = search.found.last_mut().filter(|_| search.more > 0) {
+        last.what.push_str(&format!("; {} more such folders", search.more));
+    }
+    search.found
+}
+
+impl SearchRoots<'_> {
+    fn search_dir(&mut self, alias: &str, folder: &Path, level: usize) {
+        for path in list_subdirs(folder, &self.far) {
+            if self.has_known_descendant(&path) && level < LEVELS_MAX {
+                if !self.roots.contains(&path) {
+                    self.search_dir(alias, &path, level + 1);
+                }
+            } else {
+                self.record_if_stray(alias, &path, "folder");
+            }
+        }
+    }
+
+    /// Whether something under this path is accounted for.
+    fn has_known_descendant(&self, path: &Path) -> bool {
+        let below = |it: &Path| it.starts_with(path) && it != path;
+        self.paths.iter().chain(&self.known).any(|known| below(known))
+            || self.roots.iter().any(|root| root.starts_with(path))
+    }
+
+    /// Records a directory as a stray unless it is accounted for, or empty.
+    fn record_if_stray(&mut self, alias: &str, path: &Path, what: &str) {
+        let ours = path
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes()));
+        // A part's path is the target of the symlink.
+        let real = path.realpath().unwrap_or_else(|_| path.to_owned());
+        let accounted = ours
+            || self.parts.iter().any(|part| part.covers(path) || part.covers(&real))
+            || self.known.iter().any(|known| path.starts_with(known))
+            || self.has_known_descendant(path)
+            || self.found.iter().any(|stray| path.starts_with(stray.path()));
+        let is_empty = || path.list_dir().map_or(true, |mut entries| entries.next().is_none());
+        if accounted || is_empty() {
+            return;
+        }
+        if self.found.len() >= TOLD_MAX {
+            self.more += 1;
+            return;
+        }
+        let what = format!("{what} that Grayfin does not know; copy it yourself if it matters");
+        let id = format!("{STRAY}{}", self.found.len() + 1);
+        self.found.push(BackupSource::new(alias, &id, Optional, false, &what, path));
+    }
+}
+
+/// Lists the subdirectories, except those that are on, or link to, the mounts in `far`.
+fn list_subdirs(folder: &Path, far: &[PathBuf]) -> Vec<PathBuf> {
+    let is_far = |path: &Path| far.iter().any(|mount| path.starts_with(mount));
+    let leads_away = |entry: &fs::DirEntry| {
+        let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+        is_link && entry.path().link_target().is_ok_and(|target| is_far(&folder.join(target)))
+    };
+    let entries = folder.list_dir().into_iter().flatten().flatten();
+    let near = entries.filter(|entry| !is_far(&entry.path()) && !leads_away(entry));
+    let mut found: Vec<PathBuf> =
+        near.map(|entry| entry.path()).filter(|path| path.is_directory()).collect();
+    found.sort();
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn nobody_looks_at_a_silent_server_behind_a_link_or_a_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, nas) = (dir.path().join("home"), dir.path().join("nas"));
+        for folder in [&home.join("own"), &home.join("mounted"), &nas.join("backups")] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        symlink(nas.join("backups"), home.join("link")).unwrap();
+        symlink("own", home.join("other")).unwrap();
+        let own = [home.join("own"), home.join("other")];
+        let far = [nas, home.join("mounted")];
+        let found = list_subdirs(&home, &far);
+        assert!(found.len() == 2 && own.iter().all(|it| found.contains(it)), "{found:?}");
+    }
+}

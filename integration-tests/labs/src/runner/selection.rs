@@ -1,0 +1,102 @@
+//! Selects the labs to run.
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+
+use super::ignored::IgnoredTests;
+
+/// The labs that show most for their time: `.ci/run` runs them before each change lands. In this order two at a time
+/// end together; the shortest comes last.
+const GATE: &[&str] = &[
+    "faults::cut_off_with_a_host_down_its_agent_brings_it_up_alone",
+    "locks::a_broken_lock_and_a_lost_ledger_hold_everything_until_their_way_out_is_taken",
+    "disks::disks_that_fail_in_the_middle_turn_the_host_back_until_they_are_mended",
+    "guards::guards_turn_back_when_others_die_and_a_host_that_is_down_comes_up_alone",
+    "units::a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_after_a_reboot",
+    "waiting::an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_first_start",
+    "refusals::what_must_be_refused_is_refused_before_anything_is_stopped",
+    "coordinators::the_leader_killed_in_the_middle_of_a_host_is_replaced_and_the_rollout_ends",
+    "topologies::the_sites_upgrade_script_is_driven_through_its_traps",
+    "official_client::the_documents_client_loses_nothing_over_a_killed_node",
+];
+
+/// The part that the gate runs.
+pub(super) const GATE_PART: &str = "gate";
+
+/// Chooses from all labs; a name that chooses nothing is an error that lists the parts.
+pub(super) fn choose(all: &[String], part: Option<&str>) -> anyhow::Result<Vec<String>> {
+    let missing: Vec<&&str> =
+        GATE.iter().filter(|name| !all.iter().any(|lab| lab == **name)).collect();
+    ensure!(missing.is_empty(), "the gate names labs that do not exist: {missing:?}");
+    if part == Some(GATE_PART) {
+        return Ok(GATE.iter().map(|name| (*name).to_owned()).collect());
+    }
+    let wanted = |name: &str| match part {
+        None => !GATE.contains(&name),
+        Some(part) => name == part || part_of(name) == part,
+    };
+    let chosen: Vec<String> = all.iter().filter(|name| wanted(name)).cloned().collect();
+    let mut parts: Vec<&str> = all.iter().map(|name| part_of(name)).collect();
+    parts.dedup();
+    let part = part.unwrap_or_default();
+    let others = IgnoredTests::ALL.map(IgnoredTests::name).join(", ");
+    let parts = parts.join(", ");
+    ensure!(!chosen.is_empty(), "there is no part `{part}`: {GATE_PART}, {others}, {parts}");
+    Ok(chosen)
+}
+
+fn part_of(name: &str) -> &str {
+    name.split("::").next().unwrap_or(name)
+}
+
+/// Finds the program `labs` in what Cargo says of a build.
+pub(super) fn executable(messages: &str) -> Option<PathBuf> {
+    let messages = messages.lines().filter_map(|line| serde_json::from_str(line).ok());
+    messages
+        .filter(|message: &serde_json::Value| message["target"]["name"] == "labs")
+        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all() -> Vec<String> {
+        let mut all: Vec<String> = GATE.iter().map(|name| (*name).to_owned()).collect();
+        all.extend(["cuts::one", "cuts::two", "guards::more"].map(str::to_owned));
+        all.sort();
+        all
+    }
+
+    #[test]
+    fn the_gate_and_the_suite_are_all_labs_and_share_none() {
+        let rest = choose(&all(), None).unwrap();
+        assert_eq!(rest, ["cuts::one", "cuts::two", "guards::more"]);
+        let gate = choose(&all(), Some("gate")).unwrap();
+        assert_eq!(gate.len() + rest.len(), all().len());
+        assert!(gate.iter().all(|name| !rest.contains(name)));
+    }
+
+    #[test]
+    fn a_part_is_chosen_whole_and_a_wrong_one_is_told() {
+        assert_eq!(choose(&all(), Some("cuts")).unwrap(), ["cuts::one", "cuts::two"]);
+        assert_eq!(choose(&all(), Some("guards")).unwrap().len(), 2);
+        assert_eq!(choose(&all(), Some("cuts::two")).unwrap(), ["cuts::two"]);
+        let error = choose(&all(), Some("cut")).unwrap_err().to_string();
+        assert!(
+            error.starts_with("there is no part `cut`: gate, root, fresh, reboot, coordinators,"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn the_program_is_found_among_cargos_messages() {
+        let messages = r#"{"reason":"compiler-artifact","target":{"name":"lab"},"executable":"/t/lab"}
+not json
+{"reason":"compiler-artifact","target":{"name":"labs"},"executable":"/t/deps/labs-1"}
+{"reason":"build-finished","success":true}"#;
+        assert_eq!(executable(messages), Some(PathBuf::from("/t/deps/labs-1")));
+        assert_eq!(executable("{}"), None);
+    }
+}

@@ -1,0 +1,291 @@
+//! Mutations that the simulator does not reach, each with the test that must fail then.
+
+/// A mutation and the test that must catch it.
+#[derive(Debug, Clone, Copy)]
+pub struct MutationCase {
+    /// Its name in [`MUTATIONS`](crate::MUTATIONS).
+    pub name: &'static str,
+    /// The test program, as `package/target`.
+    pub program: &'static str,
+    /// The test that must fail.
+    pub test: &'static str,
+    /// What the test says then.
+    pub words: &'static str,
+}
+
+const fn mutation_case(
+    name: &'static str,
+    program: &'static str,
+    test: &'static str,
+    words: &'static str,
+) -> MutationCase {
+    MutationCase { name, program, test, words }
+}
+
+/// All of them.
+pub const JUDGED: &[MutationCase] = &[
+    mutation_case(
+        "s1-script-too-wide",
+        "grayfin-agent/grayfin_agent",
+        "checks::stop_script::tests::a_process_beyond_the_installation_is_named",
+        "called `Option::unwrap()` on a `None` value",
+    ),
+    mutation_case(
+        "s1-clusters-apart",
+        "cores/coordinator",
+        "locks::a_machine_that_serves_two_clusters_has_one_lock_over_both",
+        "left: {ClusterId(\"a\")}",
+    ),
+    mutation_case(
+        "s2-attests-held",
+        "cores/coordinator",
+        "powered_off::an_attestation_needs_a_known_host_that_is_not_held_its_token_and_a_reason",
+        "right: Some(LockOpen)",
+    ),
+    mutation_case(
+        "s2-attests-any-token",
+        "cores/coordinator",
+        "powered_off::an_attestation_needs_a_known_host_that_is_not_held_its_token_and_a_reason",
+        "right: Some(TokenStale)",
+    ),
+    mutation_case(
+        "s9-vouch-for-known",
+        "cores/coordinator",
+        "vouching::nobody_vouches_for_what_is_known_or_protects_data",
+        "`versions` of db3 was vouched for",
+    ),
+    mutation_case(
+        "s9-vouch-for-silent",
+        "cores/coordinator",
+        "vouching::nobody_vouches_for_a_silent_node",
+        "a silent node was vouched for",
+    ),
+    mutation_case(
+        "s11-loss-forgotten",
+        "cores/coordinator",
+        "data_loss::a_loss_blocks_the_next_rollout_until_it_is_acknowledged",
+        "the next plan is ready",
+    ),
+    mutation_case(
+        "s2-anew-without-floor",
+        "cores/coordinator",
+        "readmit::a_host_that_is_enrolled_anew_takes_the_floor_before_it_works",
+        "called `Option::unwrap()` on a `None` value",
+    ),
+    mutation_case(
+        "s4-guard-once",
+        "grayfin-agent/it",
+        "steps::a_guard_that_refuses_half_way_spares_the_controller",
+        "on an `Ok` value: StepSummary(\"no process of the installation runs\")",
+    ),
+    mutation_case(
+        "s4-stays-down",
+        "grayfin-agent/it",
+        "steps::undoing_after_each_step_brings_the_old_version_back",
+        "called `Option::unwrap()` on a `None` value",
+    ),
+    mutation_case(
+        "s4-any-marker",
+        "grayfin-agent/grayfin_agent",
+        "probe::node_control::tests::only_a_marker_behind_the_mark_counts",
+        "failed: written before",
+    ),
+    mutation_case(
+        "s5-room-apart",
+        "cores/coordinator",
+        "gates_software::room_adds_up_what_goes_onto_one_volume",
+        "room: Pass",
+    ),
+    mutation_case(
+        "s6-running-is-fine",
+        "grayfin-agent/it",
+        "steps::a_process_that_appears_blocks_backup_and_upgrade",
+        "is whole; ",
+    ),
+    mutation_case(
+        "s6-no-interlock",
+        "grayfin-agent/it",
+        "steps::a_process_that_appears_blocks_backup_and_upgrade",
+        "without it there is no way back",
+    ),
+    mutation_case(
+        "s7-baseline-unbounded",
+        "cores/coordinator",
+        "gates::replicas_whole_takes_a_bounded_baseline",
+        "replicas-whole: Pass",
+    ),
+    mutation_case(
+        "s7-any-list",
+        "cores/coordinator",
+        "chunk_baseline::a_list_that_was_made_later_is_never_used",
+        "never: it is not believed",
+    ),
+    mutation_case(
+        "s7-fewer-is-fine",
+        "grayfin-agent/grayfin_agent",
+        "probe::chunks::baseline::tests::each_chunk_needs_what_it_had_and_others_the_factor",
+        "one has lost a replica",
+    ),
+    mutation_case(
+        "s7-constructing-is-fine",
+        "cores/coordinator",
+        "faults::a_chunk_that_is_built_for_long_holds_and_a_short_one_does_not",
+        "never: it holds",
+    ),
+    mutation_case(
+        "s8-two-agents",
+        "grayfin-agent/grayfin_agent",
+        "ledger::tests::only_one_hand_works_on_a_folder",
+        "called `Result::unwrap_err()` on an `Ok` value: Locks(",
+    ),
+    mutation_case(
+        "s8-helpers-live-on",
+        "grayfin-agent/it",
+        "process::what_an_earlier_life_left_is_found_and_ended",
+        "left: Same\n right: Gone",
+    ),
+    mutation_case(
+        "s10-late-call-is-fine",
+        "grayfin-agent/grayfin_agent",
+        "probe::tests::temporary::what_a_controller_has_not_answered_it_does_not_do_later",
+        "it was carried out late",
+    ),
+    mutation_case(
+        "s11-lost-is-verified",
+        "grayfin-agent/grayfin_agent",
+        "canary::table::tests::lost_and_repeated_rows_are_counted_and_named",
+        "left: (20, 0, 3)",
+    ),
+    mutation_case(
+        "s11-repeats-uncounted",
+        "grayfin-agent/grayfin_agent",
+        "canary::table::tests::lost_and_repeated_rows_are_counted_and_named",
+        "left: (16, 4, 0)",
+    ),
+    mutation_case(
+        "s11-retries-uncounted",
+        "grayfin-agent/grayfin_agent",
+        "canary::tests::an_unknown_outcome_is_sent_again_and_a_repeated_row_is_counted",
+        "not a retry: ",
+    ),
+    mutation_case(
+        "s11-gaps-uncounted",
+        "grayfin-agent/grayfin_agent",
+        "canary::tests::a_hung_node_costs_a_gap_and_no_row",
+        "not a gap: ",
+    ),
+    mutation_case(
+        "s11-outage-uncounted",
+        "grayfin-agent/grayfin_agent",
+        "canary::tests::a_restarted_host_agent_goes_on_with_new_numbers",
+        "writer_outage_ms: 0, ",
+    ),
+    mutation_case(
+        "s12-metadata-unchecked",
+        "grayfin-agent/it",
+        "steps::changed_metadata_stops_the_way_back",
+        "software and metadata equal the backup",
+    ),
+    mutation_case(
+        "s12-start-unproven",
+        "grayfin-agent/it",
+        "failed_starts::a_program_that_dies_at_once_and_has_changed_a_byte_closes_the_way_back",
+        "called `Result::unwrap_err()` on an `Ok` value",
+    ),
+    mutation_case(
+        "s12-data-nodes-told",
+        "grayfin-agent/it",
+        "failed_starts::there_is_no_way_back_once_data_nodes_were_told_to_start",
+        "called `Result::unwrap_err()` on an `Ok` value",
+    ),
+    mutation_case(
+        "s12-restore-anywhere",
+        "grayfin-agent/grayfin_agent",
+        "backup::tests::in_place_only_under_a_lock_with_nothing_running",
+        "called `Result::unwrap_err()` on an `Ok` value: [",
+    ),
+    mutation_case(
+        "s13-loss-unnoticed",
+        "grayfin-agent/grayfin_agent",
+        "steps::join::tests::what_is_missing_and_not_accepted_is_lost",
+        "left: []",
+    ),
+    mutation_case(
+        "s14-guard-unproven",
+        "grayfin-agent/it",
+        "steps::nothing_is_stopped_that_could_not_start_again",
+        "it could not start again",
+    ),
+    mutation_case(
+        "s14-another-node-is-fine",
+        "grayfin-agent/it",
+        "steps::a_lie_another_home_and_a_lost_table_are_noticed_at_join",
+        "called `Result::unwrap_err()` on an `Ok` value",
+    ),
+    mutation_case(
+        "commitment-old-go",
+        "grayfin-agent/it",
+        "context::a_go_is_durable_intent_while_it_is_fresh_and_worth_nothing_later",
+        "called `Result::unwrap_err()` on an `Ok` value: ()",
+    ),
+    mutation_case(
+        "commitment-no-go-needed",
+        "grayfin-agent/it",
+        "steps::without_a_go_nothing_is_stopped",
+        "down: `agent43`, `node43`",
+    ),
+    mutation_case(
+        "commitment-leave-to-start",
+        "grayfin-agent/it",
+        "link::a_coordinator_that_dies_half_way_leaves_the_host_up_and_learns_everything_later",
+        "waited in vain for: the host is up",
+    ),
+    mutation_case(
+        "commitment-unconfirmed",
+        "grayfin/it",
+        "confirmed::without_a_confirmed_lead_no_go_is_given",
+        "a node went down without a confirmed lead",
+    ),
+    mutation_case(
+        "s2-lost-promise-counts",
+        "cores/coordinator",
+        "faults::nothing_goes_down_after_another_host_lost_its_promise_with_its_ledger",
+        "never: halted",
+    ),
+    mutation_case(
+        "s3-old-lock-goes-on",
+        "cores/coordinator",
+        "restored::a_rollout_of_before_is_ended_and_takes_nothing_down",
+        "never: aborted",
+    ),
+    mutation_case(
+        "s10-coordinators-know-best",
+        "cores/coordinator",
+        "temporary::coordinators_that_were_put_back_take_over_what_host_agents_know",
+        "never: every agent was told a newer version",
+    ),
+    mutation_case(
+        "s9-leader-by-one",
+        "cores/coordinator",
+        "gates::leader_clear_counts_votes_of_all_configured_controllers",
+        "leader-clear: Pass",
+    ),
+    mutation_case(
+        "s12-anything-proves",
+        "cores/coordinator",
+        "proofs::an_upgrade_that_lacks_anything_is_no_proof",
+        "not for an hour: ",
+    ),
+    mutation_case(
+        "s12-restart-unnoticed",
+        "cores/coordinator",
+        "proofs::a_node_that_restarts_within_the_day_ends_the_proof_and_a_reboot_begins_the_day_anew",
+        "restarted by itself 3h 00m after the upgrade",
+    ),
+    mutation_case(
+        "s12-proof-for-less",
+        "cores/coordinator",
+        "proofs::a_proof_counts_for_clusters_that_use_nothing_else_and_for_others_alone",
+        "a proof for less counts",
+    ),
+];
