@@ -107,7 +107,7 @@ clean() {
 
 install_all() {
     tree=$here/files
-    [ -d "$tree" ] || fail "there is nothing to install in $here: run install.sh in the folder that tar made"
+    [ -d "$tree" ] || fail "there is nothing to install in $here: run install.sh in the directory that tar made"
     check_machine
     sh "$tree$home/lib/manage" check
     say "copying the programs; this can take half a minute"

@@ -304,7 +304,7 @@ impl ConfigValidator<'_> {
         check_forbidden_word(
             "`state_dir`",
             &state_dir.to_string_lossy(),
-            "choose another folder, such as /var/lib/grayfin-agent",
+            "choose another directory, such as /var/lib/grayfin-agent",
         )?;
         let installations = self.installations(fragment.installation.unwrap_or_default())?;
         Ok(AgentConfig {

@@ -22,7 +22,7 @@ use crate::{
 /// Why the host agent exited.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("make the state folder `{folder}`")]
+    #[error("make the state directory `{folder}`")]
     StateDir {
         /// The directory that could not be created.
         folder: PathBuf,

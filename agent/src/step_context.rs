@@ -420,7 +420,7 @@ impl Context {
         marks: Vec<String>,
     ) -> Result<(), StepError> {
         self.check_cancelled()?;
-        permit.ensure_fresh("looking at the cluster took too long")?;
+        permit.ensure_fresh("probing the cluster took too long")?;
         self.append(Event::GoingDown { nodes: permit.nodes.clone(), marks })?;
         permit.ensure_fresh("the disk of the ledger is too slow")
     }
@@ -503,7 +503,7 @@ impl Context {
     /// Reports that a node does not start, and for how long it is retried: an operator may have to help.
     pub fn report_start_failure(&self, alias: &NodeAlias, why: &str, left: Duration) {
         let left = format_duration(millis(left));
-        let message = format!("`{alias}` does not start, and is tried again for {left}: {why}");
+        let message = format!("`{alias}` does not start, and is retried for {left}: {why}");
         let happened = ReportKind::Failed { code: Code::StartFailed, message };
         self.reporting.send_transient(self.step, self.undo, happened);
     }

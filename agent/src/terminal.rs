@@ -124,7 +124,7 @@ impl AgentDirs {
                 let home = home.ok_or_else(|| {
                     CliError::usage(
                         None,
-                        "`HOME` is not set: name a folder with `--dir`".to_owned(),
+                        "`HOME` is not set: name a directory with `--dir`".to_owned(),
                     )
                 })?;
                 home.join(".grayfin-agent")

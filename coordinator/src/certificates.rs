@@ -69,7 +69,7 @@ fn check_expiry(
     let unusable = |why: String| {
         let help = manual_renewal_help(config, config.issuer_dir.as_deref());
         format!(
-            "{why}. This coordinator goes on with the certificate that it had, but could not start again. {help}"
+            "{why}. This coordinator continues with the certificate that it had, but could not start again. {help}"
         )
     };
     if !server.is_certificate_current().map_err(|e| unusable(error_chain(&e)))? {
@@ -110,7 +110,7 @@ fn describe_validity(life: Validity, now_ms: u64) -> String {
 fn renew(config: &Config, is_revoked: bool) -> Result<Validity, String> {
     let file = config.file.display();
     let Some(ca) = config.issuer_dir.as_deref() else {
-        let why = format!("It is not renewed by itself: `issuer_dir` is not set in `{file}`");
+        let why = format!("It is not renewed automatically: `issuer_dir` is not set in `{file}`");
         return Err(format!("{why}. {}", manual_renewal_help(config, None)));
     };
     if is_revoked {
@@ -131,7 +131,7 @@ fn renewal_help(config: &Config, ca: &Path, error: &RenewalError) -> String {
     let cannot_read = || {
         let (file, folder, key) = (config.file.display(), ca.display(), config.tls.key.display());
         format!(
-            "Correct `issuer_dir` in `{file}`. If it is right, let the coordinator read that folder: type `sudo chown -R --reference={key} {folder}`"
+            "Correct `issuer_dir` in `{file}`. If it is right, let the coordinator read that directory: type `sudo chown -R --reference={key} {folder}`"
         )
     };
     match error {

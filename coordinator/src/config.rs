@@ -357,7 +357,7 @@ impl Config {
             Err(self.value_error(
                 "id",
                 format!(
-                    "it is {}, but the certificate `{}` belongs to `{identity}` (GF0103): issue one with `grayfin pki issue --dir FOLDER --out NAME coordinator {}`, where FOLDER has the CA's key",
+                    "it is {}, but the certificate `{}` belongs to `{identity}` (GF0103): issue one with `grayfin pki issue --dir DIR --out NAME coordinator {}`, where DIR has the CA's key",
                     self.id,
                     self.tls.cert.display(),
                     self.id
@@ -438,7 +438,7 @@ impl Config {
         if policy.backups_kept == 0 {
             return Err(self.value_error(
                 &format!("{section}.backups_kept"),
-                "must be at least 1: the newest backup is the way back",
+                "must be at least 1: the newest backup is the rollback",
             ));
         }
         Ok(())

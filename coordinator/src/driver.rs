@@ -135,7 +135,7 @@ async fn run_rounds(shared: &Arc<CoordinatorContext>, term: Term) {
             }
             Err(StoreRefusal::NotLeader { .. }) => return,
             Err(refused) => {
-                tracing::warn!(%refused, "the coordinators could not record a decision; this one tries again");
+                tracing::warn!(%refused, "the coordinators could not record a decision; this one retries");
                 tokio::time::sleep(CONFIRM_AGAIN).await;
             }
         }
@@ -252,7 +252,7 @@ async fn halt_all(
         state.rollouts.values().filter(|r| runs(r.state)).map(|r| r.id.clone()).collect();
     drop(state);
     let evidence = format!("an invariant of the coordinator is broken: {}", text.join("; "));
-    let remedy = "Grayfin has halted every rollout: keep the coordinators' state folders and logs, and report this fault";
+    let remedy = "Grayfin has halted every rollout: keep the coordinators' state directories and logs, and report this fault";
     let commands: Vec<Cmd> = active
         .into_iter()
         .map(|rollout| Cmd::Halt {

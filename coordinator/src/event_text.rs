@@ -111,11 +111,11 @@ pub(crate) fn describe_event(event: &Event) -> String {
             )
         }
         EventBody::TokenAllotted { host, token } => {
-            format!("{host} is next; the other hosts must agree, token {token}")
+            format!("{host} is next; the other hosts must agree, fencing token {token}")
         }
-        EventBody::Promised { host, token } => format!("{host} agrees, token {token}"),
+        EventBody::Promised { host, token } => format!("{host} agrees, fencing token {token}"),
         EventBody::Granted { host, token, reason } => {
-            format!("{host}: its turn begins, token {token}; {reason}")
+            format!("{host}: its turn begins, fencing token {token}; {reason}")
         }
         EventBody::Go { host, action, allowed: true, .. } => format!("{host}: may stop {action}"),
         EventBody::Go { host, action, allowed: false, reasons, .. } => {
@@ -126,12 +126,14 @@ pub(crate) fn describe_event(event: &Event) -> String {
             format!("the leading DolphinDB controller changed from {from} to {to}")
         }
         EventBody::LeaderChanged { from: None, to } => format!("DolphinDB controller {to} leads"),
-        EventBody::Waiting { reasons } if reasons.is_empty() => "goes on".to_owned(),
+        EventBody::Waiting { reasons } if reasons.is_empty() => "continues".to_owned(),
         EventBody::Waiting { reasons } => format!("waits: {}", join_reasons(reasons)),
         EventBody::HostVerified { host, soaked_ms } => {
             format!("{host}: the cluster has been healthy for {}", format_duration(*soaked_ms))
         }
-        EventBody::Released { host, token } => format!("{host}: lock released, token {token}"),
+        EventBody::Released { host, token } => {
+            format!("{host}: lock released, fencing token {token}")
+        }
         EventBody::Skipped { host, reason } => format!("{host}: left out, {reason}"),
         EventBody::Operator { action, reason } if reason.is_empty() => {
             format!("{}: {action}", event.by)
@@ -193,7 +195,7 @@ fn describe_report(report: &Report) -> String {
         ReportKind::Node { alias, state } => format!("{host}: {alias} {state}{seen}"),
         ReportKind::State { state } => match state {
             SequenceState::Running { step } => {
-                format!("{host}: goes on with {}", step.spec().wording)
+                format!("{host}: continues with {}", step.spec().wording)
             }
             SequenceState::Lent => format!("{host}: is lent to the tool"),
             SequenceState::Up => format!("{host}: is up"),

@@ -155,9 +155,9 @@ impl JoiningService {
         let secret = joining::hash_secret(&request.secret);
         let known = state.joining.tokens.get(&request.token).filter(|it| it.secret == secret);
         let Some(known) = known else {
-            tracing::warn!("somebody wants to join with a token that is not known");
+            tracing::warn!("somebody has sent a join token that is not known");
             return Err(refuse(
-                "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one",
+                "the coordinators do not know this join token: it is wrong, or was revoked; `grayfin token create` makes a new one",
             )
             .into());
         };
@@ -183,20 +183,21 @@ impl JoiningService {
         host: &HostJoins,
     ) -> Result<JoinAnswer, JoinFailure> {
         let TokenScope::Host(only) = &known.admits else {
-            return Err(refuse("the token is for a coordinator, not for a host").into());
+            return Err(refuse("the join token is for a coordinator, not for a host").into());
         };
         let named = only.as_ref().map_or(host.name.as_str(), HostId::as_str);
         if let Some(used) = &known.used {
             return Err(refuse(format!(
-                "the token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
+                "the join token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
                 used.by
             ))
             .into());
         }
         if !known.is_redeemable(wall_ms()) {
-            return Err(
-                refuse("the token has expired: `grayfin token create` makes a new one").into()
-            );
+            return Err(refuse(
+                "the join token has expired: `grayfin token create` makes a new one",
+            )
+            .into());
         }
         // An older host agent, or one without a name yet, sends no machine id.
         if !host.machine.is_empty() {
@@ -238,7 +239,7 @@ impl JoiningService {
         let good = known.admits == TokenScope::Coordinator && known.is_redeemable(wall_ms());
         if !good {
             return Err(refuse(
-                "the token is not for a coordinator, was used, or has expired: `grayfin token create --coordinator` makes a new one",
+                "the join token is not for a coordinator, was used, or has expired: `grayfin token create --coordinator` makes a new one",
             )
             .into());
         }
@@ -315,7 +316,7 @@ impl JoiningService {
         let state = self.shared.store.state();
         let used = state.joining.tokens.get(token).and_then(|it| it.used.as_ref());
         let id = used.and_then(TokenUse::coordinator);
-        let id = id.ok_or_else(|| refuse("the token was revoked in the same moment"))?;
+        let id = id.ok_or_else(|| refuse("the join token was revoked in the same moment"))?;
         let certificate =
             self.issue_certificate(Identity::Coordinator(id), Vec::new(), one.request).await?;
         let operator_certificate =
@@ -377,7 +378,7 @@ impl JoiningService {
             issued.await.map_err(|e| JoinFailure::Call(Status::internal(e.to_string())))?;
         issued.map_err(|e| {
             tracing::error!(error = %e, "a certificate could not be issued");
-            refuse("the coordinator cannot issue certificates: its log says why. When that is mended, `grayfin token create` makes another token").into()
+            refuse("the coordinator cannot issue certificates: its log says why. When that is fixed, `grayfin token create` makes another join token").into()
         })
     }
 
@@ -488,13 +489,13 @@ impl AdmissionService {
         if valid.is_zero() || valid > VALID_MAX {
             let days = VALID_MAX.as_secs() / (24 * 60 * 60);
             return Err(bad_request(&format!(
-                "choose how long the token is valid: up to {days} days"
+                "choose how long the join token is valid: up to {days} days"
             )));
         }
         if self.shared.config.issuer_dir.is_none() {
             return Ok(TokenAnswer {
                 code: Code::JoinRefused.to_string(),
-                why: "this coordinator issues no certificates: name the folder with `ca.pem` and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by hand (`grayfin pki issue`)".to_owned(),
+                why: "this coordinator issues no certificates: name the directory with `ca.pem` and `ca.key` as `issuer_dir` in coordinator.toml, or issue certificates by hand (`grayfin pki issue`)".to_owned(),
                 ..TokenAnswer::default()
             });
         }
@@ -518,11 +519,7 @@ impl AdmissionService {
             by: by.name,
         };
         let answer = control_answer(self.propose(&by.certificate, offer).await?);
-        tracing::info!(
-            token = made.id,
-            accepted = answer.accepted,
-            "a token to join with was made"
-        );
+        tracing::info!(token = made.id, accepted = answer.accepted, "a join token was made");
         let token = if answer.accepted { made.encode() } else { String::new() };
         let ControlAnswer { accepted, code, why } = answer;
         Ok(TokenAnswer { accepted, code, why, id: made.id, token, until_ms, coordinators })
@@ -641,7 +638,7 @@ impl grayfin_proto::v1::admission_server::Admission for AdmissionService {
         let by = auth::require_operator(&request)?;
         let id = request.into_inner().id;
         let (token, by_name) = (id.chars().take(32).collect::<String>(), &by.name);
-        tracing::info!(token, by = by_name, "a token is revoked");
+        tracing::info!(token, by = by_name, "a join token is revoked");
         let withdraw = Admission::Withdraw { id, by: by.name.clone() };
         let withdrawn = self.propose(&by.certificate, withdraw);
         with_deadline(CONTROL_MAX, async { withdrawn.await.map(control_answer) }).await

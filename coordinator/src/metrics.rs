@@ -121,7 +121,7 @@ fn gather(shared: &CoordinatorContext, leads: bool) -> prometheus::Result<String
     )?;
     if let Ok(life) = shared.config.tls.validity() {
         let name = "grayfin_coordinator_certificate_expiry_timestamp_seconds";
-        out.set(name, "When its certificate ends.", &[], seconds(life.until_ms))?;
+        out.set(name, "When its certificate expires.", &[], seconds(life.until_ms))?;
     }
     if leads {
         let (state, view, now_ms) =
@@ -236,7 +236,7 @@ fn gather_rollout(
     let needs = matches!(now.standing, RolloutHealth::NeedsPerson | RolloutHealth::Halted);
     out.set(
         "grayfin_rollout_needs_person",
-        "1 if it does not go on without a person.",
+        "1 if it does not continue without a person.",
         &at,
         needs,
     )?;
@@ -258,7 +258,12 @@ fn gather_rollout(
         )?;
     }
     let unsent = shared.has_delivery_failure(&status.id);
-    out.set("grayfin_rollout_notice_unsent", "1 if a notice of it did not go out.", &at, unsent)?;
+    out.set(
+        "grayfin_rollout_notice_unsent",
+        "1 if a notification of it did not go out.",
+        &at,
+        unsent,
+    )?;
     let canary = &status.canary;
     if canary.acknowledged > 0 {
         out.set(
@@ -297,5 +302,5 @@ fn gather_fleet(out: &mut Samples, state: &State, view: &View) -> WriteResult {
     let Some(campaign) = state.fleet.active() else { return Ok(()) };
     let at = [("target", &*campaign.target.to_string())];
     let halted = campaign.state() == CampaignState::Halted;
-    out.set("grayfin_campaign_halted", "1 if the campaign under way has halted.", &at, halted)
+    out.set("grayfin_campaign_halted", "1 if the fleet rollout under way has halted.", &at, halted)
 }

@@ -94,7 +94,7 @@ impl DeliveryState {
             self.next = (self.count < ATTEMPTS_MAX).then(|| Instant::now() + delay);
             if self.next.is_none() {
                 let code = Code::NoticeFailed;
-                tracing::error!(%code, notice = notice.id, "a notice could not be sent, and is not tried again");
+                tracing::error!(%code, notice = notice.id, "a notification could not be sent, and is not retried");
             }
         }
         if self.next.is_some_and(|next| next <= Instant::now()) {
@@ -126,12 +126,12 @@ impl DeliveryState {
         let notice = notice.id.as_str();
         match told {
             Ok(()) => {
-                tracing::info!(notice, way, "a notice was sent");
+                tracing::info!(notice, way, "a notification was sent");
                 self.told.insert(number);
             }
             Err(DeliveryError { why, .. }) => {
                 let (code, attempt) = (Code::NoticeFailed, self.count);
-                tracing::warn!(%code, notice, way, attempt, why, "a notice could not be sent");
+                tracing::warn!(%code, notice, way, attempt, why, "a notification could not be sent");
             }
         }
     }
@@ -248,7 +248,7 @@ impl Notices for NoticeService {
     async fn test(&self, request: Request<Empty>) -> Result<Response<NoticesTried>, Status> {
         let by = auth::require_operator(&request)?.name;
         let coordinator = self.shared.store.id();
-        let text = format!("A test by {by}: coordinator {coordinator} can send you notices");
+        let text = format!("A test by {by}: coordinator {coordinator} can send you notifications");
         let id = format!("test-{}", uuid::Uuid::new_v4().simple());
         let language = self.shared.config.language;
         let message =

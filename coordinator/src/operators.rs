@@ -371,7 +371,7 @@ fn parse_simple_action(wish: &ControlRequest) -> Result<ControlAction, Status> {
         v1::ControlAction::GiveBack => ControlAction::GiveBack,
         v1::ControlAction::AcknowledgeLoss => ControlAction::AcknowledgeLoss,
         v1::ControlAction::BreakHold if wish.token == 0 || wish.reason.trim().is_empty() => {
-            return Err(bad_request("breaking a lock needs its token and a reason"));
+            return Err(bad_request("breaking a lock needs its fencing token and a reason"));
         }
         v1::ControlAction::BreakHold => ControlAction::BreakLock { token: Token(wish.token) },
         v1::ControlAction::AttestPoweredOff if wish.reason.trim().is_empty() => {

@@ -314,7 +314,7 @@ mod tests {
         let part = |bytes| BackupPart {
             node: "node43".to_owned(),
             class: BackupClass::Optional,
-            what: "a folder".to_owned(),
+            what: "a directory".to_owned(),
             path: "/data/own".to_owned(),
             bytes,
         };

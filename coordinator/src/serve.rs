@@ -47,7 +47,7 @@ pub enum Error {
     /// The configuration cannot be used.
     #[error(transparent)]
     Config(#[from] config::Error),
-    #[error("open the state folder")]
+    #[error("open the state directory")]
     Store(#[from] raft::Error),
     #[error("set up TLS")]
     Tls(#[from] certificate_files::Error),

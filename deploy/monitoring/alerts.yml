@@ -8,7 +8,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No Grayfin coordinator leads, or none can be read"
-          description: "No rollout goes on, and the other alerts are blind. Type: grayfin coordinators"
+          description: "No rollout continues, and the other alerts are blind. Type: grayfin coordinators"
       - alert: GrayfinRowsLost
         expr: grayfin_canary_lost_rows > 0
         labels: {severity: critical}
@@ -39,7 +39,7 @@ groups:
         expr: grayfin_campaign_halted == 1
         labels: {severity: warning}
         annotations:
-          summary: "The campaign to {{ $labels.target }} has halted"
+          summary: "The fleet rollout to {{ $labels.target }} has halted"
           description: "Type: grayfin fleet status"
       - alert: GrayfinNodeDown
         expr: grayfin_node_up == 0 unless on (cluster, host) grayfin_host_locked == 1
@@ -60,7 +60,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A notice about {{ $labels.cluster }} did not go out"
+          summary: "A notification about {{ $labels.cluster }} did not go out"
           description: "Type: grayfin notify test"
       - alert: GrayfinCertificateEnds
         expr: grayfin_coordinator_certificate_expiry_timestamp_seconds - time() < 14 * 86400

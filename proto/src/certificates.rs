@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 /// Why a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("`{0}` exists already: choose another folder, or move it away first")]
+    #[error("`{0}` exists already: choose another directory, or move it away first")]
     Exists(PathBuf),
     #[error("{what} `{file}`")]
     File {

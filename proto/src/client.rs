@@ -288,7 +288,7 @@ pub enum ConnectError {
 /// Why a coordinator rejected our certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertRejection {
-    #[error("it ended on {0}")]
+    #[error("it expired on {0}")]
     Ended(String),
     #[error("it was revoked")]
     Revoked,
@@ -467,7 +467,7 @@ mod tests {
         let alert = |alert| words(Tls::AlertReceived(alert));
         let refused = "`db1:7430` refused the certificate `ann.pem`: ";
         for (text, end) in [
-            (alert(AlertDescription::CertificateExpired), "it ended on 2026-12-19"),
+            (alert(AlertDescription::CertificateExpired), "it expired on 2026-12-19"),
             (alert(AlertDescription::CertificateRevoked), "it was revoked"),
             (alert(AlertDescription::UnknownCA), "it is from another CA"),
             (alert(AlertDescription::DecryptError), "it is from another CA"),

@@ -50,16 +50,16 @@ pub const TOKEN: &str = "GRAYFIN_TOKEN";
 #[derive(Debug, thiserror::Error)]
 pub enum TokenInputError {
     #[error(
-        "no token was given, and there is no terminal to ask on: set `{TOKEN}` (`sudo` does not pass it on), or use `--token-file`"
+        "no join token was given, and there is no terminal to ask on: set `{TOKEN}` (`sudo` does not pass it on), or use `--token-file`"
     )]
     Missing,
-    #[error("read the token from `{}`: {source}", file.display())]
+    #[error("read the join token from `{}`: {source}", file.display())]
     File {
         /// The file that was named.
         file: PathBuf,
         source: io::Error,
     },
-    #[error("ask for the token: {0}")]
+    #[error("ask for the join token: {0}")]
     Terminal(#[from] io::Error),
     /// The input is not a valid token.
     #[error(transparent)]
@@ -83,7 +83,7 @@ pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if !is_interactive() {
         return Err(TokenInputError::Missing);
     }
-    Ok(prompt_secret("Token (it is not shown): ")?.parse()?)
+    Ok(prompt_secret("Join token (it is not shown): ")?.parse()?)
 }
 
 /// Prompts for input with echo turned off.

@@ -77,7 +77,7 @@ pub struct UnreachableCoordinators(pub Vec<String>);
 
 fn format_errors(troubles: &[String]) -> String {
     if troubles.is_empty() {
-        return "the token names no coordinator, and none was given".to_owned();
+        return "the join token names no coordinator, and none was given".to_owned();
     }
     troubles.join("; ")
 }
@@ -148,7 +148,7 @@ pub async fn connect_pinned(ca: &Fingerprint, address: &str) -> Result<Channel, 
 fn error_context(address: &str) -> ConnectErrorContext {
     ConnectErrorContext {
         address: address.to_owned(),
-        ca: "the CA that the token names".to_owned(),
+        ca: "the CA that the join token names".to_owned(),
         cert: String::new(),
         ends_ms: 0,
     }
@@ -255,12 +255,14 @@ pub struct JoinToken {
 /// Why a text is not a token. The error never contains the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("that is not a token: one begins with `{PREFIX}`, and `grayfin token create` makes it")]
+    #[error(
+        "that is not a join token: one begins with `{PREFIX}`, and `grayfin token create` makes it"
+    )]
     NoToken,
     /// The token is truncated or mistyped.
-    #[error("the token is not complete, or a letter in it is wrong: copy it once more")]
+    #[error("the join token is not complete, or a letter in it is wrong: copy it once more")]
     Damaged,
-    #[error("the token is of a newer Grayfin: install the same version here")]
+    #[error("the join token is of a newer Grayfin: install the same version here")]
     Newer,
 }
 

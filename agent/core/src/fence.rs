@@ -152,7 +152,7 @@ pub fn check_promise(
         Err(refusal) => return PromiseVerdict::Refuse(refusal),
     };
     if token == Token(0) {
-        let why = "token 0 is no token".to_owned();
+        let why = "0 is not a fencing token".to_owned();
         return PromiseVerdict::Refuse(Refusal { code: Code::BadRequest, why });
     }
     if let Some(lock) = &state.lock
@@ -249,7 +249,7 @@ fn describe_out_of_order(order: &Order, last: &LastOrder) -> String {
 
 fn evaluate(state: &State, order: &Order, boot_id: &str) -> OrderResponse {
     if order.task.needs_token() && order.token == Token(0) {
-        return OrderResponse::reject(Code::BadRequest, "this order needs a token");
+        return OrderResponse::reject(Code::BadRequest, "this order needs a fencing token");
     }
     match &order.task {
         Task::Run { plan } => evaluate_run(state, order, plan),
@@ -303,7 +303,7 @@ fn evaluate_run(state: &State, order: &Order, plan: &grayfin_types::plan::Plan) 
     }
     if !check_rule("token-above-floor", order.token > state.floor) {
         let why = format!(
-            "token {} is closed or was promised away; tokens up to {} are refused",
+            "fencing token {} is closed or was promised away; tokens up to {} are refused",
             order.token, state.floor
         );
         return OrderResponse::reject(Code::TokenStale, why);
@@ -326,11 +326,11 @@ fn with_open_lock(
         Some(lock) if lock.token == order.token && lock.cluster == order.cluster => evaluate(lock),
         Some(lock) => OrderResponse::reject(
             Code::TokenStale,
-            format!("token {} is not open here, token {} is", order.token, lock.token),
+            format!("fencing token {} is not open here, token {} is", order.token, lock.token),
         ),
         None => OrderResponse::reject(
             Code::TokenStale,
-            format!("token {} is not open here", order.token),
+            format!("fencing token {} is not open here", order.token),
         ),
     }
 }
@@ -358,7 +358,7 @@ fn evaluate_retry(lock: &HostLock) -> OrderResponse {
 
 fn evaluate_undo(lock: &HostLock) -> OrderResponse {
     if !check_rule("no-undo-after-first-start", !lock.first_start) {
-        let why = "processes of the new version may have run on this host, and the first start rewrites metadata that the old version cannot read; the way is forward";
+        let why = "processes of the new version may have run on this host, and the first start rewrites metadata that the old version cannot read; the only option is to roll forward";
         return OrderResponse::reject(Code::UndoImpossible, why);
     }
     accept_with(lock, HostLock::undo)
@@ -385,7 +385,7 @@ fn evaluate_close(state: &State, order: &Order, boot_id: &str) -> OrderResponse 
         }
         Some(lock) if order.token > state.floor => OrderResponse::reject(
             Code::LockOpen,
-            format!("token {} is not the open one, {} is", order.token, lock.token),
+            format!("fencing token {} is not the open one, {} is", order.token, lock.token),
         ),
         // Never opened here, or closed before: it is refused from here on in any case.
         Some(_) | None => closed(),

@@ -357,14 +357,14 @@ impl HostLock {
                 })?;
                 self.steps.insert(Step::Start, StepProgress::Undone);
                 (self.first_start, self.start_failures) = (false, 0);
-                self.append_to_failure("the metadata are as they were, so you can also go back");
+                self.append_to_failure("the metadata are as they were, so you can also roll back");
             }
             Event::UndoFailed { step: Step::Start, message, .. } => {
                 self.require_progress(Step::Start, Phase::Stuck, |p| {
                     matches!(p, StepProgress::UndoBegun(_))
                 })?;
                 self.steps.insert(Step::Start, StepProgress::UndoFailed);
-                self.append_to_failure(&format!("there is no way back: {message}"));
+                self.append_to_failure(&format!("there is no rollback: {message}"));
             }
             Event::UndoStarted { step, attempt, again } => {
                 if !*again {

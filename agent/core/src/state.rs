@@ -396,7 +396,7 @@ impl State {
                 Err(format!("token {} at floor {}", order.token, self.floor))
             }
             Task::Retry | Task::Undo | Task::Abort | Task::Vouch { .. } if own.is_none() => {
-                Err(format!("token {} is not open", order.token))
+                Err(format!("fencing token {} is not open", order.token))
             }
             Task::Undo
                 if !check_rule("no-undo-after-first-start", own.is_none_or(|h| !h.first_start)) =>
@@ -501,14 +501,14 @@ impl State {
                 | StagingEvent::Finished { .. }
                 | StagingEvent::Failed { .. },
                 StagingState::Pending(_) | StagingState::Done | StagingState::Failed,
-            ) => return Err("staging that has ended, or did not begin, goes on".to_owned()),
+            ) => return Err("staging that has ended, or did not begin, continues".to_owned()),
         };
         Ok(())
     }
 
     fn apply_sequence(&mut self, token: Token, event: &Event) -> Result<(), String> {
         let lock = self.lock.as_mut().filter(|lock| lock.token == token);
-        lock.ok_or_else(|| format!("token {token} is not open"))?.apply(event)
+        lock.ok_or_else(|| format!("fencing token {token} is not open"))?.apply(event)
     }
 }
 

@@ -153,7 +153,7 @@ fn write_backup(
     for folder in [partial, &tree] {
         if !folder.is_directory() {
             disk.create_dir(folder, 0o700)
-                .map_err(FilesError::with_context("create the folder", folder))?;
+                .map_err(FilesError::with_context("create the directory", folder))?;
         }
     }
     let mut header = taking.header.clone();
@@ -333,7 +333,7 @@ fn write_precopy(how: &PrecopyRequest<'_>, folder: &Path) -> Result<PrecopySumma
         .collect();
     let go_on = |bytes: u64| {
         let space =
-            disk.space(folder).map_err(Error::with_context("ask for the free room of", folder))?;
+            disk.space(folder).map_err(Error::with_context("ask for the free space of", folder))?;
         let has_room = space.free_bytes >= how.floor_bytes.saturating_add(bytes);
         Ok(has_room && Instant::now() < how.until)
     };

@@ -61,7 +61,7 @@ pub enum Error {
         folder: PathBuf,
     },
     /// A part that rollback requires is missing.
-    #[error("`{}` ({what} of {owner}) is not there: without it there is no way back", path.display())]
+    #[error("`{}` ({what} of {owner}) is not there: without it there is no rollback", path.display())]
     SourceMissing {
         /// Where it should be.
         path: PathBuf,
@@ -229,7 +229,7 @@ impl<'a> BackupStore<'a> {
         if let Some(copied) = header.parts.iter().find(|copied| !copied.part.has_plain_id()) {
             let id: String = copied.part.id.chars().take(100).collect();
             return Err(bad(format!(
-                "its manifest has a part `{id}`, which is no name of a folder"
+                "its manifest has a part `{id}`, which is no name of a directory"
             )));
         }
         Ok(Backup { path, header, lines, digest })
@@ -385,7 +385,7 @@ impl<'a> BackupStore<'a> {
     ) -> Result<(), Error> {
         let entries = part_entries(&backup.lines, number);
         if let Some(stray) = find_stray_entry(&entries) {
-            let why = format!("its manifest has `{stray}` in something that is no folder");
+            let why = format!("its manifest has `{stray}` in something that is no directory");
             return Err(Error::Bad { name: backup.header.name.clone(), why });
         }
         write_entries(self.disk, &backup.copy_path(copied), &entries, target, owners, control)?;
@@ -515,7 +515,7 @@ impl Backup {
         let other = all.iter().find(|(_, it)| !is_apart(&it.part));
         if let Some((_, other)) = other.filter(|_| !ids.is_empty()) {
             let id = &other.part.id;
-            let why = format!("`{id}` is software, or shares its folder with other things");
+            let why = format!("`{id}` is software, or shares its directory with other things");
             return Err(refused(why));
         }
         all.retain(|(_, it)| is_apart(&it.part));
@@ -523,7 +523,7 @@ impl Backup {
             let (id, path) = (&mounted.part.id, mounted.part.path());
             return Err(refused(format!(
                 "`{id}` belongs at `{}`, where a volume is mounted, and nobody can rename that. Restore this part \
-                 with `--to FOLDER` and copy it there yourself, and name the others with `--part`",
+                 with `--to DIR` and copy it there yourself, and name the others with `--part`",
                 path.display()
             )));
         }

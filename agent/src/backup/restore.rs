@@ -97,7 +97,7 @@ impl Backup {
         let foreign = writes.iter().find(|one| !is_dir_owned_by(&one.place, uid, inside));
         foreign.map_or(Ok(()), |one| {
             let why = format!(
-                "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it with `--to FOLDER`, \
+                "`{}` would go to `{}`, which does not belong to DolphinDB's account. Restore it with `--to DIR`, \
                  look at it, and copy it there yourself",
                 one.id,
                 one.place.display()

@@ -472,7 +472,7 @@ fn a_part_cannot_lead_out_of_the_folder_that_it_is_restored_to() {
         let manifest = taken.path.join(MANIFEST);
         files::write_manifest(&RealDisk, &manifest, &header, &good.lines).unwrap();
         let error = store.open("one").unwrap_err();
-        assert!(error.to_string().contains("no name of a folder"), "`{id}`: {error}");
+        assert!(error.to_string().contains("no name of a directory"), "`{id}`: {error}");
     }
 }
 

@@ -115,7 +115,7 @@ impl Journal {
         engine: &str,
     ) -> Result<(Self, JournalContents), Error> {
         if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).map_err(Error::at("make the folder of", path))?;
+            std::fs::create_dir_all(folder).map_err(Error::at("make the directory of", path))?;
         }
         let told = read(path)?;
         let mut file = OpenOptions::new()
@@ -140,7 +140,7 @@ impl Journal {
         file.write_all(&encode_line(&entry)).map_err(Error::at("write", path))?;
         file.sync_all().map_err(Error::at("sync", path))?;
         if let Some(folder) = path.parent().and_then(|folder| File::open(folder).ok()) {
-            folder.sync_all().map_err(Error::at("sync the folder of", path))?;
+            folder.sync_all().map_err(Error::at("sync the directory of", path))?;
         }
         let told = JournalContents::new(order, engine);
         Ok((Self { file, path: path.to_owned() }, told))

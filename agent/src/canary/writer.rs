@@ -186,7 +186,7 @@ impl SharedWriterState {
 
     /// Marks the writer as permanently failed.
     fn mark_broken(&self, why: String) {
-        tracing::error!(reason = %why, "the canary's writer cannot go on");
+        tracing::error!(reason = %why, "the canary's writer cannot continue");
         let mut state = self.state();
         state.broken = true;
         state.problem = Some(why);

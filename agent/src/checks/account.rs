@@ -31,7 +31,7 @@ pub(crate) fn check_root_command(
     let files = command.iter().map(|word| folder.join(word)).filter(|path| path.is_regular_file());
     for path in files.chain([folder.clone()]) {
         let found = find_untrusted_component(&path).map_err(|e| {
-            let error = FilesError::with_context("look at", &path)(e);
+            let error = FilesError::with_context("inspect", &path)(e);
             StepError::new(Code::RootScript, error_chain(&error))
         })?;
         if let Some(part) = found {

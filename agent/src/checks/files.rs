@@ -142,8 +142,8 @@ pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) ->
         .filter(|part| part.required && is_unexpectedly_empty(node, &part.path()))
         .map(|part| {
             let detail = format!(
-                "it is empty although `{}` runs ({}): somebody replaced it. Put the old folder back; \
-                 without it the node could not start, and there would be nothing to go back to",
+                "it is empty although `{}` runs ({}): somebody replaced it. Put the old directory back; \
+                 without it the node could not start, and there would be nothing to roll back to",
                 node.alias(),
                 part.what,
             );
@@ -161,8 +161,8 @@ pub(super) fn check_replaced_dirs(node: &RunningNode, parts: &[BackupSource]) ->
         let mut moved = open.iter().filter_map(|file| renamed_dir(&folder, file));
         let Some(moved) = moved.find(|place| !is_another(place)) else { continue };
         let detail = format!(
-            "`{}` still works in `{}`, which this folder has replaced ({}): after a restart it would \
-             go on with other data. Put the old folder back",
+            "`{}` still works in `{}`, which this directory has replaced ({}): after a restart it would \
+             continue with other data. Put the old directory back",
             node.alias(),
             moved.display(),
             part.what,
@@ -326,7 +326,7 @@ fn space_problem(node: &RunningNode, place: PathBuf) -> Option<Problem> {
         all.f_bavail.saturating_mul(if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize });
     let bytes = (bytes < BYTES_MIN).then(|| format!("its volume has {} MiB left", bytes >> 20));
     let why = files.or(bytes)?;
-    let detail = format!("{why}: `{}` could not start again. Make room", node.alias());
+    let detail = format!("{why}: `{}` could not start again. Free disk space", node.alias());
     Some(restart_problem(&place, detail))
 }
 
@@ -505,7 +505,7 @@ impl MountNamespaceView {
             Err(_) => return None,
         };
         if there.is_dir() {
-            let why = "a folder lies there now, where it writes a file: move the folder away";
+            let why = "a directory is there now, where it writes a file: move the directory away";
             return Some(reopen_error(file, why.to_owned(), is_needed));
         }
         let there = fs::metadata(self.resolve(file)).ok().filter(Metadata::is_file)?;
@@ -519,7 +519,7 @@ impl MountNamespaceView {
         }
         if self.is_protected_regular(file, &there) {
             let why = format!(
-                "it belongs to {}, and in a folder with the sticky bit nobody else may open it to write: `chown` \
+                "it belongs to {}, and in a directory with the sticky bit nobody else may open it to write: `chown` \
                  it to {}",
                 user_label(there.uid()),
                 self.user.name()
@@ -542,7 +542,7 @@ impl MountNamespaceView {
         let Ok(there) = fs::metadata(self.resolve(folder)) else {
             // Nodes remove data directories that still have open files.
             let why = format!(
-                "the folder was removed while it writes `{}` there: make it again, and give it to {}",
+                "the directory was removed while it writes `{}` there: make it again, and give it to {}",
                 file.file_name().unwrap_or_default().to_string_lossy(),
                 self.user.name()
             );
@@ -613,7 +613,7 @@ impl MountNamespaceView {
         let why = format!(
             "{} may not {what} {}: it belongs to {}, mode {:04o}. Give it back with chown or chmod",
             self.user.name(),
-            if what.ends_with("in") { "this folder" } else { "it" },
+            if what.ends_with("in") { "this directory" } else { "it" },
             user_label(owner.0),
             owner.1,
         );

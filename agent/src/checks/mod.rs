@@ -49,7 +49,7 @@ pub(crate) fn why_not_runnable(command: &[String], folder: &Path, path: &str) ->
     let in_path =
         |name: &str| path.split(':').any(|place| folder.join(place).join(name).is_regular_file());
     if !program.contains('/') && !in_path(program) {
-        return Some(format!("is not there: `{program}` is in no folder of {path}"));
+        return Some(format!("is not there: `{program}` is in no directory of {path}"));
     }
     if program.contains('/') {
         let path = folder.join(program);
@@ -193,7 +193,7 @@ fn check_homes(nodes: &[RunningNode]) -> Vec<Problem> {
         let other = differing_home(&node.source, &agent.source.home)?;
         let detail = format!(
             "`{}` has its home here, and its DolphinDB agent may start it in `{}`, with other data or none. If \
-             somebody started it by hand, make that a link to this folder, or name the node's systemd unit under \
+             somebody started it by hand, make that a link to this directory, or name the node's systemd unit under \
              `[installation.units]` in agent.toml",
             node.alias(),
             other.display()

@@ -332,7 +332,7 @@ fn a_systemd_unit_is_compared_with_the_process() {
     assert_eq!(with(&same, &[("TZ", "UTC")]), None);
     assert_eq!(with(&same, &[("TZ", "CET")]).unwrap(), "now gives `TZ` another value");
     let path = |value| with(&same, &[("LD_LIBRARY_PATH", value)]);
-    assert_eq!(path("/opt/site/lib"), None, "the script has put its own folder in front");
+    assert_eq!(path("/opt/site/lib"), None, "the script has put its own directory in front");
     assert!(path("/site/lib").is_some() && path("/opt/site").is_some());
     assert_eq!(with(&same[..5], &[]).unwrap(), "has no `-home data` any more");
     assert_eq!(with(&["/bin/sh", "controller.sh", "start"], &[]), None, "the script is compared");

@@ -50,9 +50,9 @@ pub(super) enum BackupCommand {
         #[command(flatten)]
         chosen: InstallationArgs,
     },
-    /// Restore a backup to a scratch folder, or in place under an open lock
+    /// Restore a backup to a scratch directory, or in place under an open lock
     Restore(RestoreArgs),
-    /// Let backups go to another folder from now on
+    /// Let backups go to another directory from now on
     Move(MoveArgs),
 }
 
@@ -148,8 +148,8 @@ pub(super) struct RestoreArgs {
     /// Only these parts, as `backup list --json` names them
     #[arg(long = "part", value_name = "PART")]
     parts: Vec<String>,
-    /// An empty folder to restore to
-    #[arg(long, value_name = "FOLDER", required_unless_present = "in_place")]
+    /// An empty directory to restore to
+    #[arg(long, value_name = "DIR", required_unless_present = "in_place")]
     to: Option<PathBuf>,
     /// Restore where it belongs: needs an open lock and no running process
     #[arg(long, conflicts_with = "to")]
@@ -268,8 +268,8 @@ fn ddb_account(installation: &Installation) -> Result<Owner, String> {
 /// Where backups are to go.
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
-    /// The new folder; without one, it is made on the disk with the most room
-    #[arg(value_name = "FOLDER")]
+    /// The new directory; without one, it is made on the disk with the most free space
+    #[arg(value_name = "DIR")]
     to: Option<PathBuf>,
     #[command(flatten)]
     chosen: InstallationArgs,
@@ -285,15 +285,15 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     let refused = |words: String| CliError { exit: 1, code: Some(Code::BackupsExposed), words };
     if new == *old {
         return Err(refused(format!(
-            "backups go to `{}` already: name another folder",
+            "backups go to `{}` already: name another directory",
             new.display()
         )));
     }
     let part = find_untrusted_dir(&new)
-        .map_err(|e| CliError::usage(None, format!("look at `{}`: {e}", new.display())))?;
+        .map_err(|e| CliError::usage(None, format!("inspect `{}`: {e}", new.display())))?;
     if let Some(part) = part {
         let words = format!(
-            "accounts other than root can change `{}`: name a folder that only root can change",
+            "accounts other than root can change `{}`: name a directory that only root can change",
             part.display()
         );
         return Err(refused(words));
@@ -329,7 +329,7 @@ fn move_backups(asked: &MoveArgs) -> Result<(), CliError> {
     let mut out = plain_output();
     writeln!(out, "Backups of `{}` go to {} now.", installation.cluster, new.display())?;
     if running.is_none() {
-        writeln!(out, "Restart the host agent: it uses the old folder until then.")?;
+        writeln!(out, "Restart the host agent: it uses the old directory until then.")?;
     }
     if old.entry_exists() {
         writeln!(

@@ -28,13 +28,13 @@ use crate::{
     },
 };
 
-/// What to look at: the cluster of this host, unless a folder or a report is named.
+/// What to inspect: the cluster of this host, unless a directory or a report is named.
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
     #[command(flatten)]
     chosen: InstallationArgs,
-    /// Read the configuration and the plugins of a DolphinDB server folder; nothing needs to run
-    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["cluster", "report", "replay"])]
+    /// Read the configuration and the plugins of a DolphinDB server directory; nothing needs to run
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "report", "replay"])]
     files: Option<PathBuf>,
     /// Write everything that was found into a new file, without names, addresses and secrets
     #[arg(long, value_name = "FILE")]
@@ -72,7 +72,7 @@ fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     let (settings, installation) = select_installation(&ask.chosen).map_err(|mut bad| {
         if !ask.chosen.config.file().exists() {
             bad.words.push_str(
-                ". Before that, `grayfin-agent doctor --files FOLDER` reads DolphinDB's own files",
+                ". Before that, `grayfin-agent doctor --files DIR` reads DolphinDB's own files",
             );
         }
         bad
@@ -85,7 +85,7 @@ fn run_doctor(ask: &DoctorArgs) -> Result<(), CliError> {
     let runtime = command_runtime()?;
     // It can take a minute where there are many chunks.
     if !ask.json {
-        writeln!(io::stderr(), "Looking at {cluster}; nothing is changed.")?;
+        writeln!(io::stderr(), "Probing {cluster}; nothing is changed.")?;
     }
     let record = runtime.block_on(DoctorReport::diagnose(&prober));
     let shown = print_findings(&Findings::from_report(&record), ask.json);
@@ -246,10 +246,6 @@ mod tests {
         let ask = DoctorArgs { chosen, files: None, report: None, replay: None, json: false };
         let refused = doctor(&ask).unwrap_err();
         assert!(refused.words.contains("`grayfin-agent join`"), "{}", refused.words);
-        assert!(
-            refused.words.contains("`grayfin-agent doctor --files FOLDER`"),
-            "{}",
-            refused.words
-        );
+        assert!(refused.words.contains("`grayfin-agent doctor --files DIR`"), "{}", refused.words);
     }
 }

@@ -77,10 +77,10 @@ enum Command {
     /// List the fail points of this build.
     #[command(hide = true)]
     FailPoints,
-    /// Write manual pages and completions below a `share` folder, such as `/usr/local/share`.
+    /// Write manual pages and completions below a `share` directory, such as `/usr/local/share`.
     #[command(hide = true)]
     Generate {
-        /// The folder
+        /// The directory
         share: PathBuf,
     },
     /// Fail while a rollout works on this host; asked before Grayfin is removed.

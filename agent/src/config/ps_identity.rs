@@ -42,11 +42,11 @@ impl PsIdentity {
         check_forbidden_word(
             "the path of its own executable",
             &executable,
-            "install it in another folder",
+            "install it in another directory",
         )?;
         for argument in &self.arguments {
             let what = format!("the argument `{argument}`");
-            check_forbidden_word(&what, argument, "move the file to another folder")?;
+            check_forbidden_word(&what, argument, "move the file to another directory")?;
         }
         Ok(())
     }

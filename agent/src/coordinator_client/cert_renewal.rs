@@ -80,6 +80,6 @@ pub(super) fn certificate_expiry_warning(
     life.is_renewal_due(now_ms).then(|| Problem {
         code: Code::CertificateEnds,
         subject: tls.cert.display().to_string(),
-        detail: format!("the host agent's certificate ends in {} days", life.days_left(now_ms)),
+        detail: format!("the host agent's certificate expires in {} days", life.days_left(now_ms)),
     })
 }

@@ -566,7 +566,7 @@ mod tests {
     fn a_full_disk_ends_the_session_and_not_the_host_agent() {
         let ended = |kind: std::io::ErrorKind| {
             let (file, source) = ("ledger".into(), kind.into());
-            SessionEnd::from(ledger::Error::Io { what: "allocate room in", file, source })
+            SessionEnd::from(ledger::Error::Io { what: "allocate disk space in", file, source })
         };
         assert!(matches!(ended(std::io::ErrorKind::StorageFull), SessionEnd::Broken { .. }));
         assert!(matches!(ended(std::io::ErrorKind::Other), SessionEnd::Ledger(_)));

@@ -151,7 +151,7 @@ fn refuse_if_recoverable<T>(
             Ok(Err(Refusal { code: Code::Internal, why: e.to_string() }))
         }
         Err(e) if e.code() == Code::DiskTooSmall => {
-            let why = format!("no room for the ledger: {e}");
+            let why = format!("no disk space for the ledger: {e}");
             Ok(Err(Refusal { code: Code::DiskTooSmall, why }))
         }
         Err(other) => Err(other),

@@ -273,7 +273,7 @@ async fn fetch_piece(
         Ok(piece) => piece.into_inner(),
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             return Err(FetchError::transient(
-                "the coordinator is older than this host agent: upgrade it, or copy the package to its folder yourself",
+                "the coordinator is older than this host agent: upgrade it, or copy the package to its directory yourself",
             ));
         }
         Err(status) => return Err(FetchError::transient(status.message())),

@@ -38,7 +38,7 @@ pub enum CredentialsError {
     #[error("{0}")]
     File(String),
     /// The server refused the login; it is not retried until the file changes.
-    #[error("the login `{user}` was refused: {text}; correct `{file}`, it is tried again when the file changes", file = file.display())]
+    #[error("the login `{user}` was refused: {text}; correct `{file}`, it is retried when the file changes", file = file.display())]
     Refused {
         user: String,
         /// The server's message.
@@ -47,9 +47,7 @@ pub enum CredentialsError {
         file: PathBuf,
     },
     /// The account is locked, perhaps by somebody else's attempts.
-    #[error(
-        "DolphinDB has locked the account `{user}`: {text}; it is tried again every ten minutes"
-    )]
+    #[error("DolphinDB has locked the account `{user}`: {text}; it is retried every ten minutes")]
     Locked {
         user: String,
         /// The server's message.
@@ -304,9 +302,9 @@ impl Credentials {
             if let Some(text) = &standing.refused {
                 let text = text.trim_end_matches('.');
                 let next = if is_lockout(text) {
-                    "It is tried again every ten minutes, and when the file changes".to_owned()
+                    "It is retried every ten minutes, and when the file changes".to_owned()
                 } else {
-                    format!("It is tried again when `{subject}` has changed")
+                    format!("It is retried when `{subject}` has changed")
                 };
                 let detail = format!(
                     "DolphinDB refused the account `{account}` (user `{user}`): {text}. {next}"

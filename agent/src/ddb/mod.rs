@@ -236,7 +236,7 @@ impl Error {
         const UNKNOWN_FUNCTION: [&str; 4] = [
             "can't recognize function",
             "cannot recognize function",
-            "cannot recognize the token",
+            "cannot recognize the join token",
             "can't find the function",
         ];
         self.is_server()

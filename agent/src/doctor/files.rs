@@ -33,7 +33,7 @@ const PLUGINS: [&str; 3] = ["plugins", "server/plugins", ""];
 /// Why a directory cannot be inspected.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the folder `{}` does not exist", .0.display())]
+    #[error("the directory `{}` does not exist", .0.display())]
     Missing(PathBuf),
     #[error("`{}` cannot be read: {why}", folder.display())]
     Unreadable {
@@ -42,10 +42,10 @@ pub enum Error {
         /// The OS error.
         why: io::Error,
     },
-    #[error("`{}` is a file: name the folder that it lies in", .0.display())]
+    #[error("`{}` is a file: name the directory that contains it", .0.display())]
     File(PathBuf),
     #[error(
-        "`{}` holds no configuration and no plugin of DolphinDB: name the folder `server`, or one with `controller.cfg` or `cluster.nodes`",
+        "`{}` holds no configuration and no plugin of DolphinDB: name the directory `server`, or one with `controller.cfg` or `cluster.nodes`",
         .0.display()
     )]
     Nothing(PathBuf),
@@ -280,7 +280,7 @@ fn volume_separator_remarks(cfg: &Properties) -> Vec<String> {
     let folders = cfg.get_all("volumes").flat_map(|value| value.split(',').map(str::trim));
     let remark = |folder| {
         format!(
-            "`volumes` has `{folder}`: DolphinDB takes this for one folder. Commas stand between several, not colons"
+            "`volumes` has `{folder}`: DolphinDB takes this for one directory. Commas stand between several, not colons"
         )
     };
     folders.filter(is_joined).map(remark).collect()

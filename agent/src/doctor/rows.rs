@@ -99,7 +99,7 @@ fn remedy_for(why: &str) -> &'static str {
     if why.contains("form that Grayfin does not know") {
         SEND
     } else {
-        "fix what it names, and look again"
+        "fix what it names, and run this again"
     }
 }
 
@@ -199,7 +199,7 @@ fn process_rows(host: &HostFacts) -> Vec<Row> {
                 row(["it does not run", &node.last_words].join("; ").trim_end_matches("; "))
                     .with_failure(
                         "Grayfin cannot check a node that is down",
-                        "start it, and look again",
+                        "start it, and check again",
                     ),
             ),
             ProcessState::Unknown(why) => rows.push(row(why).with_failure(
@@ -222,12 +222,10 @@ fn not_ready_row(node: &NodeFacts) -> Option<Row> {
     };
     let row =
         Row::passed(RowCategory::Host, node.spec.alias.as_str(), "a node that is ready", came);
-    Some(
-        row.with_failure(
-            "no host goes down while a node is not ready",
-            "wait for it, and look again",
-        ),
-    )
+    Some(row.with_failure(
+        "no host goes down while a node is not ready",
+        "wait for it, and check again",
+    ))
 }
 
 /// Checks for the log line that a DolphinDB controller writes when it has started.
@@ -235,7 +233,7 @@ fn start_marker_row(node: &NodeFacts) -> Option<Row> {
     let about = format!("log of {}", node.spec.alias);
     let row =
         |came: &str| Row::passed(RowCategory::Host, &about, "the line of a complete start", came);
-    let effect = "no rollout goes on until the log says that this controller has started up";
+    let effect = "no rollout continues until the log says that this controller has started up";
     if node.spec.role != NodeRole::Controller || !matches!(node.process, ProcessState::Running(_)) {
         return None;
     }
@@ -298,10 +296,12 @@ fn disk_space_row(host: &HostFacts) -> Row {
     let free =
         |volume: &VolumeFacts| format!("{} {}", volume.purpose, format_bytes(volume.free_bytes));
     let free: Vec<String> = host.volumes.iter().map(free).collect();
-    let row = Row::passed(RowCategory::Host, "folders", "their free room", free.join(", "));
+    let row = Row::passed(RowCategory::Host, "directories", "their free space", free.join(", "));
     if host.volumes.is_empty() {
-        return row
-            .with_failure("nothing can be backed up", "look at the folders that agent.toml names");
+        return row.with_failure(
+            "nothing can be backed up",
+            "inspect the directories that agent.toml names",
+        );
     }
     row
 }
@@ -312,7 +312,7 @@ fn backup_row(host: &HostFacts) -> Row {
     let parts: Vec<&BackupPart> = copied.collect();
     let sizes = parts.iter().filter_map(|part| part.bytes.known().copied().flatten());
     let came = format!("{} parts, {}", parts.len(), format_bytes(sizes.sum()));
-    let row = Row::passed(RowCategory::Host, "backup", "folders that can be read", came);
+    let row = Row::passed(RowCategory::Host, "backup", "directories that can be read", came);
     let unread = parts.iter().find_map(|part| Some((part, part.bytes.why_unknown()?)));
     match unread {
         None => row,
@@ -375,7 +375,7 @@ fn cluster_rows(cluster: &ClusterFacts) -> Vec<Row> {
     rows.push(Row::for_fact(
         RowCategory::Cluster,
         GET_CLUSTER_CHUNKS_STATUS.name,
-        "where every chunk lies",
+        "where every chunk is stored",
         &cluster.chunks,
         describe_chunks,
     ));
@@ -421,7 +421,10 @@ fn node_rows(nodes: &Observed<Vec<ClusterNode>>) -> Vec<Row> {
         };
         let row =
             Row::passed(RowCategory::Cluster, node.spec.alias.as_str(), "alive and ready", came);
-        row.with_failure("no host goes down while another node is down", "start it, and look again")
+        row.with_failure(
+            "no host goes down while another node is down",
+            "start it, and check again",
+        )
     }));
     rows
 }
@@ -437,7 +440,7 @@ const NAMED_MAX: usize = 4;
 /// The row of the fact shows whether the fallback works.
 const FALLBACK: &str = "not readable, a fallback is used";
 /// The remedy for a failed login.
-const CREDENTIALS: &str = "correct the file that `credentials_file` names, and look again";
+const CREDENTIALS: &str = "correct the file that `credentials_file` names, and check again";
 
 /// Whether a rollout can rely on what a row checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -581,9 +584,10 @@ fn evaluate_call(
             RowVerdict::Bad { came: text, remedy }
         }
         ApiCheckFailure::Login => bad(text, CREDENTIALS),
-        ApiCheckFailure::Silent => {
-            bad(text, "see whether the node runs and can be reached from this host, and look again")
-        }
+        ApiCheckFailure::Silent => bad(
+            text,
+            "see whether the node runs and can be reached from this host, and check again",
+        ),
         ApiCheckFailure::Error => bad(text, SEND),
     }
 }

@@ -39,7 +39,7 @@ pub fn sync_paths(
     if files.len() + folders.len() > ONE_BY_ONE_MAX {
         let mut volumes = BTreeMap::new();
         for folder in folders {
-            let metadata = folder.metadata().map_err(Error::with_context("look at", folder))?;
+            let metadata = folder.metadata().map_err(Error::with_context("inspect", folder))?;
             volumes.entry(metadata.dev()).or_insert(folder);
         }
         return volumes.into_values().try_for_each(|volume| {
@@ -113,7 +113,7 @@ impl<'a> Copier<'a> {
     ) -> Result<String, Error> {
         let source = self.disk.open_read(from).map_err(Error::with_context("open", from))?;
         let target = self.disk.create_file(to, 0o600).map_err(Error::with_context("create", to))?;
-        let found = source.metadata().map_err(Error::with_context("look at", from))?;
+        let found = source.metadata().map_err(Error::with_context("inspect", from))?;
         let done =
             self.transfer(&mut WorkerBuffer::default(), (&source, from), (&target, to), &found)?;
         self.apply_attributes(&target, to, attributes)?;
@@ -148,9 +148,10 @@ impl<'a> Copier<'a> {
         path: &Path,
         found: &Metadata,
     ) -> Result<(File, Metadata, Attributes), Error> {
-        let folder = hand.source_dir(path).map_err(map_source_error("open the folder of", path))?;
+        let folder =
+            hand.source_dir(path).map_err(map_source_error("open the directory of", path))?;
         let file = self.disk.open_read_in(folder, path).map_err(map_source_error("open", path))?;
-        let metadata = file.metadata().map_err(Error::with_context("look at", path))?;
+        let metadata = file.metadata().map_err(Error::with_context("inspect", path))?;
         if FileStamp::from_metadata(&metadata) != FileStamp::from_metadata(found) {
             return Err(source_changed_error(path, "it was replaced or written"));
         }
@@ -169,13 +170,14 @@ impl<'a> Copier<'a> {
         found: &Metadata,
     ) -> Result<CopiedFile, Error> {
         let (source, metadata, attributes) = self.open_unchanged(hand, from, found)?;
-        let folder = hand.target_dir(to).map_err(Error::with_context("open the folder of", to))?;
+        let folder =
+            hand.target_dir(to).map_err(Error::with_context("open the directory of", to))?;
         let target = self
             .disk
             .create_file_in(folder, to, 0o600)
             .map_err(Error::with_context("create", to))?;
         let done = self.transfer(hand, (&source, from), (&target, to), &metadata)?;
-        let after = source.metadata().map_err(Error::with_context("look at", from))?;
+        let after = source.metadata().map_err(Error::with_context("inspect", from))?;
         if FileStamp::from_metadata(&after) != FileStamp::from_metadata(&metadata) {
             return Err(source_changed_error(from, "it was written"));
         }

@@ -384,7 +384,7 @@ fn walk_with(
     skip: &dyn Fn(&Path) -> bool,
     passes: &dyn Fn(&io::Error) -> bool,
 ) -> Result<Vec<WalkEntry>, Error> {
-    let metadata = root.lstat().map_err(Error::with_context("look at", root))?;
+    let metadata = root.lstat().map_err(Error::with_context("inspect", root))?;
     let is_dir = metadata.is_dir();
     let mut all = vec![WalkEntry { relative: PathBuf::new(), metadata }];
     let mut folders = if is_dir { vec![PathBuf::new()] } else { Vec::new() };
@@ -414,7 +414,7 @@ fn walk_with(
             let metadata = match entry.metadata() {
                 Err(e) if passes(&e) => continue,
                 metadata => {
-                    metadata.map_err(Error::with_context("look at", root.join(&relative)))?
+                    metadata.map_err(Error::with_context("inspect", root.join(&relative)))?
                 }
             };
             if metadata.is_dir() {

@@ -34,7 +34,7 @@ pub fn find_shortages(
     for need in needs {
         let root = nearest_existing_dir(&need.path);
         let space =
-            disk.space(&root).map_err(Error::with_context("ask for the free room of", &root))?;
+            disk.space(&root).map_err(Error::with_context("ask for the free space of", &root))?;
         places.push((root, space, need));
     }
     Ok(compute_shortages(&places, floor_bytes))
@@ -327,7 +327,7 @@ pub fn sync_rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error>
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path, mode: u32) -> Result<(), Error> {
     match disk.create_dir(path, mode) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-        other => other.map_err(Error::with_context("create the folder", path))?,
+        other => other.map_err(Error::with_context("create the directory", path))?,
     }
     let parent = parent(path);
     disk.sync_dir(parent).map_err(Error::with_context("make durable", parent))
@@ -356,7 +356,7 @@ pub fn remove_tree(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         let full = found.path_under(path);
         if found.metadata.is_dir() {
             ignore_not_found(disk.remove_dir(&full))
-                .map_err(Error::with_context("remove the folder", full))?;
+                .map_err(Error::with_context("remove the directory", full))?;
         } else {
             remove_if_exists(disk, &full)?;
         }
@@ -432,7 +432,7 @@ fn open_private_dir(folder: &OwnedFd, owners: OwnerPolicy) -> io::Result<OwnedFd
     if is_ours && found.st_mode & 0o077 == 0 {
         return Ok(private);
     }
-    let why = format!("somebody has put another folder in the place of `{PRIVATE}`");
+    let why = format!("somebody has put another directory in the place of `{PRIVATE}`");
     Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }
 

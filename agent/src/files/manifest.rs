@@ -298,12 +298,12 @@ impl<'a> CompareOptions<'a> {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
                 return Ok((Some("is missing".to_owned()), 0));
             }
-            Err(e) => return Ok((Some(format!("cannot be looked at: {e}")), 0)),
+            Err(e) => return Ok((Some(format!("cannot be inspected: {e}")), 0)),
         };
         let file_type = metadata.file_type();
         let mut bytes = 0;
         let wrong = match &entry.kind {
-            FileKind::Folder => (!file_type.is_dir()).then(|| "is not a folder".to_owned()),
+            FileKind::Folder => (!file_type.is_dir()).then(|| "is not a directory".to_owned()),
             FileKind::Special => None,
             FileKind::Link { target } => match fs::read_link(path) {
                 Ok(found) if &encode_path(&found) == target => None,
@@ -363,7 +363,8 @@ fn open_for_verify(
     path: &Path,
     from_disk: bool,
 ) -> Result<File, Error> {
-    let folder = hand.source_dir(path).map_err(Error::with_context("open the folder of", path))?;
+    let folder =
+        hand.source_dir(path).map_err(Error::with_context("open the directory of", path))?;
     let file = disk.open_read_in(folder, path).map_err(Error::with_context("open", path))?;
     if from_disk {
         // Only advisory: a failure makes the verification weaker, not wrong.

@@ -438,7 +438,8 @@ fn create_entry(
         .map_err(Error::with_context("read the attributes of", &from))?;
     if file_type.is_dir() {
         if matches!(place, DestinationState::Free) {
-            disk.create_dir(&to, 0o700).map_err(Error::with_context("create the folder", &to))?;
+            disk.create_dir(&to, 0o700)
+                .map_err(Error::with_context("create the directory", &to))?;
             touched.insert(parent(&to).to_path_buf());
             touched.insert(to);
         } else {
@@ -528,7 +529,7 @@ pub fn precopy_trees(
             let (from, to) = (found.path_under(&tree.from), found.path_under(&tree.to));
             if found.metadata.is_dir() {
                 disk.create_dir(&to, 0o700)
-                    .map_err(Error::with_context("create the folder", &to))?;
+                    .map_err(Error::with_context("create the directory", &to))?;
                 folders.push((from, to));
             } else if found.metadata.is_file() {
                 files.push(PrecopyJob { tree: number, found, from, to });
@@ -611,7 +612,7 @@ fn copy_batch(copier: &Copier<'_>, some: &[PrecopyJob]) -> Result<Vec<Precopy>, 
                 return Ok(());
             }
             let found =
-                fs::symlink_metadata(&one.to).map_err(Error::with_context("look at", &one.to))?;
+                fs::symlink_metadata(&one.to).map_err(Error::with_context("inspect", &one.to))?;
             proven.lock().push(Precopy {
                 tree: one.tree,
                 path: one.found.encoded_path(),

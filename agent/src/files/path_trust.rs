@@ -75,7 +75,7 @@ pub fn read_owned_file(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>
     if found.uid() != effective_owner(folder, &found) {
         tracing::warn!(
             file = %path.display(), user = found.uid(),
-            "left aside: it belongs to somebody else, who can change that folder"
+            "left aside: it belongs to somebody else, who can change that directory"
         );
         return Ok(None);
     }

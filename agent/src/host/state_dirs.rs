@@ -664,7 +664,7 @@ fn add_software_parts(
         "scripts",
         Should,
         false,
-        "scripts of the work folder",
+        "scripts of the work directory",
         &installation.work_dir,
     );
     work.scope = Scope::FilesOnly;
@@ -769,12 +769,12 @@ fn find_strays(
             search.record_if_stray(
                 node.spec.alias.as_str(),
                 &folder,
-                &format!("folder of `{key}`"),
+                &format!("directory of `{key}`"),
             );
         }
     }
     if let Some(last) = search.found.last_mut().filter(|_| search.more > 0) {
-        last.what.push_str(&format!("; {} more such folders", search.more));
+        last.what.push_str(&format!("; {} more such directories", search.more));
     }
     search.found
 }
@@ -787,7 +787,7 @@ impl SearchRoots<'_> {
                     self.search_dir(alias, &path, level + 1);
                 }
             } else {
-                self.record_if_stray(alias, &path, "folder");
+                self.record_if_stray(alias, &path, "directory");
             }
         }
     }

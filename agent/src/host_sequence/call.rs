@@ -230,7 +230,7 @@ mod tests {
         tokio::pin!(acting);
         tokio::select! {
             biased;
-            done = &mut acting => panic!("judged while the work goes on: {done:?}"),
+            done = &mut acting => panic!("judged while the work continues: {done:?}"),
             () = tokio::task::yield_now() => {}
         }
         drop(end);

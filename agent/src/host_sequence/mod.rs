@@ -53,7 +53,7 @@ pub use lost_state::{LedgerTrust, ReadmissionRequest};
 pub enum FatalError {
     #[error("cannot write the ledger")]
     Ledger(#[from] ledger::Error),
-    #[error("make the work folder `{folder}`")]
+    #[error("make the work directory `{folder}`")]
     Folder {
         /// The directory that could not be created.
         folder: PathBuf,
@@ -584,7 +584,7 @@ fn log_event(token: Token, event: &Event) {
             tracing::info!(%token, %step, attempt, "step started");
         }
         Event::FirstStart => {
-            tracing::info!(%token, "the new version starts now: from here, Grayfin cannot go back");
+            tracing::info!(%token, "the new version starts now: from here, Grayfin cannot roll back");
         }
         Event::Finished { step, seen, took_ms, .. } => {
             tracing::info!(%token, %step, took_ms, seen, "step finished");

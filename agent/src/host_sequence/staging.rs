@@ -177,7 +177,7 @@ pub(super) async fn clean_up<E: Executor>(parts: &RunnerContext<E>, ctx: &Contex
 
 pub(super) fn remove_work_dir(folder: &Path) {
     if let Err(error) = run_blocking(|| std::fs::remove_dir_all(folder)) {
-        tracing::warn!(%error, folder = %folder.display(), "cannot remove a work folder");
+        tracing::warn!(%error, folder = %folder.display(), "cannot remove a work directory");
     }
 }
 

@@ -234,7 +234,7 @@ pub(super) fn backup_space_hint(places: &AgentDirs, one: &Installation) -> Optio
     let is_less = || writable_bytes(&one.server_dir) > writable_bytes(&one.backup_dir);
     (is_ours && adjacent_backup_dir(&one.server_dir).is_none() && is_less()).then(|| {
         format!(
-            "there is more room on the volume of {}, but accounts other than root can change what is there",
+            "there is more free space on the volume of {}, but accounts other than root can change what is there",
             one.server_dir.display()
         )
     })

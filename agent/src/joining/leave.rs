@@ -60,7 +60,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
             return Err(CliError::usage(None, words));
         }
         let question =
-            format!("Take `{}` out of Grayfin? DolphinDB goes on as it is", settings.host);
+            format!("Take `{}` out of Grayfin? DolphinDB continues as it is", settings.host);
         if !confirm(&mut person, &question)? {
             return Err(CliError { exit: 1, code: None, words: "nothing was changed".to_owned() });
         }
@@ -84,7 +84,7 @@ pub(crate) fn run(asked: &LeaveArgs) -> Result<(), CliError> {
     request::ensure_not_running(&settings)?;
     let kept = remove_files(&settings)?;
     print(|out| {
-        writeln!(out, "`{}` has left. DolphinDB is as it was, and goes on.", settings.host)?;
+        writeln!(out, "`{}` has left. DolphinDB is as it was, and continues.", settings.host)?;
         print_leftovers(out, &settings, &kept, asked.alone)
     })
 }

@@ -57,30 +57,30 @@ struct SelectedInstallation {
 /// How a server joins.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// A coordinator, as `grayfin setup` has printed it; without one, those that the token names are called
+    /// A coordinator, as `grayfin setup` has printed it; without one, those that the join token names are called
     #[arg(value_name = "HOST:PORT")]
     coordinator: Option<String>,
     /// This host's name; unless the token says it, the machine's own
     #[arg(long, value_name = "NAME")]
     host: Option<HostId>,
-    /// The name of the cluster; with several installations once for each, as `FOLDER=NAME`
-    #[arg(long, value_name = "[FOLDER=]NAME")]
+    /// The name of the cluster; with several installations once for each, as `DIR=NAME`
+    #[arg(long, value_name = "[DIR=]NAME")]
     cluster: Vec<String>,
-    /// The folder with DolphinDB's executable; without it, every installation that runs joins
-    #[arg(long, value_name = "FOLDER")]
+    /// The directory with DolphinDB's executable; without it, every installation that runs joins
+    #[arg(long, value_name = "DIR")]
     server_dir: Vec<PathBuf>,
     /// A file with the database accounts: `[probe]` and `[operate]`, each with `user` and `password`; with several
     /// clusters it may be given once for each, as `CLUSTER=FILE`
     #[arg(long, value_name = "[CLUSTER=]FILE")]
     credentials: Vec<PathBuf>,
-    /// Read the token from a file. The variable `GRAYFIN_TOKEN` may have it, too
+    /// Read the join token from a file. The variable `GRAYFIN_TOKEN` may have it, too
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// The folder for packages of new versions
-    #[arg(long, value_name = "FOLDER")]
+    /// The directory for packages of new versions
+    #[arg(long, value_name = "DIR")]
     package_dir: Option<PathBuf>,
-    /// Where backups go, best on another disk; without it, to the disk with more room
-    #[arg(long, value_name = "FOLDER")]
+    /// Where backups go, best on another disk; without it, to the disk with more free space
+    #[arg(long, value_name = "DIR")]
     backup_dir: Option<PathBuf>,
     /// The CA of DolphinDB's own certificates, if `enableHTTPS` is on
     #[arg(long, value_name = "FILE")]
@@ -92,8 +92,8 @@ pub(crate) struct JoinArgs {
     /// Ask nothing, and fail if something is missing
     #[arg(short, long)]
     yes: bool,
-    /// Keep everything in this folder, and make no service
-    #[arg(long, value_name = "FOLDER")]
+    /// Keep everything in this directory, and make no service
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
@@ -215,7 +215,7 @@ fn store_enrollment(
     written.commit();
     let aside = request::archive_ledger(settings).map_err(|mut failure| {
         failure.words.push_str(
-            ". This host has its certificate. Stop its agent, move that folder away, and start the agent",
+            ". This host has its certificate. Stop its agent, move that directory away, and start the agent",
         );
         failure
     })?;
@@ -235,7 +235,7 @@ fn parse_address(typed: &str) -> Result<String, CliError> {
 fn ensure_no_token(typed: &str) -> Result<(), CliError> {
     let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
     let words = format!(
-        "this is a token, and other users of this machine can read command lines. `grayfin token revoke {}`, and type \
+        "this is a join token, and other users of this machine can read command lines. `grayfin token revoke {}`, and type \
          the next one when you are asked for it",
         token.id
     );
@@ -260,7 +260,7 @@ fn confirm_non_root(is_root: bool, person: &mut impl Prompter) -> Result<(), Cli
         return Ok(());
     }
     person.print(REDUCED);
-    if person.is_interactive() && !confirm_default_no(person, "Go on without root?")? {
+    if person.is_interactive() && !confirm_default_no(person, "Continue without root?")? {
         let words = "nothing was changed: `sudo grayfin-agent join` does it as root".to_owned();
         return Err(CliError { exit: 1, code: None, words });
     }
@@ -507,7 +507,7 @@ fn print_summary(
         let address = elsewhere.or_else(|| called.first()).copied().unwrap_or_default();
         writeln!(
             out,
-            "\nNot joined yet: {}. Type there, each with a token of its own (`grayfin token create`):\n\n    sudo grayfin-agent join {address}",
+            "\nNot joined yet: {}. Type there, each with a join token of its own (`grayfin token create`):\n\n    sudo grayfin-agent join {address}",
             all.join(", ")
         )?;
         if let [only] = settings.installations.as_slice() {

@@ -66,7 +66,7 @@ pub(super) fn select_installations(
         let program = found.server_dir.join(&found.executable);
         if found.running.is_empty() && !program.is_regular_file() {
             let words = format!(
-                "there is no `{}`: `--server-dir` names the folder with DolphinDB's executable. If yours has another name, start DolphinDB first",
+                "there is no `{}`: `--server-dir` names the directory with DolphinDB's executable. If yours has another name, start DolphinDB first",
                 program.display()
             );
             return Err(CliError::usage(None, words));
@@ -103,7 +103,7 @@ fn select_stopped_installation(
     let Some(first) = folders.first().cloned() else {
         return Err(CliError::usage(
             None,
-            "no DolphinDB was found on this machine: `--server-dir FOLDER` names the folder with its executable".to_owned(),
+            "no DolphinDB was found on this machine: `--server-dir DIR` names the directory with its executable".to_owned(),
         ));
     };
     if !person.is_interactive() {
@@ -114,13 +114,13 @@ fn select_stopped_installation(
         return Err(CliError::usage(None, words));
     }
     person.print(&format!("No DolphinDB runs here. On the disk: {}", folders.join(", ")));
-    let answer = person.prompt("Which folder joins?", &first)?;
+    let answer = person.prompt("Which directory joins?", &first)?;
     let chosen: Vec<DiscoveredInstallation> = others
         .into_iter()
         .filter(|it| it.server_dir == canonical_or_given(Path::new(&answer)))
         .collect();
     if chosen.is_empty() {
-        let words = format!("`{answer}` is none of them: answer with one of these folders");
+        let words = format!("`{answer}` is none of them: answer with one of these directories");
         return Err(CliError::usage(None, words));
     }
     Ok(chosen)
@@ -242,7 +242,7 @@ pub(super) fn resolve_host_name(
     if !of_token.is_empty() {
         return match given {
             Some(given) if given.as_str() != of_token => {
-                let words = format!("the token is for host `{of_token}`, not for `{given}`");
+                let words = format!("the join token is for host `{of_token}`, not for `{given}`");
                 Err(CliError::usage(None, words))
             }
             Some(_) | None => read(of_token),
@@ -260,7 +260,7 @@ pub(super) fn resolve_host_name(
     loop {
         let answer = person.prompt("What do you call this host?", offered)?;
         if answer.parse::<JoinToken>().is_ok() {
-            person.print("This is a token. Type a name, such as `db1`.");
+            person.print("This is a join token. Type a name, such as `db1`.");
             continue;
         }
         match read(&answer) {
@@ -626,7 +626,7 @@ pub(crate) mod tests {
         let chosen = choose(two(), &said, &[], &mut nobody).unwrap();
         assert_eq!((chosen[0].1.as_str(), chosen[1].1.as_str()), ("trade", "risk"));
         let refused = choose(vec![one()], &["/a=trade"], &[], &mut nobody).unwrap_err();
-        assert!(refused.contains("`--cluster NAME`"), "another folder was named: {refused}");
+        assert!(refused.contains("`--cluster NAME`"), "another directory was named: {refused}");
         let refused =
             choose(vec![discovered_installation("/b/server", false)], &[], &[], &mut nobody)
                 .unwrap_err();
@@ -635,7 +635,7 @@ pub(crate) mod tests {
             "{refused}"
         );
         let refused = choose(Vec::new(), &[], &[], &mut nobody).unwrap_err();
-        assert!(refused.contains("`--server-dir FOLDER`"), "{refused}");
+        assert!(refused.contains("`--server-dir DIR`"), "{refused}");
     }
 
     #[test]

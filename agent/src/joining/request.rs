@@ -166,7 +166,8 @@ pub(super) fn renew_certificate(
     let (host, config) = (&settings.host, places.config.display());
     let known = asker.check_token(Some(host))?;
     if known.host != host.as_str() {
-        let words = format!("the token is for host `{}`, and `{config}` says `{host}`", known.host);
+        let words =
+            format!("the join token is for host `{}`, and `{config}` says `{host}`", known.host);
         return Err(CliError::usage(None, words));
     }
     ensure_nothing_open(&settings).map_err(|refusal| with_recovery_hint(&settings, refusal))?;

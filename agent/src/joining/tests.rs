@@ -173,7 +173,7 @@ fn nobody_is_asked_for_what_could_not_be_written() {
     drop(room);
     assert_eq!(files(), 0);
     fs::remove_dir(&places.secrets).unwrap();
-    fs::write(&places.secrets, "no folder").unwrap();
+    fs::write(&places.secrets, "no directory").unwrap();
     reserve_space(&settings).unwrap_err();
 }
 

@@ -127,7 +127,7 @@ impl HighWaterMarks {
             let seen = place.patient.with_timeout(PATIENCE, move || read_mark(&mark));
             place.is_unread = seen.is_none();
             if place.is_unread {
-                tracing::warn!(file = %path.display(), "its folder does not answer: no mark is compared");
+                tracing::warn!(file = %path.display(), "its directory does not answer: no mark is compared");
             }
             let against = match seen.unwrap_or(Ok(None)) {
                 Ok(None) => None,
@@ -187,7 +187,7 @@ impl MarkFile {
             self.patient.with_timeout(PATIENCE, move || write_mark(&path, file, &text, sync));
         let Some((file, written)) = done else {
             self.rests_until = Some(Instant::now() + REST);
-            return Err(io::Error::new(ErrorKind::TimedOut, "its folder does not answer"));
+            return Err(io::Error::new(ErrorKind::TimedOut, "its directory does not answer"));
         };
         (self.file, self.rests_until) = (file, None);
         written

@@ -217,7 +217,7 @@ impl Log {
             let more = wanted - self.allocated;
             self.storage
                 .allocate(self.allocated, more)
-                .map_err(|source| self.io_error("allocate room in", source))?;
+                .map_err(|source| self.io_error("allocate disk space in", source))?;
             self.allocated = wanted;
         }
         Ok(())

@@ -96,7 +96,7 @@ pub enum Error {
         known: u32,
     },
     #[error(
-        "the ledger `{file}` belongs to host `{found}`, this is host `{own}`: never copy a state folder from one host to another"
+        "the ledger `{file}` belongs to host `{found}`, this is host `{own}`: never copy a state directory from one host to another"
     )]
     Stranger {
         file: PathBuf,

@@ -106,7 +106,7 @@ fn an_incomplete_last_entry_is_cut_off_wherever_it_was_cut() {
             if n % 50 == 0 {
                 healed.append(long(3)).unwrap();
                 file.lose_power();
-                assert_eq!(floor(&open(&file).unwrap()), 3, "it goes on after the healing");
+                assert_eq!(floor(&open(&file).unwrap()), 3, "it continues after the healing");
             }
         }
     }

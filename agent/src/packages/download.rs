@@ -152,7 +152,7 @@ impl PartialDownload {
     fn check_free_space(&self) -> Result<(), FetchError> {
         let folder = self.target.parent().unwrap_or_else(|| Path::new("/"));
         let space =
-            DiskSpace::for_path(folder).map_err(|e| FetchError::from_io("look at", folder, &e))?;
+            DiskSpace::for_path(folder).map_err(|e| FetchError::from_io("inspect", folder, &e))?;
         let (left, floor) =
             (self.wanted.bytes - self.received_bytes(), self.wanted.free_floor_bytes);
         if space.free_bytes >= left.saturating_add(floor) {
@@ -390,6 +390,6 @@ mod tests {
             assert!(path.exists(), "{}", path.display());
         }
         assert_eq!(fetched.read().len(), 1);
-        fetched.clean_up(&[folder.join("no such folder")], &known);
+        fetched.clean_up(&[folder.join("no such directory")], &known);
     }
 }

@@ -136,7 +136,7 @@ pub fn find(folder: &Path, version: &DdbVersion) -> Result<PackageFile, Error> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             Err(Error::Missing { file, folder: folder.to_path_buf() })
         }
-        Err(e) => Err(files::Error::with_context("look at", path)(e).into()),
+        Err(e) => Err(files::Error::with_context("inspect", path)(e).into()),
     }
 }
 

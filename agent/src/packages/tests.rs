@@ -199,7 +199,11 @@ fn a_good_package_is_read_through_and_unpacked() {
     fs::write(staged.root.join("server/web/index.html"), b"<HTML>").unwrap();
     let error = again.verify(&RealDisk, &IoControl::default()).unwrap_err();
     assert!(error.to_string().contains("index.html"), "{error}");
-    assert_eq!(list_names(&RealDisk, &scratch.package).unwrap().len(), 5, "folders are not files");
+    assert_eq!(
+        list_names(&RealDisk, &scratch.package).unwrap().len(),
+        5,
+        "directories are not files"
+    );
     let read = |name, max| read_file(&RealDisk, &scratch.package, name, max).unwrap();
     let page = read("web/index.html", 1000).unwrap();
     assert_eq!(page.len(), "<html>".len());
@@ -302,7 +306,7 @@ fn a_zip_without_one_server_says_what_it_holds() {
         scratch.inspect().unwrap_err().to_string()
     };
     for (said, cause) in [
-        (refusal(|name| name.replace("server/", ""), &[]), "repacked without the folder"),
+        (refusal(|name| name.replace("server/", ""), &[]), "repacked without the directory"),
         (refusal(|name| name.replace("/dolphindb", "/dolphindb.exe"), &[]), "for Windows"),
         (refusal(|name| name.replace("/dolphindb", ".ZIP"), &[]), "around the zip `server.ZIP`"),
         (refusal(|name| format!("a/{name}"), &[b"b/server/dolphindb"]), "two servers"),

@@ -48,7 +48,7 @@ fn unpack(
     target: &Path,
 ) -> Result<(Vec<TreeEntry>, Blake3BySha256), Error> {
     let metadata =
-        std::fs::metadata(package).map_err(FilesError::with_context("look at", package))?;
+        std::fs::metadata(package).map_err(FilesError::with_context("inspect", package))?;
     let mut archive = open_package(how.disk, package)?;
     let safe = archive.entries().to_vec();
     let mtime_ns = crate::files::mtime_nanos(&metadata);

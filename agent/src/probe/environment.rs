@@ -92,7 +92,7 @@ fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
     // Packages are only read.
     if purpose != PACKAGES && is_read_only(existing) {
-        let detail = format!("it is read-only: there is no room for {purpose}");
+        let detail = format!("it is read-only: there is no disk space for {purpose}");
         problems.push(problem(Code::DiskTooSmall, detail));
     }
     if purpose != PACKAGES && has_few_inodes(existing) {
@@ -110,7 +110,7 @@ fn probe_volume(path: &Path, purpose: &str) -> (Option<VolumeFacts>, Vec<Problem
             total_bytes: space.total_bytes,
         }),
         Err(error) => {
-            let detail = format!("the room for {purpose} cannot be read: {error}");
+            let detail = format!("the disk space for {purpose} cannot be read: {error}");
             problems.push(problem(Code::FactUnknown, detail));
             None
         }

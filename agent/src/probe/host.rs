@@ -409,7 +409,7 @@ impl Prober {
     /// The probe reads arbitrary packages and plugins. If it panics, these facts tell the operator why no rollout
     /// starts.
     fn facts_after_panic(&self, topology: &Topology, error: &JoinError) -> FileSystemFacts {
-        let why = format!("the look broke off: {error}");
+        let why = format!("the probe was interrupted: {error}");
         let log = |spec: &NodeSpec| {
             let marker = spec.role == NodeRole::Controller;
             (marker.then(|| Observed::Unknown(why.clone())), String::new())

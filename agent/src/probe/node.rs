@@ -291,7 +291,7 @@ impl NodeSettings {
         };
         let home = home.and_then(|value| value.to_text()).filter(|home| home.starts_with('/'));
         let home = home.map(PathBuf::from).or_else(|| process.and_then(|p| p.home.clone()));
-        let home = home.ok_or("its home folder is unknown")?;
+        let home = home.ok_or("its home directory is unknown")?;
         let told = NodeSource { spec: spec.clone(), home, config };
         let started_in = process.and_then(|process| process.home.clone());
         let source = run_blocking(move || homes::resolve_home(told, started_in)).await;

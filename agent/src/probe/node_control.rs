@@ -420,7 +420,7 @@ fn mark_all(nodes: &[LocalNode]) -> Result<Value, StepError> {
     for node in nodes {
         let Some(log) = &node.log else { continue };
         let at = logs::LogPosition::end_of(log).map_err(|error| {
-            let text = format!("look at the log `{}`: {error}", log.display());
+            let text = format!("inspect the log `{}`: {error}", log.display());
             StepError::new(Code::FactUnknown, text)
         })?;
         let at = at.map(|position| (position.file.0, position.file.1, position.bytes));

@@ -124,7 +124,7 @@ struct ExecutableLocations {
 impl ExecutableLocations {
     fn new(server_dir: &Path, executable: &str) -> Result<Self, Error> {
         let server_dir =
-            fs::canonicalize(server_dir).map_err(Error::io("find the folder", server_dir))?;
+            fs::canonicalize(server_dir).map_err(Error::io("find the directory", server_dir))?;
         let parent = server_dir.parent().unwrap_or(&server_dir).to_path_buf();
         let places = [server_dir.join(executable), server_dir.join(HELD).join(executable)];
         let found = places.iter().filter_map(|path| fs::metadata(path).ok());

@@ -342,7 +342,7 @@ fn supervise(line: &[u8], input: &str, patience: Duration) -> io::Result<ExitCod
 }
 
 /// Waits a bounded time for a program to exit. Only its parent gets the exit status.
-#[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
+#[expect(clippy::disallowed_methods, reason = "nothing else runs in this process")]
 fn wait_for_exit(child: &mut std::process::Child) -> io::Result<Option<ExitStatus>> {
     let until = Instant::now() + WATCH_MAX;
     loop {
@@ -364,7 +364,7 @@ fn format_status(status: ExitStatus) -> String {
 }
 
 /// Sends SIGTERM once to all remaining descendants, and waits up to `patience` for them to exit.
-#[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
+#[expect(clippy::disallowed_methods, reason = "nothing else runs in this process")]
 fn terminate_gracefully(patience: Duration) {
     let until = Instant::now() + patience;
     signal_descendants(process::StopSignal::Terminate);
@@ -425,7 +425,7 @@ fn exec_program() -> io::Result<ExitCode> {
 /// Execs a program; returns only the error. Retries while the file is open for writing (`ETXTBSY`). A site's script may
 /// just be getting saved, and a child that its writer forked meanwhile holds the file open until it execs: both are
 /// transient.
-#[expect(clippy::disallowed_methods, reason = "nothing else goes on in this process")]
+#[expect(clippy::disallowed_methods, reason = "nothing else runs in this process")]
 fn exec_with_retry(command: &mut Command) -> io::Error {
     let until = Instant::now() + BUSY_MAX;
     loop {

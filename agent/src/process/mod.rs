@@ -63,7 +63,7 @@ pub struct Owner {
 impl Owner {
     /// The owner of a file; does not follow a symlink.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
-        let found = fs::symlink_metadata(path).map_err(Error::io("look at", path))?;
+        let found = fs::symlink_metadata(path).map_err(Error::io("inspect", path))?;
         let groups =
             Account::from_uid(found.uid()).map_or_else(|| Ok(Vec::new()), |it| it.groups())?;
         Ok(Self::with_groups(found.uid(), found.gid(), groups))
@@ -96,7 +96,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("process {pid} is not the one that was looked at: {what}")]
+    #[error("process {pid} is not the one that was inspected: {what}")]
     NotTheSame {
         pid: u32,
         /// What differs.
@@ -562,7 +562,7 @@ mod tests {
         let mut child = spawn_waiting(Command::new("python3").args(["-c", script]));
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
         while read_stat(child.id()).unwrap().unwrap().state != 'Z' {
-            assert!(std::time::Instant::now() < deadline, "its main thread goes on");
+            assert!(std::time::Instant::now() < deadline, "its main thread continues");
             std::thread::yield_now();
         }
         let seen = identify(child.id()).unwrap().expect("its other thread has the executable");

@@ -301,7 +301,7 @@ fn take_backup(
     });
     let taken = taken.map_err(|e| backup_error(ctx, &e))?;
     if let Err(error) = store_manifest_copy(ctx, &taken) {
-        tracing::warn!(%error, "the way back will need the volume of the backups");
+        tracing::warn!(%error, "the rollback will need the volume of the backups");
     }
     Ok(taken)
 }
@@ -436,7 +436,7 @@ pub(super) fn ensure_backup_exists(host: &HostSteps, ctx: &Context) -> Result<()
     let text = format!(
         "the backup `{name}` of this host is not in `{}` any more: mount its volume, or put it back there, and \
              retry. If it is lost for good, retry without it: then the metadata are backed up as they are now, and \
-             the upgrade goes on",
+             the upgrade continues",
         folder.display()
     );
     Err(StepError::new(Code::BackupIncomplete, text))

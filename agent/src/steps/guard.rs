@@ -159,7 +159,7 @@ pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Resul
         format!(
             "`{alias}` was still down since the attempt before, and other nodes of this host run. So the old \
                  version is started first: retry when all of them run. If one cannot start any more, end all \
-                 nodes of this host and retry: then the upgrade goes on{said}"
+                 nodes of this host and retry: then the upgrade continues{said}"
         )
     } else {
         format!(
@@ -212,7 +212,7 @@ async fn renew_if_stale(
         return Ok(permit);
     }
     let text = format!(
-        "looking at the cluster took {}, more than {}: see why its controllers answer so slowly",
+        "probing the cluster took {}, more than {}: see why its controllers answer so slowly",
         format_duration(age),
         format_duration(max)
     );

@@ -33,8 +33,8 @@ use crate::{
 const NOTE_NAME: &str = "README";
 
 const NOTE: &str = "\
-The executable of this installation is kept in this folder while Grayfin replaces the software, so
-that nothing can start an old or half-copied version. Grayfin puts it back by itself.
+The executable of this installation is kept in this directory while Grayfin replaces the software, so
+that nothing can start an old or half-copied version. Grayfin puts it back automatically.
 
 Do not move it back while a rollout holds this host: `grayfin lock show` and `grayfin explain` say
 where it stands and what to do.

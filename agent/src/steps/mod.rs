@@ -376,7 +376,7 @@ impl Executor for HostSteps {
 
     async fn undo(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         if ctx.has_first_start() && !matches!(step.spec().rollback, Rollback::IfUnchanged(_)) {
-            let text = "the new version may have been started: Grayfin cannot go back";
+            let text = "the new version may have been started: Grayfin cannot roll back";
             return Err(StepError::new(Code::UndoImpossible, text));
         }
         dispatch!(step, undo(&self.for_call(ctx), ctx))

@@ -147,7 +147,7 @@ pub(super) async fn ensure_same_nodes(host: &HostSteps, ctx: &Context) -> Result
     } else {
         let mark = ack_file_name(token);
         format!(
-            ". If a folder is meant to be another one, put an empty file `{mark}` into it, and retry"
+            ". If a directory is meant to be another one, put an empty file `{mark}` into it, and retry"
         )
     };
     let mut meant =

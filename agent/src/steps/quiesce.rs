@@ -455,7 +455,7 @@ async fn are_units_masked(ctx: &Context) -> Result<bool, StepError> {
     let Some(units) = ctx.captured(&UNITS)? else { return Ok(false) };
     for before in units {
         let now = ctx.with_deadline(installation_systemctl(ctx).show(&before.name)).await?;
-        let now = now.map_err(|e| process_error(&e, "look at a systemd unit"))?;
+        let now = now.map_err(|e| process_error(&e, "inspect a systemd unit"))?;
         if !before.is_inhibited(&now) {
             return Ok(false);
         }

@@ -280,7 +280,7 @@ async fn check_disk_space(
         ensure_space(&this, ctx, &needs)?;
         Ok(backup.map_or_else(
             || "the backup is there".to_owned(),
-            |backup| format!("room for a backup of {}", format_bytes(backup)),
+            |backup| format!("disk space for a backup of {}", format_bytes(backup)),
         ))
     })
     .await
@@ -356,7 +356,7 @@ fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepErro
     };
     let text = format!(
         "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
-         on it; `--override {CHECKS}=REASON` at the start of a rollout goes on all the same"
+         on it; `--override {CHECKS}=REASON` at the start of a rollout continues all the same"
     );
     Err(StepError::new(Code::MayNotRestart, text))
 }
@@ -369,7 +369,7 @@ fn backup_bytes(parts: &[BackupSource]) -> Result<u64, StepError> {
     let Some((path, why)) = unknown else {
         return Ok(required_space(&parts, BackupClass::Optional));
     };
-    let text = format!("how much room a backup of `{path}` needs is unknown: {why}");
+    let text = format!("how much disk space a backup of `{path}` needs is unknown: {why}");
     Err(StepError::new(Code::BackupIncomplete, text))
 }
 
@@ -438,7 +438,7 @@ pub(super) fn ensure_volume_responsive(ctx: &Context) -> Result<(), StepError> {
 pub(super) fn unresponsive_volume_error(ctx: &Context) -> StepError {
     let text = format!(
         "the volume of `{}`, where backups go, does not answer: see whether its server runs and it is mounted. If it \
-         never comes back, set `backup_dir` in `agent.toml` to a folder elsewhere and start the host agent again",
+         never comes back, set `backup_dir` in `agent.toml` to a directory elsewhere and start the host agent again",
         ctx.installation().backup_dir.display()
     );
     StepError::new(Code::BackupIncomplete, text)

@@ -222,7 +222,7 @@ async fn keep(site: Arc<Site>, blows: Blows) {
         let status = process.wait().await.unwrap();
         let log = log_of(&site);
         let log: Vec<_> = log.lines().filter(|line| !line.contains("TRACE")).collect();
-        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "ended by itself: {log:#?}");
+        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "exited on its own: {log:#?}");
         process = start(&site, deaths.next(), &[]);
     }
 }

@@ -101,9 +101,7 @@ async fn what_passes_after_a_while_keeps_no_node_down() {
         });
     let troubles: Vec<String> = troubles.collect();
     assert_eq!(troubles.len(), 4, "{troubles:?}");
-    assert!(
-        troubles.iter().all(|it| it.contains("on port 8920") && it.contains("tried again for"))
-    );
+    assert!(troubles.iter().all(|it| it.contains("on port 8920") && it.contains("retried for")));
 }
 
 /// No process was seen, and still something ran.

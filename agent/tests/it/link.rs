@@ -65,7 +65,7 @@ async fn a_host_is_staged_upgraded_and_closed_and_all_of_it_is_reported() {
     });
     assert_eq!(site.host().violations(), None);
     let work = site.path().join("state").join("work").join("hold-5");
-    double::eventually("the work folder is gone", || !work.exists()).await;
+    double::eventually("the work directory is gone", || !work.exists()).await;
     agent.kill().await;
 }
 
@@ -601,7 +601,7 @@ async fn a_canary_order_from_before_a_restart_removes_nothing() {
     assert_eq!(site.noted("removals"), ["journals but r1", "rows"]);
     agent.kill().await;
     let agent = RunningAgent::start(&site.path().join("agent.toml"));
-    double::eventually("it goes on", || site.noted("birds") == ["start 1"; 2]).await;
+    double::eventually("it continues", || site.noted("birds") == ["start 1"; 2]).await;
     assert_eq!(site.noted("removals"), ["journals but r1", "rows"]);
     agent.kill().await;
 }

@@ -155,7 +155,7 @@ async fn a_volume_that_is_not_mounted_is_no_reason_to_go_on() {
         let ctx =
             host.context(Step::Guard).for_step(Step::Guard, false, limit, Canceller::default());
         let Precheck::Refused(error) = host.steps.precheck(Step::Guard, &ctx).await else {
-            panic!("it goes on without the data");
+            panic!("it continues without the data");
         };
         (error.code != Code::StepTimeout).then_some(error)
     });

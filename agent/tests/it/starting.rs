@@ -100,7 +100,7 @@ async fn a_slow_start_tells_what_the_node_is_doing() {
     let said: Vec<String> = said.collect();
     let still = said.iter().find(|state| state.starts_with("is still starting, 10 s of 12 s: "));
     let still = still.unwrap_or_else(|| panic!("{said:?}"));
-    assert!(still.contains("its start command goes on"), "{still}");
+    assert!(still.contains("its start command continues"), "{still}");
     assert!(still.ends_with("ctl43.log` says: replays 7 of 9"), "{still}");
 
     host.policy.start_timeout_ms = NODE_MS;

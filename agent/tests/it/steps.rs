@@ -417,7 +417,7 @@ async fn a_slow_start_is_not_begun_a_second_time() {
         let error = host.run(Step::Start).await.unwrap_err();
         assert_eq!(error.code, Code::StartFailed);
         assert!(error.message.contains("start_timeout_ms"), "{error}");
-        assert!(error.message.contains("its start command goes on, process "), "{error}");
+        assert!(error.message.contains("its start command continues, process "), "{error}");
     }
     // Another life of the host agent knows of it too.
     host.steps = steps(&host.fake);
@@ -575,7 +575,7 @@ async fn a_lie_another_home_and_a_lost_table_are_noticed_at_join() {
     assert!(error.message.contains("dear") && !error.message.contains("accepted/"), "{error}");
     // What can never be made again keeps no host locked for ever.
     host.double.set_repeats(false);
-    within_some_limit("it to go on", async |limit| join(limit).await.ok()).await;
+    within_some_limit("it to continue", async |limit| join(limit).await.ok()).await;
 }
 
 #[tokio::test]

@@ -76,7 +76,7 @@ fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<
     let remedy = if proven {
         "`--accept-proof` relies on the cluster that has proven it. Do not use --allow-kill"
     } else {
-        "try it on a test cluster, ask the vendor's support, and do not use --allow-kill; then `--accept-compat-risk REASON` goes on. Your first cluster can prove it for the others: run both versions side by side for an hour, with `--pause-after first`"
+        "try it on a test cluster, ask the vendor's support, and do not use --allow-kill; then `--accept-compat-risk REASON` continues. Your first cluster can prove it for the others: run both versions side by side for an hour, with `--pause-after first`"
     };
     let all = [
         risk(
@@ -88,7 +88,7 @@ fn compatibility_risks(input: &GateInput<'_>, versions: &HostsByVersion) -> Vec<
         ),
         risk(
             "way-back-after-good-stop",
-            "the way back to the old version needs a stop in good order",
+            "the rollback to the old version needs a stop in good order",
             "the old version cannot read a host's files again if its nodes were ended by SIGKILL",
             way_back,
             "do not use --allow-kill",
@@ -171,12 +171,12 @@ fn effect_and_remedy(of: Code) -> (&'static str, &'static str) {
     } else if of == Code::BackupsExposed {
         (
             "whoever can replace a backup chooses what somebody restores from it by hand",
-            "`sudo grayfin-agent backup move` on that host lets backups go to a folder that only root can change",
+            "`sudo grayfin-agent backup move` on that host lets backups go to a directory that only root can change",
         )
     } else if of == Code::CertificateEnds {
         (
             "from then on its host agent is refused, and no host of the cluster can be upgraded",
-            "`grayfin pki issue` makes a new one; with `issuer_dir` in `coordinator.toml` it is renewed by itself",
+            "`grayfin pki issue` makes a new one; with `issuer_dir` in `coordinator.toml` it is renewed automatically",
         )
     } else {
         (
@@ -258,7 +258,7 @@ fn plugin_risks(input: &GateInput<'_>) -> Vec<Risk> {
             Severity::Unknown,
             "plugins must be replaced too",
             open,
-            format!("put the vendor's package of {} into each host's package folder and assess again: it says whether it brings the plugins for {release}", input.target),
+            format!("put the vendor's package of {} into each host's package directory and assess again: it says whether it brings the plugins for {release}", input.target),
         ),
         risk(
             "plugins-unknown",

@@ -49,7 +49,7 @@ impl Applier<'_> {
                 return answer;
             }
             let next = if self.state.broken.iter().any(|broken| &broken.rollout == id) {
-                "Grayfin closes its broken lock by itself when the host and its agent are back"
+                "Grayfin closes its broken lock automatically when the host and its agent are back"
             } else if let Some(acknowledge) = &acknowledge {
                 acknowledge
             } else if is_turn {
@@ -348,12 +348,12 @@ impl Applier<'_> {
     fn rollback_host(&mut self, id: &RolloutId) -> Response {
         if self.state_of(id) != Some(RolloutState::Halted) {
             return wrong_state(
-                "no host failed: only one that did can go back to the old version".to_owned(),
+                "no host failed: only one that did can roll back to the old version".to_owned(),
             );
         }
         let held = self.state.lock_of(id).filter(|h| h.stage == LockStage::Held);
         let Some((host, token)) = held.map(|h| (h.host.clone(), h.token)) else {
-            return wrong_state("no host is locked, so none can go back".to_owned());
+            return wrong_state("no host is locked, so none can roll back".to_owned());
         };
         let Some(entry) = self.state.rollouts.get_mut(id) else {
             return no_such_rollout(id);
@@ -373,7 +373,7 @@ impl Applier<'_> {
                 return Response::refused(
                     Code::UndoImpossible,
                     format!(
-                        "`{host}` cannot go back: the new version may have started there, and it rewrites the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout abort {id}`, which brings the host up and ends the rollout; {remains}"
+                        "`{host}` cannot roll back: the new version may have started there, and it rewrites the metadata. Fix the cause, then `grayfin rollout retry {id}`; or `grayfin rollout abort {id}`, which brings the host up and ends the rollout; {remains}"
                     ),
                 );
             }

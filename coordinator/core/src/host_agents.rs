@@ -254,7 +254,7 @@ fn unaccounted_token(known: &Enrolment, witness: Option<&Witness>) -> Option<Str
     let witness = witness.filter(|w| w.token > known.allotted.max(known.own))?;
     (!mutant_active("witnesses-heard")).then(|| {
         format!(
-            "`{}` promised token {} away so that it could be held, of which neither its ledger nor these coordinators know: its ledger, or their state, was restored from an older copy",
+            "`{}` promised fencing token {} away so that it could be held, of which neither its ledger nor these coordinators know: its ledger, or their state, was restored from an older copy",
             witness.by, witness.token
         )
     })
@@ -285,7 +285,7 @@ fn detect_stale_ledger(known: &Enrolment, hello: &Enrol) -> Option<String> {
                 "does not prove what it holds"
             };
             return Some(format!(
-                "its ledger {said} at position {}: it was restored from an older copy, and went on from there",
+                "its ledger {said} at position {}: it was restored from an older copy, and continued from there",
                 mark.position
             ));
         }
@@ -312,7 +312,7 @@ impl Applier<'_> {
             return Response::ignored("the order is answered already");
         };
         if order.token != answer.token {
-            return Response::ignored("the answer names another token");
+            return Response::ignored("the answer names another fencing token");
         }
         enrolment.record_ledger_position(answer.ledger_position, &answer.chain);
         enrolment.drop_orders(&answer.cluster, |o| o.number == answer.number);

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The message for both an unknown token and a wrong secret, so that the caller cannot tell which it was.
-const UNKNOWN: &str = "the coordinators do not know this token: it is wrong, or was revoked; `grayfin token create` makes a new one";
+const UNKNOWN: &str = "the coordinators do not know this join token: it is wrong, or was revoked; `grayfin token create` makes a new one";
 
 fn join_refusal(why: impl Into<String>) -> Response {
     Response::refused(Code::JoinRefused, why)
@@ -25,7 +25,7 @@ fn join_refusal(why: impl Into<String>) -> Response {
 fn lock_refusal(held: &HostLock) -> Response {
     let HostLock { host, rollout, token, .. } = held;
     let why = format!(
-        "rollout `{rollout}` upgrades `{host}` now, under token {token}: wait for its end (`grayfin rollout watch {rollout}`)"
+        "rollout `{rollout}` upgrades `{host}` now, under fencing token {token}: wait for its end (`grayfin rollout watch {rollout}`)"
     );
     Response::refused(Code::LockOpen, why)
 }
@@ -53,7 +53,8 @@ impl Applier<'_> {
             Admission::Withdraw { id, .. } => match self.state.joining.tokens.remove(id) {
                 Some(_) => Response::Done,
                 None => {
-                    let why = format!("there is no token `{id}`: `grayfin token list` shows all");
+                    let why =
+                        format!("there is no join token `{id}`: `grayfin token list` shows all");
                     Response::refused(Code::NoSuchObject, why)
                 }
             },
@@ -82,19 +83,21 @@ impl Applier<'_> {
                 return Response::Done;
             }
             return join_refusal(format!(
-                "the token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
+                "the join token was used by `{}`, and is good for one only: `grayfin token create` makes a new one",
                 used.by
             ));
         }
         if self.at_ms >= token.until_ms {
-            return join_refusal("the token has expired: `grayfin token create` makes a new one");
+            return join_refusal(
+                "the join token has expired: `grayfin token create` makes a new one",
+            );
         }
         let admits = token.admits.clone();
         let joined = match (&join.party, admits) {
             (Joiner::Host { name, machine, addresses, replace }, TokenScope::Host(only)) => {
                 if let Some(only) = only.filter(|only| only != name) {
                     return join_refusal(format!(
-                        "the token is for host `{only}`, not for `{name}`"
+                        "the join token is for host `{only}`, not for `{name}`"
                     ));
                 }
                 let next = match self.next_generation(name, machine, *replace) {
@@ -117,12 +120,12 @@ impl Applier<'_> {
             }
             (Joiner::Host { .. }, TokenScope::Coordinator) => {
                 return join_refusal(
-                    "the token is for a coordinator: `grayfin setup --join HOST:PORT` takes it",
+                    "the join token is for a coordinator: `grayfin setup --join HOST:PORT` takes it",
                 );
             }
             (Joiner::Coordinator(_), TokenScope::Host(_)) => {
                 return join_refusal(
-                    "the token is for a host: `grayfin token create --coordinator` makes one for a coordinator",
+                    "the join token is for a host: `grayfin token create --coordinator` makes one for a coordinator",
                 );
             }
         };
@@ -190,7 +193,7 @@ impl Applier<'_> {
         }
         if let Some(broken) = self.state.broken.iter().find(|broken| &broken.host == host) {
             let why = format!(
-                "a lock of `{host}` was broken and is not closed yet: start the host and its agent, and it closes by itself; if the host had failed, `grayfin explain {}` says what brings it up",
+                "a lock of `{host}` was broken and is not closed yet: start the host and its agent, and it closes automatically; if the host had failed, `grayfin explain {}` says what brings it up",
                 broken.rollout
             );
             return Response::refused(Code::LockOpen, why);

@@ -97,7 +97,7 @@ pub fn outdated_reason(state: &State, lock: &HostLock) -> Option<String> {
     };
     let (of, later) = state.witnessed.iter().find(|(of, word)| unknown(of, word.token))?;
     Some(format!(
-        "`{}` promised token {} so that `{of}` could be locked, which these coordinators did not allot: their state was restored or copied, and this lock may have been closed since",
+        "`{}` promised fencing token {} so that `{of}` could be locked, which these coordinators did not allot: their state was restored or copied, and this lock may have been closed since",
         later.by, later.token
     ))
 }
@@ -171,7 +171,7 @@ impl Applier<'_> {
             .lock_of(rollout)
             .is_some_and(|h| h.token == token && h.stage == LockStage::Asking);
         if !fits {
-            return Response::ignored("there is no such token to abandon");
+            return Response::ignored("there is no such fencing token to abandon");
         }
         self.drop_pending(rollout);
         Response::Done
@@ -208,7 +208,7 @@ impl Applier<'_> {
             enrolment.floor = enrolment.floor.max(answer.token);
         }
         let Some(held) = self.state.locks.values_mut().find(|h| h.token == answer.token) else {
-            return Response::ignored("no lock has this token");
+            return Response::ignored("no lock has this fencing token");
         };
         let rollout = held.rollout.clone();
         let asked =
@@ -250,7 +250,7 @@ impl Applier<'_> {
         }
         // A problem may have been observed in another cluster since this was decided.
         if windows::hold_reason(self.state, entry).is_some() {
-            return Response::ignored("its campaign is held");
+            return Response::ignored("its fleet rollout is held");
         }
         let Some(held) = self.state.locks.get(&cluster) else {
             return Response::ignored("there is no lock to grant");
@@ -387,7 +387,7 @@ impl Applier<'_> {
 
     pub(crate) fn close_broken(&mut self, token: Token) -> Response {
         let Some(broken) = self.state.broken.iter_mut().find(|b| b.token == token) else {
-            return Response::ignored("no broken lock has this token");
+            return Response::ignored("no broken lock has this fencing token");
         };
         if !broken.settled || is_read_only(&self.state.hosts, &broken.host) {
             return Response::ignored("the broken lock's host is not settled");

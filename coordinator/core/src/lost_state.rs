@@ -60,7 +60,7 @@ pub fn check_readmission(
                 against.push(disconnected_reason(
                     state,
                     &other.host,
-                    "so the tokens that it refuses are unknown",
+                    "so the fencing tokens that it refuses are unknown",
                 ));
             }
         }
@@ -111,10 +111,7 @@ fn unproven_nodes(
         return vec![Reason::new(
             Code::FactStale,
             host.to_string(),
-            format!(
-                "its host agent has not looked at `{cluster}` for {}",
-                format_duration(limit_ms)
-            ),
+            format!("its host agent has not probed `{cluster}` for {}", format_duration(limit_ms)),
             reprobe_remedy(Some(host)),
         )];
     };
@@ -294,7 +291,10 @@ impl Applier<'_> {
         if !check_rule("break-names-token", held.token == token) {
             return Response::refused(
                 Code::TokenStale,
-                format!("the lock has token {}, not {token}: see `grayfin lock show`", held.token),
+                format!(
+                    "the lock has fencing token {}, not {token}: see `grayfin lock show`",
+                    held.token
+                ),
             );
         }
         let (host, stage) = (held.host.clone(), held.stage);
@@ -311,7 +311,10 @@ impl Applier<'_> {
         let halted = Reason::new(
             Code::LockBroken,
             host.to_string(),
-            format!("`{}` broke the lock with token {token}: {}", control.by, control.reason),
+            format!(
+                "`{}` broke the lock with fencing token {token}: {}",
+                control.by, control.reason
+            ),
             format!(
                 "the next lock still needs `{host}`'s promise: bring the host and its agent up, then `grayfin rollout abort {id}`; or, if it is switched off for good, `grayfin host declare-dead {host} --token {token}`"
             ),
@@ -407,7 +410,7 @@ impl Applier<'_> {
             return Response::refused(
                 Code::TokenStale,
                 format!(
-                    "the token of its cluster is {}, not {token}: see `grayfin lock show`",
+                    "the fencing token of its cluster is {}, not {token}: see `grayfin lock show`",
                     words.join(" or ")
                 ),
             );

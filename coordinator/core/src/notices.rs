@@ -123,7 +123,7 @@ fn fleet_notice(campaign: &Campaign) -> Option<Notice> {
             )
         });
         let remedy = "`grayfin fleet status` says why, and which command helps";
-        (Code::CampaignHeld, format!("does not go on and needs you{seen}"), remedy)
+        (Code::CampaignHeld, format!("does not continue and needs you{seen}"), remedy)
     } else {
         let wave = &campaign.planned_wave(campaign.wave_awaiting_approval()?)?.name;
         let why = format!("waits for your approval of wave `{wave}`");
@@ -134,7 +134,7 @@ fn fleet_notice(campaign: &Campaign) -> Option<Notice> {
         form: NOTICE_FORM,
         id: format!("{}-{last_ms}-{code}", campaign.id),
         event: NoticeKind::Waiting,
-        text: format!("The campaign to {} {why}", campaign.target),
+        text: format!("The fleet rollout to {} {why}", campaign.target),
         remedy: remedy.to_owned(),
         cluster: None,
         rollout: None,
@@ -237,7 +237,7 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     });
     match event {
         NoticeKind::Halted => format!("{what} has halted and needs you{because}"),
-        NoticeKind::Waiting => format!("{what} does not go on{because}"),
+        NoticeKind::Waiting => format!("{what} does not continue{because}"),
         NoticeKind::Ended | NoticeKind::Test => match rollout.state {
             RolloutState::Succeeded if rollout.plan.turn.is_some() => {
                 format!("{what} is over: every node is up")

@@ -19,13 +19,13 @@ use crate::{
 pub fn next_action(rollout: &RolloutId, sequence: Option<&SequenceState>) -> String {
     match sequence {
         Some(SequenceState::Failed { code: Code::UndoImpossible, .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot go back: the metadata of the host differs from its backup"
+            "fix the cause, then `grayfin rollout retry {rollout}`; Grayfin cannot roll back: the metadata of the host differs from its backup"
         ),
         Some(SequenceState::Failed { first_start: true, .. }) => format!(
             "fix the cause, then `grayfin rollout retry {rollout}`; if that does not help, see `grayfin explain {rollout}`"
         ),
         Some(SequenceState::Failed { .. }) => format!(
-            "fix the cause, then `grayfin rollout retry {rollout}`; or go back to the old version with `grayfin rollout rollback-host {rollout}`"
+            "fix the cause, then `grayfin rollout retry {rollout}`; or roll back to the old version with `grayfin rollout rollback-host {rollout}`"
         ),
         Some(SequenceState::Refused { .. } | SequenceState::Undone { .. }) => format!(
             "fix the cause, then `grayfin rollout retry {rollout}`; or leave the host on the old version with `grayfin rollout skip {rollout}`; or end the rollout with `grayfin rollout abort {rollout}`"
@@ -224,7 +224,7 @@ pub(crate) fn end_turn_command(host: &HostId) -> String {
 /// Describes how to recover a host whose agent has an unknown lock open (S8).
 pub fn unknown_lock_remedy(cluster: &ClusterId, host: &HostId) -> String {
     format!(
-        "wait: the agent of `{host}` finishes or undoes its work by itself, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
+        "wait: the agent of `{host}` finishes or undoes its work automatically, or its log says that the sequence needs a person: then put the host in order by hand. When every node there is up, and no command of `grayfin turn` works on it, `grayfin host readmit {cluster}/{host}`"
     )
 }
 
@@ -255,7 +255,7 @@ pub(crate) fn read_only_reason(
             Code::StaleLedger,
             host.as_str(),
             format!(
-                "it joined again while it was locked with token {}: its new agent does not know what was begun there",
+                "it joined again while it was locked with fencing token {}: its new agent does not know what was begun there",
                 lock.token
             ),
             format!(
@@ -350,5 +350,5 @@ pub(crate) fn reprobe_remedy(host: Option<&HostId>) -> String {
         || "`grayfin hosts`".to_owned(),
         |host| format!("`journalctl -u grayfin-agent` on {host}"),
     );
-    format!("Grayfin looks again by itself; if this stays, see {place}")
+    format!("Grayfin probes again automatically; if this stays, see {place}")
 }

@@ -55,7 +55,7 @@ pub fn permit(state: &State, view: &View, ask: &Request, now_ms: u64) -> Permit 
     });
     let rollout = held.and_then(|held| state.rollouts.get(&held.rollout));
     let (Some(held), Some(rollout)) = (held, rollout) else {
-        let why = denial_reason(ask, "no lock with this token is in force on this host");
+        let why = denial_reason(ask, "no lock with this fencing token is in force on this host");
         return Permit { allowed: false, reasons: vec![why], wait: false, record: None };
     };
     let stale_ledger = state.hosts.get(&ask.host).and_then(|e| e.stale_ledger.as_ref());

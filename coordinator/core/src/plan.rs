@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The step after which there is no automatic rollback (S12).
-pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it every step is undone by itself, after it a host only goes forward";
+pub const POINT_OF_NO_RETURN: &str = "start: the new version rewrites the metadata. Before it every step is undone automatically, after it a host only goes forward";
 
 /// Builds a plan, or reports what blocks it. `policy` is the cluster's configured policy; the request overrides it.
 pub fn build(
@@ -426,7 +426,7 @@ fn remaining_capacity(input: &GateInput<'_>, host: &HostId) -> RemainingCapacity
 // The impact that users notice while a host is down, even though every check passes. A plan states it, so that nobody
 // finds out from a client that has stopped.
 
-const CLIENTS: &str = "programs that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
+const CLIENTS: &str = "clients that know only one node fail while its host is down: let them connect with `highAvailability` on, and with data nodes of several hosts in `highAvailabilitySites`";
 
 /// The vendor's page on zones lists these operations: they need all replicas, or all data nodes.
 const ZONES: &str = "while a host is down, a cluster with zones refuses dropDatabase, dropTable, renameTable, truncate, dropPartition without forceDelete, dropColumn and replaceColumn";

@@ -275,7 +275,7 @@ impl RolloutDecider<'_> {
                 "it is prepared; its nodes are watched for {} before other hosts are prepared",
                 format_time_progress(self.now_ms.saturating_sub(since_ms), needed_ms)
             ),
-            "it goes on by itself; `stage_watch_ms` in the coordinator's policy says how long",
+            "it continues automatically; `stage_watch_ms` in the coordinator's policy says how long",
         ))
     }
 
@@ -329,7 +329,7 @@ impl RolloutDecider<'_> {
             Code::StagingDisturbed,
             host.to_string(),
             format!(
-                "{} since `{host}` was prepared, and nothing was to be stopped: preparing it may have caused that, for example through a service that watches the installation's folder. No other host was prepared since",
+                "{} since `{host}` was prepared, and nothing was to be stopped: preparing it may have caused that, for example through a service that watches the installation's directory. No other host was prepared since",
                 changed.join(", ")
             ),
             format!(

@@ -79,13 +79,13 @@ pub(crate) fn outstanding_settings(
                     "the DolphinDB controllers have temporary settings, which Grayfin restores: {}",
                     describe_changes(&asked.changes)
                 ),
-                "they are restored when the host that is upgraded is up again; if that takes long, as soon as the other hosts have room for its replicas",
+                "they are restored when the host that is upgraded is up again; if that takes long, as soon as the other hosts have disk space for its replicas",
             )
         } else {
             (
                 "the DolphinDB controllers do not have the temporary settings of this lock"
                     .to_owned(),
-                "it goes on by itself; if this stays, pause and resume the rollout",
+                "it continues automatically; if this stays, pause and resume the rollout",
             )
         };
         reasons.push(Reason::new(Code::DebtOpen, cluster.to_string(), evidence, remedy));

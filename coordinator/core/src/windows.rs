@@ -31,7 +31,7 @@ pub(crate) fn fleet_hold_reason(campaign: &Campaign) -> Option<Reason> {
         );
         return Some(Reason::new(Code::CampaignHeld, &against.reason.subject, evidence, remedy));
     }
-    let text = "the campaign is paused";
+    let text = "the fleet rollout is paused";
     campaign.paused.then(|| Reason::new(Code::CampaignHeld, "", text, "`grayfin fleet resume`"))
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn wave_failure_reason(campaign: &Campaign) -> Option<Reason> {
     Some(Reason::new(
         Code::CampaignHeld,
         wave_name(campaign, wave),
-        format!("{} cannot go on, and the wave tolerates {tolerated}", names.join(", ")),
+        format!("{} cannot continue, and the wave tolerates {tolerated}", names.join(", ")),
         format!(
             "fix it and `grayfin fleet retry {first}`, or leave it out: {abort}`grayfin fleet skip {first}`"
         ),
@@ -130,7 +130,7 @@ pub(crate) fn closed_reason(
             Code::WindowClosed,
             cluster.as_str(),
             evidence,
-            "it goes on when one opens; `grayfin window next` shows them, and `--override window=REASON` at the start sets them aside",
+            "it continues when one opens; `grayfin window next` shows them, and `--override window=REASON` at the start sets them aside",
         )
     };
     let Some(openings) = view.fleet.openings.get(cluster) else {

@@ -13,13 +13,13 @@ use crate::cli::output::{Error, Exit, Output};
 pub(crate) enum PkiCommand {
     /// Make a CA: `ca.pem` and `ca.key`
     Init {
-        /// The new folder
+        /// The new directory
         #[arg(long)]
         dir: PathBuf,
     },
     /// Issue a certificate: `OUT.pem` and `OUT.key`
     Issue {
-        /// The folder of the CA
+        /// The directory of the CA
         #[arg(long)]
         dir: PathBuf,
         /// The new files, without `.pem` and `.key`
@@ -56,7 +56,7 @@ pub(crate) enum CertSubject {
         /// Its name
         name: String,
     },
-    /// A person or program that may only look
+    /// A person or program that may only read
     Viewer {
         /// Its name
         name: String,

@@ -44,8 +44,8 @@ pub(crate) struct ConnectionArgs {
     /// Addresses of the coordinators, `host:port`, separated by commas
     #[arg(long, global = true, env = "GRAYFIN_COORDINATORS", value_delimiter = ',')]
     pub(crate) coordinators: Vec<String>,
-    /// The folder with your access, if it is not `~/.config/grayfin`
-    #[arg(long, global = true, env = "GRAYFIN_ACCESS", value_name = "FOLDER")]
+    /// The directory with your credentials, if it is not `~/.config/grayfin`
+    #[arg(long, global = true, env = "GRAYFIN_ACCESS", value_name = "DIR")]
     pub(crate) access: Option<PathBuf>,
     /// The CA's certificate
     #[arg(long, global = true, env = "GRAYFIN_CA", value_name = "FILE")]

@@ -52,7 +52,7 @@ pub(crate) enum CoordinatorCommand {
     },
     /// Copy the restored state to the coordinators that lack it. Each saves its own state first
     Repair,
-    /// Go on with one coordinator when the majority does not come back. Run it on its machine, while
+    /// Continue with one coordinator when the majority does not come back. Run it on its machine, while
     /// the coordinator is stopped. You sign this, and host agents check your signature
     ForceRecover(RecoveryArgs),
     /// Let another coordinator lead, for example before you restart the leader's machine
@@ -74,7 +74,7 @@ pub(crate) struct GroupChangeArgs {
     /// The reason, which is recorded
     #[arg(long, default_value = "")]
     pub(crate) reason: String,
-    /// An ID of your choice, for scripts: a repeat with the same ID goes on where the first one ended
+    /// An ID of your choice, for scripts: a repeat with the same ID continues where the first one ended
     #[arg(long, value_name = "ID")]
     pub(crate) request_id: Option<String>,
 }
@@ -151,7 +151,7 @@ async fn repair(client: &Client, output: Output) -> Result<Exit, Error> {
     let repaired = |id| now.coordinators.iter().filter(is_sound).any(|one| one.id == id);
     for one in diverged.iter().filter(|one| repaired(one.id)) {
         output.print_note(&format!(
-            "Coordinator {} has the whole state now. What it had before is in its state folder, as `before-repair-*.db`.",
+            "Coordinator {} has the whole state now. What it had before is in its state directory, as `before-repair-*.db`.",
             one.id
         ));
     }

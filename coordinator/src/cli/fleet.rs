@@ -75,8 +75,10 @@ pub(crate) enum FleetCommand {
     },
     /// Show these settings, and when each cluster may be upgraded
     Show,
-    /// Show what a campaign would do, wave by wave; changes nothing
-    #[command(after_help = "Exit codes: 0 a campaign can start; 1 something must be fixed first.")]
+    /// Show what a fleet rollout would do, wave by wave; changes nothing
+    #[command(
+        after_help = "Exit codes: 0 a fleet rollout can start; 1 something must be fixed first."
+    )]
     Plan(FleetPlanArgs),
     /// Show the plan, ask you, then start
     Start {
@@ -93,7 +95,7 @@ pub(crate) enum FleetCommand {
     Report(CampaignArg),
     /// Finish the hosts that are being upgraded, then pause in every cluster
     Pause(FleetActionArgs),
-    /// Go on after a pause, or after a halt when the cause is fixed
+    /// Continue after a pause, or after a halt when the cause is fixed
     Resume(FleetActionArgs),
     /// Approve the wave that waits for your approval
     Approve(FleetActionArgs),
@@ -111,20 +113,20 @@ pub(crate) enum FleetCommand {
         #[command(flatten)]
         act: FleetActionArgs,
     },
-    /// End the campaign; a host that is being upgraded is finished first
+    /// End the fleet rollout; a host that is being upgraded is finished first
     Stop(FleetActionArgs),
 }
 
-/// Which campaign is looked at.
+/// Which fleet rollout is shown.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CampaignArg {
-    /// The campaign; the newest if none is named
+    /// The fleet rollout; the newest if none is named
     id: Option<CampaignId>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct FleetActionArgs {
-    /// The reason, for the campaign's report
+    /// The reason, for the fleet rollout's report
     #[arg(long, default_value = "")]
     reason: String,
 }
@@ -171,7 +173,7 @@ async fn fetch_plan(
     // Fail fast on unreachable coordinators, instead of waiting for as long as a plan may take.
     windows::fetch_overview(client).await?;
     output.print_note(
-        "Looking at every cluster and reading packages through. With many clusters this takes minutes.",
+        "Probing every cluster and reading packages through. With many clusters this takes minutes.",
     );
     client
         .fetch_document("FleetPlan", PLAN_MAX, async |channel| {
@@ -197,7 +199,7 @@ async fn start(
     }
     let mut request = asked.to_request();
     let failed = |code, why: String| {
-        Error::refused(code, format!("no campaign to {} was started", asked.to)).cause(why)
+        Error::refused(code, format!("no fleet rollout to {} was started", asked.to)).cause(why)
     };
     if !how.yes {
         // A user who can be prompted need not know the option.
@@ -206,8 +208,9 @@ async fn start(
         let text = plans::render_plan(&plan, &TimeZone::system(), output.width());
         output.print_note(&text.render(false));
         if !plan.ready {
-            return Err(failed(Code::WrongState, plan.text)
-                .hint("`grayfin fleet status` shows the campaign that is under way, if one is"));
+            return Err(failed(Code::WrongState, plan.text).hint(
+                "`grayfin fleet status` shows the fleet rollout that is under way, if one is",
+            ));
         }
         if cluster_readiness(&plan).all(|it| it == Readiness::Done) {
             return Ok(Exit::Done);
@@ -218,7 +221,7 @@ async fn start(
         {
             return Ok(Exit::Refused);
         }
-        if !output.confirm_start("Start this campaign?")? {
+        if !output.confirm_start("Start this fleet rollout?")? {
             return Ok(Exit::Refused);
         }
     }
@@ -233,7 +236,7 @@ async fn start(
         let code = Code::from_text(&started.code).unwrap_or(Code::WrongState);
         return Err(failed(code, started.why));
     };
-    output.print_json_or_text(&json!({ "id": id }), || format!("campaign {id} started\n"))?;
+    output.print_json_or_text(&json!({ "id": id }), || format!("fleet rollout {id} started\n"))?;
     if how.watch {
         return watch(client, Some(&id), output).await;
     }
@@ -284,7 +287,7 @@ async fn send_action(
 ) -> Result<Exit, Error> {
     let status = fetch_status(client, None).await?;
     if status.state.is_final() {
-        let text = format!("no campaign is under way; the last one, {}, has ended", status.id);
+        let text = format!("no fleet rollout is under way; the last one, {}, has ended", status.id);
         return Err(Error::refused(Code::WrongState, text)
             .hint("`grayfin fleet start --to VERSION` starts another one"));
     }
@@ -300,13 +303,13 @@ async fn send_action(
         .call(CONTROL_MAX, async |channel| fleet_client(channel).control(request.clone()).await)
         .await?;
     let (word, outcome) = describe_action(action, &cluster);
-    ensure_accepted(answer, format!("campaign {}: {word} was refused", status.id))
+    ensure_accepted(answer, format!("fleet rollout {}: {word} was refused", status.id))
         .map_err(|error| error.hint("`grayfin fleet status` says where it stands"))?;
     let mut document = json!({ "id": status.id, "action": word, "accepted": true });
     if let Some(fields) = document.as_object_mut().filter(|_| !cluster.is_empty()) {
         fields.insert("cluster".to_owned(), json!(cluster));
     }
-    output.print_json_or_text(&document, || format!("Campaign {} {outcome}\n", status.id))?;
+    output.print_json_or_text(&document, || format!("Fleet rollout {} {outcome}\n", status.id))?;
     Ok(Exit::Done)
 }
 
@@ -317,8 +320,8 @@ fn describe_action(action: CampaignAction, cluster: &str) -> (&'static str, Stri
         CampaignAction::Pause => {
             ("pause", "pauses. Hosts that are being upgraded are finished first.")
         }
-        CampaignAction::Resume => ("resume", "goes on."),
-        CampaignAction::Approve => ("approve", "goes on with the wave that was waiting."),
+        CampaignAction::Resume => ("resume", "continues."),
+        CampaignAction::Approve => ("approve", "continues with the wave that was waiting."),
         CampaignAction::Skip => return ("skip", format!("leaves {cluster} out.")),
         CampaignAction::Retry => return ("retry", format!("takes {cluster} up again.")),
         CampaignAction::Stop => (
@@ -358,9 +361,9 @@ async fn watch(client: &Client, id: Option<&CampaignId>, output: Output) -> Resu
 }
 
 fn detach_message(id: &CampaignId, state: Option<CampaignState>) -> String {
-    let stays = if state == Some(CampaignState::Paused) { "stays paused" } else { "goes on" };
+    let stays = if state == Some(CampaignState::Paused) { "stays paused" } else { "continues" };
     format!(
-        "You only stopped watching: campaign {id} {stays}. `grayfin fleet watch` shows it again."
+        "You only stopped watching: fleet rollout {id} {stays}. `grayfin fleet watch` shows it again."
     )
 }
 

@@ -233,7 +233,7 @@ fn render_freeze_conflicts(out: &mut Text, plan: &FleetPlan, width: usize) {
 
 pub(crate) fn render_report(status: &CampaignStatus, zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
-    let title = format!("campaign {} to {}: {}", status.id, status.target, status.text);
+    let title = format!("fleet rollout {} to {}: {}", status.id, status.target, status.text);
     out.paragraph(Tone::Title, "", &title, width);
     let ended_ms = status.ended_ms.unwrap_or(status.at_ms);
     let until = if status.ended_ms.is_some() { "to" } else { "until now," };
@@ -344,7 +344,7 @@ pub(crate) fn render_status(status: &CampaignStatus, frame: &FleetLayout) -> Tex
         format!(", done about {}", format_day_time(ms, &frame.zone))
     });
     let text = format!(
-        "campaign {} to {} by {}: {}{ends}",
+        "fleet rollout {} to {} by {}: {}{ends}",
         status.id,
         status.target,
         status.by,

@@ -208,7 +208,7 @@ What happened. It broke in two
 
        grayfin mend
 
-   and look again.
+   and check again.
 
 a    what it means
 `x`  one two three four five

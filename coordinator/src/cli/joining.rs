@@ -23,12 +23,12 @@ const COUNT_MAX: i64 = 100;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token. It lets one server join, and is shown only once
+    /// Make a join token. It lets one server join, and is shown only once
     Create {
         /// The name that the server must take; may be repeated, for a token each
         #[arg(long)]
         host: Vec<HostId>,
-        /// How many tokens, if no names are given
+        /// How many join tokens, if no names are given
         #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "host",
             value_parser = clap::value_parser!(u8).range(1..=COUNT_MAX))]
         count: u8,
@@ -39,9 +39,9 @@ pub(crate) enum TokenCommand {
         #[arg(long, conflicts_with = "host")]
         coordinator: bool,
     },
-    /// List the tokens, and who used them
+    /// List the join tokens, and who used them
     List,
-    /// Revoke a token
+    /// Revoke a join token
     Revoke {
         /// Its id, as `grayfin token list` shows it
         id: String,
@@ -77,7 +77,7 @@ pub(crate) async fn run(
                     AdmissionClient::new(channel).revoke_token(name).await
                 })
                 .await?;
-            ensure_accepted(answer, "the token was not revoked")?;
+            ensure_accepted(answer, "the join token was not revoked")?;
             output.print_json_or_text(&json!({ "revoked": id }), || {
                 format!("{id} is revoked. A server that has joined with it stays.\n")
             })?;
@@ -102,7 +102,7 @@ pub(crate) async fn create_token(
         return Ok(answer);
     }
     let code = Code::from_text(&answer.code).unwrap_or(Code::JoinRefused);
-    Err(Error::refused(code, "no token was made").cause(answer.why))
+    Err(Error::refused(code, "no join token was made").cause(answer.why))
 }
 
 async fn fetch_tokens(client: &Client) -> Result<Vec<JoinTokenLine>, Error> {
@@ -158,7 +158,7 @@ fn describe_tokens(made: &[(TokenAnswer, String)], coordinator: bool) -> String 
         "Type this on {place}, until {until}:\n\n    {}\n",
         join_command(first, coordinator)
     );
-    text.push_str("\nIt asks for a token. Each token works once:\n\n");
+    text.push_str("\nIt asks for a join token. Each token works once:\n\n");
     for (one, host) in made {
         let host = if host.is_empty() { String::new() } else { format!("{host}: ") };
         text.push_str(&format!("    {host}{}\n", one.token));
@@ -169,7 +169,7 @@ fn describe_tokens(made: &[(TokenAnswer, String)], coordinator: bool) -> String 
 fn render_tokens(lines: &[JoinTokenLine], zone: &TimeZone, width: usize) -> Text {
     let mut out = Text::default();
     if lines.is_empty() {
-        out.line(Tone::Plain, "There is no token. `grayfin token create` makes one.");
+        out.line(Tone::Plain, "There is no join token. `grayfin token create` makes one.");
         return out;
     }
     let mut rows = vec![TableRow::new(Tone::Title, ["TOKEN", "FOR", "UNTIL", "BY", "STATE"])];

@@ -27,7 +27,7 @@ pub(crate) enum LockCommand {
         /// The cluster
         #[arg(env = "GRAYFIN_CLUSTER")]
         cluster: ClusterId,
-        /// The token from `lock show`; refused if it has changed
+        /// The fencing token from `lock show`; refused if it has changed
         #[arg(long)]
         token: u64,
         #[command(flatten)]
@@ -67,7 +67,7 @@ pub(crate) enum HostCommand {
 pub(crate) struct DeclareDeadArgs {
     /// The host
     pub(crate) host: HostId,
-    /// The token of its cluster, from `lock show`; refused if it has changed
+    /// The fencing token of its cluster, from `lock show`; refused if it has changed
     #[arg(long)]
     pub(crate) token: u64,
     #[command(flatten)]
@@ -107,9 +107,9 @@ pub(crate) async fn break_lock(
     if current.0 != token {
         return Err(Error::refused(
             Code::TokenStale,
-            format!("the lock now has token {current}, not {token}"),
+            format!("the lock now has fencing token {current}, not {token}"),
         )
-        .hint(format!("look again: `grayfin lock show {cluster}`")));
+        .hint(format!("check again: `grayfin lock show {cluster}`")));
     }
     show_host(client, &host, output).await?;
     // The checks are run now, for the operator to read; they do not decide.
@@ -137,7 +137,7 @@ pub(crate) async fn declare_dead(
 ) -> Result<Exit, Error> {
     show_host(client, host, output).await?;
     output.print_note(&format!(
-        "WARNING: make sure that `{host}` has no power and cannot start by itself. If it still runs, two hosts can be down at once. To come back, it needs a new certificate."
+        "WARNING: make sure that `{host}` has no power and cannot start on its own. If it still runs, two hosts can be down at once. To come back, it needs a new certificate."
     ));
     let request = ControlRequest {
         action: ControlAction::AttestPoweredOff.into(),
@@ -159,7 +159,7 @@ pub(crate) async fn readmit(
     let ClusterHost { cluster, host } = place;
     show_host(client, host, output).await?;
     output.print_note(&format!(
-        "The agent of `{host}` goes on with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software folder has no `.grayfin-held` (`grayfin help when-it-waits`)."
+        "The agent of `{host}` continues with the ledger that it has. It closes an open lock there and undoes nothing. First check that nothing is half done: every node runs the right version, no systemd unit of it is masked, and its software directory has no `.grayfin-held` (`grayfin help when-it-waits`)."
     ));
     let request = ControlRequest {
         action: ControlAction::Readmit.into(),

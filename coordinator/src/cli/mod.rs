@@ -319,7 +319,7 @@ enum Command {
     Plan {
         #[command(flatten)]
         plan: PlanArgs,
-        /// Show more: every folder that is backed up, checksums, defaults
+        /// Show more: every directory that is backed up, checksums, defaults
         #[arg(long)]
         verbose: bool,
     },
@@ -339,12 +339,12 @@ enum Command {
     /// Show which host is locked, or break the lock
     #[command(subcommand, alias = "hold")]
     Lock(LockCommand),
-    /// Say why a rollout waits, which host is next, and whether you can go back
+    /// Say why a rollout waits, which host is next, and whether you can roll back
     Explain {
         /// The rollout; the newest if none is named
         id: Option<RolloutId>,
     },
-    /// Add DolphinDB packages; every host fetches them by itself
+    /// Add DolphinDB packages; every host fetches them automatically
     #[command(subcommand)]
     Package(PackageCommand),
     /// Upgrade many clusters, in waves and within their maintenance windows
@@ -356,7 +356,7 @@ enum Command {
     /// Show when hosts may be stopped
     #[command(subcommand)]
     Window(windows::WindowCommand),
-    /// Test the notices that Grayfin sends
+    /// Test the notifications that Grayfin sends
     #[command(subcommand)]
     Notify(NotifyCommand),
     /// Open the page in a browser
@@ -370,9 +370,9 @@ enum Command {
     /// Back up or restore a coordinator, on its own machine
     #[command(subcommand)]
     State(StateCommand),
-    /// Set up a coordinator on this machine, and your access to it. Run again, it only reports
+    /// Set up a coordinator on this machine, and your credentials for it. Run again, it only reports
     Setup(SetupArgs),
-    /// Make, list and revoke tokens; a server needs one to join
+    /// Make, list and revoke join tokens; a server needs one to join
     #[command(subcommand)]
     Token(TokenCommand),
     /// Make your own CA and certificates
@@ -394,10 +394,10 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Write manual pages and completions below a `share` folder, such as `/usr/local/share`
+    /// Write manual pages and completions below a `share` directory, such as `/usr/local/share`
     #[command(hide = true)]
     Generate {
-        /// The folder
+        /// The directory
         share: PathBuf,
     },
 }

@@ -18,7 +18,7 @@ const TEST_MAX: Duration = Duration::from_secs(310);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyCommand {
-    /// Let each coordinator send a test notice in each of its ways
+    /// Let each coordinator send a test notification through each of its channels
     Test,
 }
 
@@ -51,7 +51,8 @@ pub(crate) async fn test(client: &Client, output: Output) -> Result<Exit, Error>
     if tried.iter().all(|(_, one)| one.as_ref().is_ok_and(is_delivered)) {
         return Ok(Exit::Done);
     }
-    let refused = Error::refused(Code::NoticeFailed, "not every coordinator can send notices");
+    let refused =
+        Error::refused(Code::NoticeFailed, "not every coordinator can send notifications");
     Err(failure_hints(&tried).into_iter().fold(refused, Error::hint))
 }
 
@@ -70,12 +71,12 @@ fn failure_hints(tried: &[(String, Result<NoticesTried, String>)]) -> Vec<&'stat
         (
             failed(true),
             "a command that works when you type it may fail here: the coordinator's service can gain no rights and \
-             writes only to its own folders, so `mail`, `sendmail` and `sudo` do not work. `[notify.mail]` \
+             writes only to its own directories, so `mail`, `sendmail` and `sudo` do not work. `[notify.mail]` \
              does: `grayfin help notify.md`",
         ),
         (
             failed(false),
-            "`grayfin help notify.md` has the keys of each way, and `proxy` for machines without internet access",
+            "`grayfin help notify.md` has the keys of each channel, and `proxy` for machines without internet access",
         ),
         (
             tried.iter().any(|(_, one)| one.is_err()),
@@ -97,7 +98,7 @@ fn render_results(tried: &[(String, Result<NoticesTried, String>)]) -> String {
         match one {
             Err(why) => line(address, &format!("no answer: {why}")),
             Ok(one) if one.ways.is_empty() => {
-                line(address, "sends no notices: its coordinator.toml has no `[notify]`");
+                line(address, "sends no notifications: its coordinator.toml has no `[notify]`");
             }
             Ok(one) => {
                 for way in &one.ways {

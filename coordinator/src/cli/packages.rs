@@ -54,7 +54,7 @@ const ASKED_WITHIN: Duration = Duration::from_secs(20);
 #[derive(Debug, Subcommand)]
 pub(crate) enum PackageCommand {
     /// Check and add packages, and wait until every host that needs them has them. After an interrupted upload,
-    /// run it again: it goes on where it stopped
+    /// run it again: it continues where it stopped
     #[command(
         after_help = "Exit codes: 0 every host that needs it has it; 1 refused, or a host needs you; 3 added, but some host does not have it yet."
     )]
@@ -285,7 +285,7 @@ const ROUNDS_MAX: u32 = 5;
 const TAIL: u64 = 22 + 65_535;
 
 /// The hint after a lost connection.
-const GOES_ON: &str = "run the same command again; it goes on where it stopped";
+const GOES_ON: &str = "run the same command again; it continues where it stopped";
 
 /// The interval between progress lines when stderr is not a terminal.
 const SAY_EVERY: Duration = Duration::from_secs(10);

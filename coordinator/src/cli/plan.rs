@@ -68,7 +68,7 @@ pub(crate) async fn plan(
     Ok(plan_exit_code(&answer))
 }
 
-/// How a rollout or a campaign is started.
+/// How a rollout or a fleet rollout is started.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StartArgs {
     /// Start without a question
@@ -154,7 +154,7 @@ fn start_prompt(plan: &Plan) -> String {
 
 /// The prompt on whether to rely on what another cluster has proven.
 pub(crate) fn proof_prompt(cluster: &str) -> String {
-    format!("These versions are proven on {cluster}. Go on?")
+    format!("These versions are proven on {cluster}. Continue?")
 }
 
 pub(crate) async fn send_start(
@@ -395,7 +395,7 @@ fn build_request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
 }
 
 /// The point of no return.
-const NO_RETURN: &str = "After the new version has started on a host, this host cannot go back";
+const NO_RETURN: &str = "After the new version has started on a host, this host cannot roll back";
 
 /// Draws what a rollout would do. `verbose` adds what is the same in every rollout, and every directory.
 pub(crate) fn draw_plan(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
@@ -575,7 +575,7 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
     }
     let backup = format!("{} to {}", format_backup_total(&host.backup), host.backup_dir);
     out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
-    let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "FOLDER"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "DIR"])];
     for part in host.backup.iter().filter(|part| part.bytes != Observed::Known(None)) {
         let node = if part.node.is_empty() { &*translate("installation") } else { &part.node };
         let size = if is_copied(part) { format_part_size(part) } else { "left out".to_owned() };
@@ -671,7 +671,7 @@ const fn describe_recovery(policy: RecoveryPolicy) -> &'static str {
 
 fn describe_canary(spec: &CanarySpec) -> String {
     match spec {
-        CanarySpec::Off => "off, so nobody checks that writes go on".to_owned(),
+        CanarySpec::Off => "off, so nobody checks that writes continue".to_owned(),
         CanarySpec::New { rows_per_second } => {
             format!("writes {rows_per_second} rows a second into a database of its own")
         }

@@ -55,13 +55,13 @@ pub(crate) enum RolloutCommand {
     },
     /// Finish the present host, then pause
     Pause(RolloutActionArgs),
-    /// Go on after a pause, or after a halt when the cause is fixed
+    /// Continue after a pause, or after a halt when the cause is fixed
     Resume(ResumeArgs),
     /// End the rollout; a host that is down comes up first
     Abort(RolloutActionArgs),
     /// Try the failed step again
     Retry(ResumeArgs),
-    /// Leave a host on the old version, and go on with the others
+    /// Leave a host on the old version, and continue with the others
     Skip {
         #[command(flatten)]
         act: RolloutActionArgs,
@@ -71,7 +71,7 @@ pub(crate) enum RolloutCommand {
     },
     /// Bring the present host back to the old version, if that is still possible
     RollbackHost(RolloutActionArgs),
-    /// Let maintenance of a cluster go on after a rollout has lost rows
+    /// Let maintenance of a cluster continue after a rollout has lost rows
     AcknowledgeLoss {
         /// The rollout that lost them
         id: RolloutId,
@@ -283,11 +283,11 @@ fn describe_outcome(request: &ControlRequest) -> String {
         ControlAction::Pause => {
             format!("Rollout {id} pauses. If a host is being upgraded, that is finished first.")
         }
-        ControlAction::Resume => format!("Rollout {id} goes on."),
+        ControlAction::Resume => format!("Rollout {id} continues."),
         ControlAction::Abort => {
             format!("Rollout {id} ends. If a host is down, it comes up first.")
         }
-        ControlAction::Retry => format!("Rollout {id} tries again."),
+        ControlAction::Retry => format!("Rollout {id} retries."),
         ControlAction::RetryVouching | ControlAction::ResumeVouching => {
             format!("Rollout {id} takes your word, for this host only.")
         }
@@ -299,7 +299,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
         }
         ControlAction::Skip => format!("Rollout {id} leaves {host} on the old version."),
         ControlAction::RollbackHost => format!(
-            "The host goes back to the old version. Rollout {id} stays halted: then retry or abort it."
+            "The host rolls back to the old version. Rollout {id} stays halted: then retry or abort it."
         ),
         ControlAction::GiveBack => "The turn ends when the nodes are up.".to_owned(),
         ControlAction::BreakHold => format!(

@@ -287,7 +287,7 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     if let Some((host, why)) = &explained.next {
         out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
     }
-    out.paragraph(Tone::Plain, "way back: ", &explained.way_back, width);
+    out.paragraph(Tone::Plain, "rollback: ", &explained.way_back, width);
     for remains in &explained.way_forward {
         out.paragraph(Tone::Plain, "repair:   ", remains, width);
     }
@@ -413,7 +413,7 @@ fn draw_host_notes(out: &mut Text, host: &HostLine, width: usize) {
     let name = host.host.as_str();
     if let Some(token) = host.open_lock {
         let text = format!(
-            "is locked for an upgrade, token {token}; `grayfin explain` says what is done there"
+            "is locked for an upgrade, fencing token {token}; `grayfin explain` says what is done there"
         );
         out.named_paragraph(Tone::Plain, name, &text, width);
     }
@@ -490,7 +490,7 @@ HOST  AGENT  NODE   ROLE        STATE  VERSION
 db1   0.1.0  ctl1   controller  up     2.00.8.10
              node1  data node   up     2.00.8.10
 db2   not connected
-db1: is locked for an upgrade, token 7; `grayfin explain`
+db1: is locked for an upgrade, fencing token 7; `grayfin explain`
      says what is done there
 db1: last seen 20 s ago
 db1: node1: user `probe` was refused (GF0201)

@@ -233,7 +233,7 @@ pub(super) fn draw_failed_notifications(out: &mut Text, now: &StatusView, width:
         out.blank_line();
         let text = format!("You were not told of this: {why} ({})", Code::NoticeFailed);
         out.paragraph(Tone::Bad, "", &text, width);
-        out.paragraph(Tone::Plain, "  you: ", "`grayfin notify test` tries it again", width);
+        out.paragraph(Tone::Plain, "  you: ", "`grayfin notify test` retries it", width);
     }
 }
 

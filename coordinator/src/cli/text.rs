@@ -400,7 +400,7 @@ db2
         let name = "/data\x1b[1A\x1b[2K\nhost db9  done";
         let mut text = Text::default();
         text.line(Tone::Plain, name);
-        text.paragraph(Tone::Plain, "folder: ", name, 80);
+        text.paragraph(Tone::Plain, "directory: ", name, 80);
         text.table(&[TableRow::new(Tone::Plain, [name, "x"]).with_note(name, name)], 1, 80);
         let drawn = text.render(false);
         assert!(!drawn.contains('\x1b') && drawn.lines().count() == text.height(), "{drawn:?}");
@@ -417,7 +417,7 @@ db2
     #[test]
     fn a_paragraph_hangs_behind_its_label() {
         let mut text = Text::default();
-        text.paragraph(Tone::Plain, "  you: ", "start it and look again", 20);
+        text.paragraph(Tone::Plain, "  you: ", "start it and check again", 20);
         text.blank_line();
         text.blank_line();
         assert_eq!(text.render(true), "  you: start it and\n       look again\n\n");

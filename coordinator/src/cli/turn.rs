@@ -389,7 +389,7 @@ impl TurnContext<'_> {
                 format!("`{tool}` exited with {code}, as after a signal or a lost connection")
             }
         };
-        let message = format!("the turn of {host} stays taken: the command's work may go on");
+        let message = format!("the turn of {host} stays taken: the command's work may continue");
         let end = format!("grayfin turn {host} --end");
         Error::refused(Code::TurnInDoubt, message)
             .cause(cause)

@@ -44,7 +44,7 @@ const TELL_AFTER: Duration = Duration::from_secs(5);
 const LINE_AGE: Duration = Duration::from_mins(1);
 
 /// The warning shown when no coordinator responds.
-pub(super) const SILENCE: &str = "No coordinator answers. A host that is being upgraded comes up by itself; no other host is stopped. `grayfin coordinators` says how to start one.";
+pub(super) const SILENCE: &str = "No coordinator answers. A host that is being upgraded comes up automatically; no other host is stopped. `grayfin coordinators` says how to start one.";
 
 /// The timeout for a status query between events, which matter more.
 const NEWS_MAX: Duration = Duration::from_secs(2);
@@ -126,7 +126,7 @@ fn detach_message(id: &RolloutId, state: Option<RolloutState>) -> String {
     let stays = match state {
         Some(RolloutState::Paused) => "stays paused",
         Some(RolloutState::Halted) => "stays halted",
-        Some(_) | None => "goes on",
+        Some(_) | None => "continues",
     };
     format!(
         "You only closed the view: rollout {id} {stays}. `grayfin rollout watch {id}` shows it again."
@@ -594,8 +594,8 @@ mod tests {
     fn nobody_is_told_that_a_halted_rollout_goes_on() {
         let id = RolloutId::new("4f1c").unwrap();
         for (state, words) in [
-            (None, "rollout 4f1c goes on."),
-            (Some(RolloutState::Running), "rollout 4f1c goes on."),
+            (None, "rollout 4f1c continues."),
+            (Some(RolloutState::Running), "rollout 4f1c continues."),
             (Some(RolloutState::Paused), "rollout 4f1c stays paused."),
             (Some(RolloutState::Halted), "rollout 4f1c stays halted."),
         ] {
@@ -656,7 +656,7 @@ mod tests {
         assert!(lines.len() < 24, "{lines:#?}");
         assert!(lines.iter().any(|line| line.contains(" more hosts: ")), "{lines:#?}");
         status.stale = true;
-        assert_eq!(status.exit_code(), None, "somebody may have had it go on");
+        assert_eq!(status.exit_code(), None, "somebody may have had it continue");
     }
 
     #[test]

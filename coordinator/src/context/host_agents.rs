@@ -655,12 +655,12 @@ mod tests {
         let full = auth::status_with(
             Code::TooManyHosts,
             tonic::Code::ResourceExhausted,
-            "no room for `db1`",
+            "no capacity for `db1`",
         );
         refusals.record_status(&host(), &full);
         let (code, why) = refusals.reason_for(&host()).unwrap();
         assert_eq!(code, Code::TooManyHosts);
-        assert!(why.contains("no room for `db1`"), "{why}");
+        assert!(why.contains("no capacity for `db1`"), "{why}");
     }
 
     #[test]

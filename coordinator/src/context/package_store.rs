@@ -339,12 +339,12 @@ impl PackageStore {
     fn create_dir(&self) -> Result<(), Error> {
         let mut folder = fs::DirBuilder::new();
         let made = folder.recursive(true).mode(0o700).create(&self.folder);
-        made.map_err(Error::io_context("make the folder", &self.folder))
+        made.map_err(Error::io_context("make the directory", &self.folder))
     }
 
     fn ensure_free_space(&self, needed: u64) -> Result<(), Error> {
         let all = rustix::fs::statvfs(&self.folder)
-            .map_err(|e| Error::io_context("ask for the free room of", &self.folder)(e.into()))?;
+            .map_err(|e| Error::io_context("ask for the free space of", &self.folder)(e.into()))?;
         let unit = if all.f_frsize == 0 { all.f_bsize } else { all.f_frsize };
         let (free, floor) = (all.f_bavail.saturating_mul(unit), self.floor_bytes);
         if free < needed.saturating_add(floor) {

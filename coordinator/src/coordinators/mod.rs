@@ -207,7 +207,7 @@ async fn add_member(
     let revoked = revoked_certificates(shared.store.as_ref());
     let who = identify_peer(&shared.config.tls, &address, revoked).await.map_err(|why| {
         StoreRefusal::Group(format!(
-            "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state folder"
+            "no new coordinator answers at `{address}`: {why}; start `grayfin serve` there with `id = {id}`, `join = true` and an empty state directory"
         ))
     })?;
     check_new_member(shared, &wish, &who)?;
@@ -248,10 +248,10 @@ fn check_new_member(
         }
         Some(known) if known.instance == who.instance => Ok(()),
         Some(_) => Err(StoreRefusal::Group(format!(
-            "coordinator {id} has another state folder than before, and may have forgotten its votes: remove it from the group, and add the new one under a number that was never used"
+            "coordinator {id} has another state directory than before, and may have forgotten its votes: remove it from the group, and add the new one under a number that was never used"
         ))),
         None if who.grouped => Err(StoreRefusal::Group(format!(
-            "coordinator {id} at `{address}` is, or was, part of a group (`{}`): give it an empty state folder and `join = true`",
+            "coordinator {id} at `{address}` is, or was, part of a group (`{}`): give it an empty state directory and `join = true`",
             who.group
         ))),
         None => Ok(()),
@@ -521,7 +521,7 @@ pub async fn probe_members(
                     Err(format!("coordinator {} answers there", who.id))
                 }
                 Ok(who) if who.instance != member.instance => {
-                    Err("it has another state folder than the group knows".to_owned())
+                    Err("it has another state directory than the group knows".to_owned())
                 }
                 answer => answer,
             };

@@ -78,7 +78,7 @@ impl GroupService {
             {
                 return format!(
                     "{}: coordinator {id} calls this one as a member of its group, which this one does not know: its \
-                     state folder is an older copy",
+                     state directory is an older copy",
                     Code::CoordinatorRefused
                 );
             }
@@ -153,7 +153,7 @@ impl GroupService {
     fn check_instances(&self, caller: u64, message: &Sealed) -> Result<(), Status> {
         if message.to_instance != self.instance {
             return Err(Status::failed_precondition(format!(
-                "the group knows this coordinator as instance `{}`, but its state folder is `{}`: remove it from the group and add it again",
+                "the group knows this coordinator as instance `{}`, but its state directory is `{}`: remove it from the group and add it again",
                 message.to_instance, self.instance
             )));
         }
@@ -463,6 +463,6 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!(strangers.check(ask(), 4, "x").is_ok());
-        assert!(strangers.check(ask(), 4, "another folder").is_err());
+        assert!(strangers.check(ask(), 4, "another directory").is_err());
     }
 }

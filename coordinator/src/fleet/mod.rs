@@ -253,14 +253,14 @@ impl Fleet for FleetService {
         let campaign = if id.is_empty() {
             state.fleet.newest().ok_or_else(|| {
                 not_found(
-                    "there was no campaign yet: `grayfin fleet start --to VERSION` starts one",
+                    "there was no fleet rollout yet: `grayfin fleet start --to VERSION` starts one",
                 )
             })?
         } else {
             let mut all = state.fleet.campaigns.values();
             all.find(|campaign| campaign.id.as_str() == id).ok_or_else(|| {
                 not_found(&format!(
-                    "there is no campaign `{}`",
+                    "there is no fleet rollout `{}`",
                     grayfin_types::text::truncate_foreign(id)
                 ))
             })?
@@ -329,7 +329,7 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
         if !decision.commands.is_empty()
             && let Err(refused) = shared.store.propose_all(decision.commands).await
         {
-            tracing::warn!(%refused, "the coordinators could not record the next step of a campaign; this one tries again");
+            tracing::warn!(%refused, "the coordinators could not record the next step of a fleet rollout; this one retries");
         }
         for wanted in decision.wanted {
             let cluster = wanted.request.cluster.clone();
@@ -339,7 +339,7 @@ pub(crate) async fn run(shared: &Arc<CoordinatorContext>) {
             let (shared, campaign, of) = (Arc::clone(shared), campaign.clone(), cluster.clone());
             let plan = plans.spawn(async move {
                 if let Err(why) = check_and_start(&shared, campaign, wanted).await {
-                    tracing::warn!(cluster = %of, %why, "the campaign cannot go on with this cluster yet; it tries again later");
+                    tracing::warn!(cluster = %of, %why, "the fleet rollout cannot continue with this cluster yet; it retries later");
                 }
             });
             planned.insert(plan.id(), cluster);
@@ -378,9 +378,9 @@ async fn check_and_start(
         propose(shared, begin).await?
     {
         let remedy = if code == Code::PackageDiffers {
-            "give its hosts the package with which the campaign began, and it is tried again by itself; if this one is right, `grayfin fleet stop` and start another campaign"
+            "give its hosts the package with which the fleet rollout began, and it is retried automatically; if this one is right, `grayfin fleet stop` and start another fleet rollout"
         } else {
-            "it is tried again by itself"
+            "it is retried automatically"
         };
         let reason = Reason::new(code, cluster.as_str(), why, remedy);
         let found = CheckOutcome { reason: Some(reason), ..found };

@@ -57,7 +57,7 @@ pub(crate) enum Error {
     #[error("GF0703: {0}")]
     Malformed(String),
     /// The message refers to facts that are not known here. The next session starts with the full facts.
-    #[error("the look that it names is not known here: connect again")]
+    #[error("the probe that it names is not known here: connect again")]
     LookUnknown,
 }
 
@@ -592,7 +592,7 @@ pub(super) fn reject_forged_tokens(
         return Ok(());
     }
     let why = format!(
-        "`{}` knows of token {largest}, and the newest one here is {last}. If somebody copied an old state back by hand, restore it with `grayfin state restore` instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
+        "`{}` knows of fencing token {largest}, and the newest one here is {last}. If somebody copied an old state back by hand, restore it with `grayfin state restore` instead. If not, revoke this host agent's certificate: `grayfin coordinator revoke`",
         hello.host
     );
     Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
@@ -611,7 +611,7 @@ pub(super) fn reject_forged_hosts(state: &State, hello: &Hello) -> Result<(), St
         return Ok(());
     }
     let why = format!(
-        "`{}` has promised tokens away for more than {HELD_MAX} hosts, which no genuine host agent does: revoke its certificate with `grayfin coordinator revoke`",
+        "`{}` has promised fencing tokens away for more than {HELD_MAX} hosts, which no genuine host agent does: revoke its certificate with `grayfin coordinator revoke`",
         hello.host
     );
     Err(auth::status_with(Code::CoordinatorRefused, tonic::Code::PermissionDenied, &why))
@@ -700,6 +700,6 @@ mod tests {
         says(0..HELD_MAX).unwrap();
         says(0..HELD_MAX).unwrap();
         let refused = says(HELD_MAX..HELD_MAX + 1).unwrap_err();
-        assert!(refused.message().contains("`db1` has promised tokens away"), "{refused}");
+        assert!(refused.message().contains("`db1` has promised fencing tokens away"), "{refused}");
     }
 }

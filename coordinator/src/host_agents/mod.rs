@@ -240,7 +240,7 @@ fn reserve_slot(
         return Ok(seat);
     }
     let why = format!(
-        "this coordinator serves {} host agents and has no room for `{host}`: raise `host_agents_max` in its configuration",
+        "this coordinator serves {} host agents and has no capacity for `{host}`: raise `host_agents_max` in its configuration",
         shared.config.host_agents_max
     );
     Err(auth::status_with(Code::TooManyHosts, tonic::Code::ResourceExhausted, &why))

@@ -152,17 +152,17 @@ mod tests {
     async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, greeting: &str) -> String {
         let (mut stream, mut heard) = (BufReader::new(stream), String::new());
         let mut answer = greeting;
-        while stream.write_all(answer.as_bytes()).await.is_ok() && answer != "220 go on\r\n" {
+        while stream.write_all(answer.as_bytes()).await.is_ok() && answer != "220 continue\r\n" {
             let mut line = String::new();
             if stream.read_line(&mut line).await.unwrap_or(0) == 0 {
                 break;
             }
             heard.push_str(&line);
             answer = match line.get(..4) {
-                Some("DATA") => "354 go on\r\n",
+                Some("DATA") => "354 continue\r\n",
                 _ if heard.contains("DATA") && !heard.contains("\n.\r\n") => "",
                 Some("EHLO") => "250-here\r\n250-STARTTLS\r\n250 AUTH PLAIN\r\n",
-                Some("STAR") => "220 go on\r\n",
+                Some("STAR") => "220 continue\r\n",
                 Some("AUTH") => "235 welcome\r\n",
                 Some(_) | None => "250 ok\r\n",
             };

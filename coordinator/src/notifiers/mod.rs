@@ -166,7 +166,8 @@ impl Message {
     fn subject(&self) -> String {
         let (notice, say) = (&self.notice, |text: &str| self.language.translate(text).into_owned());
         let urgent = if self.outlook.urgent { say("URGENT ") } else { String::new() };
-        let about = notice.cluster.as_ref().map_or_else(|| say("campaign"), ToString::to_string);
+        let about =
+            notice.cluster.as_ref().map_or_else(|| say("fleet rollout"), ToString::to_string);
         match (notice.event, notice.state) {
             (NoticeKind::Test, _) => say("Grayfin: a test"),
             (NoticeKind::Waiting, _) | (_, None) => {

@@ -529,7 +529,7 @@ impl ReplicatedStore {
         };
         tokio::time::timeout(LEARN_MAX, rounds).await.unwrap_or_else(|_| {
             Err(StoreRefusal::Group(format!(
-                "coordinator {id} has not caught up within {} s, so it has no vote yet. It goes on copying the state: type the command again",
+                "coordinator {id} has not caught up within {} s, so it has no vote yet. It continues copying the state: type the command again",
                 LEARN_MAX.as_secs()
             )))
         })

@@ -32,20 +32,20 @@ pub use state_machine::StateMachine;
 /// Why the store's files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("use the state folder `{}`", folder.display())]
+    #[error("use the state directory `{}`", folder.display())]
     Folder {
         /// The state directory.
         folder: PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("the state folder `{}` is in use by another coordinator: stop it first", folder.display())]
+    #[error("the state directory `{}` is in use by another coordinator: stop it first", folder.display())]
     Busy {
         /// The state directory.
         folder: PathBuf,
     },
     #[error(
-        "GF0707: `{}` is damaged at {place}: {what}; keep the folder as evidence, then restore it from a backup, or replace this coordinator from the others of its group",
+        "GF0707: `{}` is damaged at {place}: {what}; keep the directory as evidence, then restore it from a backup, or replace this coordinator from the others of its group",
         file.display()
     )]
     Damaged {

@@ -132,7 +132,7 @@ pub fn backup(state_dir: &Path, target: &Path) -> Result<BackupSummary, Error> {
     if scratch.exists() {
         let source = std::io::Error::new(
             std::io::ErrorKind::AlreadyExists,
-            "another backup is being made there; if one broke off, remove this folder",
+            "another backup is being made there; if one broke off, remove this directory",
         );
         return Err(Error::Folder { folder: scratch, source });
     }
@@ -176,7 +176,7 @@ pub fn restore(file: &Path, state_dir: &Path) -> Result<(), Error> {
     if to.exists() {
         return Err(folder(std::io::Error::new(
             std::io::ErrorKind::AlreadyExists,
-            "it has a state: move the folder away first, and keep it",
+            "it has a state: move the directory away first, and keep it",
         )));
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(folder)?;

@@ -50,7 +50,7 @@ pub(super) fn fleet_page(scene: &PageContext<'_>, query: &Query) -> Page {
         p.faint { (translate("A bar is the next seven days. Hosts may be stopped where it is green.")) }
         (query.render_list(&lines, "No host has joined yet.", |line| cluster_row(scene, line, members.get(&line.cluster))))
     };
-    let none = || html! { p.faint { (LocalizedText("There was no campaign yet: `grayfin help fleets.md`")) } };
+    let none = || html! { p.faint { (LocalizedText("There was no fleet rollout yet: `grayfin help fleets.md`")) } };
     let campaign = status.as_ref().map_or_else(none, |it| campaign_section(scene, it));
     let page = scene.build_page(
         &translate("Fleet"),
@@ -83,7 +83,7 @@ fn campaign_section(scene: &PageContext<'_>, status: &CampaignStatus) -> Markup 
     let ends = status.ends_ms.map(|ms| format!(", done by about {}", scene.format_date(ms)));
     let end = ended.or(ends).unwrap_or_default();
     html! {
-        h2 { (translate(&format!("Campaign to {}", status.target))) }
+        h2 { (translate(&format!("Fleet rollout to {}", status.target))) }
         p.lead { (badge(tone, word)) " " (LocalizedText(&status.text)) }
         (remedy_note(render_remedy(status.who, &status.remedy)))
         p.faint { (translate(&format!("Started by {} on {}{end}.", status.by, scene.format_date(status.started_ms)))) }

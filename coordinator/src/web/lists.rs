@@ -124,7 +124,7 @@ pub(super) fn overview_page(scene: &PageContext<'_>, query: &Query) -> Page {
     let sums = html! {
         (loss_alerts(scene, &lost))
         .tiles {
-            (tile(Tone::Bad, all.iter().filter(|it| it.0 <= Tone::Wait).count(), "need a look"))
+            (tile(Tone::Bad, all.iter().filter(|it| it.0 <= Tone::Wait).count(), "need attention"))
             (tile(Tone::Works, running.len(), "under way"))
             (tile(Tone::Plain, all.len(), "clusters"))
             (tile(Tone::Plain, hosts.len(), "hosts"))
@@ -132,7 +132,7 @@ pub(super) fn overview_page(scene: &PageContext<'_>, query: &Query) -> Page {
         }
         @if let Some(campaign) = scene.state.fleet.active() {
             @let status = fleet::campaign_status(scene.state, scene.view, campaign, scene.now_ms);
-            p { a href="/fleet" { (translate(&format!("Campaign to {}", status.target))) } ": " (LocalizedText(&status.text)) }
+            p { a href="/fleet" { (translate(&format!("Fleet rollout to {}", status.target))) } ": " (LocalizedText(&status.text)) }
         }
     };
     all.retain(|(_, _, line, ..)| {

@@ -194,7 +194,7 @@ fn a_coordinator_that_was_never_added_cannot_speak_to_the_group() {
         let mut client = GroupClient::new(channel);
         let message = Sealed {
             data: Vec::new(),
-            from_instance: "a folder of its own".to_owned(),
+            from_instance: "a directory of its own".to_owned(),
             to_instance: client.introduce(Empty {}).await.unwrap().into_inner().instance,
             incarnation: None,
         };

@@ -141,7 +141,10 @@ fn a_whole_rollout_from_the_command_line() {
         let beyond = grayfin(&lab, &["rollout", "watch", &id, "--json", "--from", "99999"]).await;
         assert!(beyond.expect(0).out.is_empty());
         let plain = grayfin(&lab, &["rollout", "watch", &id]).await.expect(0);
-        assert_eq!(plain.out.lines().filter(|l| l.contains(": its turn begins, token")).count(), 3);
+        assert_eq!(
+            plain.out.lines().filter(|l| l.contains(": its turn begins, fencing token")).count(),
+            3
+        );
         assert!(plain.out.contains(": done, every node runs "), "{}", plain.out);
         lab.check_upgraded();
 
@@ -394,7 +397,7 @@ fn ctrl_c_ends_a_watch_and_not_the_rollout() {
         let said = String::from_utf8(ended.stderr).unwrap();
         assert_eq!(ended.status.code(), Some(130), "{said}");
         assert!(
-            said.contains(&format!("You only closed the view: rollout {id} goes on")),
+            said.contains(&format!("You only closed the view: rollout {id} continues")),
             "{said}"
         );
         common::until_told("its pause", async || {

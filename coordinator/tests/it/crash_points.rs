@@ -28,7 +28,7 @@ const ELSEWHERE: [(&str, &str); 10] = [
     ("former", "older coordinators committed it"),
     ("coordinators", "an operator changes the group, which needs a second coordinator"),
     ("admission", "a host joins or leaves, which disturbs nobody; who joins asks again"),
-    ("fleet", "campaigns have tests of their own, in which coordinators die as well"),
+    ("fleet", "fleet rollouts have tests of their own, in which coordinators die as well"),
     ("notice", "the site is told a moment after the event, and again by whoever leads next"),
     ("package", "an operator adds or removes a package, which is a single command"),
     (
@@ -155,7 +155,7 @@ async fn lives(site: &Site, left: &mut BTreeSet<String>) {
         let mut process = site.serve_until(&config, &places.join(","));
         let status = common::until("the coordinator to end", || process.status()).await;
         let text = process.text();
-        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "it ended by itself: {text}");
+        assert_eq!(status.code(), Some(failpoint::EXIT_CODE), "it exited on its own: {text}");
         let place = text.rsplit("fail point reached place=\"").next().unwrap();
         let place = place.split('"').next().unwrap();
         assert!(left.remove(place), "{place}: {text}");
@@ -177,7 +177,7 @@ async fn everything(operator: &Operator, fakes: &[std::sync::Arc<Agent>]) {
     // What is waited for is recorded when it has stood for a while.
     operator.status(&broken, "a reason", |status| !status.waiting.is_empty()).await;
     fakes[2].refuses.store(false, Ordering::SeqCst);
-    operator.control("go on", &broken, ControlAction::Resume, 0).await;
+    operator.control("continue", &broken, ControlAction::Resume, 0).await;
     let token = operator.holds("a lock", held).await;
     // A host agent that never heard of its lock would have to be asked to bring its host up.
     let heard = || (fakes[0].hello().fences[0].open_lock == token).then_some(());

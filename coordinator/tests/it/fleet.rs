@@ -86,7 +86,7 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
             ..FreezeWish::default()
         };
         assert!(ann.change_freeze(end).await.unwrap().get_ref().accepted);
-        let done = until_told("the campaign to succeed", async || {
+        let done = until_told("the fleet rollout to succeed", async || {
             let status = status(&ann).await;
             (status.state == CampaignState::Succeeded).then_some(status)
         })
@@ -127,7 +127,7 @@ fn viewers_look_and_only_operators_change_anything() {
             assert_eq!(refused.unwrap().code(), tonic::Code::PermissionDenied);
         }
         let none = vic.status(CampaignName::default()).await.unwrap_err();
-        assert!(none.message().contains("there was no campaign yet"), "{none:?}");
+        assert!(none.message().contains("there was no fleet rollout yet"), "{none:?}");
         running.stop().await.unwrap();
     });
 }

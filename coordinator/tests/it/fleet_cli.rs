@@ -63,7 +63,7 @@ fn a_campaign_from_the_command_line() {
         let asked = run(&format!("fleet start {terms}")).await.expect(2);
         assert!(asked.err.contains("hint: add `--yes`"), "{}", asked.err);
         let none = run("fleet status").await.expect(1);
-        assert!(none.err.contains("there was no campaign yet"), "{}", none.err);
+        assert!(none.err.contains("there was no fleet rollout yet"), "{}", none.err);
 
         let started: Value =
             run(&format!("fleet start {terms} --yes --json")).await.expect(0).document();
@@ -77,7 +77,7 @@ fn a_campaign_from_the_command_line() {
         let report = run("fleet report").await.expect(0);
         assert!(report.out.contains("WHO") && report.out.contains("ann  start"), "{}", report.out);
         let late = run("fleet pause").await.expect(1);
-        assert!(late.err.contains("no campaign is under way"), "{}", late.err);
+        assert!(late.err.contains("no fleet rollout is under way"), "{}", late.err);
         running.stop().await.unwrap();
     });
 }

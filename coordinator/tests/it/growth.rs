@@ -255,7 +255,7 @@ fn a_group_of_three_does_not_hear_a_coordinator_that_none_of_them_knows() {
         let mut client = GroupClient::new(channel);
         let message = Sealed {
             data: Vec::new(),
-            from_instance: "a folder of its own".to_owned(),
+            from_instance: "a directory of its own".to_owned(),
             to_instance: client.introduce(Empty {}).await.unwrap().into_inner().instance,
             incarnation: None,
         };

@@ -256,14 +256,17 @@ fn a_wrong_secret_and_a_wrong_ca_end_it_before_anything_is_told() {
         guessed.id.clone_from(&good.id);
         let refused = site.ask(&guessed, HostJoins::default(), true).await;
         assert_eq!(refused.code, Code::JoinRefused.to_string());
-        assert!(refused.why.contains("do not know this token"), "{refused:?}");
+        assert!(refused.why.contains("do not know this join token"), "{refused:?}");
 
         let other = Pki::new().files(&Identity::Operator("bob".to_owned())).issuer().unwrap();
         let refused =
             joining::connect_pinned(&Fingerprint::from_certificate(&other), &site.address())
                 .await
                 .unwrap_err();
-        assert!(refused.contains("was not certified by the CA that the token names"), "{refused}");
+        assert!(
+            refused.contains("was not certified by the CA that the join token names"),
+            "{refused}"
+        );
     });
 }
 
@@ -381,8 +384,8 @@ fn both_sides_say_why_a_certificate_is_not_taken() {
             life: Duration::ZERO,
         };
         let files = site.pki.issue(&terms, "ended");
-        assert!(refusal(&files, &address).await.contains("it ended on "));
-        site.until_told_of("ended", "its certificate ended on ").await;
+        assert!(refusal(&files, &address).await.contains("it expired on "));
+        site.until_told_of("ended", "its certificate expired on ").await;
         site.until_told_of("ended", "grayfin-agent join --replace").await;
 
         // Its own certificate is from elsewhere, and it trusts these coordinators.

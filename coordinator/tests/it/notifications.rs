@@ -108,7 +108,7 @@ fn a_notice_that_did_not_go_out_is_seen_where_people_look() {
         let rollout = lab.begin("wish").await;
         let shared = running.context();
         let id = rollout.parse().unwrap();
-        until("a notice to fail", || shared.has_delivery_failure(&id).then_some(())).await;
+        until("a notification to fail", || shared.has_delivery_failure(&id).then_some(())).await;
         for command in [&["rollout", "status", &rollout][..], &["explain", &rollout]] {
             let said = grayfin(&lab, command).await.expect(0).out;
             let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -271,7 +271,7 @@ async fn take_letter(listener: TcpListener) -> String {
             }
             answer = match line.get(..4) {
                 Some("RCPT") => recipient,
-                Some("DATA") => "354 go on",
+                Some("DATA") => "354 continue",
                 Some(_) | None => "250 ok",
             };
         }
@@ -294,7 +294,8 @@ fn a_mail_counts_when_the_server_has_taken_it() {
         assert!(refused.contains("it refused with 550"), "{refused}");
         grayfin(&lab, &["notify", "test"]).await.expect(0);
         let letter = letter.await.unwrap();
-        for words in ["Subject: Grayfin: a test", "To: dba@a.example", "can send you notices"] {
+        for words in ["Subject: Grayfin: a test", "To: dba@a.example", "can send you notifications"]
+        {
             assert!(letter.contains(words), "no `{words}` in {letter}");
         }
         running.stop().await.unwrap();

@@ -133,7 +133,7 @@ fn an_upload_goes_on_after_a_restart_and_only_what_is_right_is_added() {
         let running = start(&pki, dir.path(), port).await;
         let mut ann = operator(&pki, port);
         let there = ann.put(put(&package, 0, &[])).await.unwrap().into_inner();
-        assert_eq!(there.bytes, PIECE as u64, "it goes on where it stopped");
+        assert_eq!(there.bytes, PIECE as u64, "it continues where it stopped");
         upload(&mut ann, &package, &bytes).await;
         assert!(ann.put(put(&package, 0, &[])).await.unwrap().into_inner().added);
         assert!(fetch(&mut agent(&pki, port), &package).await == bytes);
@@ -340,7 +340,7 @@ fn a_zip_is_judged_before_it_is_sent_and_added_under_the_vendors_name() {
     common::process(async {
         let (running, _fakes) = lab.up().await;
         for (bytes, code, cause) in [
-            (zip_of(&[("dolphindb", b"program")]), "GF0304", "repacked without the folder"),
+            (zip_of(&[("dolphindb", b"program")]), "GF0304", "repacked without the directory"),
             (zip_of(&[(FILE, &zip_of(&[program]))]), "GF0304", "a zip around the zip"),
             (zip_of(&[program, ("server/../../x", b"")]), "GF0304", "could lead out"),
             (zip_of(&[(program.0, &for_arm)]), "GF0304", "for ARM64 processors"),

@@ -72,7 +72,7 @@ async fn until_state(running: &CoordinatorHandle, cluster: &str, wanted: Rollout
     };
     let mut seen = now();
     while seen.as_ref().is_none_or(|(state, _)| *state != wanted) {
-        let what = format!("the rollout of {cluster} to go on from {seen:?}, to be {wanted}");
+        let what = format!("the rollout of {cluster} to continue from {seen:?}, to be {wanted}");
         seen = until(&what, || Some(now()).filter(|now| *now != seen)).await;
     }
 }
@@ -112,7 +112,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         grayfin(&lab, &["rollout", "resume", &id]).await.expect(0);
         until_state(&running, "test", RolloutState::Succeeded).await;
         let assessed = grayfin(&lab, &["assess", "trade", "--to", NEW]).await.out;
-        assert!(assessed.contains("no node has restarted by itself for"), "{assessed}");
+        assert!(assessed.contains("no node has restarted unexpectedly for"), "{assessed}");
         store.propose(seen(TrialFact::Watched { ms: WATCHED_MS })).await.unwrap();
         until_told("the proof", async || (!store.state().proofs.proven.is_empty()).then_some(()))
             .await;
@@ -136,7 +136,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         // A person is asked.
         let start = ["rollout", "start", "trade", "--to", NEW];
         let no = typed(&lab, &start, "n\n").await;
-        assert!(no.contains("These versions are proven on test. Go on? [y/N]"), "{no}");
+        assert!(no.contains("These versions are proven on test. Continue? [y/N]"), "{no}");
         assert!(no.contains("Nothing was started.") && !no.contains("Upgrade trade"), "{no}");
         let yes = typed(&lab, &start, "y\ny\n").await;
         assert!(yes.contains("proven on test, a cluster of yours"), "{yes}");

@@ -190,7 +190,7 @@ fn a_command_that_runs_keeps_its_access_and_setup_gives_back_one_that_was_lost()
                 fs::write(access.join(name), "x").unwrap();
             }
             let again = ran(site.setup(&[])).expect(0).out;
-            assert!(again.contains(" now has access, "), "{lose:?}: {again}");
+            assert!(again.contains(" now has credentials, "), "{lose:?}: {again}");
             site.run(["hosts"]).expect(0);
         }
         let own = access.join("operator.pem").display().to_string();
@@ -198,7 +198,7 @@ fn a_command_that_runs_keeps_its_access_and_setup_gives_back_one_that_was_lost()
         until("the certificate to be refused", || (site.run(["hosts"]).code != 0).then_some(()))
             .await;
         let again = ran(site.setup(&[])).expect(0).out;
-        assert!(again.contains(" now has access, "), "{again}");
+        assert!(again.contains(" now has credentials, "), "{again}");
         site.run(["hosts"]).expect(0);
     });
 }

@@ -380,7 +380,7 @@ fn a_store_of_an_older_build_is_taken_over_if_that_one_ended_cleanly() {
     let elsewhere = tempfile::tempdir().unwrap();
     recover::restore(&copy, elsewhere.path()).unwrap();
     assert_eq!(written_in_form(elsewhere.path(), 0), form);
-    assert_eq!(written_in_form(dir.path(), 1), form - 1, "the older one could not go on");
+    assert_eq!(written_in_form(dir.path(), 1), form - 1, "the older one could not continue");
     common::process(check_all_there(&pki, dir.path(), rollout.clone()));
     written_in_form(dir.path(), -1);
     common::process(check_all_there(&pki, dir.path(), rollout));

@@ -84,7 +84,7 @@ pub(super) fn measure(folder: &Path, amount: &Dataset, times: usize) -> anyhow::
         folder.display()
     );
     // Removed with whatever becomes of this.
-    let files = tempfile::tempdir_in(folder).context("make a folder for files")?;
+    let files = tempfile::tempdir_in(folder).context("make a directory for files")?;
     let place = Fixture::create(files.path(), amount)?;
     let early = place.precopy(amount)?;
     print_line(&format!("    copied before the nodes stop, in {} ms", early.took_ms));

@@ -79,7 +79,7 @@ fn install(server: &Path, files: &[PackageFile]) -> anyhow::Result<()> {
     for file in files {
         let Content::Bytes(bytes) = &file.content else { continue };
         let path = server.join(file.path.trim_start_matches("server/"));
-        let folder = path.parent().context("a file has a folder")?;
+        let folder = path.parent().context("a file has a directory")?;
         fs::create_dir_all(folder)?;
         fs::write(&path, bytes)?;
         for made in [folder, &path] {

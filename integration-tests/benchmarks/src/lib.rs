@@ -49,7 +49,7 @@ const PART_MAX: Duration = Duration::from_mins(15);
 /// The factor on the stand-in's times at which they are the documented ones.
 const DOCUMENTED: f64 = 1.0;
 
-/// What can be measured by itself.
+/// What can be measured automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Part {
     /// A backup of many small files, beside `cp -r`: some 2 minutes.
@@ -68,7 +68,7 @@ pub enum Part {
     Plans,
     /// One event for a thousand watchers: less than a minute.
     Watchers,
-    /// A campaign over hundreds of clusters: some 3 minutes.
+    /// A fleet rollout over hundreds of clusters: some 3 minutes.
     Campaign,
     /// The page of hundreds of clusters for a thousand viewers: a minute.
     Page,
@@ -99,7 +99,7 @@ impl Part {
             Self::Hosts => "one coordinator with many host agents",
             Self::Plans => "plans for a large cluster",
             Self::Watchers => "events for many watchers",
-            Self::Campaign => "a campaign over many clusters",
+            Self::Campaign => "a fleet rollout over many clusters",
             Self::Page => "the page for many viewers",
         }
     }
@@ -142,7 +142,7 @@ pub struct Arguments {
     /// Turns that the long ledger has seen.
     #[arg(long, default_value_t = 1_000)]
     pub turns: usize,
-    /// Folder with the `grayfin` and `grayfin-agent` that labs run, in the place of this build's.
+    /// Directory with the `grayfin` and `grayfin-agent` that labs run, in the place of this build's.
     #[arg(long, value_name = "DIR")]
     pub programs: Option<PathBuf>,
     /// One coordinator with many hosts.
@@ -189,7 +189,7 @@ pub fn main(arguments: &Arguments) -> std::process::ExitCode {
 
 async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
     ensure_optimised(arguments.scale.release, "cargo bench-lab --release")?;
-    print_line("The database is a stand-in (a test double), not a DolphinDB server.");
+    print_line("The database is simulated, not a real DolphinDB server.");
     print_line(&format!("build profile: {}; {}", profile(), machine()));
     if let Some(programs) = &arguments.programs {
         print_line(&format!(
@@ -376,7 +376,7 @@ fn scratch_dir(given: Option<&Path>) -> anyhow::Result<TempDir> {
     let passable = Permissions::from_mode(0o711);
     let made =
         tempfile::Builder::new().prefix("grayfin-bench-").permissions(passable).tempdir_in(&place);
-    made.with_context(|| format!("make a folder in `{}`", place.display()))
+    made.with_context(|| format!("make a directory in `{}`", place.display()))
 }
 
 /// Fails if this program was to be optimised and is not; `command` builds one that is.

@@ -31,7 +31,7 @@ struct Arguments {
 /// Which lab.
 #[derive(Debug, clap::Args)]
 struct DirArgs {
-    /// The lab's folder.
+    /// The lab's directory.
     #[arg(long)]
     dir: PathBuf,
 }
@@ -82,7 +82,7 @@ enum LabCommand {
         folder: DirArgs,
         /// What is started again.
         target: Target,
-        /// Replace a coordinator or host agent by that of the build in this folder: it is told to end
+        /// Replace a coordinator or host agent by that of the build in this directory: it is told to end
         /// (SIGTERM) first.
         #[arg(long, value_name = "DIR")]
         build: Option<PathBuf>,
@@ -124,7 +124,7 @@ enum LabCommand {
     Chaos {
         #[command(flatten)]
         arguments: chaos::Arguments,
-        /// Folder for the labs; a temporary one if not given.
+        /// Directory for the labs; a temporary one if not given.
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },

@@ -83,9 +83,9 @@ impl Binaries {
 /// The profile's directory: that of this binary, or its parent for a test in `deps`.
 fn profile_dir() -> anyhow::Result<PathBuf> {
     let program = std::env::current_exe().context("find this program")?;
-    let folder = program.parent().context("this program has no folder")?;
+    let folder = program.parent().context("this program has no directory")?;
     let folder = match folder.file_name().and_then(|name| name.to_str()) {
-        Some("deps" | "examples") => folder.parent().context("no profile folder")?,
+        Some("deps" | "examples") => folder.parent().context("no profile directory")?,
         _ => folder,
     };
     Ok(folder.to_path_buf())
@@ -94,7 +94,7 @@ fn profile_dir() -> anyhow::Result<PathBuf> {
 /// The arguments that make Cargo build into `folder`.
 fn cargo_arguments(folder: &Path) -> anyhow::Result<Vec<String>> {
     let profile = folder.file_name().and_then(|name| name.to_str()).context("no profile name")?;
-    let target = folder.parent().context("no target folder")?;
+    let target = folder.parent().context("no target directory")?;
     let mut arguments: Vec<String> = ["build", "--workspace"].map(str::to_owned).to_vec();
     match profile {
         "debug" => {}
@@ -102,7 +102,7 @@ fn cargo_arguments(folder: &Path) -> anyhow::Result<Vec<String>> {
         other => arguments.extend(["--profile".to_owned(), other.to_owned()]),
     }
     arguments.push("--target-dir".to_owned());
-    arguments.push(target.to_str().context("the target folder's name is not UTF-8")?.to_owned());
+    arguments.push(target.to_str().context("the target directory's name is not UTF-8")?.to_owned());
     Ok(arguments)
 }
 

@@ -67,7 +67,7 @@ fn write_by_rename(
     bytes: &[u8],
     permissions: Option<fs::Permissions>,
 ) -> anyhow::Result<()> {
-    let folder = path.parent().context("a file has a folder")?;
+    let folder = path.parent().context("a file has a directory")?;
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     file.write_all(bytes)?;
     if let Some(permissions) = permissions {

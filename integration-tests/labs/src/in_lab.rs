@@ -172,7 +172,7 @@ struct TestDir {
 impl TestDir {
     fn create() -> Self {
         let place = crate::lab::temp_lab_dir("suite-");
-        Self { place: Some(place.expect("a temporary folder can be made")) }
+        Self { place: Some(place.expect("a temporary directory can be made")) }
     }
 
     fn lab(&self) -> PathBuf {

@@ -363,7 +363,7 @@ impl Lab {
                 }
             };
             found.set(Some(process));
-            if process.is_stopped() { Ok(()) } else { Err("it goes on".to_owned()) }
+            if process.is_stopped() { Ok(()) } else { Err("it continues".to_owned()) }
         })
         .await?;
         self.last_stop(host)

@@ -104,7 +104,7 @@ pub struct Options {
     #[arg(long)]
     #[serde(default)]
     pub names: bool,
-    /// Folder with `grayfin` and `grayfin-agent` of another build.
+    /// Directory with `grayfin` and `grayfin-agent` of another build.
     #[arg(long, value_name = "DIR", requires = "other")]
     #[serde(default)]
     pub other_build: Option<PathBuf>,

@@ -53,7 +53,7 @@ fn main() -> anyhow::Result<()> {
     match arguments.as_slice() {
         [word, folder] if word == "pack" => pack(Path::new(folder)),
         all if all.iter().any(|it| it == "-mode") => node::run(all),
-        _ => anyhow::bail!("usage: minimal-server pack FOLDER"),
+        _ => anyhow::bail!("usage: minimal-server pack DIR"),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(crate) fn append_to(path: &Path, bytes: &[u8]) -> Result<()> {
-    fs::create_dir_all(path.parent().context("no folder")?)?;
+    fs::create_dir_all(path.parent().context("no directory")?)?;
     Ok(File::options().create(true).append(true).open(path)?.write_all(bytes)?)
 }
 

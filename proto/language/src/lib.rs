@@ -129,6 +129,14 @@ mod tests {
     use super::{Language::*, *};
 
     #[test]
+    fn an_event_of_an_earlier_release_reads_like_a_new_one() {
+        let chinese = |text| Language::Chinese.translate(text);
+        let old = chinese("db1: lock released, token 7");
+        assert!(!old.contains("token"), "{old}");
+        assert_eq!(old, chinese("db1: lock released, fencing token 7"));
+    }
+
+    #[test]
     fn only_a_terminal_that_can_show_it_gets_chinese_unasked() {
         for (wish, locale, is_terminal, chosen) in [
             (None, "zh_CN.UTF-8", true, Chinese),

@@ -222,14 +222,17 @@ impl Archive {
         } else if record.is_file_or_dir() {
             return Ok(entry);
         } else if record.file_type != TYPE_LINK || record.bytes > NAME_BYTES_MAX as u64 {
-            format!("`{name}` is neither a file nor a folder")
+            format!("`{name}` is neither a file nor a directory")
         } else {
             let target = decode_name(&self.read_to_vec(&entry)?);
             if !target.contains(char::is_control) && is_contained_link(inside, Path::new(&target)) {
                 entry.kind = EntryKind::Link(target.into());
                 return Ok(entry);
             }
-            format!("the link `{name}` to `{}` could lead out of the folder", display_name(&target))
+            format!(
+                "the link `{name}` to `{}` could lead out of the directory",
+                display_name(&target)
+            )
         };
         Err(InvalidPackage::unusable(&self.path, why))
     }
@@ -270,7 +273,10 @@ impl ZipRecord {
         let parts = || name.split(separators).filter(|part| !matches!(*part, "" | "."));
         let has_drive = parts().next().is_some_and(|first| matches!(first.as_bytes(), [_, b':']));
         if name.starts_with(separators) || has_drive || parts().any(|part| part == "..") {
-            return Err(format!("the name `{}` could lead out of the folder", display_name(&name)));
+            return Err(format!(
+                "the name `{}` could lead out of the directory",
+                display_name(&name)
+            ));
         }
         let is_folder = name.ends_with(separators);
         Ok(Self {
@@ -357,7 +363,7 @@ fn find_server_root(records: &[ZipRecord]) -> Result<PathBuf, String> {
     Err(if let Some(name) = find(&|path| path.ends_with(binary.with_extension("exe"))) {
         format!("it holds `{name}`, so it is the package for Windows")
     } else if let Some(name) = find(&|path| path.ends_with(BINARY)) {
-        format!("it was repacked without the folder `{TOP}/` around `{name}`")
+        format!("it was repacked without the directory `{TOP}/` around `{name}`")
     } else if let Some(name) = find(&is_zip) {
         format!("it is a zip around the zip `{name}`: unpack it, and use that one")
     } else {
@@ -377,7 +383,7 @@ fn check_tree(entries: &[ArchiveEntry]) -> Result<(), String> {
     for entry in entries {
         let mut above = entry.path.ancestors().skip(1).filter_map(|folder| kinds.get(folder));
         if above.any(|kind| **kind != EntryKind::Folder) {
-            return Err(format!("`{}` lies below a file or a link", entry.path.display()));
+            return Err(format!("`{}` is below a file or a link", entry.path.display()));
         }
     }
     if kinds.get(Path::new(BINARY)) != Some(&&EntryKind::File) {

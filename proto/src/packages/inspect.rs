@@ -96,7 +96,7 @@ fn architecture_mismatch(head: &[u8], platform: Platform) -> Option<String> {
     let found = u16::from_le_bytes([low, high]);
     (found != needed).then(|| {
         format!(
-            "its program is for {} processors, and its name stands for {}: get the vendor's `{}` package, and do not rename it",
+            "its executable is for {} processors, and its name stands for {}: get the vendor's `{}` package, and do not rename it",
             name(found),
             name(needed),
             platform.name()

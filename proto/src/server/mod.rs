@@ -532,7 +532,7 @@ const KEPT: usize = 256;
 /// Why a client's handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RejectionReason {
-    #[error("its certificate ended on {0}")]
+    #[error("its certificate expired on {0}")]
     Ended(String),
     #[error("its certificate was revoked")]
     Revoked,

@@ -106,7 +106,7 @@ text_id!(
 text_id!(
     /// A fleet rollout: one run over many clusters.
     CampaignId,
-    "campaign id"
+    "fleet rollout id"
 );
 text_id!(
     /// The operator's name for a machine; its host agent's certificate carries it.

@@ -55,7 +55,7 @@ impl Responsible {
     /// A human-readable label.
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::Itself => "by itself",
+            Self::Itself => "automatically",
             Self::You => "you",
             Self::HostAdmin => "host admin",
             Self::DatabaseAdmin => "DolphinDB admin",
@@ -136,11 +136,11 @@ codes! {
     SharedHost = "GF0208", DatabaseAdmin, "several DolphinDB controllers of one cluster share a host";
     UnknownVersion = "GF0301", You, "the new version is unknown or not written correctly";
     CompatRisk = "GF0302", You, "the vendor does not publish rolling upgrade for this pair of versions";
-    PackageMissing = "GF0303", HostAdmin, "the package is not in the host's package folder";
+    PackageMissing = "GF0303", HostAdmin, "the package is not in the host's package directory";
     PackageCorrupt = "GF0304", HostAdmin, "the package is damaged or unusable";
     PackageWrongVersion = "GF0305", HostAdmin, "the package has another version than its name says";
     PackageDiffers = "GF0306", HostAdmin, "the package is not the same on all hosts";
-    DiskTooSmall = "GF0307", HostAdmin, "a volume has too little room";
+    DiskTooSmall = "GF0307", HostAdmin, "a volume has too little disk space";
     LicenceExpired = "GF0308", Vendor, "the licence has expired: a stopped node would not start again";
     LicenceCap = "GF0309", Vendor, "the licence does not cover the target version";
     VariantMismatch = "GF0310", You, "the installed and the target build variants differ";
@@ -155,7 +155,7 @@ codes! {
     StagingWatched = "GF0321", Itself, "one host was prepared first, and its nodes are watched";
     StagingDisturbed = "GF0322", You, "nodes were restarted where a host was prepared";
     RootScript = "GF0323", HostAdmin, "a script that accounts other than root can change would run as root";
-    CertificateEnds = "GF0324", HostAdmin, "a certificate ends soon";
+    CertificateEnds = "GF0324", HostAdmin, "a certificate expires soon";
     StartAtRisk = "GF0325", HostAdmin, "a node may be late to start again, or its start may not be seen";
     InitScriptChanged = "GF0326", HostAdmin, "the upgrade would replace what was added to dolphindb.dos";
     BackupsExposed = "GF0327", HostAdmin, "accounts other than root can change the backups of a host";
@@ -200,7 +200,7 @@ codes! {
     Aborted = "GF0514", You, "an operator aborted the rollout";
     VolumeSilent = "GF0515", HostAdmin, "a step waits for a volume that does not answer";
     HookFailed = "GF0521", You, "a hook of the site failed";
-    PromiseMissing = "GF0601", Itself, "a host agent has not promised the token";
+    PromiseMissing = "GF0601", Itself, "a host agent has not promised the fencing token";
     TokenStale = "GF0602", You, "an order or a command is out of date";
     LockOpen = "GF0603", Itself, "a lock is open";
     StaleLedger = "GF0604", You, "a host agent's ledger was lost or replaced by an older copy";
@@ -220,14 +220,14 @@ codes! {
     GroupChange = "GF0709", You, "the coordinators' group cannot be changed in this way";
     CoordinatorRefused = "GF0710", You, "a coordinator belongs to an older group";
     TooManyHosts = "GF0711", You, "the coordinator serves no more host agents";
-    NoticeFailed = "GF0721", You, "a notice could not be sent";
+    NoticeFailed = "GF0721", You, "a notification could not be sent";
     BackupIncomplete = "GF0801", You, "a backup is incomplete or damaged";
     BackupSourceChanged = "GF0802", You, "a source changed while it was copied";
     RestoreRefused = "GF0803", You, "a restore in place is not allowed now";
     RestoreUnfinished = "GF0804", You, "a restore in place was interrupted";
     PartnerBusy = "GF0811", Itself, "a cluster that is never upgraded at the same time is being upgraded";
-    CampaignHeld = "GF0812", You, "the campaign is paused, or has a problem";
-    TurnToCome = "GF0813", Itself, "the cluster's turn in the campaign has not come";
+    CampaignHeld = "GF0812", You, "the fleet rollout is paused, or has a problem";
+    TurnToCome = "GF0813", Itself, "the cluster's turn in the fleet rollout has not come";
     ApprovalMissing = "GF0814", You, "a wave waits for a person's approval";
     CanaryLoss = "GF0901", You, "an acknowledged row of the canary is missing";
     CanaryDown = "GF0902", Itself, "the canary cannot write";

@@ -30,7 +30,7 @@ fn nothing_is_restored_through_a_link_of_the_same_backup() {
         evil.lines.extend(folders);
         let error = store.restore_to(&evil, &[], &host.path("out"), &control).unwrap_err();
         assert!(
-            error.to_string().contains("`x/raftWAL` in something that is no folder"),
+            error.to_string().contains("`x/raftWAL` in something that is no directory"),
             "{error}"
         );
         assert_eq!(fs::read_dir(host.path("evil")).unwrap().count(), 0);

@@ -147,13 +147,13 @@ fn whatever_changes_after_the_early_copy_is_in_the_backup() {
         ),
         ("a file goes", |host| fs::remove_file(host.path(STATE)).unwrap(), "raftHardstate", None),
         (
-            "a folder goes",
+            "a directory goes",
             |host| fs::remove_dir_all(host.path("server/plugins/own")).unwrap(),
             "raftWAL",
             Some("wal"),
         ),
         (
-            "a file becomes a folder",
+            "a file becomes a directory",
             |host| {
                 fs::remove_file(host.path(STATE)).unwrap();
                 fs::create_dir(host.path(STATE)).unwrap();
@@ -163,7 +163,7 @@ fn whatever_changes_after_the_early_copy_is_in_the_backup() {
             Some("deep"),
         ),
         (
-            "a folder becomes a link",
+            "a directory becomes a link",
             |host| {
                 fs::remove_dir_all(host.path("server/plugins/own")).unwrap();
                 std::os::unix::fs::symlink("/x", host.path("server/plugins/own")).unwrap();

@@ -136,11 +136,11 @@ fn files_that_were_removed_are_missed_where_they_cannot_be_made_anew() {
     chown(place.at("log"), Some(0), Some(0)).unwrap();
     place.ensure_blocked("log", "may not make `controller.log` anew");
     fs::remove_dir(place.at("log")).unwrap();
-    place.ensure_blocked("log", "the folder was removed");
+    place.ensure_blocked("log", "the directory was removed");
     fs::create_dir(place.at("log")).unwrap();
     chown(place.at("log"), Some(UID), Some(UID)).unwrap();
     fs::create_dir(place.at("log/controller.log")).unwrap();
-    place.ensure_blocked("log/controller.log", "a folder lies there now");
+    place.ensure_blocked("log/controller.log", "a directory is there now");
     fs::remove_dir(place.at("log/controller.log")).unwrap();
 
     fs::remove_file(place.at("controller.nohup")).unwrap();

@@ -220,7 +220,7 @@ pub static GET_CLUSTER_CHUNKS_STATUS: Function = Function {
         column("replicaCount", Shape::Whole),
     ]),
     purpose: "make sure that every chunk has another current replica before a host goes down",
-    without: "where the chunks lie is unknown, and no host goes down",
+    without: "where the chunks are stored is unknown, and no host goes down",
     ..READS
 };
 
@@ -296,7 +296,7 @@ pub static OBJ_BY_NAME: Function = Function {
 pub static GET_PERSISTENCE_META: Function = Function {
     name: "getPersistenceMeta",
     arguments: "table",
-    purpose: "tell stream tables of Raft groups, which come back by themselves",
+    purpose: "tell stream tables of Raft groups, which come back automatically",
     ..GROUPED
 };
 
@@ -332,7 +332,7 @@ const FILTERS: Function = Function {
     needs: "a subscription or a stream engine",
     may_miss: true,
     has_fallback: true,
-    purpose: "leave out what Orca restores by itself",
+    purpose: "leave out what Orca restores automatically",
     without: "Orca's engines and subscriptions count as lost in a restart",
     ..HELD
 };
@@ -495,7 +495,7 @@ fn persistence_meta_field(names: &[&String], key: &str) -> Script {
 const UNKNOWN_NODE: &str =
     "a node's version, readiness or leader is unknown, and no host goes down";
 /// The consequence if a node's directories cannot be queried.
-const UNKNOWN_FOLDERS: &str = "a node's folders are taken from its configuration files";
+const UNKNOWN_FOLDERS: &str = "a node's directories are taken from its configuration files";
 
 /// The version that runs.
 pub static VERSION: Function = Function {
@@ -560,7 +560,7 @@ pub static IS_NODE_INITIALIZED: Function = Function {
 pub static GET_CONFIG: Function = Function {
     name: "getConfig",
     answer: ReturnShape::Dictionary(&[]),
-    purpose: "find the folders in which a node keeps its state, for the backup",
+    purpose: "find the directories in which a node keeps its state, for the backup",
     without: UNKNOWN_FOLDERS,
     ..READS
 };
@@ -581,7 +581,7 @@ pub static GET_HOME_DIR: Function = Function {
     has_fallback: true,
     on: CallTarget::Members,
     answer: ReturnShape::One(Shape::Text),
-    purpose: "find the folder that relative paths of the configuration start from",
+    purpose: "find the directory that relative paths of the configuration start from",
     without: UNKNOWN_FOLDERS,
     ..READS
 };
@@ -692,7 +692,7 @@ pub static CHECKPOINT_HA_MVCC: Function = Function {
     on: CallTarget::Workers,
     right: Privilege::Administrator,
     since: Some([3, 0, 5, 0]),
-    changes: Some("writes the log of a group of MVCC tables out, as DolphinDB does by itself"),
+    changes: Some("writes the log of a group of MVCC tables out, as DolphinDB does automatically"),
     purpose: "keep the next start of a group's members short",
     ..FLUSHES
 };
@@ -701,7 +701,7 @@ pub static CHECKPOINT_HA_MVCC: Function = Function {
 const FLUSHES: Function = Function {
     on: CallTarget::DataNodes,
     right: Privilege::User,
-    changes: Some("writes cached rows to the database's files, as the engine does by itself"),
+    changes: Some("writes cached rows to the database's files, as the engine does automatically"),
     purpose: "keep a data node's stop and its next start short",
     without: LONG_STOP,
     ..CHANGES

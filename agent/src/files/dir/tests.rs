@@ -66,7 +66,7 @@ fn nobody_leads_root_into_folders_that_are_not_his_own() {
         let tried = [
             ("read", RealDisk.open_read(&old).map(drop)),
             ("create", RealDisk.create_file(&new, 0o644).map(drop)),
-            ("make a folder", RealDisk.create_dir(&new, 0o755)),
+            ("make a directory", RealDisk.create_dir(&new, 0o755)),
             ("link", RealDisk.symlink(Path::new("x"), &new)),
             ("rename from", RealDisk.rename(&old, &root.join("server/taken"))),
             ("rename to", RealDisk.rename_over(&root.join("etc/shadow"), &new)),
@@ -84,7 +84,7 @@ fn nobody_leads_root_into_folders_that_are_not_his_own() {
 
     lead_to(&root.join("other"));
     RealDisk.create_dir(&plugins.join("own"), 0o755).unwrap();
-    assert!(root.join("other/own").is_dir(), "to his own folder he may lead");
+    assert!(root.join("other/own").is_dir(), "to his own directory he may lead");
 }
 
 #[test]

@@ -209,7 +209,7 @@ fn a_disk_without_room_for_a_second_file_refuses_no_entry() {
     assert_eq!(known(&open(&file).unwrap()), known(&ledger));
     file.set_capacity(None);
     grow();
-    assert!(used(&file.durable_bytes()) < long, "it is tried again");
+    assert!(used(&file.durable_bytes()) < long, "it is retried");
 }
 
 #[test]

@@ -143,7 +143,7 @@ async fn a_relative_startup_script_is_the_first_one_found() {
         startup.recreates("shared_table", name)
     };
     fs::write(server.join("boot.dos"), "share(t, `beside)\n").unwrap();
-    assert!(provides("beside"), "the executable's folder is searched too");
+    assert!(provides("beside"), "the executable's directory is searched too");
     fs::write(home.join("boot.dos"), "share(t, `own)\n").unwrap();
     assert!(provides("own") && !provides("beside"), "only one of them is run");
 }

@@ -201,7 +201,7 @@ async fn wait_until_responsive(
                 }
             }
             (None, Some(before)) => {
-                let text = format!("process {} ended by itself", before.pid);
+                let text = format!("process {} exited on its own", before.pid);
                 return Ok(WaitOutcome::Died(text));
             }
             (None, None) => match &goes_on {

@@ -521,7 +521,7 @@ pub(super) fn start_command(installation: &Installation, role: NodeRole) -> &[St
 /// The node's process, if it is still alive.
 fn live_process(node: &LocalNode) -> Result<Option<ProcessIdentity>, StepError> {
     let Some(identity) = &node.process else { return Ok(None) };
-    let alive = is_alive(identity).map_err(|e| process_error(&e, "look at a process"))?;
+    let alive = is_alive(identity).map_err(|e| process_error(&e, "inspect a process"))?;
     Ok(alive.then(|| identity.clone()))
 }
 
@@ -561,7 +561,7 @@ fn record_start_failure(ctx: &Context, error: &StepError) {
     if ctx.has_first_start() && timed_out {
         let bytes = serde_json::to_vec(&(error.code, &error.message)).unwrap_or_default();
         if let Err(error) = std::fs::write(start_failure_file(ctx), bytes) {
-            tracing::warn!(%error, "the nodes are tried again for as long");
+            tracing::warn!(%error, "the nodes are retried for as long");
         }
     }
 }
@@ -647,8 +647,8 @@ async fn pending_start(
     let Some(command) = command else { return Ok(None) };
     let nodes: Vec<u32> = installation_processes(ctx)?.iter().map(|it| it.identity.pid).collect();
     let living = command.find_live_process(&nodes);
-    let living = living.map_err(|e| process_error(&e, "look at a start command"))?;
-    Ok(living.map(|pid| format!("its start command goes on, {}", installation::describe(pid))))
+    let living = living.map_err(|e| process_error(&e, "inspect a start command"))?;
+    Ok(living.map(|pid| format!("its start command continues, {}", installation::describe(pid))))
 }
 
 /// Whether a start that is no longer pending ended with an error.

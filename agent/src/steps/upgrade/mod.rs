@@ -256,7 +256,7 @@ fn with_start_hint(ctx: &Context, mut error: StepError) -> StepError {
         error.message.push_str(
                 ". Its executable is in its place again: if the old version has run since, start every node of \
                  this host with it, then retry. If one cannot start any more, end all of them and retry: then the \
-                 upgrade goes on",
+                 upgrade continues",
             );
     }
     error

@@ -287,7 +287,7 @@ fn undo_one(
                 Ok(()) => Ok(()),
                 // The directory is not empty, or was never created.
                 Err(e) if is_harmless(&e) => Ok(()),
-                Err(e) => Err(io_context("remove the folder", &path)(e).into()),
+                Err(e) => Err(io_context("remove the directory", &path)(e).into()),
             }
         }
     }
@@ -388,7 +388,7 @@ fn exists(path: &Path) -> Result<bool, OperationError> {
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             Ok(false)
         }
-        Err(e) => Err(io_context("look at", path)(e).into()),
+        Err(e) => Err(io_context("inspect", path)(e).into()),
     }
 }
 

@@ -270,7 +270,7 @@ impl DiffInput<'_> {
             .ground
             .server
             .realpath()
-            .map_err(FilesError::with_context("look at", &self.ground.server))?;
+            .map_err(FilesError::with_context("inspect", &self.ground.server))?;
         for found in crate::files::walk(&server, &skip)? {
             let path = found.relative;
             let is_own_folder = found.metadata.is_dir() && !known.contains(&*path);
@@ -311,8 +311,8 @@ impl DiffInput<'_> {
             () if is_vendors_link => None,
             () if metadata.file_type().is_symlink() => Some("a link"),
             () if self.is_other_volume(path, &metadata)? => Some("a mount"),
-            () if is_dir && !wants_dir => Some("a folder"),
-            () if !is_dir && wants_dir => Some("a file in place of a folder"),
+            () if is_dir && !wants_dir => Some("a directory"),
+            () if !is_dir && wants_dir => Some("a file in place of a directory"),
             () if !is_dir && !metadata.is_file() => Some("no regular file"),
             () => None,
         })
@@ -345,7 +345,7 @@ impl DiffInput<'_> {
             .ground
             .server
             .stat()
-            .map_err(FilesError::with_context("look at", &self.ground.server))?;
+            .map_err(FilesError::with_context("inspect", &self.ground.server))?;
         Ok(metadata.dev() != server.dev())
     }
 
@@ -374,7 +374,7 @@ fn metadata_if_exists(path: &Path) -> Result<Option<Metadata>, FilesError> {
         {
             Ok(None)
         }
-        Err(e) => Err(FilesError::with_context("look at", path)(e)),
+        Err(e) => Err(FilesError::with_context("inspect", path)(e)),
     }
 }
 

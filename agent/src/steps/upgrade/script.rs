@@ -76,7 +76,7 @@ pub(in crate::steps) fn dry_run_script(ctx: &Context) -> Result<String, StepErro
     }
     if script_dir(ctx).parent() != Some(&installation.server_dir) {
         return refused(format!(
-            "{} does not lie in a folder directly below {}: it would replace something else",
+            "{} is not in a directory directly below {}: it would replace something else",
             display_path(&installation.upgrade_script),
             display_path(&installation.server_dir)
         ));
@@ -220,7 +220,7 @@ fn adopt_executable(host: &HostSteps, ctx: &Context, said: &str) -> Result<(), S
 /// interlock.
 fn swap_executables(host: &HostSteps, lock: &Interlock, kept: &Path) -> Result<(), FilesError> {
     let disk = &*host.disk;
-    let look = |path: &Path| path.lstat().map_err(FilesError::with_context("look at", path));
+    let look = |path: &Path| path.lstat().map_err(FilesError::with_context("inspect", path));
     let attributes = Attributes::read(&lock.held, &look(&lock.held)?)
         .map_err(FilesError::with_context("read the attributes of", &lock.held))?;
     let incoming = incoming_path(lock);

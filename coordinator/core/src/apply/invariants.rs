@@ -88,7 +88,7 @@ fn check_locks(state: &State, checker: &mut InvariantChecker) {
             });
         }
         checker.expect("I3", held.token <= state.last_token, || {
-            format!("lock token {} is beyond {}", held.token, state.last_token)
+            format!("fencing token {} is beyond {}", held.token, state.last_token)
         });
         let rollout = state.rollouts.get(&held.rollout);
         let fits = rollout.is_some_and(|r| {

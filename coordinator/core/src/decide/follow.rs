@@ -49,13 +49,13 @@ impl RolloutDecider<'_> {
                 } else if !self.view.is_connected(&run.host) {
                     self.wait_for_agent(
                         &run.host,
-                        "it brings the host up by itself and takes nothing more down",
+                        "it brings the host up automatically and takes nothing more down",
                     );
                 } else if let Some((code, why)) = self.view.problem_of(run, self.now_ms) {
                     let remedy = if code == Code::VolumeSilent {
-                        "see whether its server runs: the host agent goes on by itself as soon as it answers"
+                        "see whether its server runs: the host agent continues automatically as soon as it answers"
                     } else {
-                        "correct what it names: the host agent goes on by itself as soon as the node starts"
+                        "correct what it names: the host agent continues automatically as soon as the node starts"
                     };
                     self.wait(Reason::new(code, run.host.to_string(), why, remedy));
                 } else {
@@ -100,7 +100,7 @@ impl RolloutDecider<'_> {
         let Some(soak) = soak else {
             self.wait(soaking_reason(
                 run,
-                "it is up; the next look at the cluster begins the check".to_owned(),
+                "it is up; the next probe of the cluster begins the check".to_owned(),
             ));
             return;
         };
@@ -148,7 +148,7 @@ impl RolloutDecider<'_> {
             None => {
                 self.wait(soaking_reason(
                     run,
-                    "the next look at the cluster begins the check".to_owned(),
+                    "the next probe of the cluster begins the check".to_owned(),
                 ));
                 None
             }
@@ -254,7 +254,7 @@ impl RolloutDecider<'_> {
                 total.lost_examples.join(", ")
             ),
             format!(
-                "find out what became of them before going on; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
+                "find out what became of them before continuing; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
             ),
         );
         self.commands.push(Cmd::Halt { rollout, reason: why });
@@ -271,7 +271,7 @@ impl RolloutDecider<'_> {
         match operator_actions::read_only_reason(self.state, cluster, host, false) {
             Some(stale) => why(&format!("wait: {}", stale.evidence), stale.remedy),
             None if self.view.is_connected(host) => {
-                let remedy = "it ends by itself, as long as the host agent is connected";
+                let remedy = "it ends automatically, as long as the host agent is connected";
                 why("are read back now", remedy.to_owned())
             }
             None => {
@@ -335,7 +335,7 @@ fn soaking_reason(run: &HostRun, evidence: String) -> Reason {
         Code::Soaking,
         run.host.to_string(),
         evidence,
-        "it goes on by itself; a problem or another DolphinDB leader begins the time anew",
+        "it continues automatically; a problem or another DolphinDB leader begins the time anew",
     )
 }
 

@@ -302,7 +302,7 @@ impl<'a> RolloutDecider<'a> {
 
     pub(crate) fn wait_for_agent(&mut self, host: &HostId, what: &str) {
         let mut remedy =
-            format!("{}; the rollout goes on by itself then", start_agent_remedy(host));
+            format!("{}; the rollout continues automatically then", start_agent_remedy(host));
         // No other host agent can finish a locked host's sequence.
         if let Some(lock) = self.state.lock_in_force(host) {
             let breaks = operator_actions::break_command(self.state, lock);

@@ -150,13 +150,13 @@ fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> Wa
                 if check_rule("restart-ends-proof", is_same) {
                     continue;
                 }
-                "restarted by itself"
+                "restarted unexpectedly"
             }
             Some(ProcessState::Unknown(_)) => {
                 same = false;
                 continue;
             }
-            Some(ProcessState::Absent) => "ended by itself",
+            Some(ProcessState::Absent) => "exited on its own",
             None => "was taken out of the cluster",
         };
         return WatchedNodes::Restarted(format!("`{alias}` on {host} {how}"));

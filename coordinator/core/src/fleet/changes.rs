@@ -161,12 +161,12 @@ impl Applier<'_> {
         let fleet = &self.state.fleet;
         if let Some(active) = fleet.active() {
             return wrong_state(format!(
-                "campaign `{}` to {} has not ended: `grayfin fleet status` shows it, `grayfin fleet stop` ends it",
+                "fleet rollout `{}` to {} has not ended: `grayfin fleet status` shows it, `grayfin fleet stop` ends it",
                 active.id, active.target
             ));
         }
         if fleet.campaigns.contains_key(&launch.campaign) {
-            return Response::refused(Code::BadRequest, "there is a campaign with this id");
+            return Response::refused(Code::BadRequest, "there is a fleet rollout with this id");
         }
         let strategy = match fleet::find_strategy(fleet.settings(), &launch.strategy) {
             Ok(strategy) => strategy,
@@ -225,10 +225,10 @@ impl Applier<'_> {
     ) -> Response {
         let active = self.state.fleet.active();
         let Some(id) = active.map(|campaign| campaign.id.clone()) else {
-            return wrong_state("no campaign is under way".to_owned());
+            return wrong_state("no fleet rollout is under way".to_owned());
         };
         if named.is_some_and(|named| named != &id) {
-            return wrong_state(format!("the campaign that is under way is `{id}`"));
+            return wrong_state(format!("the fleet rollout that is under way is `{id}`"));
         }
         let done = match steer {
             CampaignAction::Pause => self.update_campaign(&id, |campaign| campaign.paused = true),
@@ -259,7 +259,7 @@ impl Applier<'_> {
         let stands = |campaign: &Campaign| campaign.paused || campaign.against.is_some();
         if !self.state.fleet.campaigns.get(id).is_some_and(stands) {
             return wrong_state(
-                "the campaign is not paused, and nothing speaks against the new version; `grayfin fleet status` says what it waits for"
+                "the fleet rollout is not paused, and nothing speaks against the new version; `grayfin fleet status` says what it waits for"
                     .to_owned(),
             );
         }
@@ -327,7 +327,7 @@ impl Applier<'_> {
                 &rollout,
                 ControlAction::Retry,
                 wish,
-                "the campaign takes it up again",
+                "the fleet rollout takes it up again",
             ),
             (ClusterState::Waiting | ClusterState::Failed | ClusterState::Skipped, _) => {
                 let found = std::mem::take(&mut member.found);
@@ -353,7 +353,7 @@ impl Applier<'_> {
     ) -> Result<&mut CampaignMember, Response> {
         let campaign = self.state.fleet.campaigns.get_mut(id);
         campaign.and_then(|campaign| campaign.members.get_mut(cluster)).ok_or_else(|| {
-            let why = format!("`{cluster}` is not part of the campaign");
+            let why = format!("`{cluster}` is not part of the fleet rollout");
             Response::refused(Code::NoSuchObject, why)
         })
     }
@@ -378,7 +378,7 @@ impl Applier<'_> {
                 &rollout,
                 ControlAction::Pause,
                 wish,
-                "its campaign was stopped",
+                "its fleet rollout was stopped",
             );
         }
         Response::Done
@@ -522,7 +522,7 @@ impl Applier<'_> {
         let at_ms = self.at_ms;
         let Some(campaign) = self.active_campaign_mut(id) else { return no_such_campaign() };
         if campaign.stage != from || campaign.paused || campaign.against.is_some() {
-            return Response::ignored("the campaign is not there any more");
+            return Response::ignored("the fleet rollout is not there any more");
         }
         // A cluster that was upgraded after its own wave was over soaks until the end.
         let let_go = |it: &&mut CampaignMember| {
@@ -597,5 +597,5 @@ fn record_version_failure(campaign: &mut Campaign, cluster: &ClusterId, reason: 
 }
 
 fn no_such_campaign() -> Response {
-    Response::ignored("there is no such campaign any more")
+    Response::ignored("there is no such fleet rollout any more")
 }

@@ -199,7 +199,7 @@ impl<'a> CampaignView<'a> {
     ) -> Option<(Reason, Option<u64>)> {
         let name = cluster.as_str();
         let to_come =
-            |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes by itself");
+            |text: &str| Reason::new(Code::TurnToCome, "", text, "its turn comes automatically");
         let why = match hindrance {
             Blocker::Away if self.state.hosts_of(cluster).next().is_none() => Reason::new(
                 Code::AgentMissing,
@@ -469,7 +469,7 @@ pub fn plan(
     let never = all().any(|it| it.takes_ms.is_some() && it.ends_ms.is_none());
     let against = match state.fleet.active() {
         Some(active) => Some(format!(
-            "campaign `{}` to {} is under way: `grayfin fleet status`",
+            "fleet rollout `{}` to {} is under way: `grayfin fleet status`",
             active.id, active.target
         )),
         None if of.is_empty() => Some("no wave selects a cluster that has host agents".to_owned()),
@@ -509,7 +509,7 @@ fn unknown_partners_hint<'a>(
 
 fn classify_readiness(target: &DdbVersion, candidate: Option<&Candidate>) -> (Readiness, String) {
     let found = match candidate {
-        None => return (Readiness::Unknown, "not looked at".to_owned()),
+        None => return (Readiness::Unknown, "not inspected".to_owned()),
         Some(Candidate::Away) => {
             let text = "not every host agent is connected: it waits, and nobody waits for it";
             return (Readiness::Away, text.to_owned());
@@ -532,7 +532,7 @@ fn readiness_summary<'a>(clusters: impl Iterator<Item = &'a ClusterPlan> + Clone
         (many(Readiness::Waits), "not ready yet"),
         (many(Readiness::Blocked), "to be fixed first"),
         (many(Readiness::Away), "away"),
-        (many(Readiness::Unknown), "not looked at"),
+        (many(Readiness::Unknown), "not inspected"),
     ];
     let parts: Vec<String> = parts
         .into_iter()

@@ -213,7 +213,7 @@ fn last_copies_risk(plan: &Plan) -> Option<Reason> {
         host.host.as_str(),
         "data nodes are down there, and it may have the only current copies of some chunks",
         format!(
-            "start them; if only the upgrade can do that, upgrade this cluster by itself: `grayfin rollout start {} --to {} --override {}=REASON`",
+            "start them; if only the upgrade can do that, upgrade this cluster separately: `grayfin rollout start {} --to {} --override {}=REASON`",
             plan.cluster,
             plan.target,
             Gate::NodesUp.name()
@@ -464,7 +464,7 @@ impl CampaignView<'_> {
 /// Checks, from the state alone, that a fleet rollout still allows a cluster's rollout to start.
 fn ensure_can_start(campaign: &Campaign, state: &State, cluster: &ClusterId) -> Result<(), String> {
     let Some(member) = campaign.members.get(cluster) else {
-        return Err(format!("`{cluster}` is not part of the campaign"));
+        return Err(format!("`{cluster}` is not part of the fleet rollout"));
     };
     // Conditions that need a view were checked earlier; an empty view passes them all.
     let view = View::default();
@@ -477,7 +477,7 @@ fn ensure_can_start(campaign: &Campaign, state: &State, cluster: &ClusterId) -> 
         return Err(why.evidence.clone());
     }
     if !open || !campaign.is_approved(member.wave) || look.free_slots(member.wave) == 0 {
-        return Err("its turn in the campaign is not now".to_owned());
+        return Err("its turn in the fleet rollout is not now".to_owned());
     }
     Ok(())
 }

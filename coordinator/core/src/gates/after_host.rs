@@ -56,7 +56,7 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
             Code::NotCaughtUp,
             alias.to_string(),
             evidence,
-            "it catches up by itself; if this stays, see the log of this DolphinDB controller",
+            "it catches up automatically; if this stays, see the log of this DolphinDB controller",
         )
     };
     let empty = BTreeMap::new();
@@ -116,7 +116,7 @@ pub(super) fn controllers_caught_up(input: &GateInput<'_>) -> GateResult {
 pub(super) fn chunks_settled(input: &GateInput<'_>) -> GateResult {
     let chunks = input.chunks()?;
     let mut verdict = GateVerdict::default();
-    let wait = "it ends by itself; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
+    let wait = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows how far it is";
     let listed: Vec<&UnsettledChunk> =
         chunks.unsettled.iter().filter(|c| c.state == "RECOVERING").collect();
     for chunk in &listed {
@@ -168,11 +168,11 @@ pub(super) fn recovery_idle(input: &GateInput<'_>) -> GateResult {
     let elsewhere = input.host().filter(|_| input.moment == GatePhase::After);
     let elsewhere = elsewhere.map_or(0, |host| copies_elsewhere(input.view, input.cluster, host));
     let mut evidence = format!("DolphinDB still copies chunks, {tasks} to go");
-    let mut remedy = "it ends by itself; getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies".to_owned();
+    let mut remedy = "it ends automatically; getRecoveryTaskStatus() on the leading DolphinDB controller shows the copies".to_owned();
     if elsewhere > 0 {
         evidence =
             format!("{evidence}; {elsewhere} of them to other hosts, though this one is up again");
-        remedy = format!("it ends by itself; {CANCEL}");
+        remedy = format!("it ends automatically; {CANCEL}");
     }
     Err(Reason::new(Code::RecoveryRunning, input.cluster.to_string(), evidence, remedy))
 }
@@ -196,7 +196,7 @@ fn check_host_versions(
             Code::VersionNotReached,
             alias.to_string(),
             evidence,
-            "Grayfin asks it again by itself; if this stays, see the node's log",
+            "Grayfin asks it again automatically; if this stays, see the node's log",
         )
     };
     // A host that joined late would need a rollout of its own.

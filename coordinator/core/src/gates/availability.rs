@@ -108,7 +108,7 @@ pub(super) fn groups_caught_up(input: &GateInput<'_>) -> GateResult {
         }
         let name = format!("{} group {}", one.kind, one.id);
         let mut wait = |evidence: String| {
-            let remedy = "it catches up by itself; if this stays, see the node's log. `--override groups-caught-up=REASON` does not wait: then writes to the group's tables can stop while a host is down";
+            let remedy = "it catches up automatically; if this stays, see the node's log. `--override groups-caught-up=REASON` does not wait: then writes to the group's tables can stop while a host is down";
             verdict.wait(Reason::new(Code::GroupBehind, name.clone(), evidence, remedy));
         };
         if one.leader == Observed::Known(None) {
@@ -177,7 +177,7 @@ pub(super) fn replica_elsewhere(input: &GateInput<'_>) -> GateResult {
                 "{} chunk(s) like `{}` had current replicas at {} address(es) when they were counted; with `{host}` down, and the nodes that went down since, there may be none",
                 group.chunks, group.example, group.addresses
             );
-            verdict.wait(input.unknown_fact("where some chunks lie", &why));
+            verdict.wait(input.unknown_fact("where some chunks are stored", &why));
         }
     }
     Ok(verdict)
@@ -214,7 +214,7 @@ pub(crate) fn has_unavailable_chunks(input: &GateInput<'_>) -> bool {
 /// The warning for upgrading a host that may have the only current replicas of some chunks.
 pub(crate) fn last_copy_warning(input: &GateInput<'_>, host: &HostId) -> String {
     format!(
-        "Some chunks have no current copy on a running node, and `{host}` may have the only one. Once {} has started there, there is no way back",
+        "Some chunks have no current copy on a running node, and `{host}` may have the only one. Once {} has started there, there is no rollback",
         input.target
     )
 }

@@ -124,7 +124,7 @@ pub(super) fn locks_closed(input: &GateInput<'_>) -> GateResult {
                 "rollout {} works on this host. It and the next one serve `{shared}`, and two hosts of a cluster are never down at once",
                 other.rollout
             ),
-            format!("it goes on when that host is done: `grayfin rollout watch {}`", other.rollout),
+            format!("it continues when that host is done: `grayfin rollout watch {}`", other.rollout),
         ));
     }
     Ok(verdict)
@@ -139,20 +139,21 @@ fn open_lock_reasons(
 ) -> Vec<Reason> {
     let host = &enrolment.host;
     let why = |evidence, remedy| vec![Reason::new(Code::LockOpen, host.as_str(), evidence, remedy)];
-    let works = format!("its host agent still works for {cluster} under token {token}");
+    let works = format!("its host agent still works for {cluster} under fencing token {token}");
     if input.state.knows_lock(host, token) {
         if let Some(turn) = turns::find_lent_turn(input.state, token) {
             return turns::taken_reasons(input.view, turn, input.now_ms);
         }
         let remedy =
-            "it ends by itself when the host is up and checked; `grayfin lock show` says more";
+            "it ends automatically when the host is up and checked; `grayfin lock show` says more";
         return why(works, remedy.to_owned());
     }
     // The close is reported immediately, but the facts show it only after the next probe.
     let seen = input.view.facts(host, cluster).map(|seen| seen.value.standing.ledger_position);
     let outdated = seen.is_none_or(|position| position < enrolment.ledger_position);
     if token == enrolment.allotted && outdated && enrolment.stale_ledger.is_none() {
-        let evidence = format!("its host agent has just closed the lock with token {token}");
+        let evidence =
+            format!("its host agent has just closed the lock with fencing token {token}");
         return why(evidence, operator_actions::reprobe_remedy(Some(host)));
     }
     let remedy = operator_actions::unknown_lock_remedy(cluster, host);
@@ -293,8 +294,7 @@ pub(super) fn other_tools(input: &GateInput<'_>) -> GateResult {
         // Other checks report missing facts.
         let Ok(facts) = input.host_facts(host) else { continue };
         for tool in &facts.other_tools {
-            let remedy =
-                "it goes on by itself when that is over; `shutdown -c` there cancels a reboot";
+            let remedy = "it continues automatically when that is over; `shutdown -c` there cancels a reboot";
             verdict.wait(Reason::new(
                 Code::OtherTool,
                 host.to_string(),

@@ -139,7 +139,7 @@ impl<'a> GateInput<'a> {
             return Err(Reason::new(
                 Code::FactUnknown,
                 self.cluster.to_string(),
-                "no host agent has looked at the whole cluster yet",
+                "no host agent has probed the whole cluster yet",
                 reprobe_remedy(self.observer()),
             ));
         };
@@ -339,7 +339,7 @@ impl<'a> GateInput<'a> {
             Code::FactUnknown,
             self.cluster.to_string(),
             format!("{what} is unknown: {why}"),
-            "Grayfin looks again by itself; if this stays, fix what is named here",
+            "Grayfin probes again automatically; if this stays, fix what is named here",
         )
     }
 
@@ -349,7 +349,7 @@ impl<'a> GateInput<'a> {
             Code::FactUnknown,
             host.to_string(),
             format!("{what} is unknown: {why}"),
-            format!("Grayfin looks again by itself; if this stays, fix it on {host}"),
+            format!("Grayfin probes again automatically; if this stays, fix it on {host}"),
         )
     }
 
@@ -373,7 +373,7 @@ impl<'a> GateInput<'a> {
             Code::FactStale,
             subject,
             format!(
-                "the last look is {} old, {} are allowed",
+                "the last probe is {} old, {} are allowed",
                 format_duration(age_ms),
                 format_duration(self.policy.fact_age_max_ms)
             ),

@@ -367,7 +367,7 @@ fn published_compatibility(from: &DdbVersion, to: &DdbVersion) -> Compatibility 
         return Compatibility { level: None, patch, why, evidence: None };
     }
     if to.release() < from.release() {
-        let why = format!("{to} is older than {from}: no level is published for going back");
+        let why = format!("{to} is older than {from}: no level is published for rolling back");
         return Compatibility { level: None, patch: false, why, evidence: None };
     }
     let steps = release_steps(from.release(), to.release());

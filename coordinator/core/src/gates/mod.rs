@@ -424,7 +424,7 @@ gates! {
     Package: "every host has the same complete package"
         => row("package", "S5", &[Start], software::package).for_upgrades(),
     /// There is disk space for backup, upgrade and ledger.
-    Room: "there is room for backup and upgrade"
+    Room: "there is disk space for backup and upgrade"
         => row("room", "S5", &[Start], software::disk_space).overridable().for_upgrades(),
     /// Installed plugins match the target.
     Plugins: "the plugins fit the new version"
@@ -436,7 +436,7 @@ gates! {
     MemoryLoss: "nothing that lives only in memory is lost"
         => row("memory-loss", "S13", &[Start, Grant, After], start_options::memory_loss).overridable().for_upgrades(),
     /// The predicted downtime is within DolphinDB's recovery wait, or more is allowed.
-    RecoveryWait: "DolphinDB copies nothing while a host is down, or has room for it"
+    RecoveryWait: "DolphinDB copies nothing while a host is down, or has disk space for it"
         => row("recovery-wait", "S7", &[Start, Grant], start_options::recovery_wait).overridable().for_upgrades(),
     /// Every DolphinDB controller exits on SIGTERM, or may be killed.
     ControllersEnd: "every controller ends on SIGTERM"
@@ -445,7 +445,7 @@ gates! {
     Window: "a maintenance window is open"
         => row("window", "S9", &[Grant, FirstPermit], start_options::window).overridable(),
     /// The fleet rollout that this rollout belongs to may continue.
-    Campaign: "no paused campaign stops it"
+    Campaign: "no paused fleet rollout stops it"
         => row("campaign", "S9", &[Grant, FirstPermit], start_options::campaign),
     /// The canary writes, and not on the host that is to go down.
     Canary: "the canary can write"

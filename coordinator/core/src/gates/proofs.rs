@@ -149,7 +149,7 @@ fn describe_trial(trial: &Trial) -> String {
             "it is upgraded, but not all its nodes were seen again after a day".to_owned()
         }
         TrialStage::Watched => format!(
-            "it is upgraded, and no node has restarted by itself for {}",
+            "it is upgraded, and no node has restarted unexpectedly for {}",
             format_time_progress(trial.watched_ms, WATCHED_MS)
         ),
         TrialStage::Void { why } => format!("it is no proof: {why}"),
@@ -184,7 +184,7 @@ pub(crate) fn proof_shortfall(trial: &Trial, rollout: &Rollout) -> Option<String
         return Some("it was not known what it uses of DolphinDB".to_owned());
     };
     if uses.stand_in {
-        return Some("its nodes are a stand-in for tests".to_owned());
+        return Some("its nodes are simulated, for tests".to_owned());
     }
     if let Some(run) = rollout.hosts.iter().find(|run| run.phase() != HostPhase::Done) {
         return Some(format!("{} was left out", run.host));

@@ -20,7 +20,7 @@ use crate::{
     view::{exceeds_baseline_max, under_replicated},
 };
 
-const REMEDY: &str = "recovery brings them back by itself; if this stays, have the data nodes report again (triggerNodeReport), see getRecoveryTaskStatus(), or copyReplicas";
+const REMEDY: &str = "recovery brings them back automatically; if this stays, have the data nodes report again (triggerNodeReport), see getRecoveryTaskStatus(), or copyReplicas";
 
 /// Every chunk has its replicas on live nodes, or as many as before the rollout.
 pub(super) fn replicas_complete(input: &GateInput<'_>) -> GateResult {
@@ -162,9 +162,9 @@ fn baseline_comparison<'a>(
         Code::FactUnknown,
         input.cluster.to_string(),
         format!(
-            "{what} is known on {} alone, and no host agent there can look now",
+            "{what} is known on {} alone, and no host agent there can probe now",
             names.join(", ")
         ),
-        away.map_or_else(|| "it goes on when the host is up".to_owned(), start_agent_remedy),
+        away.map_or_else(|| "it continues when the host is up".to_owned(), start_agent_remedy),
     ))
 }

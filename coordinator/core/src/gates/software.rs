@@ -316,7 +316,7 @@ fn added_package_mismatch(
             added.sha256
         ),
         format!(
-            "remove the file on `{host}`, and the right one comes by itself; if it is the right one, `grayfin package remove {file}`"
+            "remove the file on `{host}`, and the right one comes automatically; if it is the right one, `grayfin package remove {file}`"
         ),
     ))
 }
@@ -377,7 +377,7 @@ pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
         }
         for purpose in ["backup", "installation"] {
             if !facts.volumes.iter().any(|v| v.purpose == purpose) {
-                let what = format!("the room on the {purpose} volume");
+                let what = format!("the free space on the {purpose} volume");
                 verdict.wait(GateInput::unknown_host_fact(
                     host,
                     &what,
@@ -478,7 +478,7 @@ pub(super) fn plugins(input: &GateInput<'_>) -> GateResult {
             };
             let is_bundled = package.is_some_and(|it| it.plugins.iter().any(|(it, _)| it == name));
             let remedy = if is_bundled {
-                "the package brings it with an older number too; if no node loads it, `--override plugins=REASON` goes on"
+                "the package brings it with an older number too; if no node loads it, `--override plugins=REASON` continues"
             } else {
                 "have the matching plugin ready and install it with the new version, then `--override plugins=REASON`; or remove the plugin"
             };
@@ -595,11 +595,11 @@ fn report_missing_package(
             Code::PackageMissing,
             host.to_string(),
             format!(
-                "no file for {target} is in its package folder, and none was added{}",
+                "no file for {target} is in its package directory, and none was added{}",
                 available_versions_hint(input, there)
             ),
             format!(
-                "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package folder of each host, named exactly as the vendor names it"
+                "`grayfin package add FILE` brings the vendor's zip of {target} to every host; or put it into the package directory of each host, named exactly as the vendor names it"
             ),
         ));
         return;
@@ -611,17 +611,17 @@ fn report_missing_package(
     match arrival {
         TransferState::Coming { bytes } => verdict.wait(travels(
             format!("{} of {} MiB are there", bytes / MIB, added.bytes.div_ceil(MIB)),
-            "it comes by itself; `grayfin package list` shows how far it is",
+            "it comes automatically; `grayfin package list` shows how far it is",
         )),
         TransferState::There => verdict.wait(travels(
             "it has just arrived and is read through next".to_owned(),
-            "look again in a moment",
+            "check again in a moment",
         )),
         TransferState::Stuck { why } => verdict.block(Reason::new(
             Code::PackageMissing,
             subject,
             why,
-            "fix that and it comes by itself; or put the file there yourself",
+            "fix that and it comes automatically; or put the file there yourself",
         )),
         TransferState::OtherPlatform => verdict.block(Reason::new(
             Code::PackageMissing,
@@ -640,12 +640,12 @@ fn report_missing_package(
                 Code::AgentMissing,
                 subject,
                 "its host agent has not asked for packages: it is not connected, or too old for that",
-                "upgrade the host agent, or put the file into the host's package folder",
+                "upgrade the host agent, or put the file into the host's package directory",
             ));
         }
         TransferState::Unknown => verdict.wait(travels(
             "its host agent has just been told of it".to_owned(),
-            "it comes by itself; `grayfin package list` shows how far it is",
+            "it comes automatically; `grayfin package list` shows how far it is",
         )),
     }
 }

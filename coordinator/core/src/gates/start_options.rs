@@ -143,7 +143,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
             let why = "its host agent does not report it";
             return Err(GateInput::unknown_host_fact(
                 host,
-                "the room on the volumes of its data nodes",
+                "the free space on the volumes of its data nodes",
                 why,
             ));
         }
@@ -167,7 +167,7 @@ fn check_recovery_space(input: &GateInput<'_>) -> GateResult {
                 Code::RecoveryWait,
                 host.to_string(),
                 format!(
-                    "DolphinDB would copy up to {} from it to the other hosts, which have room for {}",
+                    "DolphinDB would copy up to {} from it to the other hosts, which have disk space for {}",
                     text::format_bytes(needed),
                     text::format_bytes(free)
                 ),
@@ -278,7 +278,7 @@ pub(super) fn canary(input: &GateInput<'_>) -> GateResult {
             Code::CanaryDown,
             rollout.canary.phase.host().map_or_else(|| "canary".to_owned(), HostId::to_string),
             evidence,
-            "Grayfin starts it again by itself; if this stays, see `journalctl -u grayfin-agent` on that host",
+            "Grayfin starts it again automatically; if this stays, see `journalctl -u grayfin-agent` on that host",
         )
     };
     match &rollout.canary.phase {
@@ -409,7 +409,7 @@ fn partner_lock_conflict(
                 Code::PartnerBusy,
                 cluster.as_str(),
                 format!("`{other}` of `{partner}` is being upgraded, and {never}"),
-                format!("it goes on when that host is done: `grayfin rollout status {rollout}`"),
+                format!("it continues when that host is done: `grayfin rollout status {rollout}`"),
             ));
         }
     }

@@ -421,7 +421,7 @@ fn describe_rollback(rollout: &Rollout, in_turn: Option<&HostRun>) -> String {
     let target = &rollout.plan.target;
     let run = if done.len() == 1 { "runs" } else { "run" };
     let of_done =
-        format!("{} {run} {target} and cannot go back: it has written data", done.join(", "));
+        format!("{} {run} {target} and cannot roll back: it has written data", done.join(", "));
     let Some(run) = in_turn else {
         return if done.is_empty() {
             "not needed: nothing was changed".to_owned()
@@ -455,7 +455,7 @@ fn broken_lock_obstacles(state: &State, rollout: &Rollout) -> Vec<Reason> {
                 run.host.to_string(),
                 "its metadata differs from its backup: as it is, an abort cannot bring it up",
                 format!(
-                    "`grayfin rollout retry {id}` finishes the upgrade there. Only if no node has run there since the backup, you can also go back: {}, then `grayfin rollout abort {id}`",
+                    "`grayfin rollout retry {id}` finishes the upgrade there. Only if no node has run there since the backup, you can also roll back: {}, then `grayfin rollout abort {id}`",
                     restore_command(run)
                 ),
             ));

@@ -108,7 +108,7 @@ fn availability_from_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availa
         if let Some(why) = Gate::Canary.evaluate(input).reasons().first() {
             return Err(doubt(&format!("test writes do not arrive: {}", why.evidence)));
         }
-        "test writes go on"
+        "test writes continue"
     } else {
         "its controllers have a leader (no test rows are being written)"
     };

@@ -340,7 +340,7 @@ pub fn preflight_summary(answer: &PlanResponse) -> Preflight {
         _ => {
             let verb = if waits == 1 { "waits" } else { "wait" };
             let text =
-                format!("Not yet: {} {verb}, and may pass by itself", pluralize(waits, "check"));
+                format!("Not yet: {} {verb}, and may pass without help", pluralize(waits, "check"));
             (PreflightOutcome::Wait, text)
         }
     };

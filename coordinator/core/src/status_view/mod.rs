@@ -277,7 +277,7 @@ fn activity_phrase(run: &HostStatus, state: RolloutState) -> &'static str {
 /// Describes what the canary found.
 pub fn describe_canary(canary: &CanaryStatus) -> String {
     if canary.state == "off" {
-        return "off, so nobody checks that writes go on".to_owned();
+        return "off, so nobody checks that writes continue".to_owned();
     }
     let read = canary.verified.saturating_add(canary.lost);
     let rows = |it: &&EngineRows| match read {
@@ -376,9 +376,9 @@ impl LeadersView<'_> {
                 "the canary does not write now"
             }
             Some(why) => why.evidence.as_str(),
-            None => return Some("writes go on".to_owned()),
+            None => return Some("writes continue".to_owned()),
         };
-        Some(format!("not known whether writes go on: {why}"))
+        Some(format!("not known whether writes continue: {why}"))
     }
 
     /// Returns the progress of a wait of known duration.
@@ -571,7 +571,7 @@ fn describe_timed_wait(reason: &Reason, so_far: &Progress) -> Option<String> {
 fn available_actions(state: &State, rollout: &Rollout) -> Vec<OperatorAction> {
     let verbs = operator_actions::possible_actions(state, rollout);
     if verbs.is_empty() && rollout.has_open_loss() {
-        let effect = "when you know what became of the rows: let maintenance go on".to_owned();
+        let effect = "when you know what became of the rows: let maintenance continue".to_owned();
         return vec![OperatorAction {
             command: data_loss::acknowledge_command(&rollout.id),
             effect,
@@ -612,7 +612,7 @@ pub(super) fn vouch_actions(
     let Some(run) = run else { return Vec::new() };
     let action = |(fact, _): (VouchedFact, String)| OperatorAction {
         command: fact.vouch_command(&rollout.id, &run.host),
-        effect: format!("go on, if you have checked it with `{}`", fact.check_script()),
+        effect: format!("continue, if you have checked it with `{}`", fact.check_script()),
     };
     vouching::unvouched_facts(state, view, rollout, now_ms).into_iter().map(action).collect()
 }
@@ -627,10 +627,10 @@ fn describe_effect(verb: RolloutAction, rollout: &Rollout) -> String {
         }
         RolloutAction::Pause => "start no host until you resume".to_owned(),
         RolloutAction::Resume if rollout.state == RolloutState::Halted => {
-            "check again, and go on".to_owned()
+            "check again, and continue".to_owned()
         }
-        RolloutAction::Resume => "go on".to_owned(),
-        RolloutAction::Retry if rollout.plan.turn.is_some() => format!("look at {host} again"),
+        RolloutAction::Resume => "continue".to_owned(),
+        RolloutAction::Retry if rollout.plan.turn.is_some() => format!("probe {host} again"),
         RolloutAction::Abort if rollout.plan.turn.is_some() => {
             "end the turn when the cluster is healthy".to_owned()
         }

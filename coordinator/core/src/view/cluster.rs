@@ -217,7 +217,7 @@ impl View {
                 "many chunks have too few replicas, and {} of {needed} host agents have listed them so far",
                 made.len()
             ),
-            "the others do it by themselves, one after the other; one that is older than the coordinator cannot: upgrade it",
+            "the others do it automatically, one after the other; one that is older than the coordinator cannot: upgrade it",
         ))
     }
 
@@ -391,7 +391,7 @@ pub(crate) fn join_remedy(addresses: &BTreeSet<&str>) -> String {
     let more = addresses.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     format!(
-        "type `sudo grayfin-agent join` on {}{more}; `grayfin token create` makes a token for each",
+        "type `sudo grayfin-agent join` on {}{more}; `grayfin token create` makes a join token for each",
         named.join(", ")
     )
 }

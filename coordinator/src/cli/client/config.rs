@@ -76,8 +76,8 @@ impl ClientConfig {
     fn load_stored(common: &ConnectionArgs) -> Result<Option<Self>, Error> {
         if let Some(folder) = common.access.as_ref().filter(|it| !it.as_os_str().is_empty()) {
             let none = || {
-                Error::usage(format!("there is no access in `{}`", folder.display()))
-                    .hint("`--access` and GRAYFIN_ACCESS name a folder with `access.toml`")
+                Error::usage(format!("there are no credentials in `{}`", folder.display()))
+                    .hint("`--access` and GRAYFIN_ACCESS name a directory with `access.toml`")
             };
             return Self::read(folder)?.map(Some).ok_or_else(none);
         }

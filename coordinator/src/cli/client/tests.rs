@@ -71,7 +71,10 @@ fn what_is_kept_is_read_again_and_what_is_given_wins() {
     assert_eq!(ClientConfig::from_args(&named).unwrap().addresses, coordinators);
     let empty = ConnectionArgs { access: Some(home.path().to_owned()), ..common() };
     assert!(
-        ClientConfig::from_args(&empty).unwrap_err().message.starts_with("there is no access in `")
+        ClientConfig::from_args(&empty)
+            .unwrap_err()
+            .message
+            .starts_with("there are no credentials in `")
     );
     assert_eq!((&kept.addresses, &kept.files.key), (&made.addresses, &made.files.key));
     assert_eq!(fs::read_to_string(&kept.files.key).unwrap(), "KEY");

@@ -43,7 +43,7 @@ pub(crate) enum StateCommand {
 /// Flags of the commands that raise the incarnation.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RecoveryArgs {
-    /// The configuration file of the coordinator that goes on
+    /// The configuration file of the coordinator that continues
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
     /// The reason, which is recorded
@@ -131,7 +131,7 @@ pub(crate) fn force_recover(
 fn warn_if_diverged(config: &Config, output: Output) {
     if OfflineStore::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
         output.print_note(&format!(
-            "WARNING: coordinator {} lacks the state that was restored before it was added. If it goes on alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
+            "WARNING: coordinator {} lacks the state that was restored before it was added. If it continues alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
             config.id
         ));
     }
@@ -257,7 +257,7 @@ fn print_result(
     });
     output.print_json_or_text(&document, || {
         format!(
-            "Coordinator {} now goes on alone with group {}, incarnation {}. Start it, then add new coordinators.\n",
+            "Coordinator {} now continues alone with group {}, incarnation {}. Start it, then add new coordinators.\n",
             config.id, recovery_act.group, recovery_act.to
         )
     })?;

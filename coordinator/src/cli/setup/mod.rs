@@ -53,15 +53,15 @@ pub(crate) struct SetupArgs {
     /// The address at which other servers reach this machine; if not given, you are asked
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
-    /// Join the coordinators at this address instead of starting a new group. Asks for a token from
+    /// Join the coordinators at this address instead of starting a new group. Asks for a join token from
     /// `grayfin token create --coordinator`
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
-    /// Read that token from a file; or put it into the variable `GRAYFIN_TOKEN`
+    /// Read that join token from a file; or put it into the variable `GRAYFIN_TOKEN`
     #[arg(long, value_name = "FILE", requires = "join")]
     token_file: Option<PathBuf>,
-    /// Put everything into this folder, your access too, and make no service: to try it without root
-    #[arg(long, value_name = "FOLDER")]
+    /// Put everything into this directory, your credentials too, and make no service: to try it without root
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn run(asked: &SetupArgs, output: Output) -> Result<Exit, Error> {
     let place = SetupPaths::new(asked.dir.as_deref())?;
     if let Some(home) = UnixAccount::unwritable_home() {
         output.print_note(&format!(
-            "Root may not write into `{}`, so your access is kept in root's home: type `sudo grayfin` where the manual says `grayfin`.",
+            "Root may not write into `{}`, so your credentials are kept in root's home: type `sudo grayfin` where the manual says `grayfin`.",
             home.display()
         ));
     }
@@ -118,7 +118,7 @@ fn confirm_new_group(agent: &Path) -> Result<(), Error> {
     }
     let refused = Error { exit: Exit::Refused, ..Error::usage("nothing was changed") };
     Err(refused
-        .hint("`sudo grayfin setup` on the coordinator's machine gives you access")
+        .hint("`sudo grayfin setup` on the coordinator's machine gives you credentials")
         .hint("`sudo grayfin setup --join HOST:PORT` makes this machine one more coordinator"))
 }
 
@@ -230,7 +230,7 @@ fn parse_join_address(typed: &str) -> Result<String, Error> {
 /// Rejects a join token on the command line, where it is no longer secret.
 fn ensure_no_token(typed: &str) -> Result<(), Error> {
     let Ok(token) = typed.parse::<JoinToken>() else { return Ok(()) };
-    Err(Error::usage("there is a token in the command line")
+    Err(Error::usage("there is a join token in the command line")
         .cause("other users of this machine can read command lines")
         .hint(format!(
             "`grayfin token revoke {}`, and type the next one when you are asked for it",
@@ -284,7 +284,7 @@ fn store_credentials(
     };
     if let Some(aside) = ClientConfig::set_aside(&folder, given.0).map_err(failed)? {
         output.print_note(&format!(
-            "Your access to the other coordinators is now in `{}`. To use it in a shell: `{}`",
+            "Your credentials for the other coordinators are now in `{}`. To use it in a shell: `{}`",
             aside.display(),
             export_command(&aside)
         ));
@@ -319,7 +319,7 @@ fn finish(
         });
         let access = place.access.as_deref().map(|folder| {
             format!(
-                "Your other access stays as it is. To use this one, type in each shell:\n\n    {}\n\n",
+                "Your other credentials stay as they are. To use this one, type in each shell:\n\n    {}\n\n",
                 export_command(folder)
             )
         });
@@ -351,7 +351,7 @@ fn finish(
             format!(
                 "The coordinator runs at {address}, and `{grayfin}` works for you: try `{grayfin} hosts`.\n\n\
                  Type this on each server with DolphinDB. It restarts nothing there:\n\n    {line}\n\n\
-                 It asks for a token. This one works once, within an hour:\n\n    {}\n\n\
+                 It asks for a join token. This one works once, within an hour:\n\n    {}\n\n\
                  `{grayfin} token create` makes more.\n",
                 token.token
             )
@@ -467,15 +467,15 @@ fn report_existing(place: &SetupPaths, asked: &SetupArgs, output: Output) -> Res
         },
         match &access {
             Some(access) if new => {
-                format!("`{}` now has access, {}: {shown}", person.name, own(access))
+                format!("`{}` now has credentials, {}: {shown}", person.name, own(access))
             }
-            Some(access) => format!("Your access is {}: {shown}", own(access)),
+            Some(access) => format!("Your credentials are {}: {shown}", own(access)),
             None => none.unwrap_or_default(),
         },
         if config.issuer_dir.is_some() {
             "`grayfin token create` lets a server join.".to_owned()
         } else {
-            "No server can join with a token: `issuer_dir` is not set.".to_owned()
+            "No server can use a join token: `issuer_dir` is not set.".to_owned()
         },
     ];
     if place.access.is_some() {
@@ -629,8 +629,8 @@ fn ensure_credentials(
     };
     if !made_here {
         return Ok(CallerCredentials::None(
-            "You have no access to this coordinator, and the key of its CA is not here. Where the key is, \
-             `grayfin pki issue --dir FOLDER --out NAME operator NAME` makes a certificate."
+            "You have no credentials for this coordinator, and the key of its CA is not here. Where the key is, \
+             `grayfin pki issue --dir DIR --out NAME operator NAME` makes a certificate."
                 .to_owned(),
         ));
     }
@@ -643,7 +643,7 @@ fn switch_hint(others: &ClientConfig, folder: &Path) -> String {
     let word = |folder: &Path| shell_quote(&folder.display().to_string());
     let beside = ClientConfig::unused_sibling(folder);
     format!(
-        "Your access is for other coordinators, at {}, and stays as it is. To work with this one instead: \
+        "Your credentials are for other coordinators, at {}, and stays as it is. To work with this one instead: \
          `mv {} {}`, then `sudo grayfin setup`.",
         others.addresses.join(", "),
         word(folder),

@@ -59,7 +59,7 @@ impl SetupPaths {
         if !rustix::process::geteuid().is_root() {
             return Err(Error::usage("this needs root: it makes files in /etc and a service")
                 .hint(
-                    "run `sudo grayfin setup`; or try it without root and service: `--dir FOLDER`",
+                    "run `sudo grayfin setup`; or try it without root and service: `--dir DIR`",
                 ));
         }
         let service = SERVICE.if_supported();
@@ -241,12 +241,12 @@ pub(super) fn service_executable(place: &SetupPaths) -> Result<PathBuf, Error> {
         return Err(Error::usage(format!(
             "the path `{shown}` contains `{FORBIDDEN}`: the vendor's stop script kills every such process"
         ))
-        .hint("move `grayfin` to another folder, such as /usr/local/bin"));
+        .hint("move `grayfin` to another directory, such as /usr/local/bin"));
     }
     let hidden = place.service.is_some() && HIDDEN.iter().any(|folder| program.starts_with(folder));
     if hidden {
         return Err(Error::usage(format!(
-            "a service cannot start `{shown}`: it cannot see that folder"
+            "a service cannot start `{shown}`: it cannot see that directory"
         ))
         .hint("copy `grayfin` to /usr/local/bin, then run `sudo /usr/local/bin/grayfin setup`"));
     }

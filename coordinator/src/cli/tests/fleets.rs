@@ -61,7 +61,7 @@ pub(crate) fn fleet() -> CampaignStatus {
     let waits = "no maintenance window is open; the next one that fits opens Sat 2023-11-18 22:00 (Asia/Shanghai)";
     let second = stands(
         (Code::WindowClosed, Responsible::Itself),
-        "it goes on when one opens",
+        "it continues when one opens",
         cluster("risk", ClusterState::Waiting, waits),
     );
     let third = cluster("research", ClusterState::Waiting, "others of its wave come first");
@@ -156,7 +156,7 @@ pub(crate) fn large() -> CampaignStatus {
             }
             187 => {
                 let text = "room: 3 GiB are free and 7 GiB are needed";
-                let remedy = "make room, then `grayfin fleet retry c187`";
+                let remedy = "free disk space, then `grayfin fleet retry c187`";
                 stands(
                     (Code::DiskTooSmall, Responsible::HostAdmin),
                     remedy,

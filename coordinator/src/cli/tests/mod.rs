@@ -180,7 +180,7 @@ fn waiting() -> RolloutStatus {
             text: "Waiting for a stable DolphinDB leader: 6 of 16 s".to_owned(),
             progress: Some(Progress { done: 6_000, total: 16_000, unit: "ms".to_owned() }),
             who: Responsible::Itself,
-            remedy: "it catches up by itself".to_owned(),
+            remedy: "it catches up automatically".to_owned(),
         });
     })
 }

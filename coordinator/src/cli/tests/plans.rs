@@ -53,7 +53,7 @@ fn host_plan(host: &str, number: u8, leads: bool) -> HostPlan {
         },
         backup: vec![
             part("ctl1", BackupClass::Must, "Raft log", "/d/raft", Observed::Known(Some(3 << 20))),
-            part("", BackupClass::Should, "web folder", "/d/web", Observed::Known(Some(512))),
+            part("", BackupClass::Should, "web directory", "/d/web", Observed::Known(Some(512))),
             part("node1", BackupClass::Must, "PKEY metadata", "/d/pkey", Observed::Known(None)),
         ],
         backup_dir: "/backup".to_owned(),
@@ -117,7 +117,7 @@ pub(crate) fn answer(plan: Plan) -> PlanResponse {
 #[test]
 fn a_plan_names_what_people_notice_meanwhile() {
     let mut answer = answer(sample_plan());
-    let notes = ["programs that know only one node fail", "compute group `g1` is away"];
+    let notes = ["clients that know only one node fail", "compute group `g1` is away"];
     answer.preflight.as_mut().unwrap().notes = notes.map(str::to_owned).to_vec();
     let text = plan::draw_plan(&answer, false, 80).render(false);
     assert_screen("plans-notes", &text);
@@ -126,7 +126,7 @@ fn a_plan_names_what_people_notice_meanwhile() {
 #[test]
 fn a_plan_fits_on_one_screen() {
     let mut sample = sample_plan();
-    sample.point_of_no_return.push_str(". Before it every step is undone by itself");
+    sample.point_of_no_return.push_str(". Before it every step is undone automatically");
     let drawn = plan::draw_plan(&answer(sample.clone()), false, 80);
     assert_screen("plans-a_plan_fits_on_one_screen", &drawn.render(false));
     assert!(drawn.height() < 20, "what is known about the versions stands below");
@@ -145,7 +145,7 @@ fn a_plan_names_every_folder_if_asked() {
     sample.hosts[0].backup.push(BackupPart {
         node: "node2".to_owned(),
         class: BackupClass::Optional,
-        what: "folder that Grayfin does not know".to_owned(),
+        what: "directory that Grayfin does not know".to_owned(),
         path: "/d/graphs".to_owned(),
         bytes: Observed::Unknown("it is not backed up".to_owned()),
     });
@@ -212,7 +212,7 @@ fn a_preflight_lists_what_blocks_first() {
         Code::PackageMissing,
         "db2",
         "no package of 2.00.8.12 is there",
-        "put the vendor's zip of 2.00.8.12 into its package folder",
+        "put the vendor's zip of 2.00.8.12 into its package directory",
     );
     let chunk = Reason::new(
         Code::ChunksRecovering,

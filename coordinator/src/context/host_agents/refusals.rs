@@ -165,7 +165,7 @@ pub(super) const BACK_WITHIN_MS: u64 = 30_000;
 pub(super) fn annotate_reconnecting(lines: &mut [HostLine], running_ms: u64) {
     let away = |line: &&mut HostLine| !line.connected && line.problems.is_empty();
     for line in lines.iter_mut().filter(away).filter(|_| running_ms < BACK_WITHIN_MS) {
-        let detail = "its agent is awaited: this coordinator has just been started. Look again in half a minute";
+        let detail = "its agent is awaited: this coordinator has just been started. Check again in half a minute";
         let (code, subject) = (Code::AgentMissing, line.host.to_string());
         line.problems.push(Problem { code, subject, detail: detail.to_owned() });
     }
@@ -240,6 +240,6 @@ fn certificate_remedy(host: &HostId, config: &Config) -> String {
         return format!("run `sudo grayfin-agent join --replace {}` there", config.advertise);
     }
     format!(
-        "issue a new certificate with `grayfin pki issue --dir FOLDER --out {host} agent {host} --generation N`: FOLDER has the CA's key, and N is one more than before"
+        "issue a new certificate with `grayfin pki issue --dir DIR --out {host} agent {host} --generation N`: DIR has the CA's key, and N is one more than before"
     )
 }

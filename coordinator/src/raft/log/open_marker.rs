@@ -175,7 +175,7 @@ fn check_against_mark(
         place,
         what: format!(
             "{what}. Either this file is damaged, or somebody copied an older database back. After such a \
-             copy, move the folder away, keep it, and restore the backup with `grayfin state restore`"
+             copy, move the directory away, keep it, and restore the backup with `grayfin state restore`"
         ),
     };
     if found.end < before.end {

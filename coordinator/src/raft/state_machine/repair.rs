@@ -67,7 +67,7 @@ impl StateMachine {
         let entries = log.entries(&(from..end), usize::MAX)?;
         if !entries.iter().map(|entry| entry.log_id.index).eq(from..end) {
             return Err(Error::Unusable(
-                "the restored coordinator is too far behind it: go on with that one alone, as `grayfin help GF0609` says",
+                "the restored coordinator is too far behind it: continue with that one alone, as `grayfin help GF0609` says",
             ));
         }
         let mut effects = Vec::new();

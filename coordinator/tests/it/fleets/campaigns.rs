@@ -183,7 +183,7 @@ fn a_cluster_that_is_away_blocks_nobody_and_follows_when_it_is_back() {
     world.disconnect(&cluster("a"));
     world.launch("");
     world.pass(MINUTE);
-    assert_eq!(running(&world), Vec::<&str>::new(), "it may be on its way back");
+    assert_eq!(running(&world), Vec::<&str>::new(), "it may be on its rollback");
     world.until("the others", |it| it.of("c") == ClusterState::Succeeded);
     world.take_over();
     world.connect(&cluster("b"));

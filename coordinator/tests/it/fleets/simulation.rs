@@ -186,7 +186,7 @@ impl Simulation {
             assert!(!(from_ms..until_ms).contains(at_ms), "{cluster} began in the freeze");
             let ends_ms = self.world.sites[cluster].done_ms.unwrap();
             // Real times differ from predicted ones by less than the margin.
-            assert!(is_open(self.numbers[cluster], ends_ms - 1), "{cluster} goes on too long");
+            assert!(is_open(self.numbers[cluster], ends_ms - 1), "{cluster} continues too long");
         }
         self.seen = self.world.begun.len();
     }

@@ -41,7 +41,7 @@ pub struct Arguments {
     /// Writes of each, one after the other.
     #[arg(long, default_value_t = 1_000)]
     pub writes: usize,
-    /// Folder for the lab and etcd's data; a new folder is made in it and removed at the end. Where temporary files
+    /// Directory for the lab and etcd's data; a new directory is made in it and removed at the end. Where temporary files
     /// go if not given, or `/var/tmp` if they go into memory.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

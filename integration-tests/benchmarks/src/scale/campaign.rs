@@ -49,15 +49,15 @@ pub(super) async fn measure(
     ));
     tokio::time::sleep(Duration::from_secs(arguments.settle_seconds)).await;
     let after = idle::watch_one(site.process()?, time).await?;
-    let what = format!("coordinator with a campaign over {clusters} clusters, resident");
+    let what = format!("coordinator with a fleet rollout over {clusters} clusters, resident");
     let memory = Row::new(what, kib(after.memory.resident))
         .with_baseline("before it", Some(kib(before.memory.resident)));
     record_row(&mut rows, memory.with_goal(Goal::Below(kib(256 << 10))));
     // A hundredth of a second is ten milliseconds.
     let decision_ms = (after.cpu_percent - before.cpu_percent).max(0.0) * 10.0;
-    let decision = Row::new("one decision of that campaign", Figure::Ms(decision_ms));
+    let decision = Row::new("one decision of that fleet rollout", Figure::Ms(decision_ms));
     let note = format!(
-        "{:.1} % of a processor before the campaign, {:.1} % with it",
+        "{:.1} % of a processor before the fleet rollout, {:.1} % with it",
         before.cpu_percent, after.cpu_percent
     );
     record_row(&mut rows, decision.with_goal(Goal::Below(ms(20))).with_note(note));

@@ -44,7 +44,7 @@ pub struct Arguments {
     /// Measure these parts alone, with commas in between.
     #[arg(long, value_enum, value_name = "PARTS", value_delimiter = ',')]
     pub only: Vec<Part>,
-    /// Folder for everything that is written; a new folder is made in it and removed at the end. Where temporary
+    /// Directory for everything that is written; a new directory is made in it and removed at the end. Where temporary
     /// files go if not given, or `/var/tmp` if they go into memory.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -69,7 +69,7 @@ pub struct Arguments {
     /// Seconds for which nothing happens.
     #[arg(long, default_value_t = 15)]
     pub idle_seconds: u64,
-    /// Clusters of a campaign.
+    /// Clusters of a fleet rollout.
     #[arg(long, default_value_t = 500)]
     pub clusters: usize,
     /// Seconds after which nobody looks closer any more at clusters that were checked.

@@ -69,7 +69,7 @@ fn a_certificate_that_ends_soon_is_mentioned_with_what_follows() {
     bench.host(2).notes.push(Problem {
         code: Code::CertificateEnds,
         subject: "/etc/grayfin/agent.pem".to_owned(),
-        detail: "the host agent's certificate ends in 9 days".to_owned(),
+        detail: "the host agent's certificate expires in 9 days".to_owned(),
     });
     let assessment = assessed(&bench);
     let risk = find(&assessment, Code::CertificateEnds.as_str()).unwrap();

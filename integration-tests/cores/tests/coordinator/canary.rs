@@ -111,7 +111,7 @@ fn a_pause_slows_it_down_only_when_the_host_is_done() {
 fn a_halt_slows_it_down_and_it_is_known_at_every_moment_that_writes_go_on() {
     let mut world = failing(Fault::Undo(Step::Backup));
     for _ in 0..20 {
-        assert!(status(&world).situation.unwrap().canary.starts_with("writes go on"));
+        assert!(status(&world).situation.unwrap().canary.starts_with("writes continue"));
         let rollout = &world.state.rollouts[&world.id];
         assert!(!impact::for_rollout(&world.state, &world.view, rollout, world.now_ms).urgent);
         world.step();

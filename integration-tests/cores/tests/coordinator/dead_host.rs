@@ -22,7 +22,7 @@ use crate::{
 
 /// What an operator must know who has a host upgraded that has the only current copy of something.
 const AT_STAKE: &str =
-    "`db1` may have the only one. Once 2.00.8.12 has started there, there is no way back";
+    "`db1` may have the only one. Once 2.00.8.12 has started there, there is no rollback";
 
 /// Every node of a host ends.
 fn dies(world: &mut World, number: usize) {

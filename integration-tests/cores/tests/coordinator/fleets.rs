@@ -91,7 +91,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
     let why = Reason::new(
         Code::PackageMissing,
         "db1",
-        "no file is in its package folder",
+        "no file is in its package directory",
         "`grayfin package add FILE`",
     );
     let findings = vec![Finding {
@@ -125,7 +125,7 @@ fn no_wave_begins_before_every_cluster_has_the_package_or_is_left_out() {
 fn a_campaign_begins_without_the_clusters_that_are_away() {
     let mut world = launched();
     world.disconnect(&host(1));
-    assert_eq!(next_stage(&mut world), None, "it may be on its way back");
+    assert_eq!(next_stage(&mut world), None, "it may be on its rollback");
     world.now_ms += 300_000;
     assert_eq!(next_stage(&mut world), Some(CampaignStage::Wave { wave: 0 }));
 }
@@ -162,7 +162,7 @@ fn to_be_approved() -> World {
     let campaign = CampaignId::new("c1").unwrap();
     let found = CheckOutcome { supplied: true, ..CheckOutcome::default() };
     world.apply(Cmd::Fleet(FleetCmd::Checked { campaign, cluster: cluster(), found }));
-    assert_eq!(go_on(&mut world), CampaignStage::Checking, "it may be on its way back");
+    assert_eq!(go_on(&mut world), CampaignStage::Checking, "it may be on its rollback");
     world.now_ms += 300_000;
     world
 }
@@ -250,7 +250,7 @@ fn recovery_is_not_suspended_while_a_host_waits_for_a_partner() {
     world.until("it is to be suspended", |w| w.state.requested_settings(&cluster()).lock.is_some());
     world.state.rollouts.insert(first.id.clone(), first);
     partner(&mut world);
-    world.until("it goes on", |w| w.state.requested_settings(&cluster()).changes.is_empty());
+    world.until("it continues", |w| w.state.requested_settings(&cluster()).changes.is_empty());
     assert!(world.granted().is_empty() && world.state.locks.is_empty());
     let waiting = &world.state.rollouts[&world.id].waiting;
     assert!(waiting.iter().any(|why| why.code == Code::PartnerBusy), "{waiting:?}");

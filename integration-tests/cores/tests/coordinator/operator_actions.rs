@@ -516,7 +516,7 @@ fn a_lock_that_is_broken_before_its_host_agent_began_is_closed_by_the_abort_that
     };
     let before = world.state.clone();
     world.state.broken[0].settled = true;
-    assert!(refused(&mut world).ends_with("by itself when the host and its agent are back"));
+    assert!(refused(&mut world).ends_with("automatically when the host and its agent are back"));
     world.state = before;
     assert_eq!(world.control(ControlAction::Abort), Response::Done);
     world.until_closed();

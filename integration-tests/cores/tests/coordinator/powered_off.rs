@@ -77,7 +77,7 @@ fn a_host_that_dies_before_its_turn_blocks_until_it_is_attested_and_left_out() {
     power_off(&mut world, 5);
     world.model.chunks.retain(|c| !c.current_on.contains(&alias("node5")));
     world.steps(300);
-    assert_eq!(world.held(), Some(host(2)), "nothing goes on without it");
+    assert_eq!(world.held(), Some(host(2)), "nothing continues without it");
     let token = world.state.last_token;
     assert_eq!(attest(&mut world, &host(5), token), Response::Done);
     assert_eq!(world.control(ControlAction::Skip { host: Some(host(5)) }), Response::Done);

@@ -186,7 +186,7 @@ fn a_node_that_restarts_within_the_day_ends_the_proof_and_a_reboot_begins_the_da
     pass(&mut world, 3 * HOUR_MS, 10 * MINUTE_MS);
     world.model.node_mut("node2").start_ticks += 1;
     world.steps(10);
-    assert_eq!(void(&world), "`node2` on db2 restarted by itself 3h 00m after the upgrade");
+    assert_eq!(void(&world), "`node2` on db2 restarted unexpectedly 3h 00m after the upgrade");
 
     (world.state, world.model) = good;
     pass(&mut world, 20 * HOUR_MS, 10 * MINUTE_MS);
@@ -311,7 +311,7 @@ fn what_is_on_its_way_is_told() {
     world.state.proofs = proofs;
     let answer = world.plan(&wish);
     let (_, evidence) = against(&answer);
-    let told = "it is upgraded, and no node has restarted by itself for 3h 00m of 24h 00m";
+    let told = "it is upgraded, and no node has restarted unexpectedly for 3h 00m of 24h 00m";
     assert!(evidence.contains(&format!("test: {told}")), "{evidence}");
     let risks = answer.assessment.unwrap().risks;
     let risk = risks.iter().find(|risk| risk.id == "no-rolling-promised").unwrap();

@@ -104,7 +104,7 @@ fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
     let run = world.state.rollouts[&world.id].host(&host(2)).unwrap().clone();
     let HostPhase::Working { step } = run.phase() else { unreachable!("{run:?}") };
     let why =
-        "`ctl2` does not start, and is tried again for 2m 00s: controller.nohup: Permission denied";
+        "`ctl2` does not start, and is retried for 2m 00s: controller.nohup: Permission denied";
     let report = |position| Report {
         host: host(2),
         token: run.token.unwrap(),
@@ -162,7 +162,7 @@ fn whoever_decides_learns_whether_the_host_is_down_and_rows_still_arrive() {
     world.steps(10);
     let now = now(&world);
     assert_eq!(now.hosts[0].step, "failed while backing up, 0 of 3 nodes run");
-    assert!(now.canary.starts_with("writes go on; "), "{}", now.canary);
+    assert!(now.canary.starts_with("writes continue; "), "{}", now.canary);
 }
 
 /// A time that has run out has the code of what was waited for, and that clears by itself otherwise.

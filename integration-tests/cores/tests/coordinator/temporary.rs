@@ -362,7 +362,7 @@ fn how_many_copies_wait_is_told_before_recovery_goes_on() {
     world.model.recovery_tasks = 9;
     // Those to the host itself bring it up to date.
     world.model.copies_to = vec![(alias("node2"), 2), (alias("node3"), 7)];
-    world.until("recovery goes on", |w| w.state.requested_settings(&cluster()).lock.is_none());
+    world.until("recovery continues", |w| w.state.requested_settings(&cluster()).lock.is_none());
     let told = |body: &EventBody| match body {
         EventBody::Debt { debt: 1, state, detail, .. } if state == "ends" => Some(detail.clone()),
         _ => None,

@@ -93,7 +93,7 @@ fn refused(response: Response) -> String {
 fn a_token_is_good_for_one_and_for_its_time() {
     let mut group = Group::new();
     let one = || party(&host(1), "m1", false);
-    assert!(refused(group.join("a", "k1", one())).contains("do not know this token"));
+    assert!(refused(group.join("a", "k1", one())).contains("do not know this join token"));
     group.offer("a", TokenScope::Host(None));
     let wrong = Admission::Join(Join {
         token: "a".to_owned(),

@@ -197,8 +197,9 @@ fn a_lock_that_was_just_closed_is_not_called_unknown() {
         (standing.open_lock, standing.ledger_position) = (Some(Token(token)), position);
         bench.ask(Gate::LocksClosed).reasons()[0].evidence.clone()
     };
-    assert_eq!(said(5, 19), "its host agent has just closed the lock with token 5");
-    let unknown = format!("for {} under token 5, which the coordinators do not know", cluster());
+    assert_eq!(said(5, 19), "its host agent has just closed the lock with fencing token 5");
+    let unknown =
+        format!("for {} under fencing token 5, which the coordinators do not know", cluster());
     assert!(said(5, 20).ends_with(&unknown));
     assert!(said(6, 19).ends_with("which the coordinators do not know"));
 }

@@ -136,7 +136,7 @@ fn a_host_that_was_late_and_may_go_after_all_is_not_tried_again_when_it_fails() 
     let why = Reason::new(
         Code::CampaignHeld,
         String::new(),
-        "the campaign is paused",
+        "the fleet rollout is paused",
         "`grayfin fleet resume`",
     );
     let denied = PermitDecision {

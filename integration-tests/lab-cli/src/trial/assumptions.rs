@@ -35,15 +35,15 @@ macro_rules! questions {
 }
 
 questions! {
-    CONTROLLER_HOME = "controller-home", "a controller's home is the folder above its alias, and has ALIAS/raft";
+    CONTROLLER_HOME = "controller-home", "a controller's home is the directory above its alias, and has ALIAS/raft";
     START_BY_ALIAS = "start-by-alias", "`startDataNode` starts a node by its alias, or refuses it";
     NEW_START_LINE = "new-start-line", "the new version logs a complete start in words that we know";
-    OUTLIVES_AGENT = "outlives-agent", "a data node goes on when its DolphinDB agent ends";
+    OUTLIVES_AGENT = "outlives-agent", "a data node continues when its DolphinDB agent ends";
     PLAIN_SUBSCRIPTION = "plain-subscription", "`raftGroup` of an ordinary subscription is negative, null or absent";
     NO_ZONE = "no-zone", "`zone` in `getClusterPerf` is empty or absent without zones";
     ALIAS_IN_ARGUMENTS = "alias-in-arguments", "a data node's process names it by `-localSite`, `-config` or the end of `-home`";
-    DEFAULTS_TOLD = "defaults-told", "`getConfig()` also tells the folders that are not configured";
-    PLAIN_PACKAGE = "plain-package", "a package has no folder but `server/`, no links, and names in UTF-8";
+    DEFAULTS_TOLD = "defaults-told", "`getConfig()` also tells the directories that are not configured";
+    PLAIN_PACKAGE = "plain-package", "a package has no directory but `server/`, no links, and names in UTF-8";
     MVCC_NOT_SHARED = "mvcc-not-shared", "highly available MVCC tables are not among the shared objects";
     QUEUED_COPIES = "queued-copies", "copies that were queued while recovery was suspended are dropped when the node is back";
     ORCA_UNLISTED = "orca-unlisted", "Orca's tables are not listed with the ordinary ones, and the console's filters take out its engines and subscriptions";
@@ -196,7 +196,7 @@ pub(super) fn describe_exit(done: &Finished) -> String {
 async fn stop(lab: &Lab, trial: &mut Trial, role: Role) -> anyhow::Result<()> {
     let node = node(lab, role)?;
     let process = process(lab, node)?;
-    let number = processes::namespace_pid(process.pid).context("it has ended by itself")?;
+    let number = processes::namespace_pid(process.pid).context("it has exited on its own")?;
     let machine = lab.machine(&lab.host(node.host)?.name);
     process.signal(Signal::TERM);
     let ends = becomes_true(NODE_LIMIT, async || !process.is_alive()).await;

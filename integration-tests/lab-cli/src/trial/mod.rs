@@ -107,7 +107,7 @@ async fn run_scenario(lab: &Lab, trial: &mut Trial, is_alone: bool) {
     probes::record_doctor(lab, trial, "after").await;
     probes::record_log_lines(lab, trial, true);
     let listed = probes::record_dirs(lab, trial);
-    trial.record_error("list the folders", listed);
+    trial.record_error("list the directories", listed);
     let talked = probes::record_upgrade_dialogue(lab, trial).await;
     trial.record_error("run upgrade.sh on a copy", talked);
 }

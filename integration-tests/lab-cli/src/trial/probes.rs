@@ -214,9 +214,9 @@ pub(super) fn record_dirs(lab: &Lab, trial: &mut Trial) -> anyhow::Result<()> {
     }
     // One controller keeps its files elsewhere, and there are no tables.
     let thing = if lab.options().controllers > 1 {
-        "the folder `server`"
+        "the directory `server`"
     } else {
-        "the folder `server` of one host alone"
+        "the directory `server` of one host alone"
     };
     let all = WalkDir::new(&server).min_depth(1).max_depth(DEPTH).into_iter();
     let is_theirs = |it: &walkdir::DirEntry| {

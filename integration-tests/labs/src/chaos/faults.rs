@@ -163,7 +163,7 @@ impl Fault {
             Self::SlowLinks(_) => "links of a coordinator slow",
             Self::SlowEverywhere => "links of all coordinators slow",
             Self::HalfOpen(_) => "links of a coordinator half-open",
-            Self::FullDisk(_) => "coordinator's disk full, it went on",
+            Self::FullDisk(_) => "coordinator's disk full, it continued",
             Self::CoordinatorClock(_) => "a coordinator's clock jumped by hours",
             Self::HostClock(_) => "a host's clock jumped by hours",
         }

@@ -45,10 +45,10 @@ const ROLLOUT_LIMIT: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
     name = "demo",
-    about = "Upgrades a four-host cluster of stand-in nodes, one host at a time, while it is written to"
+    about = "Upgrades a four-host cluster of simulated nodes, one host at a time, while it is written to"
 )]
 pub struct Arguments {
-    /// Folder for the lab; a temporary one that is removed at the end if not given.
+    /// Directory for the lab; a temporary one that is removed at the end if not given.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Factor on the stand-in's times; 1 is the documented timing.
@@ -128,7 +128,7 @@ enum Outcome {
 
 /// Runs the demo; true if everything held.
 pub async fn run(arguments: &Arguments) -> anyhow::Result<bool> {
-    print_line("Grayfin demo. The database is a stand-in (a test double), not a DolphinDB server.");
+    print_line("Grayfin demo. The database is simulated, not a real DolphinDB server.");
     tokio::task::spawn_blocking(Binaries::ensure_for_demo).await??;
     let why = match Box::pin(run_once(arguments)).await? {
         Outcome::Held => return Ok(true),
@@ -212,7 +212,7 @@ async fn run_scenario(
     }
     let (status, seen) = run_rollout(lab, verdict).await?;
     if arguments.web {
-        wait_for_enter("go on with the checks; the page ends with the demo").await;
+        wait_for_enter("continue with the checks; the page ends with the demo").await;
     }
     print_line("3. checking what came of it, without asking Grayfin where it can be done …");
     checks::check_all(lab, &status, &seen, TO, verdict).await;

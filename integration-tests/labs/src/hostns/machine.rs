@@ -155,7 +155,7 @@ impl Machine {
         std::fs::create_dir_all(&self.folder)
             .with_context(|| format!("make `{}`", self.folder.display()))?;
         let lab = self.programs.join("lab");
-        let lab = lab.to_str().context("the lab's folder is not UTF-8")?;
+        let lab = lab.to_str().context("the lab's directory is not UTF-8")?;
         let log = File::create(self.folder.join("init.log")).context("make the machine's log")?;
         let mut outer = std::process::Command::new(lab);
         outer

@@ -101,7 +101,7 @@ impl Lab {
             let mode = fs::metadata(folder)?.permissions().mode();
             ensure!(
                 mode & 0o001 != 0,
-                "the database runs as an ordinary user, who may not enter `{}`: choose a folder that \
+                "the database runs as an ordinary user, who may not enter `{}`: choose a directory that \
                  everybody may enter, such as one below /tmp, or `chmod o+x {0}`",
                 folder.display()
             );
@@ -131,5 +131,5 @@ fn chown_tree(path: &Path) -> anyhow::Result<()> {
 pub fn temp_lab_dir(prefix: &str) -> anyhow::Result<tempfile::TempDir> {
     let passable = fs::Permissions::from_mode(0o711);
     let made = tempfile::Builder::new().prefix(prefix).permissions(passable).tempdir();
-    made.context("make a temporary folder")
+    made.context("make a temporary directory")
 }

@@ -27,7 +27,8 @@ const COPY_LIMIT: Duration = Duration::from_secs(60);
 impl Lab {
     /// Says why hosts of this lab cannot be like new servers, if they cannot.
     pub fn fresh_unsupported_reason(&self) -> Option<&'static str> {
-        let why = "only root can give hosts system folders of their own, and only in namespaces";
+        let why =
+            "only root can give hosts system directories of their own, and only in namespaces";
         self.database_user().is_none().then_some(why)
     }
 
@@ -77,7 +78,7 @@ impl Lab {
         let (own, programs) = (own.display().to_string(), programs.display().to_string());
         let argv = ["sh", "-c", OWN_ROOT, "own_root", &own, &programs, &id];
         let done = self.run_on(machine, self.paths.machine(machine), &argv, COPY_LIMIT).await?;
-        ensure!(done.is_success(), "give `{machine}` folders of its own: {done:?}");
+        ensure!(done.is_success(), "give `{machine}` directories of its own: {done:?}");
         Ok(())
     }
 

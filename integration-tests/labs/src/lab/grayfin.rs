@@ -269,7 +269,7 @@ impl Lab {
         config: PathBuf,
         variables: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
-        let folder = config.parent().context("a configuration file has a folder")?.to_owned();
+        let folder = config.parent().context("a configuration file has a directory")?.to_owned();
         let log = folder.join(format!("{program}.log"));
         let mut argv = vec![self.binary(machine, program).display().to_string()];
         argv.extend(arguments);

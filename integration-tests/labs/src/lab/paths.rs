@@ -19,16 +19,16 @@ impl Paths {
     /// Creates the directory of a new lab.
     pub(crate) fn create(folder: &Path) -> anyhow::Result<Self> {
         let absolute = std::path::absolute(folder)
-            .with_context(|| format!("`{}` is no folder", folder.display()))?;
-        let text = absolute.to_str().context("the lab's folder is not UTF-8")?;
+            .with_context(|| format!("`{}` is no directory", folder.display()))?;
+        let text = absolute.to_str().context("the lab's directory is not UTF-8")?;
         anyhow::ensure!(
             !text.contains(FORBIDDEN),
-            "the lab's folder `{text}` has the word `{FORBIDDEN}` in it: the vendor's stop script would \
-             end Grayfin's processes too; choose another folder"
+            "the lab's directory `{text}` has the word `{FORBIDDEN}` in it: the vendor's stop script would \
+             end Grayfin's processes too; choose another directory"
         );
         anyhow::ensure!(
             !text.contains(char::is_whitespace),
-            "the lab's folder `{text}` has a space in it: the vendor's scripts break on it"
+            "the lab's directory `{text}` has a space in it: the vendor's scripts break on it"
         );
         std::fs::create_dir_all(&absolute).with_context(|| format!("make `{text}`"))?;
         let paths = Self::open(&absolute)?;

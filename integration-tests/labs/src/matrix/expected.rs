@@ -36,7 +36,7 @@ impl Expectations {
             && ["check", "execute", "verify", "started", "finished"]
                 .iter()
                 .any(|kind| place.split('.').any(|part| part == *kind));
-        ensure!(!forward, "host {host} went on to {place} after it lost its power at {since}");
+        ensure!(!forward, "host {host} continued to {place} after it lost its power at {since}");
         Ok(())
     }
 
@@ -81,7 +81,7 @@ impl Expectations {
             return Ok(host);
         }
         let Some((end, place)) = self.back.get(&host) else {
-            bail!("it must succeed by itself, but: {said}");
+            bail!("it must succeed automatically, but: {said}");
         };
         let code = match &failed.sequence {
             Some(SequenceState::Undone { code, .. }) => *code,

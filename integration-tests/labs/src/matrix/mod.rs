@@ -213,7 +213,7 @@ pub fn table(places: &[String]) -> anyhow::Result<String> {
         let row = match reachability(place)? {
             Reachability::Going => "by each host".to_owned(),
             Reachability::OneHost => "by one host".to_owned(),
-            Reachability::Undo => "on the way back".to_owned(),
+            Reachability::Undo => "on the rollback".to_owned(),
             Reachability::Boot => "by a host that boots".to_owned(),
             Reachability::Elsewhere(why) => format!("not here: {why}"),
         };

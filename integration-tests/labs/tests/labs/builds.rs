@@ -43,7 +43,7 @@ const GROUP: [Target; 3] = [COORDINATOR, Target::Coordinator(2), Target::Coordin
 /// named, one at least. Changes to the cluster as a whole are made and undone in each turn.
 async fn in_mixed_lab(older: &[Target], test: impl AsyncFnOnce(&Lab, &Path) -> anyhow::Result<()>) {
     let Some(build) = std::env::var_os(OLDER).map(PathBuf::from) else {
-        suite::skip(format!("{OLDER} names no folder with an older build"));
+        suite::skip(format!("{OLDER} names no directory with an older build"));
         return;
     };
     let group = older.iter().filter(|part| GROUP.contains(part)).count();

@@ -182,7 +182,7 @@ async fn a_leader_that_stood_still_before_sending_an_order_does_no_harm_when_it_
             let found = lab.processes_of(&Target::Coordinator(old)).await;
             let found = found.map_err(|error| format!("{error:#}"))?;
             let stands = found.into_iter().any(ProcessId::is_stopped);
-            if stands { Ok(()) } else { Err("it goes on".to_owned()) }
+            if stands { Ok(()) } else { Err("it continues".to_owned()) }
         })
         .await?;
         suite::print_line(&format!("coordinator {old} stands still with an order in its hand"));

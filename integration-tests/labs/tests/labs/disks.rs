@@ -102,7 +102,7 @@ async fn source_changes(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
         let run = status.hosts.iter().find(|it| it.host.as_str() == name);
         run.and_then(|it| it.sequence.as_ref()).is_some_and(past)
     };
-    let status = lab.wait_status(id, "to halt, or to go on behind the backup", |status| {
+    let status = lab.wait_status(id, "to halt, or to continue behind the backup", |status| {
         status.state == RolloutState::Halted || status.state.is_final() || passed(status)
     });
     if status.await?.state != RolloutState::Halted {

@@ -165,7 +165,7 @@ async fn people_and_nodes_that_interfere_are_survived_or_named() {
         let said = suite::summary(&halted);
         ensure!(said.contains(data.alias()), "{said}");
         let back = lab.cli(&["rollout", "rollback-host", &id, "--reason", "a test"]).await?;
-        ensure!(back.code == Some(1), "no way back: {}", suite::combined_output(&back));
+        ensure!(back.code == Some(1), "no rollback: {}", suite::combined_output(&back));
         lab.clear_fault(data.alias(), Kind::ReportOldVersion)?;
         lab.ensure_eventual_success(&id, TO, observer).await.map(drop)
     })

@@ -36,7 +36,7 @@ fn options() -> Options {
 /// What a service of the site may watch: names and sizes around a host's installation, one level deep.
 fn around(lab: &Lab, host: u8) -> anyhow::Result<BTreeMap<PathBuf, u64>> {
     let server = lab.paths().server(&lab.host(host)?.name, lab.cluster());
-    let above = server.parent().context("an installation lies in a folder")?;
+    let above = server.parent().context("an installation lies in a directory")?;
     let mut seen = BTreeMap::new();
     for folder in [above, server.as_path()] {
         for entry in fs::read_dir(folder)? {
@@ -392,7 +392,7 @@ pub(crate) async fn is_missed(
 async fn older_copy(lab: &Lab, raft: &str) -> anyhow::Result<()> {
     let harm = format!("cp -a {raft} {raft}.copy && mv {raft} {raft}.old && mv {raft}.copy {raft}");
     let mend = format!("rm -r {raft} && mv {raft}.old {raft}");
-    is_missed(lab, 1, [&harm, &mend], [raft, "which this folder has replaced"]).await
+    is_missed(lab, 1, [&harm, &mend], [raft, "which this directory has replaced"]).await
 }
 
 /// A data node's volume has inodes, and hardly any bytes.

@@ -293,7 +293,7 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         let wrong = "s/^coordinators = .*/coordinators = [\"127.0.0.1:1\"]/";
         let wrong = format!("sed -i '{wrong}' .config/grayfin/access.toml");
         let mended = works(lab, 1, &format!("{wrong} && grayfin setup"), "").await?;
-        ensure!(mended.contains("now has access"), "{mended}");
+        ensure!(mended.contains("now has credentials"), "{mended}");
         let identity = Identity::Operator("old".to_owned());
         let ended =
             certificates::CertParams { identity: &identity, clusters: &[], life: Duration::ZERO };
@@ -337,7 +337,7 @@ async fn without_a_terminal_hosts_join_are_refused_with_reasons_and_leave() {
         let words = "has joined already, as root";
         ensure!(forgot.code == Some(1) && forgot.output.contains(words), "{forgot:?}");
         let old = "GRAYFIN_CERT=old.pem GRAYFIN_KEY=old.key grayfin hosts";
-        refused(lab, 1, old, "", "refused the certificate `old.pem`: it ended on ").await?;
+        refused(lab, 1, old, "", "refused the certificate `old.pem`: it expired on ").await?;
         replace_certificate(lab, 2, &address).await?;
         wait_connected(lab, &["host43", "host44", "host45"]).await?;
 

@@ -30,7 +30,7 @@ fn names(lab: &Lab) -> anyhow::Result<[&str; 2]> {
 fn of<'a>(status: &'a CampaignStatus, cluster: &str) -> anyhow::Result<&'a ClusterStatus> {
     let mut all = status.waves.iter().flat_map(|wave| &wave.clusters);
     let found = all.find(|it| it.cluster.as_str() == cluster);
-    found.with_context(|| format!("`{cluster}` is not in the campaign"))
+    found.with_context(|| format!("`{cluster}` is not in the fleet rollout"))
 }
 
 /// Waits until the campaign is as wanted.
@@ -39,7 +39,7 @@ async fn wait_campaign(
     what: &str,
     wanted: impl Fn(&CampaignStatus) -> bool,
 ) -> anyhow::Result<CampaignStatus> {
-    wait::until(&format!("the campaign {what}"), ROLLOUT_LIMIT, || async {
+    wait::until(&format!("the fleet rollout {what}"), ROLLOUT_LIMIT, || async {
         let status: CampaignStatus =
             lab.cli_json(&["fleet", "status", "--json"]).await.map_err(|e| format!("{e:#}"))?;
         if wanted(&status) { Ok(status) } else { Err(format!("{status:?}")) }
@@ -171,7 +171,10 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
         ensure!(before == 1, "{before} hosts of `{first}` before {opened_ms}: {downs}");
         let (before, downs) = early(second);
         ensure!(before == 0, "{before} hosts of `{second}` before {opened_ms}: {downs}");
-        suite::print_line(&format!("the campaign took {:.0} s", began.elapsed().as_secs_f64()));
+        suite::print_line(&format!(
+            "the fleet rollout took {:.0} s",
+            began.elapsed().as_secs_f64()
+        ));
         Ok(())
     })
     .await;

@@ -75,7 +75,7 @@ async fn leaders_that_die_in_the_middle_of_promises_and_of_closes_are_replaced_e
                 let asked = tokio::time::timeout(NOTICE_LIMIT / 30, lab.rollout_status(&id)).await;
                 let ended =
                     asked.is_ok_and(|status| status.is_ok_and(|status| status.state.is_final()));
-                if ended { Ok(None) } else { Err("it goes on".to_owned()) }
+                if ended { Ok(None) } else { Err("it continues".to_owned()) }
             });
             let Some(number) = stands.await? else { break };
             let at = place(lab, number)?;

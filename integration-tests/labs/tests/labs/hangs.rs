@@ -77,7 +77,7 @@ async fn a_rename_that_returns_after_its_limit_changes_nothing_under_a_node_that
         let host = *lab.host_order().await?.first().context("a host")?;
         let name = &lab.host(host)?.name;
         let server = lab.paths().server(name, lab.cluster());
-        let volume = server.parent().context("an installation lies in a folder")?;
+        let volume = server.parent().context("an installation lies in a directory")?;
         lab.kill(&Target::Host(host)).await?;
         lab.switch_on(name).await?;
         lab.mount_freezable_volume(host, volume).await?;

@@ -69,7 +69,7 @@ async fn files_that_a_node_could_not_open_again_are_missed() {
         let log = format!("{work}/log/{node}.log");
         let harm = format!("mv {log} {log}.old && mkdir {log}");
         let mend = format!("rmdir {log} && mv {log}.old {log}");
-        is_missed(lab, 1, [&harm, &mend], [&log, "a folder lies there now"]).await?;
+        is_missed(lab, 1, [&harm, &mend], [&log, "a directory is there now"]).await?;
 
         // As after an error of its disk. What is open stays open.
         let logs = format!("{work}/log");

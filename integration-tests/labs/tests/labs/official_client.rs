@@ -384,7 +384,7 @@ async fn the_documents_client_loses_nothing_over_a_killed_node() {
         let killed = client.rows(CALM_ROWS).await?.alias().to_owned();
         lab.kill(&Target::Node(killed.clone())).await?;
         let next = client.rows(CALM_ROWS).await?;
-        ensure!(next.alias() != killed, "it did not go on with another node");
+        ensure!(next.alias() != killed, "it did not continue with another node");
         lab.restart(&Target::Node(killed)).await?;
         lab.wait_healthy().await?;
 

@@ -102,7 +102,7 @@ async fn retry_if_halted(lab: &Lab, id: &str, state: RolloutState) -> anyhow::Re
 /// Waits until a rollout has told more, or is at its end.
 async fn goes_on(lab: &Lab, rollout: &str) -> anyhow::Result<()> {
     let from = lab.rollout_status(rollout).await?.last_seq.0;
-    wait::until("the rollout to go on", ROLLOUT_LIMIT, || async {
+    wait::until("the rollout to continue", ROLLOUT_LIMIT, || async {
         let status = lab.rollout_status(rollout).await.map_err(|error| format!("{error:#}"))?;
         let told = status.last_seq.0.saturating_sub(from);
         if told >= EVENTS || status.state.is_final() {

@@ -36,7 +36,7 @@ fn readme_lines(address: &str, folder: &str) -> Vec<String> {
     let code = README.lines().skip_while(|line| !line.starts_with("deploy/package")).skip(1);
     let code = code.take_while(|line| !line.starts_with("```"));
     let typed = code.map(|line| line.split("  #").next().unwrap_or_default().trim());
-    let own = [("sudo ", ""), ("db1:7430", address), ("2.00.16.2", TO), ("FOLDER", folder)];
+    let own = [("sudo ", ""), ("db1:7430", address), ("2.00.16.2", TO), ("DIR", folder)];
     let here =
         |line: &str| own.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
     typed.map(here).collect()

@@ -344,7 +344,7 @@ fn cases(lab: &Lab) -> Vec<Case<'_>> {
         ("missing zip", Box::pin(missing_zip(lab))),
         ("other version inside", Box::pin(other_version_inside(lab))),
         ("zips that differ", Box::pin(zips_that_differ(lab))),
-        ("too little room", Box::pin(too_little_room(lab))),
+        ("too little disk space", Box::pin(too_little_room(lab))),
         ("wrong password", Box::pin(wrong_password(lab))),
         ("missing right", Box::pin(missing_right(lab))),
         ("unreadable credentials", Box::pin(unreadable_credentials(lab))),

@@ -103,7 +103,7 @@ async fn a_ledger_put_back_with_the_state_is_told_by_its_mark_and_by_the_others_
         restore(lab).await?;
         lab.restart_agent(host).await?;
         raised_once_more(lab, other).await?;
-        lab.wait_preflight_refusal(TO, &[], &[&name, "promised token"]).await?;
+        lab.wait_preflight_refusal(TO, &[], &[&name, "promised fencing token"]).await?;
 
         lab.readmit(host).await?;
         lab.wait_ready(TO, &CANARY).await?;

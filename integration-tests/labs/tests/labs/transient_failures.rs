@@ -79,7 +79,7 @@ async fn a_port_that_somebody_has_taken_is_named_and_waited_for() {
             })
             .await?;
             lab.shell(host, &end).await?;
-            lab.wait_status(&id, &format!("to go on after {name}"), |status| {
+            lab.wait_status(&id, &format!("to continue after {name}"), |status| {
                 !names(&format!("{status:?}"))
             })
             .await?;

@@ -24,7 +24,7 @@ fn trial(folder: &Path, [old, new]: [PathBuf; 2], more: &[&str]) -> anyhow::Resu
     let text = std::fs::read_to_string(&file)?;
     // `doctor` masks word by word.
     let named = text.lines().find(|it| it.contains("/grayfin-trial-") && !it.contains("NAME-"));
-    ensure!(named.is_none(), "it has a folder: {named:?}");
+    ensure!(named.is_none(), "it has a directory: {named:?}");
     let trial = Trial::read(&file)?;
     ensure!(status.success() == trial.failures.is_empty(), "{status}: {:?}", trial.failures);
     Ok(Some(trial))

@@ -198,7 +198,7 @@ async fn a_service_manager_starts_nothing_while_a_host_is_worked_on_not_even_aft
         for host in &hosts {
             ensure!(
                 before.get(host) == Some(&started(lab, *host)?),
-                "the service manager of host {host} started something by itself"
+                "the service manager of host {host} started something automatically"
             );
             for (_, unit, _) in UNITS {
                 let text = fs::read_to_string(home(lab, *host)?.join("units").join(unit))?;

@@ -71,7 +71,12 @@ async fn a_browser_follows_a_rollout_that_waits_halts_and_ends_and_says_when_it_
         lab.wait_state(&id, RolloutState::Halted).await?;
         let retry = format!("grayfin rollout retry {id}");
         browser
-            .wait_for_text(&["halted", "The database serves: test writes go on", &failing, &retry])
+            .wait_for_text(&[
+                "halted",
+                "The database serves: test writes continue",
+                &failing,
+                &retry,
+            ])
             .await?;
         browser.check_layout("halted").await?;
         lab.clear_fault(&failing, Kind::RefuseStartVersion)?;

@@ -17,7 +17,7 @@ pub const AFTER_TOOL: &str = "another host is locked after the tool's";
 /// S2: at most one host agent of each cluster has an open lock that counts.
 pub const S2_OPEN: &str = "S2 at most one lock of a cluster is open";
 /// S2: every other host agent has promised the token of a disturbed host.
-pub const S2_PROMISED: &str = "S2 every other host agent has promised the token";
+pub const S2_PROMISED: &str = "S2 every other host agent has promised the fencing token";
 /// S3: the group that gave a lock remembers it until its agent has closed it.
 pub const S3_KEPT: &str = "S3 a lock is remembered until it is closed";
 /// S3: a closed token is never opened again.

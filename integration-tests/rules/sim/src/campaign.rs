@@ -141,7 +141,10 @@ impl World {
                 strategy: STRATEGY.to_owned(),
                 terms: RolloutOptions::default(),
             };
-            self.request_fleet_action(FleetAction::Launch(Box::new(launch)), "campaign started");
+            self.request_fleet_action(
+                FleetAction::Launch(Box::new(launch)),
+                "fleet rollout started",
+            );
         } else if let Some(freeze) = wishes.freeze.filter(|it| now_ms >= it.at_ms) {
             let from_ms = self.clock_ms();
             let until_ms = from_ms + freeze.lasts_ms;
@@ -189,14 +192,14 @@ impl World {
         }
         let cluster = self.cluster.id.clone();
         let (steer, what) = if long {
-            (CampaignAction::Stop, "campaign stopped")
+            (CampaignAction::Stop, "fleet rollout stopped")
         } else if held {
-            (CampaignAction::Resume, "campaign resumed")
+            (CampaignAction::Resume, "fleet rollout resumed")
         } else if over {
             // Its own operator upgrades it.
-            (CampaignAction::Skip { cluster }, "cluster left out of its campaign")
+            (CampaignAction::Skip { cluster }, "cluster left out of its fleet rollout")
         } else {
-            (CampaignAction::Retry { cluster }, "cluster taken up again by its campaign")
+            (CampaignAction::Retry { cluster }, "cluster taken up again by its fleet rollout")
         };
         self.request_fleet_action(FleetAction::Steer { campaign: None, steer }, what);
     }
@@ -286,7 +289,7 @@ impl World {
         };
         if matches!(self.propose(0, Cmd::Fleet(cmd)), Some(Response::Started { .. })) {
             self.tally.record("rollout started");
-            self.tally.record("rollout started by a campaign");
+            self.tally.record("rollout started by a fleet rollout");
         }
     }
 }

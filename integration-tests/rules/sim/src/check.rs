@@ -79,7 +79,8 @@ impl World {
         let closed = truth.closed.contains(&token) && !truth.forgotten.contains(&token);
         let promised = truth.promised;
         if !matches!(task, Task::Close) {
-            self.truth.expect("S3", !closed, || format!("work under token {token}, closed here"));
+            self.truth
+                .expect("S3", !closed, || format!("work under fencing token {token}, closed here"));
         }
         match task {
             Task::Run { .. } => {
@@ -245,12 +246,16 @@ impl World {
             let promised = self.truth.hosts[other].promised;
             let id = self.agents[other].id.clone();
             self.truth.expect("S2", promised >= token, || {
-                format!("a host goes down under token {token}, `{id}` promised {promised} last")
+                format!(
+                    "a host goes down under fencing token {token}, `{id}` promised {promised} last"
+                )
             });
             let open = self.agents[other].state.lock.as_ref().map(|lock| lock.token);
             let old = self.truth.hosts[other].stale_ledger;
             self.truth.expect("S2", open.is_none() || old, || {
-                format!("a host goes down under token {token} while `{id}` has {open:?} open")
+                format!(
+                    "a host goes down under fencing token {token} while `{id}` has {open:?} open"
+                )
             });
         }
     }

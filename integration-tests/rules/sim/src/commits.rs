@@ -125,7 +125,9 @@ impl World {
         }
         let closed = self.truth.hosts[h].closed.contains(&token);
         self.truth.expect("S3", broken || closed, || {
-            format!("the lock with token {token} on `{host}` ended without its close: {cmd:?}")
+            format!(
+                "the lock with fencing token {token} on `{host}` ended without its close: {cmd:?}"
+            )
         });
     }
 

@@ -149,7 +149,7 @@ impl World {
         if let Cmd::Fleet(FleetCmd::Advance { to: CampaignStage::Over, .. }) = cmd
             && *answer == Response::Done
         {
-            self.tally.record("campaign ended by itself");
+            self.tally.record("fleet rollout ended on its own");
         }
         self.count_turned_back(cmd, answer);
         if matches!(answer, Response::Started { .. }) {

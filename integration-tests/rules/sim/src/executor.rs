@@ -167,7 +167,8 @@ impl World {
             (CallKind::Stage, _) | (CallKind::Run, Effect::Unpacks) => self.stage(h, call),
             (CallKind::Run, _) if call.already => {
                 if call.step == Step::Guard {
-                    self.tally.record("host that undoing had left down went on to the new version");
+                    self.tally
+                        .record("host that undoing had left down continued to the new version");
                 }
                 if self.is_verified(h, call.step, false) {
                     FINE

@@ -187,7 +187,7 @@ impl Fleet {
         while self.worlds.iter().all(|it| it.truth.broken.is_empty()) && !self.is_finished() {
             if self.worlds[self.acts].now_ms > limit_ms {
                 let ended = !self.has_campaign();
-                let what = || "a campaign has not ended".to_owned();
+                let what = || "a fleet rollout has not ended".to_owned();
                 self.switch_to(0).truth.expect("Liveness", ended, what);
                 for number in 0..self.worlds.len() {
                     let world = self.switch_to(number);

@@ -59,7 +59,7 @@ impl World {
         if marks_too {
             let agent = &mut self.agents[h];
             agent.mark = if wiped { None } else { Some(agent.high_water_mark()) };
-            self.tally.record("mark outside the ledger's folder lost with it");
+            self.tally.record("mark outside the ledger's directory lost with it");
         }
         let truth = &mut self.truth.hosts[h];
         truth.kept = if truth.stale_ledger { truth.kept.min(kept) } else { kept };

@@ -34,7 +34,7 @@ enum Command {
         /// Break a rule in the cores on purpose (debug builds only).
         #[arg(long)]
         mutation: Option<String>,
-        /// Go on after this many failing seeds.
+        /// Continue after this many failing seeds.
         #[arg(long, default_value_t = 10)]
         failures: u64,
         /// Print which kinds of faults met within one rollout, and which never did.

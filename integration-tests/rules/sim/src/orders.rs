@@ -91,7 +91,7 @@ impl World {
                 OrderVerdict::Record(body, answer) => match self.append(h, *body) {
                     WriteOutcome::Yes => answer,
                     WriteOutcome::Full => {
-                        no(Code::DiskTooSmall, "no room for the ledger".to_owned())
+                        no(Code::DiskTooSmall, "no disk space for the ledger".to_owned())
                     }
                     WriteOutcome::Illegal => no(Code::Internal, "it does not fit".to_owned()),
                     WriteOutcome::Died => return None,

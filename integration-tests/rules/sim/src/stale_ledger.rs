@@ -61,7 +61,7 @@ impl World {
         truth.orders.clear();
         (truth.stale_ledger, truth.untold, truth.aborted) = (false, false, None);
         self.truth.expect("S8", all, || {
-            format!("`{id}` goes on with floor {floor} after it promised {promised} away")
+            format!("`{id}` continues with floor {floor} after it promised {promised} away")
         });
         self.tally.record(if operators {
             "host readmitted"

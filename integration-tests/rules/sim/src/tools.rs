@@ -260,7 +260,7 @@ impl World {
         let exit = match self.tools.dice.roll(200) {
             _ if tool.job_ends_ms <= self.now_ms => ToolExit::Code(0),
             0 => {
-                self.tally.record("client killed while its job went on");
+                self.tally.record("client killed while its job continued");
                 tool.client = Client::Gone;
                 return;
             }

@@ -77,7 +77,7 @@ impl Member {
     fn start(&self) {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-        let opened = wait::until("its folder to be let go of", REOPEN_LIMIT, async || {
+        let opened = wait::until("its directory to be let go of", REOPEN_LIMIT, async || {
             match ReplicatedStore::open(&self.dir, &self.options()).await {
                 Ok(store) => Ok(store),
                 Err(busy @ Error::Busy { .. }) => Err(busy.to_string()),

@@ -62,7 +62,7 @@ fn prepare(lab: &Lab, programs: &Path, tarball: &Path) -> anyhow::Result<()> {
         let (name, home) = (&lab.host(number)?.name, home(number)?);
         // By its name Ansible knows which language it speaks.
         let shell = place.join("doors").join(name).join("sh");
-        fs::create_dir_all(shell.parent().context("it has a folder")?)?;
+        fs::create_dir_all(shell.parent().context("it has a directory")?)?;
         let words = [&python, &door, &lab.paths().machine(name), &home];
         let words = words.map(|word| word.display().to_string()).join(" ");
         fs::write(&shell, format!("#!/bin/sh\nexec {words} \"$2\"\n"))?;

@@ -69,7 +69,7 @@ fn real_tarball() -> anyhow::Result<Option<PathBuf>> {
         return Ok(Some(named.into()));
     }
     let profile = Binaries::ensure()?.folder;
-    let target = profile.parent().context("a profile is in a target folder")?;
+    let target = profile.parent().context("a profile is in a target directory")?;
     Ok(package(&target.join("package"), TAR))
 }
 

@@ -65,7 +65,7 @@ async fn the_released_programs_roll_out_as_ever_with_all_of_them_set() {
         lab.wait_ready(TO, &CANARY).await?;
         let state = File::open(lab.paths().agent(&lab.host(1)?.name).join("state"))?;
         let locked = flock(&state, FlockOperation::NonBlockingLockExclusive);
-        ensure!(locked.is_err(), "the host agent has left its state folder unlocked");
+        ensure!(locked.is_err(), "the host agent has left its state directory unlocked");
         let observer = lab.observer()?;
         let id = lab.start_rollout(TO, &CANARY).await?;
         lab.wait_succeeded(&id, TO, observer).await?;
