@@ -1,8 +1,8 @@
 //! Finds and builds the programs a lab is made of.
 //!
 //! Neither `cargo run --bin demo` nor `cargo test` builds the programs of other packages, so one nested
-//! `cargo build` does, once per process and never by two processes at a time. The
-//! programs are those of the profile this process was itself built with.
+//! `cargo build` does, once per process and never by two processes at a time. In a release build
+//! it builds release programs.
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -18,8 +18,18 @@ pub(crate) const NO_BUILD: &str = "GRAYFIN_LAB_NO_BUILD";
 /// Variables by which Cargo tells a program, or a test, of which package it is.
 const OF_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
 
-const ALL: &[&str] = &["--bins"];
-const FOR_DEMO: &[&str] = &["--bin=grayfin", "--bin=grayfin-agent", "--bin=dolphindb", "--bin=lab"];
+/// What to build, and with which profile if this is a debug build.
+struct Targets {
+    arguments: &'static [&'static str],
+    debug_profile: &'static str,
+}
+
+const ALL: Targets = Targets { arguments: &["--bins"], debug_profile: "test" };
+/// One rollout does not repay the time that optimisation takes.
+const FOR_DEMO: Targets = Targets {
+    arguments: &["--bin=grayfin", "--bin=grayfin-agent", "--bin=dolphindb", "--bin=lab"],
+    debug_profile: "dev",
+};
 
 /// The paths of the binaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,15 +44,15 @@ static FOUND: Mutex<Option<Binaries>> = Mutex::new(None);
 impl Binaries {
     /// The programs of this process's profile, built now unless this process has built them before.
     pub fn ensure() -> anyhow::Result<Self> {
-        Self::ensure_targets(ALL)
+        Self::ensure_targets(&ALL)
     }
 
     /// Like [`Self::ensure`], but builds only what the demo runs. Later calls in this process build nothing.
     pub fn ensure_for_demo() -> anyhow::Result<Self> {
-        Self::ensure_targets(FOR_DEMO)
+        Self::ensure_targets(&FOR_DEMO)
     }
 
-    fn ensure_targets(targets: &[&str]) -> anyhow::Result<Self> {
+    fn ensure_targets(targets: &Targets) -> anyhow::Result<Self> {
         let mut found = match FOUND.lock() {
             Ok(found) => found,
             Err(poisoned) => poisoned.into_inner(),
@@ -92,12 +102,12 @@ fn profile_dir() -> anyhow::Result<PathBuf> {
 }
 
 /// The arguments that make Cargo build into `folder`.
-fn cargo_arguments(folder: &Path) -> anyhow::Result<Vec<String>> {
+fn cargo_arguments(folder: &Path, debug_profile: &str) -> anyhow::Result<Vec<String>> {
     let profile = folder.file_name().and_then(|name| name.to_str()).context("no profile name")?;
     let target = folder.parent().context("no target directory")?;
     let mut arguments: Vec<String> = ["build", "--workspace"].map(str::to_owned).to_vec();
     match profile {
-        "debug" => {}
+        "debug" => arguments.push(format!("--profile={debug_profile}")),
         "release" => arguments.push("--release".to_owned()),
         other => arguments.extend(["--profile".to_owned(), other.to_owned()]),
     }
@@ -126,7 +136,7 @@ pub(crate) fn cargo() -> anyhow::Result<Command> {
 }
 
 /// Runs the nested build, one process at a time.
-fn build(folder: &Path, targets: &[&str]) -> anyhow::Result<()> {
+fn build(folder: &Path, targets: &Targets) -> anyhow::Result<()> {
     let lock_path = folder.join(".lab-build.lock");
     let lock = OpenOptions::new()
         .create(true)
@@ -136,8 +146,8 @@ fn build(folder: &Path, targets: &[&str]) -> anyhow::Result<()> {
         .with_context(|| format!("open `{}`", lock_path.display()))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("wait for the build lock")?;
     let status = cargo()?
-        .args(cargo_arguments(folder)?)
-        .args(targets)
+        .args(cargo_arguments(folder, targets.debug_profile)?)
+        .args(targets.arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .status()
@@ -152,8 +162,8 @@ mod tests {
 
     #[test]
     fn the_profile_decides_the_arguments() {
-        let of = |folder: &str| cargo_arguments(Path::new(folder)).unwrap().join(" ");
-        assert_eq!(of("/t/debug"), "build --workspace --target-dir /t");
+        let of = |folder: &str| cargo_arguments(Path::new(folder), "test").unwrap().join(" ");
+        assert_eq!(of("/t/debug"), "build --workspace --profile=test --target-dir /t");
         assert_eq!(of("/t/release"), "build --workspace --release --target-dir /t");
         assert_eq!(of("/t/fast"), "build --workspace --profile fast --target-dir /t");
         assert!(!profile_dir().unwrap().ends_with("deps"));
