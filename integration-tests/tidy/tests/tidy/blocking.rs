@@ -25,17 +25,18 @@ const MAY_BLOCK: [(&str, &str); 8] = [
 ];
 
 /// What is given to these runs on a thread that may block.
-const ELSEWHERE: [&str; 5] = ["spawn_blocking", "may_block", "off_thread", "blocking", "on_shelf"];
+const ELSEWHERE: [&str; 4] =
+    ["spawn_blocking", "run_blocking", "probe_files", "with_store_blocking"];
 
 const METHODS: [&str; 13] = [
     "canonicalize",
     "exists",
-    "is_folder",
-    "is_plain_file",
-    "is_there",
-    "look_behind",
+    "is_directory",
+    "is_regular_file",
+    "entry_exists",
+    "stat",
     "read_dir",
-    "real",
+    "realpath",
     "recv_timeout",
     "symlink_metadata",
     "sync_all",
@@ -130,7 +131,7 @@ fn async_code_does_not_wait_for_a_disk() {
         async fn direct() { std::fs::read(a); tokio::fs::read(a).await; }
         async fn by_another() { middle(); }
         fn middle() { last() }
-        fn last() { a.is_folder(); }
+        fn last() { a.is_directory(); }
         fn spawns() { spawn(async { File::open(a) }); }
         async fn fine() { spawn_blocking(|| middle()).await; }";
     let expected = ["File::open in spawns", "middle in by_another", "std::fs::read in direct"];

@@ -111,9 +111,12 @@ fn root_works_through_one_door_where_others_can_change_files() {
     ] {
         assert!(goes_past_the_door(past), "{past}");
     }
-    for fine in
-        ["found.metadata.is_dir()", "rustix::fs::statvfs(path)", "fs::Metadata", "path.is_folder()"]
-    {
+    for fine in [
+        "found.metadata.is_dir()",
+        "rustix::fs::statvfs(path)",
+        "fs::Metadata",
+        "path.is_directory()",
+    ] {
         assert!(!goes_past_the_door(fine), "{fine}");
     }
     let agent = root().join("agent/src");
