@@ -184,7 +184,10 @@ fn it_survives_kill_9_in_a_rollout_and_ends_cleanly_on_sigterm() {
         process.terminate();
         let status = process.ended().await;
         assert!(status.success(), "{status}: {}", process.text());
-        assert!(process.text().contains("coordinator stopped"), "{}", process.text());
+        let log = process.text();
+        assert!(log.contains("coordinator stopped"), "{log}");
+        let span = format!("rollout{{rollout={rollout} cluster=trade host=db1}}:step{{step=start ");
+        assert!(log.contains(&span), "no `{span}` in {log}");
     });
 }
 

@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn an_event_of_an_earlier_release_reads_like_a_new_one() {
-        let chinese = |text| Language::Chinese.translate(text);
+        let chinese = |text| Chinese.translate(text);
         let old = chinese("db1: lock released, token 7");
         assert!(!old.contains("token"), "{old}");
         assert_eq!(old, chinese("db1: lock released, fencing token 7"));

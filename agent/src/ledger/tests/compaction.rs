@@ -42,7 +42,7 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
     let token = Token(floor(ledger) + 1);
     order(ledger, token, Task::Run { plan: Box::new(plan()) });
     let write = |event| ledger.append(EntryBody::Sequence { token, event }).unwrap();
-    for step in [Step::Stage, Step::Guard, Step::Quiesce, Step::Stop] {
+    for step in Step::ALL.into_iter().filter(|step| *step < Step::Backup) {
         write(Event::Started { step, attempt: 1 });
         let (seen, units_down) = (String::new(), Vec::new());
         write(Event::Finished { step, seen, took_ms: 1, backup: None, units_down });
