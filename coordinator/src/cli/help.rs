@@ -208,7 +208,7 @@ What happened. It broke in two
 
        grayfin mend
 
-   and check again.
+   and look again.
 
 a    what it means
 `x`  one two three four five

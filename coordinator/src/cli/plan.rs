@@ -575,7 +575,7 @@ fn draw_host_details(out: &mut Text, host: &HostPlan, width: usize) {
     }
     let backup = format!("{} to {}", format_backup_total(&host.backup), host.backup_dir);
     out.paragraph(Tone::Plain, "  backed up      ", &backup, width);
-    let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "DIR"])];
+    let mut rows = vec![TableRow::new(Tone::Title, ["   ", "SIZE", "NODE", "DIRECTORY"])];
     for part in host.backup.iter().filter(|part| part.bytes != Observed::Known(None)) {
         let node = if part.node.is_empty() { &*translate("installation") } else { &part.node };
         let size = if is_copied(part) { format_part_size(part) } else { "left out".to_owned() };

@@ -490,8 +490,8 @@ HOST  AGENT  NODE   ROLE        STATE  VERSION
 db1   0.1.0  ctl1   controller  up     2.00.8.10
              node1  data node   up     2.00.8.10
 db2   not connected
-db1: is locked for an upgrade, fencing token 7; `grayfin explain`
-     says what is done there
+db1: is locked for an upgrade, fencing token 7;
+     `grayfin explain` says what is done there
 db1: last seen 20 s ago
 db1: node1: user `probe` was refused (GF0201)
 db2: the host agent is not connected.

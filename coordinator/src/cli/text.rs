@@ -420,7 +420,7 @@ db2
         text.paragraph(Tone::Plain, "  you: ", "start it and check again", 20);
         text.blank_line();
         text.blank_line();
-        assert_eq!(text.render(true), "  you: start it and\n       look again\n\n");
+        assert_eq!(text.render(true), "  you: start it and\n       check again\n\n");
         let mut text = Text::default();
         text.paragraph(Tone::Plain, "db1.trade.example: ", "it is not connected", 24);
         assert_eq!(text.render(false), "db1.trade.example:\n    it is not connected\n");

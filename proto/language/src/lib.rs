@@ -131,9 +131,9 @@ mod tests {
     #[test]
     fn an_event_of_an_earlier_release_reads_like_a_new_one() {
         let chinese = |text| Chinese.translate(text);
-        let old = chinese("db1: lock released, token 7");
-        assert!(!old.contains("token"), "{old}");
-        assert_eq!(old, chinese("db1: lock released, fencing token 7"));
+        let old = chinese("the campaign is paused");
+        assert!(!old.is_ascii(), "{old}");
+        assert_eq!(old, chinese("the fleet rollout is paused"));
     }
 
     #[test]

@@ -97,7 +97,14 @@ fn colours_only_repeat_what_the_words_say() {
 
 #[test]
 fn an_older_coordinators_answer_is_drawn_and_says_what_is_missing() {
-    assert_screen("rollouts-older_coordinator", &drawn(&status(), 80));
+    // Such a coordinator does not send its time, so durations run up to the real clock.
+    let is_duration = |word: &str| word.starts_with(char::is_numeric) && word.ends_with(['h', 'm']);
+    let mask = |line: &str| {
+        let words = line.split(' ').map(|word| if is_duration(word) { "_" } else { word });
+        words.collect::<Vec<_>>().join(" ") + "\n"
+    };
+    let screen: String = drawn(&status(), 80).lines().map(mask).collect();
+    assert_screen("rollouts-older_coordinator", &screen);
 }
 
 #[test]

@@ -128,7 +128,7 @@ fn an_upgrade_that_lacks_anything_is_no_proof() {
         ("rows of the engine PKEY", LONG_ENOUGH_MS, |world, _| {
             world.model.uses = Observed::Known(uses(&["OLAP", "PKEY"], &[]));
         }),
-        ("stand-in", LONG_ENOUGH_MS, |world, _| {
+        ("simulated", LONG_ENOUGH_MS, |world, _| {
             world.model.uses =
                 Observed::Known(FeaturesInUse { stand_in: true, ..FeaturesInUse::default() });
         }),

@@ -106,7 +106,7 @@ pub const JUDGED: &[MutationCase] = &[
         "s6-no-interlock",
         "grayfin-agent/it",
         "steps::a_process_that_appears_blocks_backup_and_upgrade",
-        "without it there is no way back",
+        "without it there is no rollback",
     ),
     mutation_case(
         "s7-baseline-unbounded",
@@ -280,7 +280,7 @@ pub const JUDGED: &[MutationCase] = &[
         "s12-restart-unnoticed",
         "cores/coordinator",
         "proofs::a_node_that_restarts_within_the_day_ends_the_proof_and_a_reboot_begins_the_day_anew",
-        "restarted by itself 3h 00m after the upgrade",
+        "restarted unexpectedly 3h 00m after the upgrade",
     ),
     mutation_case(
         "s12-proof-for-less",
