@@ -238,7 +238,7 @@ fn a_coordinator_killed_at_any_moment_goes_on_where_it_was_and_watchers_miss_not
     let mut events: Vec<Event> = Vec::new();
     let mut rollout = String::new();
     // Each life of the coordinator ends, without a word, at the next thing that happens.
-    for life in 0..100 {
+    for life in 0..15 * grayfin_types::step::Step::ALL.len() {
         let from = events.len() as u64 + 1;
         let (id, seen) = common::process(async {
             let (_running, _fakes) = lab.up().await;

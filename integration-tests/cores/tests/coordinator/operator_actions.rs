@@ -83,7 +83,7 @@ fn expected(trouble: Trouble) -> [Does; 6] {
 }
 
 fn troubles() -> Vec<Trouble> {
-    let steps = Step::ALL.into_iter().filter(|step| *step > Step::Guard);
+    let steps = Step::ALL.into_iter().filter(|step| !step.precedes_downtime());
     let failed = steps.clone().map(|step| Trouble::Sequence(Fault::Fail(step)));
     let before = steps.filter(|step| *step < Step::Start);
     let undone = before.map(|step| Trouble::Sequence(Fault::Undo(step)));
