@@ -232,7 +232,7 @@ mod tests {
         certificates::create_ca(&others).unwrap();
         let serial = certificate_files::read_serial(&dir.join("own.pem")).unwrap();
         let (none, stolen) = (BTreeSet::new(), BTreeSet::from([serial.clone()]));
-        // A folder in the place of the new file stands for one that cannot be written.
+        // A directory in the place of the new file stands for one that cannot be written.
         fs::create_dir(dir.join("own.pem.new")).unwrap();
         for (lines, revoked, why, help) in [
             ("", &none, "`issuer_dir` is not set", "pki issue --dir CA --out new coordinator 1"),

@@ -286,7 +286,7 @@ mod tests {
         Notifier::Command(["sh", "-c", script.as_str()].map(str::to_owned).to_vec())
     }
 
-    /// Goes on with them until the one with this id need not be told any more.
+    /// Continues with them until the one with this id need not be told any more.
     async fn until_over(
         id: &str,
         settings: &NotifyConfig,

@@ -461,7 +461,7 @@ mod tests {
         TlsFiles { ca: dir.join("ca.pem"), cert: file(".pem"), key: file(".key") }
     }
 
-    /// Only the folder's sync keeps the new name through a power loss. The kernel tells who opens it, and when.
+    /// Only the directory's sync keeps the new name through a power loss. The kernel tells who opens it, and when.
     #[test]
     fn the_list_of_revoked_certificates_is_durable_also_after_a_failed_write() {
         use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};

@@ -243,14 +243,14 @@ pub fn required_space(parts: &[BackupPart], least: BackupClass) -> u64 {
 //     EARLY.jsonl    every file that was copied and read back, with its hash; written last
 //     tree/<part>/…  the copies, where a backup has them
 // ```
-// With the nodes stopped, `take` makes a backup of the folder itself. So the early copy takes
+// With the nodes stopped, `take` makes a backup of the directory itself. So the early copy takes
 // the room of the backup that it becomes, and not more. It is no backup before that: nobody lists it, and it
 // belongs to one lock.
 //
 // Nothing that a source's size or times say makes a copy count: after the last stop every source file is read
 // in full, and the copy stays only if it has the same hash. That reading cannot wait until the host starts,
 // for the first start of the new version rewrites the metadata, and nobody could tell any more whether the
-// way back was complete. It is less work than copying: nothing is written, nothing has to reach the disk, and
+// rollback was complete. It is less work than copying: nothing is written, nothing has to reach the disk, and
 // much is still in memory from the early copy. What is not repeated is reading back the copies: that was done
 // from the disk, before the list was written, and nobody has touched them since.
 

@@ -7,7 +7,7 @@
 //!         MANIFEST.jsonl        header (who, when, versions, parts) and every file with its SHA-256
 //!         tree/<part>/…         the copies
 //! ```
-//! The manifest is written last and the folder gets its name after it, so what has a name and a whole
+//! The manifest is written last and the directory gets its name after it, so what has a name and a whole
 //! manifest is complete. Owner, mode and extended attributes are in the manifest as well as on the
 //! copies.
 //!

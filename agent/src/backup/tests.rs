@@ -1,4 +1,4 @@
-//! Backups of a small host: what is chosen, every flipped bit, every failure, and the way back.
+//! Backups of a small host: what is chosen, every flipped bit, every failure, and the rollback.
 
 use std::{collections::BTreeMap, fs, io};
 
@@ -342,7 +342,7 @@ fn a_source_that_changes_is_reported() {
 }
 
 /// A boot runs the start scripts although the interlock keeps the database from starting: what they
-/// write about that must not stand in the way back.
+/// write about that must not stand in the rollback.
 #[test]
 fn the_output_of_start_scripts_belongs_to_no_backup() {
     let host = Host::new();
@@ -457,7 +457,7 @@ fn a_manifest_cannot_lead_out_of_its_folder() {
     assert!(!fresh(&host.path("backups/evil")));
 }
 
-/// A part of a backup is restored to a folder of its name.
+/// A part of a backup is restored to a directory of its name.
 #[test]
 fn a_part_cannot_lead_out_of_the_folder_that_it_is_restored_to() {
     let host = Host::new();

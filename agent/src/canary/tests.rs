@@ -77,7 +77,7 @@ impl Bench {
         Self { dir, nodes, store, held, limits, canaries, reports }
     }
 
-    /// Another life of the host agent, with the same folder.
+    /// Another life of the host agent, with the same directory.
     fn restart(&mut self) {
         (self.canaries, self.reports) = canaries(self.dir.path(), &self.held, self.limits.clone());
     }

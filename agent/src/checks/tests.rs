@@ -19,7 +19,7 @@ use crate::{
     process::{launch::read_interpreter, permissions::User, units::UnitDefinition},
 };
 
-/// A controller with its Raft folder, "run" by this very process.
+/// A controller with its Raft directory, "run" by this very process.
 struct Place {
     folder: tempfile::TempDir,
     node: RunningNode,
@@ -40,7 +40,7 @@ impl Place {
         Self { folder, node: RunningNode { source, process, unit: None }, parts }
     }
 
-    /// Gives a folder to one of its settings.
+    /// Gives a directory to one of its settings.
     fn configure(&mut self, key: &str, folder: &Path) {
         self.node.source.config.insert(key.to_owned(), folder.display().to_string());
         self.parts = parts_of(self.folder.path(), &self.node.source);
@@ -180,7 +180,7 @@ fn a_start_script_that_only_root_can_run_is_named() {
     assert!(found.iter().any(|it| it.detail.contains("`start_controller`")), "{found:?}");
 }
 
-/// A process that waits for the end of its input, as somebody typed it in the work folder.
+/// A process that waits for the end of its input, as somebody typed it in the work directory.
 fn typed(program: &str, arguments: &[String], folder: &Path) -> std::process::Child {
     process::spawn_waiting(Command::new(program).args(arguments).current_dir(folder))
 }

@@ -29,7 +29,7 @@ impl Scratch {
         FaultyDisk::new(&self.path("trash"), fault)
     }
 
-    /// A tree with every kind of thing that the software and metadata folders have.
+    /// A tree with every kind of thing that the software and metadata directories have.
     fn tree(&self) -> PathBuf {
         let root = self.path("source");
         fs::create_dir_all(root.join("a/b")).unwrap();
@@ -160,7 +160,7 @@ fn a_source_that_changes_meanwhile_is_noticed() {
     }
 }
 
-/// A watchdog of the site goes on writing its log while no node runs.
+/// A watchdog of the site continues writing its log while no node runs.
 #[test]
 fn what_is_written_once_more_is_copied_once_more() {
     let scratch = Scratch::new();
@@ -247,7 +247,7 @@ fn renames_never_replace_and_survive_power_loss() {
     assert!(rename_durably(&disk, &a, &b).is_err());
     assert_eq!(fs::read(&b).unwrap(), b"a");
 
-    // Without the folder's sync the rename is lost: the fault disk can tell.
+    // Without the directory's sync the rename is lost: the fault disk can tell.
     disk.rename(&b, &scratch.path("c")).unwrap();
     disk.lose_power().unwrap();
     assert!(b.exists() && !scratch.path("c").exists());

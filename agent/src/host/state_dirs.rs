@@ -751,7 +751,7 @@ fn find_strays(
         roots.push((alias, node.home.clone()));
     }
     roots.push(("", installation.work_dir.join("log")));
-    // Somebody may have started a node in a folder where other things lie.
+    // Somebody may have started a node in a directory where other things lie.
     if installation.work_dir.starts_with(&installation.server_dir) {
         roots.push(("", installation.work_dir.clone()));
     }

@@ -270,7 +270,7 @@ mod tests {
 
     type Never = std::future::Pending<Result<StepSummary, StepError>>;
 
-    /// A call whose thread hangs in an access until the sender is dropped, and then says whether it may go on.
+    /// A call whose thread hangs in an access until the sender is dropped, and then says whether it may continue.
     fn hanging(
         changes: bool,
     ) -> (impl FnOnce(Context) -> Never, mpsc::Sender<()>, mpsc::Receiver<bool>) {

@@ -256,7 +256,7 @@ mod tests {
 
     use super::*;
 
-    /// Mostly the folder above an installation belongs to DolphinDB's account.
+    /// Mostly the directory above an installation belongs to DolphinDB's account.
     #[test]
     fn backups_go_beside_an_installation_only_where_others_can_change_nothing() {
         let dir = tempfile::tempdir().unwrap();

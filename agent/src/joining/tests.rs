@@ -60,7 +60,7 @@ const KNOWN_TO_219: [&str; 22] = [
     "Wants",
 ];
 
-/// What it passes over. Both services do without: packages make the state folders, and nothing limits tasks there.
+/// What it passes over. Both services do without: packages make the state directories, and nothing limits tasks there.
 const NEWER: [&str; 4] = ["ReadWritePaths", "StateDirectory", "StateDirectoryMode", "TasksMax"];
 
 fn found(folder: &str) -> DiscoveredInstallation {
@@ -122,7 +122,7 @@ fn what_is_written_is_a_configuration_that_says_what_was_found() {
     assert_eq!(only.database_tls.as_ref().unwrap().ca, Path::new("/ca.pem"));
 }
 
-/// The service works in another folder than whoever typed `--database-ca ca.pem`.
+/// The service works in another directory than whoever typed `--database-ca ca.pem`.
 #[test]
 fn paths_from_the_command_line_mean_the_same_everywhere() {
     let here = env::current_dir().unwrap();
@@ -290,7 +290,7 @@ fn without_root_one_reads_what_is_reduced_and_may_say_no() {
         assert_eq!(person.heard[0], REDUCED);
     }
     confirm_non_root(false, &mut ScriptedPrompter::with_answers(&["yes"])).unwrap();
-    // Without a terminal it goes on, and has said so.
+    // Without a terminal it continues, and has said so.
     let mut nobody = ScriptedPrompter::default();
     confirm_non_root(false, &mut nobody).unwrap();
     assert_eq!(nobody.heard, [REDUCED]);

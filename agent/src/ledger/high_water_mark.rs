@@ -389,7 +389,7 @@ mod tests {
         place.write(b"y", false).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"y");
     }
-    /// Whoever owns the folder can put a link there before the host agent starts.
+    /// Whoever owns the directory can put a link there before the host agent starts.
     #[test]
     fn a_mark_is_never_written_through_a_link() {
         let folder = tempfile::tempdir().unwrap();

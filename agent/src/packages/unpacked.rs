@@ -158,9 +158,9 @@ fn apply_attributes(
 //     server/…          the package
 // ```
 // While it is being made it has `.partial` behind its name. The upgrade moves files from here into the
-// installation. Where that is not possible from the host agent's own folder, it is
+// installation. Where that is not possible from the host agent's own directory, it is
 // `<server_dir>/../.grayfin-stage-<name of server_dir>-…` instead, or inside the installation where files cannot be
-// moved from the folder above it either.
+// moved from the directory above it either.
 
 /// The name prefix of staging directories in or next to an installation.
 pub const STAGE_PREFIX: &str = ".grayfin-stage-";

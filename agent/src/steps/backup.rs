@@ -613,7 +613,7 @@ mod tests {
         );
         assert_eq!(back_up_again(steps, &upgrade).await.unwrap(), "", "it has them now");
 
-        // The way back is still open only with the metadata of before.
+        // The rollback is still open only with the metadata of before.
         let first = open_manifest(steps, &upgrade).unwrap().unwrap();
         assert_eq!(first.bytes(), 3);
         // So the step `backup`, if it has to be done again, backs up everything anew.

@@ -37,7 +37,7 @@
 //!    was kept from restarting; it is done when every node of the host answers with the old version.
 //! 7. `Start` is called after the first-start intent is durable. From there on nothing is undone;
 //!    `Start` and `Join` are repeated, at most `start_attempts` times (S12). If `Start` has failed for good, its `undo`
-//!    proves that it changed nothing, and holds the executable, or fails: then there is no way back.
+//!    proves that it changed nothing, and holds the executable, or fails: then there is no rollback.
 
 mod account;
 mod backup;

@@ -276,7 +276,7 @@ fn a_restore_in_place_that_was_killed_is_done_again_before_anything_else() {
     assert!(executable.exists(), "as before");
 }
 
-/// Lets everybody change a site's folder, which has its backups.
+/// Lets everybody change a site's directory, which has its backups.
 fn open_to_all(site: &Site) {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(site.path(), std::fs::Permissions::from_mode(0o777)).unwrap();

@@ -193,7 +193,7 @@ async fn run(scenario: Scenario, blows: Blows) -> Went {
     double::eventually(&format!("tidy after {what}"), || !work.exists()).await;
     let deaths = || log_of(&site).matches("fail point reached").count();
     if last.as_deref() == Some("act.tidy.after") {
-        // All others come before the folder is gone.
+        // All others come before the directory is gone.
         double::eventually(&what, || deaths() == all).await;
     }
     keeper.abort();
@@ -227,7 +227,7 @@ async fn keep(site: Arc<Site>, blows: Blows) {
     }
 }
 
-/// Cuts the link whenever the host agent stands still, and lets it go on.
+/// Cuts the link whenever the host agent stands still, and lets it continue.
 async fn cut(site: Arc<Site>, coordinator: Arc<Coordinator>, cuts: Arc<Mutex<Vec<String>>>) {
     for number in 1.. {
         let (pid, place) = loop {

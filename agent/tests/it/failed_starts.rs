@@ -1,4 +1,4 @@
-//! Starts of which nothing came, and the way back after them (S12).
+//! Starts of which nothing came, and the rollback after them (S12).
 
 use std::{fs, os::unix::fs::symlink, time::Instant};
 
@@ -35,7 +35,7 @@ fn is_held(host: &Host) -> bool {
 #[tokio::test]
 async fn a_start_that_failed_before_the_program_began_can_be_taken_back() {
     let mut host = before_start().await;
-    // Also root cannot write to a folder.
+    // Also root cannot write to a directory.
     let said = host.work_file("controller.nohup");
     drop(fs::remove_file(&said));
     fs::create_dir(&said).unwrap();

@@ -66,7 +66,7 @@ async fn a_host_that_cannot_be_taken_out_of_service_is_not_stopped() {
     assert_eq!(host.count(), 3);
     host.undo_from(Step::Quiesce).await;
     assert_eq!((host.count(), ran(&host)), (3, vec![BEFORE.to_owned(), UNDONE.to_owned()]));
-    // With its cause gone it goes on, to the end.
+    // With its cause gone it continues, to the end.
     fs::remove_file(host.path("fails")).unwrap();
     host.run_to(Step::Join).await;
     assert_eq!(ran(&host), [BEFORE, UNDONE, BEFORE, AFTER]);

@@ -171,7 +171,7 @@ fn the_two_units_share_no_folder() {
         let line = text.lines().find_map(|line| line.strip_prefix("StateDirectory="));
         line.unwrap().to_owned()
     };
-    // Systemd gives such a folder, with all that is in it, to the unit's user.
+    // Systemd gives such a directory, with all that is in it, to the unit's user.
     let (agent, coordinator) = (of("grayfin-agent.service"), of("grayfin-coordinator.service"));
     let inside = |a: &str, b: &str| Path::new(a).starts_with(b);
     assert!(!inside(&agent, &coordinator) && !inside(&coordinator, &agent));

@@ -114,7 +114,7 @@ async fn a_host_that_is_locked_during_a_session_with_few_pings_notices_a_silent_
     assert_eq!(coordinator.ended(5).await, SequenceState::Up);
     let first = coordinator.until("a ping", |world| world.pings.first().copied()).await;
     coordinator.send(to_host::Message::Ping(v1::Ping { nonce: first }));
-    // The connection goes on answering its own pings; the session does not.
+    // The connection continues answering its own pings; the session does not.
     coordinator.until("another session", |world| (world.hellos.len() > 2).then_some(())).await;
     let echoes = coordinator.world(|world| world.pings.iter().filter(|it| **it == first).count());
     assert_eq!(echoes, 1, "an echo is not echoed");

@@ -1,5 +1,5 @@
 //! Power lost at every operation with which a step changes the disk, and lives that end there while
-//! the machine goes on: what an ended life did must be durable before it counts. And what a host backed up
+//! the machine continues: what an ended life did must be durable before it counts. And what a host backed up
 //! is all there.
 //!
 //! It runs the steps `stage`, `backup` and `upgrade`, the copy before the backup, their undo and a restore in place.
@@ -212,7 +212,7 @@ async fn a_package_that_counts_as_unpacked_stays_so() {
 #[tokio::test]
 async fn a_backup_that_counts_is_whole_and_so_is_the_interlock() {
     let mut host = Host::still("testnode");
-    // Neither folder is there yet.
+    // Neither directory is there yet.
     host.installation.backup_dir = host.path("safe/backups");
     let site = Site::new(host);
     let host = &site.host;

@@ -72,7 +72,7 @@ async fn a_package_that_was_removed_meanwhile_is_unpacked_again() {
         fs::remove_dir_all(if whole { staged.clone() } else { staged.join("server") }).unwrap();
         host.double.set_backup_may_be_old(true);
         host.run(Step::Upgrade).await.unwrap_or_else(|e| panic!("operation {at}: {e}"));
-        // The way back is open as well.
+        // The rollback is open as well.
         fs::remove_dir_all(staged).unwrap();
         host.undo(Step::Upgrade).await.unwrap_or_else(|e| panic!("operation {at}, back: {e}"));
     }

@@ -201,7 +201,7 @@ async fn a_link_that_took_a_folders_place_goes_in_the_undo_and_nothing_is_writte
     assert_eq!(fs::metadata(page).unwrap().ino(), theirs.metadata().unwrap().ino());
 }
 
-/// With it the old version may not start, or start on other folders.
+/// With it the old version may not start, or start on other directories.
 #[tokio::test]
 async fn configuration_that_the_script_has_changed_is_named_before_the_old_version_starts() {
     let host = host(&format!("{ANSWERS}echo new=1 >> config/cluster.cfg; exit 7\n")).await;

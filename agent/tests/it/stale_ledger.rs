@@ -119,7 +119,7 @@ async fn a_writer_of_an_old_ledger_ends_and_does_not_come_back_with_the_readmiss
 }
 
 /// Readmitted although nobody called its ledger an old one (a lock was open that nobody knew): what the
-/// ledger wants goes on.
+/// ledger wants continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_writer_of_a_good_ledger_outlives_a_readmission() {
     let (site, coordinator, agent) = connected().await;

@@ -472,7 +472,7 @@ async fn a_setting_that_is_saved_after_staging_is_told_once() {
     let again = host.context(Step::Guard).with_attempt(2);
     let again = host.steps.execute(Step::Guard, &again).await;
     assert!(again.is_err(), "nobody has decided anything yet");
-    // Whoever retries goes on under the same lock, or gets a new one.
+    // Whoever retries continues under the same lock, or gets a new one.
     host.run(Step::Guard).await.unwrap();
     let again = host.context(Step::Guard).with_attempt(2);
     host.steps.execute(Step::Guard, &again).await.expect("what was decided once");
@@ -639,7 +639,7 @@ async fn a_leader_that_does_not_take_the_order_to_start_is_soon_asked_again() {
     assert!(shortest < Duration::from_secs(3), "{shortest:?}");
 }
 
-/// Gives controller and DolphinDB agent a unit each. Returns the folder with the calls of `systemctl`.
+/// Gives controller and DolphinDB agent a unit each. Returns the directory with the calls of `systemctl`.
 fn under_units(host: &mut Host, agents_unit: &str) -> PathBuf {
     let units = host.path("units-home");
     fs::create_dir_all(units.join("units")).unwrap();

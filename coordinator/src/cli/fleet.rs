@@ -406,7 +406,7 @@ impl WatchTarget for CampaignStatus {
 struct FleetWatchState {
     text: String,
     clusters: BTreeMap<ClusterId, (ClusterState, usize)>,
-    /// The notice that no coordinator responds was printed.
+    /// The notification that no coordinator responds was printed.
     silence: bool,
 }
 

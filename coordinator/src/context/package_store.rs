@@ -1,4 +1,4 @@
-//! The folder with the packages that were added. Everything in it is Grayfin's.
+//! The directory with the packages that were added. Everything in it is Grayfin's.
 //!
 //! ```text
 //! DolphinDB_Linux64_V2.00.16.2.zip.4f1c…          whole and checked

@@ -76,7 +76,7 @@ pub fn ran(mut command: Command) -> Ran {
     }
 }
 
-/// Runs the program against the lab, while its coordinator goes on in other threads.
+/// Runs the program against the lab, while its coordinator continues in other threads.
 pub async fn grayfin(lab: &Lab, args: &[&str]) -> Ran {
     let command = command(&lab.pki, &format!("127.0.0.1:{}", lab.port), args);
     tokio::task::spawn_blocking(move || ran(command)).await.unwrap()

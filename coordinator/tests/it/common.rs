@@ -76,7 +76,7 @@ impl Pki {
         Self { dir }
     }
 
-    /// Returns the folder of the CA.
+    /// Returns the directory of the CA.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -111,7 +111,7 @@ impl Pki {
         }
     }
 
-    /// Opens the store of coordinator 1 in a folder.
+    /// Opens the store of coordinator 1 in a directory.
     pub async fn open_store(&self, dir: &Path) -> ReplicatedStore {
         self.open_store_as(dir, true).await
     }

@@ -1,5 +1,5 @@
 //! The coordinator ends before and after it commits each kind of command, and is started again:
-//! whatever was going on goes on to its end.
+//! whatever was going on continues to its end.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A campaign through the real services: who may do what, and that the driver takes clusters their turn.
+//! A fleet rollout through the real services: who may do what, and that the driver takes clusters their turn.
 
 use grayfin_proto::{
     certificates::Identity,
@@ -39,7 +39,7 @@ async fn status(ann: &FleetClient<Channel>) -> CampaignStatus {
     read(ann.clone().status(newest).await.unwrap().get_ref())
 }
 
-/// Waits until the campaign's only cluster says this.
+/// Waits until the fleet rollout's only cluster says this.
 async fn until_it_says(ann: &FleetClient<Channel>, text: &str) -> CampaignStatus {
     until_told(text, async || {
         let status = status(ann).await;

@@ -129,7 +129,7 @@ fn a_group_of_one_grows_to_three_by_snapshot_and_log_and_survives_its_leader() {
             assert_eq!(refused, StoreRefusal::NotLeader { leader: Some((1, one.address.clone())) });
         }
         one.store.close().await.unwrap();
-        // Everything acknowledged is there, and it goes on. On a busy machine the lead may move once more.
+        // Everything acknowledged is there, and it continues. On a busy machine the lead may move once more.
         let confirmed = async {
             loop {
                 for member in [&two, &three] {
@@ -155,7 +155,7 @@ fn a_wiped_folder_under_an_old_id_is_not_taken_for_the_old_member() {
         let one = Member::open(&pki, dir.path(), 1, true).await;
         fill(&one.store).await;
         let wiped = Member::open(&pki, dir.path(), 2, false).await;
-        // What the group knows: the instance that the folder had before it was wiped.
+        // What the group knows: the instance that the directory had before it was wiped.
         let before = NodeInfo { instance: "the one before".to_owned(), ..wiped.node() };
         one.store.raft().add_learner(2, before, false).await.unwrap();
         one.store.propose(common::enrol("db4")).await.unwrap();

@@ -1,4 +1,4 @@
-//! The ways out of a state in which nothing goes on by itself, from the command line.
+//! The ways out of a state in which nothing continues by itself, from the command line.
 
 use grayfin_types::rollout::{HostLine, LockStatus, RolloutState, RolloutStatus};
 use serde_json::Value;

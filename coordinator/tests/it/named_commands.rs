@@ -44,7 +44,7 @@ fn all_texts() -> Vec<PathBuf> {
     files
 }
 
-/// Returns what a file says, without a program's comments and tests. What goes on after `\\` is in one line.
+/// Returns what a file says, without a program's comments and tests. What continues after `\\` is in one line.
 fn whole_lines(source: &str) -> String {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let mut code = String::new();

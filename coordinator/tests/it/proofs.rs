@@ -117,7 +117,7 @@ fn a_proven_upgrade_is_asked_about_once_and_scripts_have_an_option() {
         until_told("the proof", async || (!store.state().proofs.proven.is_empty()).then_some(()))
             .await;
 
-        // A script is told which option it needs; so is one that starts a campaign.
+        // A script is told which option it needs; so is one that starts a fleet rollout.
         let refused = grayfin(&lab, &start("trade")).await.expect(1);
         assert!(refused.err.contains("GF0330"), "{}", refused.err);
         assert!(refused.err.contains("--accept-proof"), "{}", refused.err);

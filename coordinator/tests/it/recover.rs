@@ -97,7 +97,7 @@ fn a_backup_of_a_running_coordinator_is_put_back_elsewhere_and_goes_on() {
     });
 }
 
-/// Only the folder's sync keeps the new name through a power loss. The kernel tells who opens it, and when.
+/// Only the directory's sync keeps the new name through a power loss. The kernel tells who opens it, and when.
 #[test]
 fn the_folder_of_a_backup_is_opened_for_its_sync_after_the_rename() {
     let pki = Pki::new();

@@ -109,7 +109,7 @@ fn a_log_with_a_hole_is_refused() {
     let (mut log, _, _) = ReplicatedStore::open_files(dir.path()).unwrap();
     common::process(async {
         let entries = |indices: [u64; 2]| indices.map(|i| blank_ent::<TypeConfig>(1, 1, i));
-        // What the leader sends to a voter whose folder was wiped: the middle of the log.
+        // What the leader sends to a voter whose directory was wiped: the middle of the log.
         assert!(log.blocking_append(entries([500, 501])).await.is_err());
         assert!(log.blocking_append(entries([0, 2])).await.is_err());
         log.blocking_append(entries([0, 1])).await.unwrap();
@@ -424,7 +424,7 @@ async fn propose_concurrently(pki: &Pki, dir: &Path) {
     assert!(store.state().newest_rollout(Some(&CLUSTER.parse().unwrap())).is_none());
 }
 
-/// Copies what is in a state folder while a coordinator works on it, as a crash would leave it.
+/// Copies what is in a state directory while a coordinator works on it, as a crash would leave it.
 fn copied(from: &Path) -> tempfile::TempDir {
     let to = tempfile::tempdir().unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -31,11 +31,11 @@ use crate::{
 /// Runs a command without a controlling terminal, as cron does.
 const DETACHED: &[&str] = &["setsid"];
 
-/// A shell that goes on until the file `finish` is there, or its folder is gone. It says when SIGTERM reaches it.
+/// A shell that continues until the file `finish` is there, or its directory is gone. It says when SIGTERM reaches it.
 const JOB: &str = r#"trap '' HUP; trap ': > terminated; exit 0' TERM; : > began
     while [ ! -e finish ] && [ -e began ]; do sleep 0.05; done; : > finished"#;
 
-/// A `grayfin turn db1` that runs, in a folder of its own.
+/// A `grayfin turn db1` that runs, in a directory of its own.
 struct Taken {
     child: Child,
     dir: tempfile::TempDir,

@@ -27,7 +27,7 @@ use integration_tests::demo::print_line;
 
 /// The backup's name.
 const NAME: &str = "one";
-/// Names in one folder.
+/// Names in one directory.
 const IN_A_FOLDER: u64 = 1_000;
 /// One file of so many is written again before the backup, as a node does that is told to stop.
 const CHANGED: u64 = 100;

@@ -372,7 +372,7 @@ fn scratch_dir(given: Option<&Path>) -> anyhow::Result<TempDir> {
         None => usual,
     };
     fs::create_dir_all(&place).with_context(|| format!("make `{}`", place.display()))?;
-    // The database runs as an ordinary user, who has to get to his folder.
+    // The database runs as an ordinary user, who has to get to his directory.
     let passable = Permissions::from_mode(0o711);
     let made =
         tempfile::Builder::new().prefix("grayfin-bench-").permissions(passable).tempdir_in(&place);
@@ -388,7 +388,7 @@ fn ensure_optimised(wanted: bool, command: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The folder that this program was built into is named after the profile.
+/// The directory that this program was built into is named after the profile.
 fn profile() -> String {
     let program = std::env::current_exe().ok();
     let folder = program.as_deref().and_then(|path| path.parent()?.file_name()?.to_str());

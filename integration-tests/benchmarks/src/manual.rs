@@ -144,7 +144,7 @@ fn metadata_dirs(
     Ok(folders)
 }
 
-/// Copies them with `cp -r`, each to a folder of its own; returns the time of the copies alone.
+/// Copies them with `cp -r`, each to a directory of its own; returns the time of the copies alone.
 fn copy_all(folders: &[PathBuf], to: &std::path::Path) -> anyhow::Result<u64> {
     std::fs::create_dir_all(to).with_context(|| format!("make `{}`", to.display()))?;
     let begun = Instant::now();

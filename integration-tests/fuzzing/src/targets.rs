@@ -147,7 +147,7 @@ fn manifest(bytes: &[u8]) {
                 assert!(!part.has_plain_id() || (alone && !up), "part `{}`", part.id);
             }
             for line in &lines {
-                // A name never leads out of the folder that it is restored to.
+                // A name never leads out of the directory that it is restored to.
                 if let Some(relative) = line.entry.relative_path() {
                     let inside = relative
                         .components()

@@ -54,7 +54,7 @@ fn lock_path(range: AddressRange) -> PathBuf {
 pub fn claim() -> anyhow::Result<Claim> {
     let folder = lock_dir();
     fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
-    // For other users' labs; if the folder is theirs already, this is not ours to change.
+    // For other users' labs; if the directory is theirs already, this is not ours to change.
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).ok();
     let listening = processes::listening();
     let mut random = rand::rng();

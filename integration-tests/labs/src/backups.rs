@@ -25,7 +25,7 @@ struct Header {
 struct Part {
     id: String,
     path: PathBuf,
-    /// `whole`, or what of the folder does not belong to the part.
+    /// `whole`, or what of the directory does not belong to the part.
     scope: Value,
     present: bool,
 }
@@ -45,7 +45,7 @@ impl Lab {
         Ok(kept)
     }
 
-    /// Restores the one backup of a host into an empty folder: every part of it must be what the copy
+    /// Restores the one backup of a host into an empty directory: every part of it must be what the copy
     /// of the installation holds in its place.
     pub async fn ensure_restorable(&self, host: u8, kept: &Path) -> anyhow::Result<()> {
         let name = self.host(host)?.name.clone();

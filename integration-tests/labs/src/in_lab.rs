@@ -20,7 +20,7 @@ const AT_ONCE: RangeInclusive<usize> = 2..=6;
 const PLACE_LIMIT: Duration = Duration::from_secs(3_600);
 /// For everything that a test does in its lab.
 const TEST_LIMIT: Duration = Duration::from_secs(1_200);
-/// Logs of Grayfin's parts in a machine's folder, and what of them is shown when a test fails.
+/// Logs of Grayfin's parts in a machine's directory, and what of them is shown when a test fails.
 const LOGS: [&str; 2] = ["grayfin.log", "grayfin/grayfin-agent.log"];
 const LOG_LINES: usize = 3;
 const LINE_LETTERS: usize = 300;

@@ -131,7 +131,7 @@ impl Lab {
         let done = done.map_err(words)?;
         let said = suite::combined_output(&done);
         match done.code {
-            // That host is as it was; the rollout is still to go on.
+            // That host is as it was; the rollout is still to continue.
             Some(0) if verb == "rollback-host" => Err("the host is rolled back".to_owned()),
             Some(0) => Ok(Ok(())),
             _ if said.contains("was refused")
@@ -201,7 +201,7 @@ impl Lab {
         self.wait_healthy().await
     }
 
-    /// Readmits a host whose nodes all run: its agent goes on with the ledger that it has.
+    /// Readmits a host whose nodes all run: its agent continues with the ledger that it has.
     pub async fn readmit(&self, host: u8) -> anyhow::Result<()> {
         let name = self.host(host)?.name.clone();
         let place = format!("{}/{name}", self.cluster().name);

@@ -278,7 +278,7 @@ impl Cluster {
         self.nodes.iter().find(|node| node.host == host && node.role == role)
     }
 
-    /// Name of the cluster's installation folder on a host: `ddb`, `ddb2`, ….
+    /// Name of the cluster's installation directory on a host: `ddb`, `ddb2`, ….
     pub fn installation(&self) -> String {
         if self.number == 1 { "ddb".to_owned() } else { format!("ddb{}", self.number) }
     }

@@ -52,7 +52,7 @@ impl Vendor {
         Ok(())
     }
 
-    /// Unpacks a package into a folder, as the vendor's tutorial has it.
+    /// Unpacks a package into a directory, as the vendor's tutorial has it.
     pub fn install(&self, package: &Path, folder: &Path) -> anyhow::Result<()> {
         open(package)?
             .extract(folder)

@@ -123,7 +123,7 @@ impl Lab {
         self.shell(host, &format!("umount -l {}", folder.display())).await.map(drop)
     }
 
-    /// Fills the volume of a folder to its last byte.
+    /// Fills the volume of a directory to its last byte.
     pub async fn fill(&self, host: u8, folder: &Path) -> anyhow::Result<()> {
         self.fill_volume(&self.host(host)?.name, folder).await
     }
@@ -133,7 +133,7 @@ impl Lab {
         self.empty_volume(&self.host(host)?.name, folder).await
     }
 
-    /// Puts a small volume over the state folder of a coordinator that does not run.
+    /// Puts a small volume over the state directory of a coordinator that does not run.
     pub async fn limit_state(&self, coordinator: u8, kib: u64) -> anyhow::Result<()> {
         let state = self.state_dir(coordinator)?;
         self.mount_volume(&self.coordinator(coordinator)?.name, &state, kib).await

@@ -23,7 +23,7 @@ pub(crate) struct Node {
     pub(crate) me: Site,
     pub(crate) sites: Vec<Site>,
     pub(crate) home: PathBuf,
-    /// The folder of the program.
+    /// The directory of the program.
     pub(crate) server: PathBuf,
     pub(crate) version: String,
     pub(crate) settings: Settings,

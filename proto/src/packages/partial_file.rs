@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(file.write_chunk(5, b"fg").unwrap(), 3, "it came early");
         assert_eq!(file.write_chunk(3, b"defgh").unwrap(), 3, "it would be too long");
         assert!(!file.is_complete());
-        // Another process goes on.
+        // Another process continues.
         let mut file = PartialFile::new(open(&path), 7).unwrap();
         assert_eq!((file.received_bytes(), file.write_chunk(3, b"defg").unwrap()), (3, 7));
         assert!(file.is_complete());

@@ -88,7 +88,7 @@ fn what_nobody_changed_is_read_again_and_not_copied() {
     assert_eq!(read, bytes, "every source once, and no copy");
     let in_backup = host.path("backups/one/tree/HActl43-raft/raftWAL");
     assert_eq!(inode(&fs::File::open(in_backup).unwrap()), copy, "the very copy");
-    // It is nobody else's: the node goes on writing its own file.
+    // It is nobody else's: the node continues writing its own file.
     let found = fs::metadata(host.path(WAL)).unwrap();
     assert!(found.ino() != copy && found.nlink() == 1);
     fs::write(host.path(WAL), "the node runs again").unwrap();

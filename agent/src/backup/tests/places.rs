@@ -1,4 +1,4 @@
-//! Every folder of state that the manual names, in the places of all versions, and those that it does not.
+//! Every directory of state that the manual names, in the places of all versions, and those that it does not.
 
 use super::*;
 use crate::{
@@ -139,7 +139,7 @@ fn software_behind_a_link_is_copied_and_a_nodes_data_in_it_are_not() {
         write(&large.join(file));
     }
     std::os::unix::fs::symlink(&large, root.join("server")).unwrap();
-    // A process knows its folder by the real name.
+    // A process knows its directory by the real name.
     let node = node("n1", NodeRole::DataNode, large.join("data/n1"), &[]);
     let parts = find_parts(&installation(&root), &[node]);
     let copied = |id: &str| {
@@ -152,7 +152,7 @@ fn software_behind_a_link_is_copied_and_a_nodes_data_in_it_are_not() {
     assert_eq!(copied("scripts"), ["startAgent.sh"]);
 }
 
-/// One folder for everything is a site's right; the rows in it are not metadata.
+/// One directory for everything is a site's right; the rows in it are not metadata.
 #[test]
 fn user_data_below_a_folder_of_state_stay_out_of_the_backup() {
     let dir = tempfile::tempdir().unwrap();
@@ -168,7 +168,7 @@ fn user_data_below_a_folder_of_state_stay_out_of_the_backup() {
     assert_eq!(copied, strings(["persistence:table/1", "chunkMeta:vol/CHUNK_METADATA/edit"]));
 }
 
-/// A busy data node removes files while its folders are weighed.
+/// A busy data node removes files while its directories are weighed.
 #[test]
 fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
     let dir = tempfile::tempdir().unwrap();
@@ -184,7 +184,7 @@ fn a_file_that_goes_while_a_part_is_weighed_is_not_there() {
     assert_eq!(state_dirs::tree_size(dir.path(), &goes), Ok(10));
 }
 
-/// DolphinDB has dumps made by default, in the folder in which a node works.
+/// DolphinDB has dumps made by default, in the directory in which a node works.
 #[test]
 fn what_nodes_leave_beside_the_software_is_not_copied_with_it() {
     let dir = tempfile::tempdir().unwrap();

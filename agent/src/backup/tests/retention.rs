@@ -39,11 +39,11 @@ fn retention_keeps_the_newest_good_ones() {
     assert_eq!(thin(0).unwrap(), ["b3"]);
     assert_eq!(thin(0).unwrap(), Vec::<String>::new());
     assert!(names().contains(&"b4".to_owned()), "the last good one stays");
-    // A good manifest is gone: the folder does not count as good any more.
+    // A good manifest is gone: the directory does not count as good any more.
     fs::remove_file(host.path("backups/b4").join(MANIFEST)).unwrap();
     host.take("b5", 5);
     assert_eq!(thin(1).unwrap(), Vec::<String>::new());
-    // Another host's in the same folder are none of ours.
+    // Another host's in the same directory are none of ours.
     host.take("b6", 6);
     let stranger = "host44".parse().unwrap();
     let removed =

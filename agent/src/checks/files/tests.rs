@@ -149,7 +149,7 @@ fn files_that_were_removed_are_missed_where_they_cannot_be_made_anew() {
     assert!(sure.len() == 1 && sure[0].contains("make `controller.nohup` anew"), "{sure:?}");
 }
 
-/// The node goes on writing to what it has open, and root is refused as well.
+/// The node continues writing to what it has open, and root is refused as well.
 #[test]
 #[ignore = "needs root, and a file system with `chattr`: `cargo lab suite --part root` runs it"]
 fn files_that_were_made_immutable_are_missed() {
@@ -159,7 +159,7 @@ fn files_that_were_made_immutable_are_missed() {
         let before = ioctl_getflags(&file).unwrap();
         ioctl_setflags(&file, before | IFlags::IMMUTABLE).unwrap();
         let [sure, _] = place.found();
-        // Before anything is asserted: nobody could remove the folder.
+        // Before anything is asserted: nobody could remove the directory.
         ioctl_setflags(&file, before).unwrap();
         let begin = format!("{}: ", place.at(name).display());
         assert!(sure.len() == 1 && sure[0].starts_with(&begin), "{name}: {sure:?}");

@@ -1,8 +1,8 @@
-//! Server folders as sites have them.
+//! Server directories as sites have them.
 
 use super::*;
 
-/// Writes a folder and reads it.
+/// Writes a directory and reads it.
 fn read_files(files: &[(&str, &[u8])]) -> DirInspection {
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {

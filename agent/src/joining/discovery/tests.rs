@@ -1,4 +1,4 @@
-//! Machines that are played: their `/proc`, their units and their folders.
+//! Machines that are played: their `/proc`, their units and their directories.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use super::{DiscoveredInstallation, Discovery, Machine, discover};
 /// No real process has such a number.
 const PID: u32 = 900_000_000;
 
-/// A machine below a folder of its own.
+/// A machine below a directory of its own.
 struct ScriptedPrompter {
     root: tempfile::TempDir,
     machine: Machine,

@@ -36,7 +36,7 @@ async fn a_member_has_to_reach_what_the_leader_had_when_it_was_asked() {
     let group = seen(&cluster).await;
     assert_eq!(group.leader, Observed::Known(Some(leader.spec.alias.clone())));
     assert_eq!((group.behind, group.apart), (lacks(7, 10), vec![]));
-    // The leader goes on, and that moves nothing.
+    // The leader continues, and that moves nothing.
     has(leader, 20);
     has(member, 9);
     assert_eq!(seen(&cluster).await.behind, lacks(9, 10));

@@ -47,7 +47,7 @@ async fn a_host_without_a_controller_learns_elsewhere_what_its_account_may_do() 
     assert_eq!(node.call_count("getUserAccess"), 0);
 }
 
-/// It knows no accounts, and with `enableClientAuth` a guest may not ask for a home folder.
+/// It knows no accounts, and with `enableClientAuth` a guest may not ask for a home directory.
 #[tokio::test]
 async fn a_dolphindb_agent_is_asked_only_what_guests_may_ask() {
     let cluster = Cluster::start(PASSWORD).await;

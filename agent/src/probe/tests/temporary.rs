@@ -50,7 +50,7 @@ async fn what_a_controller_has_not_answered_it_does_not_do_later() {
     let change = cluster.prober.apply_temporary_setting(TemporarySetting::SuspendedRecovery, false);
     let why = change.await.unwrap_err();
     assert!(why.contains("`c1`"), "{why}");
-    // It goes on where it stood, and has the call yet: recovery may have been resumed meanwhile.
+    // It continues where it stood, and has the call yet: recovery may have been resumed meanwhile.
     let mut scripts = stuck.scripts.subscribe();
     let before = *scripts.borrow_and_update();
     stuck.stuck.send_replace(None);

@@ -7,7 +7,7 @@
 //!
 //! | operation | done if | undone if |
 //! |---|---|---|
-//! | make folder | it is there | it is gone, or not empty |
+//! | make directory | it is there | it is gone, or not empty |
 //! | retire a file | it is in the old tree | it is not, and in its place |
 //! | place a file | it left the staged package and is in its place | it is in the staged package, or nowhere |
 //!

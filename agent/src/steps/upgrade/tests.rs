@@ -333,7 +333,7 @@ fn a_crash_with_power_loss_at_any_operation_is_completed_or_taken_back() {
     assert_eq!(scene.snapshot("server"), server);
     assert!(count > 40, "{count}");
     for at in 0..count {
-        // Folders of the old tree are made once; a fresh one makes every attempt alike.
+        // Directories of the old tree are made once; a fresh one makes every attempt alike.
         fs::remove_dir_all(scene.path("old")).unwrap();
         fs::create_dir(scene.path("old")).unwrap();
         let what = format!("crash at {at}");

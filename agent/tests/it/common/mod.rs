@@ -54,7 +54,7 @@ pub(crate) const NEW: &str = "2.00.8.12";
 /// What a node may take to start or to end, on a busy machine.
 pub(crate) const NODE_MS: u64 = 50_000;
 
-/// A node: role word, alias, what to do with SIGTERM. A slow one goes on, as one does that writes
+/// A node: role word, alias, what to do with SIGTERM. A slow one continues, as one does that writes
 /// out its caches, for as long as its file is there.
 const NODE: &str = r#"
 exec 3<> fifo
@@ -254,7 +254,7 @@ impl Host {
         fs::canonicalize(self.dir.path()).unwrap().join(name)
     }
 
-    /// Replaces the new package by one as Windows repacks it, one folder deeper. It has a GBK name, a link, and a plugin
+    /// Replaces the new package by one as Windows repacks it, one directory deeper. It has a GBK name, a link, and a plugin
     /// of an older release in addition.
     pub(crate) fn repack(&mut self) {
         let path = self.installation.package_dir.join(format!("DolphinDB_Linux64_V{NEW}.zip"));
@@ -454,7 +454,7 @@ impl Host {
         self.steps.undo(step, &ctx).await
     }
 
-    /// Everything below a folder but what running leaves there.
+    /// Everything below a directory but what running leaves there.
     pub(crate) fn software(&self) -> BTreeMap<String, (u32, Vec<u8>)> {
         let root = &self.installation.server_dir;
         let skip = |path: &Path| path.starts_with("clusterDemo");

@@ -43,7 +43,7 @@ pub(crate) const NODES: [&str; 3] = ["ctl43", "agent43", "node43"];
 
 pub(crate) use crate::wait::PATIENCE;
 
-/// A folder with everything that one host agent and its coordinator need.
+/// A directory with everything that one host agent and its coordinator need.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) dir: tempfile::TempDir,
@@ -140,7 +140,7 @@ pub(crate) async fn connected() -> (Site, coordinator::Coordinator, RunningAgent
     (site, coordinator, agent)
 }
 
-/// Serves as a host agent until it ends, with the model host in the same folder.
+/// Serves as a host agent until it ends, with the model host in the same directory.
 pub(crate) async fn serve(config: &Path) -> Result<(), serve::Error> {
     let settings = AgentConfig::load(config).unwrap();
     let generation = settings.check_identity().unwrap();
@@ -200,7 +200,7 @@ pub(crate) struct Looker {
 }
 
 impl FactSource for Looker {
-    /// A look at a package goes on for as long as there is a file `slow`.
+    /// A look at a package continues for as long as there is a file `slow`.
     async fn host_facts(
         &self,
         cluster: &ClusterId,

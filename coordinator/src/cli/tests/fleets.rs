@@ -1,4 +1,4 @@
-//! Fleets on any terminal: what a campaign would do, where it stands, what became of it.
+//! Fleets on any terminal: what a fleet rollout would do, where it stands, what became of it.
 
 use grayfin_types::{
     Code,

@@ -143,7 +143,7 @@ fn a_missing_calendar_keeps_hosts_up_and_everybody_is_told_why() {
     assert_eq!((a.readiness, a.who, a.ends_ms), (Readiness::Blocked, Some(Responsible::You), None));
     assert!(a.text.ends_with(why), "{a:?}");
 
-    // It goes on by itself when the calendar is there: on the Saturday that follows.
+    // It continues by itself when the calendar is there: on the Saturday that follows.
     tell(&mut world, Observed::Known(trading_days("2026-12-01", "2026-12-31", &[])));
     world.pass(3 * 24 * 60 * MINUTE);
     world.until("the first host", |it| !it.begun.is_empty());

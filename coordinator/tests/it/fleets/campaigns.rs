@@ -1,4 +1,4 @@
-//! Campaigns from wave to wave, and what keeps clusters from their turn.
+//! Fleet rollouts from wave to wave, and what keeps clusters from their turn.
 
 use grayfin_coordinator_core::{
     Cmd, Response,

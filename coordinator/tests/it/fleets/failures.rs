@@ -1,4 +1,4 @@
-//! Campaigns that cannot go on: whose fault it is, and what leads on.
+//! Fleet rollouts that cannot continue: whose fault it is, and what leads on.
 
 use grayfin_coordinator_core::{
     Cmd, Response,
@@ -83,7 +83,7 @@ fn a_cluster_that_waits_for_a_rollout_names_the_command_that_shows_it() {
     let id = world.state.active_rollout(&cluster("a")).unwrap().id.clone();
     assert!(b(&world).remedy.ends_with(&format!("`grayfin rollout status {id}`")));
 
-    // Somebody upgrades it without the campaign.
+    // Somebody upgrades it without the fleet rollout.
     let mut world = World::new(NOW, &[("a", 3), ("b", 3)]);
     let hosts = world.sites[&cluster("b")].hosts.iter().cloned().map(HostPlan::minimal).collect();
     let start = RolloutStart {

@@ -1,4 +1,4 @@
-//! Fleets: campaigns over many clusters in virtual time. Their rollouts are played by how they end; that
+//! Fleets: fleet rollouts over many clusters in virtual time. Their rollouts are played by how they end; that
 //! single rollouts are safe is tested elsewhere.
 
 mod calendars;

@@ -1,4 +1,4 @@
-//! What operators do with campaigns, and what is refused.
+//! What operators do with fleet rollouts, and what is refused.
 
 use grayfin_coordinator_core::{
     Cmd, Response,

@@ -37,7 +37,7 @@ impl Drop for Process {
 }
 
 struct Site {
-    /// First, so that they end before their folders are removed.
+    /// First, so that they end before their directories are removed.
     running: BTreeMap<u64, Process>,
     pki: Pki,
     dir: tempfile::TempDir,
@@ -48,7 +48,7 @@ struct Site {
 }
 
 impl Site {
-    /// Makes the folder of coordinator 1, with hosts and a rollout. Nothing runs yet.
+    /// Makes the directory of coordinator 1, with hosts and a rollout. Nothing runs yet.
     fn new() -> Self {
         let mut site = Self {
             running: BTreeMap::new(),

@@ -61,7 +61,7 @@ fn revocation(serial: &str) -> Cmd {
     })
 }
 
-/// Writes the folders. Nothing runs.
+/// Writes the directories. Nothing runs.
 fn left_behind(history: History) -> Site {
     let mut site = Site::new();
     site.start(1);

@@ -1,6 +1,6 @@
 //! From the death of the leading coordinator to the next order that a host agent carries out.
 //!
-//! A rollout stands between two hosts. The leader is killed, and at once somebody goes on asking the
+//! A rollout stands between two hosts. The leader is killed, and at once somebody continues asking the
 //! others to resume. What counts is when the next host's agent says that it began: by then another
 //! coordinator was elected, has taken over, heard from the agents how the cluster is, passed its gates,
 //! has the others' promises, and its order is in the agent's ledger.

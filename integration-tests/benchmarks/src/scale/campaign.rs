@@ -29,7 +29,7 @@ const STRATEGY: &str = "bench";
 const CHECKED_MAX: Duration = Duration::from_secs(300);
 
 /// Measures the coordinator's memory, and one decision. It decides once a second, so that is what it uses of the
-/// processor in each second beyond what it used before the campaign.
+/// processor in each second beyond what it used before the fleet rollout.
 pub(super) async fn measure(
     arguments: &Arguments,
     site: &CoordinatorProcess,
@@ -64,7 +64,7 @@ pub(super) async fn measure(
     Ok(rows)
 }
 
-/// Starts a campaign and returns when every cluster is checked: its only wave waits for an approval then.
+/// Starts a fleet rollout and returns when every cluster is checked: its only wave waits for an approval then.
 async fn start(site: &CoordinatorProcess) -> anyhow::Result<()> {
     let mut client = FleetClient::new(site.tls_files("operator").channel(&site.address)?);
     let wave = Wave { approval: true, ..Wave::catch_all("all") };

@@ -48,7 +48,7 @@ fn broken_upgrade(action: &NextAction, back: bool) -> Option<ActionOutcome> {
     }
 }
 
-/// A host that is down goes on to the new version only if its ledger says that this lock has stopped it.
+/// A host that is down continues to the new version only if its ledger says that this lock has stopped it.
 #[test]
 fn a_retry_is_told_what_a_failed_undoing_has_left_down() {
     let left = |driver: &Driver| driver.lock().nodes_left_down().map(<[NodeAlias]>::to_vec);

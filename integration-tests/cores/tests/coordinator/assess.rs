@@ -138,7 +138,7 @@ fn settings_of_different_nodes_count_together() {
     let risk = find(&assessment, "streaming-ha-needs-cluster-name").unwrap();
     assert!(places(risk).contains(&"db3 ctl3: clusterName is not set".to_owned()), "{risk:?}");
     bench.stops(Gate::StartBlockers, Code::StartBlocked, "db1");
-    // The manual names two places for it: one is enough to go on, and both are better.
+    // The manual names two places for it: one is enough to continue, and both are better.
     let one = "streaming-ha-cluster-name-in-one-place";
     for number in 1..=3 {
         set(&mut bench, number, NodeRole::DataNode, "clusterName", "trade");

@@ -1,4 +1,4 @@
-//! Many clusters: when a campaign and its waves begin, and what keeps a cluster from its turn because of its partner.
+//! Many clusters: when a fleet rollout and its waves begin, and what keeps a cluster from its turn because of its partner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +55,7 @@ pub(crate) fn apart(one: ClusterId, other: ClusterId) -> FleetAction {
     FleetAction::Declare { settings: Box::new(FleetConfig { clusters, ..FleetConfig::default() }) }
 }
 
-/// A campaign starts.
+/// A fleet rollout starts.
 fn launch(world: &mut World, strategy: &str) {
     let launch = CampaignSpec {
         campaign: CampaignId::new("c1").unwrap(),
@@ -66,14 +66,14 @@ fn launch(world: &mut World, strategy: &str) {
     wish(world, FleetAction::Launch(Box::new(launch)));
 }
 
-/// A world with a campaign that has not looked at its cluster yet.
+/// A world with a fleet rollout that has not looked at its cluster yet.
 fn launched() -> World {
     let mut world = World::new(3);
     launch(&mut world, "");
     world
 }
 
-/// Asks as the driver does how far the campaign is now, if that has changed.
+/// Asks as the driver does how far the fleet rollout is now, if that has changed.
 fn next_stage(world: &mut World) -> Option<CampaignStage> {
     let now_ms = world.now_ms;
     world.view.fleet.wall_ms = 1_700_000_000_000 + now_ms;
@@ -130,7 +130,7 @@ fn a_campaign_begins_without_the_clusters_that_are_away() {
     assert_eq!(next_stage(&mut world), Some(CampaignStage::Wave { wave: 0 }));
 }
 
-/// Takes the campaign as far as it goes by itself.
+/// Takes the fleet rollout as far as it goes by itself.
 fn go_on(world: &mut World) -> CampaignStage {
     loop {
         let from = world.state.fleet.active().unwrap().stage;

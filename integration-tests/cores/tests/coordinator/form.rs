@@ -1,4 +1,4 @@
-//! What is stored keeps its meaning. A newer coordinator goes on with the state and the log of an older
+//! What is stored keeps its meaning. A newer coordinator continues with the state and the log of an older
 //! one, so a change of either needs another [`FORM`], which an older one refuses.
 //!
 //! `tests/form.jsonl` has the commands of a rollout as they were stored once; its first line says in

@@ -196,7 +196,7 @@ fn plugins_match_in_the_first_three_numbers() {
         bench.host(1).plugins = plugin(wrong);
         bench.stops(Gate::Plugins, Code::PluginMismatch, "db1: mysql");
     }
-    // One that the package brings is replaced with it; one in another folder is not.
+    // One that the package brings is replaced with it; one in another directory is not.
     bench.host(1).packages[0].plugins = vec![("mysql".to_owned(), "2.00.8.12".to_owned())];
     bench.goes(Gate::Plugins);
     // Up to 2.00.8 neither names a version.

@@ -233,7 +233,7 @@ fn a_machine_counts_for_the_partners_of_every_cluster_that_it_serves() {
     };
     assert!(may(&group, &copy, 3) && may(&group, &research, 1), "no host is held");
 
-    // Both ask, and only one of them goes on.
+    // Both ask, and only one of them continues.
     let first = group.allot(&copy, &host(3)).unwrap();
     let second = group.allot(&research, &host(1)).unwrap();
     assert!(may(&group, &copy, 3) && !may(&group, &research, 1));

@@ -259,7 +259,7 @@ fn no_state_in_which_a_host_is_left_is_a_dead_end() {
     }
 }
 
-/// Its three questions: why nothing happens, who is next and why, whether there is a way back.
+/// Its three questions: why nothing happens, who is next and why, whether there is a rollback.
 #[test]
 fn explain_answers_in_every_trouble() {
     for trouble in troubles() {

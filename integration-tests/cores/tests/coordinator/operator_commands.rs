@@ -168,7 +168,7 @@ fn a_rollout_pauses_by_itself_as_planned() {
     }
 }
 
-/// Nobody would know why it stands: it has paused already, and somebody had it go on.
+/// Nobody would know why it stands: it has paused already, and somebody had it continue.
 #[test]
 fn a_host_that_is_left_out_does_not_pause_a_rollout_again() {
     let mut world = World::new(3);
@@ -200,7 +200,7 @@ fn a_broken_lock_closes_nothing_and_its_host_blocks_until_it_is_up() {
     assert!(!answer.ready);
     let says = |gate: &str| answer.findings.iter().any(|f| f.gate == gate && !f.decision.is_pass());
     assert!(says("holds-closed") && says("nodes-up"));
-    // Its agent brings it up at last, is told to close, and all goes on.
+    // Its agent brings it up at last, is told to close, and all continues.
     world.id = "r1".parse().unwrap();
     mend(&mut world);
     let explained = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();

@@ -232,7 +232,7 @@ fn recovery_is_suspended_where_dolphindb_has_a_wait_and_nobody_says_otherwise() 
     }
 }
 
-/// A deep look weighs every folder of state: the question that needs it ends it.
+/// A deep look weighs every directory of state: the question that needs it ends it.
 #[test]
 fn hosts_are_looked_at_deeply_until_the_last_question_is_answered() {
     let mut world = World::new(3);

@@ -81,7 +81,7 @@ fn nodes_that_are_restarted_where_the_first_host_is_prepared_halt_the_rollout() 
     let told_now = explain(&world.state, &world.view, &world.id, world.now_ms).unwrap();
     assert_eq!(told_now.commands, ["grayfin rollout resume r1", "grayfin rollout abort r1"]);
 
-    // An operator goes on, and it was not over: still one host at a time.
+    // An operator continues, and it was not over: still one host at a time.
     assert_eq!(world.control(ControlAction::Resume), Response::Done);
     world.until_staging(&host(3));
     assert_eq!(told(&world), [host(2), host(3)].into());

@@ -96,7 +96,7 @@ fn the_leaders_host_is_marked_and_times_are_taken_from_hosts_that_are_done() {
     assert!(left.ms <= 2 * took_ms && left.ms > took_ms, "{left:?}, {took_ms} ms");
 }
 
-/// Its agent goes on trying, but a person may have to help: the site is told before the rollout halts.
+/// Its agent continues trying, but a person may have to help: the site is told before the rollout halts.
 #[test]
 fn a_node_that_does_not_start_needs_a_person_while_it_is_still_tried() {
     let mut world = World::started(3, CanarySpec::Off);

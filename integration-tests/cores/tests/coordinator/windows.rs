@@ -127,7 +127,7 @@ fn a_host_that_clients_miss_already_is_not_turned_back_when_its_window_closes() 
     assert!(data.reasons.iter().any(|why| why.code == Code::WindowClosed), "{data:?}");
 }
 
-/// Its campaign went on while it still asked.
+/// Its fleet rollout went on while it still asked.
 #[test]
 fn a_host_that_was_late_and_may_go_after_all_is_not_tried_again_when_it_fails() {
     let mut world = World::started(3, CanarySpec::Off);

@@ -67,7 +67,7 @@ fn a_repair_counts_from_its_fourth_number_on_and_in_later_releases() {
     ] {
         assert_eq!(includes_change(&brought, &version(text)), with, "{text}");
     }
-    // Lines go on side by side.
+    // Lines continue side by side.
     let both = ["2.00.13", "3.00.1"].map(version);
     for (text, with) in
         [("2.00.12.9", false), ("2.00.14", true), ("3.00.0.6", false), ("3.00.2", true)]

@@ -18,7 +18,7 @@ use standin::package::{Builder, PackageFile, Release, files, trailer, write_exec
 const OLD: &str = "2.00.8.10";
 const NEW: &str = "2.00.8.12";
 
-/// An installation in a folder of its own, and the PATH its scripts run with.
+/// An installation in a directory of its own, and the PATH its scripts run with.
 struct Installation {
     folder: tempfile::TempDir,
     path: String,

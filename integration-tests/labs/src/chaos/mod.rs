@@ -66,7 +66,7 @@ pub enum Links {
 /// For a coordinator's state in a lab where it can get full.
 const STATE_KIB: u64 = 24 << 10;
 
-/// Runs rollouts under faults in labs below a folder, and prints a table of what happened.
+/// Runs rollouts under faults in labs below a directory, and prints a table of what happened.
 ///
 /// # Errors
 /// If a rule was broken or a rollout came to no end. The lab's files are kept then.
@@ -216,7 +216,7 @@ async fn follow(lab: &Lab, id: &str, time: Duration) -> anyhow::Result<Option<Ro
     }
 }
 
-/// Does what clears a halt: whoever was away comes back, and it is tried again; in the end it is aborted.
+/// Does what clears a halt: whoever was away comes back, and it is retried; in the end it is aborted.
 async fn remedy(lab: &Lab, id: &str, times: u32) -> anyhow::Result<()> {
     lab.wait_hosts_connected().await?;
     let verb = match times {

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use super::protocol::{Command, Finished, Request, Response};
 use crate::processes;
 
-/// Name of the socket, in the machine's folder.
+/// Name of the socket, in the machine's directory.
 pub(super) const SOCKET: &str = "init.sock";
 
 /// Output that is sent back from a run.
@@ -62,7 +62,7 @@ pub fn exec_in_new_session(argv: &[String]) -> anyhow::Error {
     anyhow::Error::new(error).context(format!("execute `{program}`"))
 }
 
-/// Runs the first process in the current folder, until it is killed.
+/// Runs the first process in the current directory, until it is killed.
 pub fn run() -> anyhow::Result<()> {
     if rustix::process::getpid() != Pid::INIT {
         // Without a namespace of its own it adopts the orphans of its descendants only.

@@ -118,7 +118,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Names a machine; `programs` is the folder with the lab's own programs.
+    /// Names a machine; `programs` is the directory with the lab's own programs.
     pub fn new(folder: PathBuf, programs: PathBuf, isolation: Isolation) -> Self {
         Self { folder, programs, isolation }
     }
@@ -241,7 +241,7 @@ impl Machine {
         processes::belonging_to(&self.folder, &self.programs)
     }
 
-    /// Starts something that goes on; returns it as seen from outside, none if it has ended already.
+    /// Starts something that continues; returns it as seen from outside, none if it has ended already.
     pub async fn start(
         &self,
         name: &str,
@@ -326,7 +326,7 @@ impl Machine {
         wait::within(&format!("the machine `{}`", self.folder.display()), limit, talk).await?
     }
 
-    /// Connects by way of the folder's descriptor, because a socket's path holds 107 bytes only.
+    /// Connects by way of the directory's descriptor, because a socket's path holds 107 bytes only.
     async fn connect(&self) -> anyhow::Result<UnixStream> {
         let folder = File::open(&self.folder)
             .with_context(|| format!("open `{}`", self.folder.display()))?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Command {
     /// Program and arguments.
     pub argv: Vec<String>,
-    /// Working folder.
+    /// Working directory.
     pub cwd: PathBuf,
     /// The whole environment; nothing is inherited.
     pub env: BTreeMap<String, String>,
@@ -21,7 +21,7 @@ pub struct Command {
 /// A request to the init process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Start something that goes on; `name` is how it is asked for later.
+    /// Start something that continues; `name` is how it is asked for later.
     Start {
         name: String,
         /// What to start.
@@ -29,7 +29,7 @@ pub enum Request {
         /// Where its output goes.
         log: PathBuf,
     },
-    /// Run something to its end. What it leaves in the background goes on.
+    /// Run something to its end. What it leaves in the background continues.
     Run {
         /// What to run.
         command: Command,

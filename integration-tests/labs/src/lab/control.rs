@@ -268,7 +268,7 @@ impl Lab {
         Ok(Faults::for_home(self.home(self.node(alias)?.node)?))
     }
 
-    /// A node's home folder.
+    /// A node's home directory.
     pub fn home(&self, node: &Node) -> anyhow::Result<PathBuf> {
         let work = self.paths.work(&self.host(node.host)?.name, self.cluster_of(node)?);
         Ok(work.join("data").join(node.alias()))

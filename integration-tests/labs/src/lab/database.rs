@@ -32,7 +32,7 @@ impl Lab {
         .collect()
     }
 
-    /// Runs a program on a machine to its end, in a folder, as the lab's own user, who is root as a rule.
+    /// Runs a program on a machine to its end, in a directory, as the lab's own user, who is root as a rule.
     pub async fn run_on(
         &self,
         machine: &str,

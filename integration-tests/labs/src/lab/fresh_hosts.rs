@@ -19,7 +19,7 @@ use crate::topology::Host;
 
 /// The stand-in for `systemctl`.
 const SYSTEMCTL: &str = include_str!("systemctl.sh");
-/// What gives a host its folders.
+/// What gives a host its directories.
 const OWN_ROOT: &str = include_str!("own_root.sh");
 /// For copying some thousand small files.
 const COPY_LIMIT: Duration = Duration::from_secs(60);

@@ -46,7 +46,7 @@ pub use paths::Paths;
 pub(crate) use queries::Query;
 pub use status::{MachineStatus, NodeStatus, Status};
 
-/// What was killed may still be writing its last file while the lab's folder is removed.
+/// What was killed may still be writing its last file while the lab's directory is removed.
 const REMOVE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The content of `lab.json`.
@@ -75,7 +75,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Brings a lab up in a folder that does not exist or is empty; returns when it is healthy.
+    /// Brings a lab up in a directory that does not exist or is empty; returns when it is healthy.
     pub async fn up(folder: &Path, options: &Options) -> anyhow::Result<Self> {
         up::bring_up(folder, options, false).await
     }
@@ -153,7 +153,7 @@ impl Lab {
             .context("this lab has no such relay, or another program runs it")
     }
 
-    /// Its folders.
+    /// Its directories.
     pub fn paths(&self) -> &Paths {
         &self.paths
     }

@@ -45,7 +45,7 @@ impl Paths {
         Ok(Self { root })
     }
 
-    /// The lab's folder.
+    /// The lab's directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -74,7 +74,7 @@ impl Paths {
         self.root.join("pki")
     }
 
-    /// A machine's folder.
+    /// A machine's directory.
     pub fn machine(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
@@ -84,17 +84,17 @@ impl Paths {
         self.machine(machine).join("clock")
     }
 
-    /// A cluster's `server` folder on a host.
+    /// A cluster's `server` directory on a host.
     pub fn server(&self, host: &str, cluster: &Cluster) -> PathBuf {
         self.machine(host).join(cluster.installation()).join("server")
     }
 
-    /// A cluster's `clusterDemo` folder on a host.
+    /// A cluster's `clusterDemo` directory on a host.
     pub fn work(&self, host: &str, cluster: &Cluster) -> PathBuf {
         self.server(host, cluster).join("clusterDemo")
     }
 
-    /// The host agent's folder on a host: configuration, state, log.
+    /// The host agent's directory on a host: configuration, state, log.
     pub fn agent(&self, host: &str) -> PathBuf {
         self.machine(host).join("grayfin")
     }

@@ -21,7 +21,7 @@ impl Lab {
         if own.exists() { own } else { self.paths.bin_dir().join(name) }
     }
 
-    /// Gives a part the program in a build's folder, as a package manager does: it runs from the next
+    /// Gives a part the program in a build's directory, as a package manager does: it runs from the next
     /// start on.
     pub fn install(&self, part: &Target, build: &Path) -> anyhow::Result<()> {
         let (machine, name) = match part {
@@ -50,7 +50,7 @@ impl Lab {
             return Ok(());
         }
         self.signal(part, Signal::TERM).await?;
-        // One that stands still hears it when it goes on.
+        // One that stands still hears it when it continues.
         self.signal(part, Signal::CONT).await.ok();
         wait::until_true(&format!("{part} to have ended"), END_LIMIT, || async {
             running.iter().all(|process| !process.is_alive())

@@ -26,7 +26,7 @@ enum Software {
     Vendor([PathBuf; 2]),
 }
 
-/// Makes everything in a folder and returns when it is healthy. Whatever goes wrong or stops this in
+/// Makes everything in a directory and returns when it is healthy. Whatever goes wrong or stops this in
 /// the middle, the half-made lab goes again: from the moment there is something to clean up, a [`Lab`]
 /// exists that does it when dropped.
 pub(super) async fn bring_up(

@@ -41,7 +41,7 @@ pub enum Reachability {
     /// tidies up in another way.
     OneHost,
     /// On a host whose software somebody changes during the upgrade: it fails, is undone, and is
-    /// tried again.
+    /// retried.
     Undo,
     /// When a host boots that lost its power while it was held.
     Boot,
@@ -105,7 +105,7 @@ pub enum CellOutcome {
     /// The host comes back with the old version because its machine was restarted; the rollout halts,
     /// and `retry` succeeds.
     TurnsBack,
-    /// It was on its way back, and goes on so: up with the old version, halted, `retry` succeeds.
+    /// It was on its rollback, and continues so: up with the old version, halted, `retry` succeeds.
     Undone,
     /// As the place where the host lost its power before.
     AsBefore,

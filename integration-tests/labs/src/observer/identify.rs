@@ -20,7 +20,7 @@ pub struct WatchedNode {
     pub cluster: String,
     /// `host:port`.
     pub address: String,
-    /// Its installation's `server` folder.
+    /// Its installation's `server` directory.
     pub server: PathBuf,
 }
 

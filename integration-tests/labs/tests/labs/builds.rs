@@ -1,7 +1,7 @@
 //! Parts of two builds in one cluster: an older release is upgraded to this build, in the middle of a
 //! rollout too, and what this one wrote is met by the older one.
 //!
-//! `GRAYFIN_OLDER_BUILD` names the folder with the older `grayfin` and `grayfin-agent`, development
+//! `GRAYFIN_OLDER_BUILD` names the directory with the older `grayfin` and `grayfin-agent`, development
 //! builds. Without it there is nothing to meet, and the suite says that it is skipped. Could run on a
 //! real cluster. Two of its tests want a build with an older `FORM`, and fail with others.
 //!
@@ -27,7 +27,7 @@ use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, RESTART_INTERVA
 use integration_tests::{Lab, Options, Target, wait};
 use standin::package::Release;
 
-/// Names the folder of the older build.
+/// Names the directory of the older build.
 const OLDER: &str = "GRAYFIN_OLDER_BUILD";
 /// In the middle of a host's turn: everything on it is down.
 const DOWN_AT: &str = "act.execute.upgrade.before";
@@ -295,7 +295,7 @@ async fn an_older_part_leaves_alone_what_it_cannot_read() {
 }
 
 /// What an older coordinator decided last only that one may apply: if it was killed, it has to end in order
-/// before the newer one goes on.
+/// before the newer one continues.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_newer_coordinator_does_not_go_on_where_an_older_one_was_killed() {

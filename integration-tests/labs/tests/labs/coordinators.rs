@@ -1,5 +1,5 @@
 //! Three coordinators: a rollout survives the loss of the leader, grows and shrinks its group while
-//! it runs, and an old leader that stood still at a bad moment does no harm when it goes on.
+//! it runs, and an old leader that stood still at a bad moment does no harm when it continues.
 //!
 //! One that was removed is started again.
 

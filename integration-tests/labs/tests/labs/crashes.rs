@@ -104,7 +104,7 @@ async fn pass(victim: CrashTarget, places: Vec<String>) {
                     continue;
                 }
                 Reachability::Undo | Reachability::Boot | Reachability::Elsewhere(_) => {}
-                // The first host has enough with its way back.
+                // The first host has enough with its rollback.
                 Reachability::Going => {
                     host = hosts[going % hosts.len()];
                     going += 1;

@@ -1,6 +1,6 @@
 //! Disks that fill up, turn read-only, or are written to by somebody else in the middle of a host, and
 //! upgrade scripts with traps. Each time the host is brought back, the rollout says which path, and
-//! goes on once that is mended.
+//! continues once that is mended.
 //!
 //! Could run on a real cluster, but for the written scripts.
 
@@ -24,7 +24,7 @@ fn options(policy: &[&str]) -> Options {
     Options { version: FROM.to_owned(), policy_cfg, ..Options::default() }
 }
 
-/// The folders of a host that matter here.
+/// The directories of a host that matter here.
 fn backups(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().backups(&lab.host(host)?.name, lab.cluster()))
 }
@@ -69,7 +69,7 @@ async fn read_only_at_upgrade(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
     let name = &lab.host(host)?.name;
     lab.wait_halted(id, &[name, "Read-only file system", "first_start: false"]).await?;
     lab.set_writable(host, &folder).await?;
-    // What failed was the undoing: it is tried again first, and then the host as a whole.
+    // What failed was the undoing: it is retried first, and then the host as a whole.
     let done = lab.cli(&["rollout", "rollback-host", id, "--reason", "it can be written"]).await?;
     ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     lab.wait_status(id, "to have undone the host", |status| {
@@ -171,7 +171,7 @@ fn script(
 }
 
 /// Lets the script fall into one trap: the host comes back as it was, the rollout says what the
-/// script said, and goes on with the script as it should be.
+/// script said, and continues with the script as it should be.
 async fn trap(
     lab: &Lab,
     id: &str,

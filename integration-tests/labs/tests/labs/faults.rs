@@ -156,7 +156,7 @@ async fn people_and_nodes_that_interfere_are_survived_or_named() {
         lab.clear_fault(data.alias(), Kind::IgnoreSigterm)?;
         lab.retry(&id).await?;
 
-        // After the first start there is no way back; it says so, and goes on once it is true.
+        // After the first start there is no rollback; it says so, and continues once it is true.
         lab.wait_agent_stopped(hosts[2]).await?;
         let data = lab.cluster().on_host(hosts[2], Role::DataNode).context("a data node")?;
         lab.inject_fault(data.alias(), Kind::ReportOldVersion, FROM)?;

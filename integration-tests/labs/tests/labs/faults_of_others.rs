@@ -84,7 +84,7 @@ async fn halts_while_it_prepares(lab: &Lab) -> anyhow::Result<String> {
     Ok(id)
 }
 
-/// Host agents whose own folder is on another volume have to unpack beside the installation.
+/// Host agents whose own directory is on another volume have to unpack beside the installation.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_service_that_restarts_nodes_where_a_package_is_unpacked_gets_at_one_host_only() {
@@ -335,7 +335,7 @@ async fn is_not_heard(lab: &Lab, node: &str) -> anyhow::Result<()> {
 async fn a_node_that_runs_and_that_the_leader_does_not_hear_is_not_to_be_started() {
     suite::in_lab(&Options { hosts: 4, netns: true, ..options() }, async |lab| {
         lab.wait_ready(TO, &CANARY).await?;
-        // The fourth host has no controller: whoever leads goes on.
+        // The fourth host has no controller: whoever leads continues.
         let (leads, apart) = (lab.leader(lab.cluster()).await?.host, 4);
         let (leader, name) = (lab.host(leads)?.name.clone(), lab.host(apart)?.name.clone());
         let node = lab.alias(apart, Role::DataNode)?;
@@ -388,7 +388,7 @@ pub(crate) async fn is_missed(
     lab.wait_ready(TO, &CANARY).await
 }
 
-/// An older copy in the place of a folder is no better than an empty one.
+/// An older copy in the place of a directory is no better than an empty one.
 async fn older_copy(lab: &Lab, raft: &str) -> anyhow::Result<()> {
     let harm = format!("cp -a {raft} {raft}.copy && mv {raft} {raft}.old && mv {raft}.copy {raft}");
     let mend = format!("rm -r {raft} && mv {raft}.old {raft}");

@@ -86,7 +86,7 @@ pub(crate) async fn token(lab: &Lab, host: u8) -> anyhow::Result<String> {
     Ok(token.with_context(|| format!("no token: {made}"))?.to_owned())
 }
 
-/// Puts a file into the folder in which lines are typed.
+/// Puts a file into the directory in which lines are typed.
 pub(crate) fn put(lab: &Lab, host: u8, name: &str, content: &[u8]) -> anyhow::Result<()> {
     let file = lab.private_root(&lab.host(host)?.name).join("home").join(name);
     fs::write(&file, content)?;

@@ -1,4 +1,4 @@
-//! Two clusters on the same hosts, upgraded by one campaign in two waves: within their windows, and no further than
+//! Two clusters on the same hosts, upgraded by one fleet rollout in two waves: within their windows, and no further than
 //! the first wave where the new version does not work. Needs the stand-in for its faults.
 
 use std::time::Instant;
@@ -26,14 +26,14 @@ fn names(lab: &Lab) -> anyhow::Result<[&str; 2]> {
     <[&str; 2]>::try_from(names).map_err(|names| anyhow::anyhow!("two clusters, not {names:?}"))
 }
 
-/// Where a cluster of the campaign stands.
+/// Where a cluster of the fleet rollout stands.
 fn of<'a>(status: &'a CampaignStatus, cluster: &str) -> anyhow::Result<&'a ClusterStatus> {
     let mut all = status.waves.iter().flat_map(|wave| &wave.clusters);
     let found = all.find(|it| it.cluster.as_str() == cluster);
     found.with_context(|| format!("`{cluster}` is not in the fleet rollout"))
 }
 
-/// Waits until the campaign is as wanted.
+/// Waits until the fleet rollout is as wanted.
 async fn wait_campaign(
     lab: &Lab,
     what: &str,
@@ -47,7 +47,7 @@ async fn wait_campaign(
     .await
 }
 
-/// Starts a campaign as an operator does who gives no options.
+/// Starts a fleet rollout as an operator does who gives no options.
 async fn start(lab: &Lab) -> anyhow::Result<()> {
     // Both clusters have been looked at: nothing has to be asked again a minute later.
     wait::until("every cluster to be ready", NOTICE_LIMIT, || async {
@@ -70,7 +70,7 @@ async fn shown(lab: &Lab, verb: &str) -> anyhow::Result<String> {
     Ok(done.out.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Waits for the end of the campaign: every node of every cluster answers with the target, and never was more than
+/// Waits for the end of the fleet rollout: every node of every cluster answers with the target, and never was more than
 /// one host down.
 async fn ensure_succeeded(lab: &Lab, observer: Observer) -> anyhow::Result<Report> {
     let ended = wait_campaign(lab, "to end", |status| status.state.is_final()).await?;
@@ -159,7 +159,7 @@ async fn a_window_that_closes_in_the_middle_lets_the_host_end_and_the_next_wait(
 
         ensure_calendar_is_explained(lab, second).await?;
 
-        // Nobody does anything, and it goes on.
+        // Nobody does anything, and it continues.
         let seen = ensure_succeeded(lab, observer).await?;
         let opened_ms = u64::try_from(opens.duration_since(began_at).as_millis())?;
         let early = |name: &str| {
@@ -204,7 +204,7 @@ async fn a_new_version_that_does_not_start_in_the_first_wave_reaches_no_other_cl
         // Whoever looks on is told that a person is needed.
         let watched = lab.cli(&["fleet", "watch"]).await?;
         ensure!(watched.code == Some(5), "{}", suite::combined_output(&watched));
-        // With the cause gone it goes on where it was.
+        // With the cause gone it continues where it was.
         lab.clear_fault(&data, Kind::RefuseStartVersion)?;
         let id = of(&halted, first)?.rollout.clone().context("the cluster has a rollout")?;
         lab.steer("retry", id.as_str()).await?;

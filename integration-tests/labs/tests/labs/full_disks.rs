@@ -78,7 +78,7 @@ async fn full_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
     read_only_before_the_stop(lab, id, host).await
 }
 
-/// The same with a folder that has turned read-only. An agent that is started in that time ends at once
+/// The same with a directory that has turned read-only. An agent that is started in that time ends at once
 /// and says why; its host stays as it is.
 async fn read_only_before_the_stop(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     let (name, folder) = (lab.host(host)?.name.clone(), state(lab, host)?);

@@ -122,7 +122,7 @@ async fn leader_moves(lab: &Lab) -> anyhow::Result<String> {
 
 /// With everything of a host stopped, the controller of another one dies: there is no majority any
 /// more, and nobody leads. The host comes up by itself all the same, for that is the way out of it; the
-/// rollout names the dead controller and goes on when it is back.
+/// rollout names the dead controller and continues when it is back.
 async fn second_controller_dies_while_a_host_is_down(
     lab: &Lab,
     id: &str,

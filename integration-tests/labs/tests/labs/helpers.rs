@@ -1,4 +1,4 @@
-//! Helpers of a host agent that was killed: what the site's upgrade script left behind goes on by
+//! Helpers of a host agent that was killed: what the site's upgrade script left behind continues by
 //! itself, hears no signal that can be heard, and writes. The next life of the host agent ends it
 //! before it looks at anything.
 //!

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// A folder for a lab, in a folder that goes with the test.
+/// A directory for a lab, in a directory that goes with the test.
 fn folder() -> (tempfile::TempDir, PathBuf) {
     let outer = integration_tests::lab::temp_lab_dir("lab").unwrap();
     let inner = outer.path().canonicalize().unwrap().join("lab");
@@ -31,7 +31,7 @@ fn processes_under(folder: &Path) -> Vec<ProcessId> {
     processes::belonging_to(folder, &folder.join("bin"))
 }
 
-/// True when no mount lies under the folder.
+/// True when no mount lies under the directory.
 fn no_mounts_under(folder: &Path) -> bool {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     !mounts.contains(folder.to_str().unwrap())

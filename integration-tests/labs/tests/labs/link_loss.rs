@@ -45,7 +45,7 @@ impl Moment {
     }
 }
 
-/// Cuts the link at a place, lets the host agent go on alone, and joins the two again when it is done.
+/// Cuts the link at a place, lets the host agent continue alone, and joins the two again when it is done.
 /// Returns the version with which the host runs.
 async fn alone(lab: &Lab, host: u8, step: Step, moment: Moment) -> anyhow::Result<&'static str> {
     let place = lab.wait_agent_stopped(host).await?;

@@ -125,7 +125,7 @@ async fn may_only_look(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
 }
 
 /// With its host down an agent finds a ledger from before the lock: it does nothing, until the newest
-/// copy is back; then it goes on, and the rollout ends as if nothing had been. Returns the older ledger.
+/// copy is back; then it continues, and the rollout ends as if nothing had been. Returns the older ledger.
 async fn older_ledger_with_the_host_down(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     let state = lab.paths().agent(&lab.host(host)?.name).join("state");
     let (kept, newest) = (state.with_file_name("kept"), state.with_file_name("newest"));
@@ -266,7 +266,7 @@ async fn recovery_is_suspended_while_a_host_is_down_and_let_go_even_if_it_never_
     .await;
 }
 
-/// The agent of a host that was attested as switched off only stood still. It goes on, brings its host up
+/// The agent of a host that was attested as switched off only stood still. It continues, brings its host up
 /// and nothing down, and is not listened to any more; what it has started holds the next rollout until it
 /// is enrolled anew.
 async fn it_was_not_dead(lab: &Lab, host: u8) -> anyhow::Result<()> {

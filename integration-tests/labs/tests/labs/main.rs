@@ -52,7 +52,7 @@
 //! **It is refused before anything is stopped**
 //!
 //! - a volume has no room or no inodes, or cannot be written
-//! - a metadata folder was replaced by an empty one, files belong to another user, a start script has another home
+//! - a metadata directory was replaced by an empty one, files belong to another user, a start script has another home
 //! - controllers of this version do not end on SIGTERM, and `--override controllers-end` is missing
 //!
 //! **No host is stopped before an operator has acted**

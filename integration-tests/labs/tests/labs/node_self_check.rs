@@ -42,7 +42,7 @@ async fn is_mentioned(lab: &Lab, words: &[&str]) -> anyhow::Result<()> {
     .await
 }
 
-/// Files are taken from the nodes' account in five ways; each node goes on writing to its own.
+/// Files are taken from the nodes' account in five ways; each node continues writing to its own.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn files_that_a_node_could_not_open_again_are_missed() {

@@ -1,7 +1,7 @@
 //! The official Python client works against the stand-in, unchanged, through nodes that are killed.
 //!
 //! The scripts are in `integration-tests/labs/python`, the client's version is pinned there. A virtual
-//! environment is made once, in the folder that `GRAYFIN_CLIENT` names or else in the target folder; that needs
+//! environment is made once, in the directory that `GRAYFIN_CLIENT` names or else in the target directory; that needs
 //! python3 with venv and the package index. Where there is none the tests say so and are skipped, with
 //! `CI=true` they fail.
 //!
@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 const CALM_ROWS: u32 = 30;
 /// Attempts to have a node die that the client writes to.
 const CRASHES_MAX: u32 = 3;
-/// Names the folder of the virtual environment.
+/// Names the directory of the virtual environment.
 const FOLDER: &str = "GRAYFIN_CLIENT";
 
 /// Does what the document's script does, again and again in one process: to start Python with all that the client

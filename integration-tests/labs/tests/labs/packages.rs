@@ -17,7 +17,7 @@ use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
 use standin::package::Release;
 
-/// What the hooks write, in the folder where they run.
+/// What the hooks write, in the directory where they run.
 const RAN: &str = "hooks-ran";
 
 fn options() -> Options {

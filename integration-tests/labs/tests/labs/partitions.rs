@@ -34,7 +34,7 @@ const KINDS: [Kind; 5] = [
 /// What stands against later releases and has nothing to do with partitions.
 const ACCEPTED: [&str; 4] = ["--accept-compat-risk", "a test", "--override", "plugins=a test"];
 
-/// A rollout that goes on while a follower is cut off has told so much since. The steps of a host alone
+/// A rollout that continues while a follower is cut off has told so much since. The steps of a host alone
 /// make more events.
 const EVENTS: u64 = 10;
 

@@ -1,7 +1,7 @@
 //! Replicas that are missing, and those that come back.
 //!
 //! - A recovery oscillates after a host: it ends, everything is well for a moment, and it begins again, several times.
-//!   The rollout stands, says each time for what, and goes on when it is quiet.
+//!   The rollout stands, says each time for what, and continues when it is quiet.
 //! - DolphinDB copies a host's replicas to others though the host is up again.
 //! - Old chunks have fewer replicas than the factor, which was raised since.
 //!
@@ -137,7 +137,7 @@ async fn told_each_time(lab: &Lab, id: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// DolphinDB keeps the copies that it wants while a host is away, and makes them when recovery goes on.
+/// DolphinDB keeps the copies that it wants while a host is away, and makes them when recovery continues.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn copies_that_wait_until_recovery_goes_on_are_told_and_waited_for() {

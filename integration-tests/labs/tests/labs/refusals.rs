@@ -210,7 +210,7 @@ async fn other_variant(lab: &Lab) -> anyhow::Result<()> {
     lab.ensure_refused(&Refusal { to: "2.00.8.12_JIT", also: &also, ..expected }).await
 }
 
-/// A licence in place of a host's own. The nodes that run go on with the one that they started under; what counts
+/// A licence in place of a host's own. The nodes that run continue with the one that they started under; what counts
 /// is the file that they need to start again.
 async fn under_licence(lab: &Lab, licence: &License, expected: &Refusal<'_>) -> anyhow::Result<()> {
     let path = lab.paths().server("host44", lab.cluster()).join("dolphindb.lic");

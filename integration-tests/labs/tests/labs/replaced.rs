@@ -28,7 +28,7 @@ fn of_a_newer_form(ledger: &Path) -> anyhow::Result<FileOverride> {
 }
 
 /// In the middle of a host its agent is replaced by one that cannot read the ledger: that one ends at
-/// once and says why, the rollout waits and the host stays as it is; then the right one goes on.
+/// once and says why, the rollout waits and the host stays as it is; then the right one continues.
 async fn under_an_open_lock(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     lab.wait_agent_stopped(host).await?;
     let agent = Target::Agent(host);

@@ -28,13 +28,13 @@ fn work(lab: &Lab, host: u8) -> anyhow::Result<PathBuf> {
     Ok(lab.paths().work(&lab.host(host)?.name, lab.cluster()))
 }
 
-/// The Raft folder of a host's controller.
+/// The Raft directory of a host's controller.
 fn raft(lab: &Lab, host: u8) -> anyhow::Result<String> {
     let controller = lab.alias(host, Role::Controller)?;
     Ok(work(lab, host)?.join("data").join(controller).join("raft").display().to_string())
 }
 
-/// The commands that put an empty folder in the place of one, and that put the old one back.
+/// The commands that put an empty directory in the place of one, and that put the old one back.
 fn emptied(folder: &str) -> [String; 2] {
     let (moved, like) = (format!("{folder}.moved"), "chown --reference");
     [
@@ -86,7 +86,7 @@ async fn what_keeps_nodes_from_starting_again_is_found_before_anything_is_stoppe
     .await;
 }
 
-/// Between two hosts somebody saves a setting that only the new version knows. Before that, a folder of the
+/// Between two hosts somebody saves a setting that only the new version knows. Before that, a directory of the
 /// first host is replaced when the rollout has begun: its guard looks for all that `preflight` looks for.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]

@@ -143,7 +143,7 @@ async fn a_state_from_before_a_lock_is_put_back_and_a_rollout_runs_again() {
 }
 
 /// The state is put back while a host is held and still untouched: its agent gets no permit and turns back. Then once more
-/// while a host is down: it comes up by itself. Each time the rollout ends, and the next one goes on.
+/// while a host is down: it comes up by itself. Each time the rollout ends, and the next one continues.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_rollout_of_before_is_ended_and_the_next_one_goes_on() {

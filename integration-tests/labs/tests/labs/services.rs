@@ -83,7 +83,7 @@ async fn nodes_with_mounts_of_their_own_are_found_and_upgraded() {
     .await;
 }
 
-/// A mail system in the folder where it is run: only a set-gid program may write into its queue.
+/// A mail system in the directory where it is run: only a set-gid program may write into its queue.
 const MAIL: &str = "mkdir spool && mount -t tmpfs -o mode=755 none spool && cd spool && \
     mkdir -m 770 queue && cp \"$(command -v tee)\" postdrop && chgrp 60950 queue postdrop && chmod 2755 postdrop";
 /// The coordinator's account.

@@ -35,7 +35,7 @@ async fn is_told(lab: &Lab, words: &[&str]) -> anyhow::Result<()> {
     .await
 }
 
-/// The new host has the first one's `controller.cfg`, as its folder was copied.
+/// The new host has the first one's `controller.cfg`, as its directory was copied.
 async fn copied_file_claims_nothing(lab: &Lab) -> anyhow::Result<()> {
     let work =
         |host: u8| Ok::<_, anyhow::Error>(lab.paths().work(&lab.host(host)?.name, lab.cluster()));

@@ -27,7 +27,7 @@ const NEVER_QUIET: Duration = Duration::from_secs(8);
 /// Hours by which a host's clock is wrong, in milliseconds.
 const WRONG_BY_MS: i64 = 5 * 3_600_000;
 
-/// Two host agents on one host: the second one ends at once and names the folder.
+/// Two host agents on one host: the second one ends at once and names the directory.
 async fn second_agent_on_a_host(lab: &Lab) -> anyhow::Result<()> {
     let host = lab.host(1)?;
     let folder = lab.paths().agent(&host.name);
@@ -41,7 +41,7 @@ async fn second_agent_on_a_host(lab: &Lab) -> anyhow::Result<()> {
 }
 
 /// Another machine's agent with the certificate of a host that is there: it is refused, and the
-/// first one goes on undisturbed. Returns its process, which tries all the time.
+/// first one continues undisturbed. Returns its process, which tries all the time.
 async fn same_name_on_another_machine(lab: &Lab) -> anyhow::Result<PathBuf> {
     let (first, second) = (lab.host(1)?, lab.host(2)?);
     let folder = lab.paths().machine(&second.name).join("double");
@@ -148,7 +148,7 @@ async fn dies_after_its_start(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
     let data = lab.alias(host, Role::DataNode)?;
     lab.inject_fault(&data, Kind::StartThenDie, "1500")?;
     lab.resume_agent(host).await?;
-    // It may be seen by the sequence or by the gates after it; nothing goes on either way.
+    // It may be seen by the sequence or by the gates after it; nothing continues either way.
     let waits = |status: &RolloutStatus| {
         status.state == RolloutState::Halted
             || status.waiting.iter().any(|it| {
@@ -167,7 +167,7 @@ async fn dies_after_its_start(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
     lab.restart(&Target::Node(data)).await
 }
 
-/// With the host up again, the leader gives up again and again: nothing goes on until one stays. The
+/// With the host up again, the leader gives up again and again: nothing continues until one stays. The
 /// soak would have ended several times over in this time.
 async fn never_quiet(lab: &Lab, id: &str, host: u8) -> anyhow::Result<()> {
     lab.wait_agent_stopped(host).await?;

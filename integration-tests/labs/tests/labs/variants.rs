@@ -17,7 +17,7 @@ const JIT: &str = "3.00.5_JIT";
 const MORE: [&str; 6] =
     ["--canary", "new", "--rate", "20", "--accept-compat-risk", "it was tried on a test cluster"];
 
-/// Puts the package of a build into every host's folder, beside those that labs have anyway.
+/// Puts the package of a build into every host's directory, beside those that labs have anyway.
 pub(crate) async fn put_package(lab: &Lab, version: &str) -> anyhow::Result<()> {
     let release = Release::find(version).with_context(|| format!("`{version}` is not modelled"))?;
     let packages = tokio::task::spawn_blocking(|| Packages::ensure(&Binaries::ensure()?)).await??;

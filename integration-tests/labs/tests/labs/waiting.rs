@@ -267,7 +267,7 @@ async fn an_abort_brings_the_host_back_before_the_upgrade_and_forward_after_the_
         for (alias, version) in lab.versions().await? {
             ensure!(version == FROM, "`{alias}` answers {version} after an abort");
         }
-        // A new version that does not start: there is no way back, the lock stays, a person helps.
+        // A new version that does not start: there is no rollback, the lock stays, a person helps.
         let hosts = lab.host_order().await?;
         let first = hosts[0];
         let data = lab.alias(first, Role::DataNode)?;

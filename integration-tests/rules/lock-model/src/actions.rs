@@ -106,7 +106,7 @@ pub enum OperatorAction {
 pub enum ControlVerb {
     /// Begin no other host.
     Pause,
-    /// Go on after a pause.
+    /// Continue after a pause.
     Resume,
     /// End the rollout.
     Abort,

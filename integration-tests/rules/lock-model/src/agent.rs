@@ -55,11 +55,11 @@ pub enum Input {
     Welcome { incarnation: u8, term: u8 },
     /// A promise request or an order comes.
     Message(Message),
-    /// The sequence goes on until it needs a permit.
+    /// The sequence continues until it needs a permit.
     Begin,
     /// A go came and is obeyed: the intent is recorded, the nodes go down.
     Down,
-    /// The sequence goes on to its end.
+    /// The sequence continues to its end.
     Finish(SequenceOutcome),
     /// The ledger is lost: a new one with this number.
     Lose(u8),
@@ -344,7 +344,7 @@ impl Agents {
                     life.state.floor = floor;
                 }
                 if kind == OrderKind::Close && self.rule == Some(Rule::CloseRecorded) {
-                    // It says closed and goes on under the lock.
+                    // It says closed and continues under the lock.
                     life.state.floor = floor;
                     life.state.lock = lock;
                 }

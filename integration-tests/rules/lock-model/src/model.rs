@@ -53,9 +53,9 @@ pub enum ModelEvent {
     Go(u8, u8),
     /// The go arrives: the nodes go down.
     Down(u8),
-    /// The sequence goes on until it needs a permit.
+    /// The sequence continues until it needs a permit.
     Begin(u8),
-    /// The sequence goes on to its end.
+    /// The sequence continues to its end.
     Finish(u8, SequenceOutcome),
     /// The host agent is killed while it waits for a permit.
     Crash(u8),
@@ -73,7 +73,7 @@ pub enum ModelEvent {
     Restore,
     /// The copy is started on other machines, and nobody says so.
     Clone,
-    /// The tool goes on to this state.
+    /// The tool continues to this state.
     Tool(Tool),
     /// A group takes a step that turns bring with them. It costs no operator's act.
     ForTool(u8, OperatorAction),

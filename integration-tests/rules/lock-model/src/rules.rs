@@ -22,7 +22,7 @@ pub enum Rule {
     ReleaseByEvidence,
     /// S3: a broken lock's host must promise before the next lock, like any other.
     BreakClosesNothing,
-    /// S3: a host agent that closes a token goes on no more under it.
+    /// S3: a host agent that closes a token continues no more under it.
     CloseRecorded,
     /// S3: a closed token is never opened again.
     CloseKept,

@@ -137,7 +137,7 @@ pub struct HostAgent {
     /// Which write each entry was: stands for the running hash, for what differs in one of them
     /// differs from there on.
     pub chain: Vec<u64>,
-    /// The mark outside the ledger's folder.
+    /// The mark outside the ledger's directory.
     pub mark: Option<HighWaterMark>,
     /// It shows that the ledger is an old one.
     pub lost: bool,
@@ -338,7 +338,7 @@ impl World {
         })
     }
 
-    /// The process ends; what it had not written is gone, what it had started goes on.
+    /// The process ends; what it had not written is gone, what it had started continues.
     pub(crate) fn kill_agent(&mut self, h: usize) {
         if !self.agents[h].up {
             return;

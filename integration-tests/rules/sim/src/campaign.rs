@@ -30,22 +30,22 @@ use crate::{
     world::World,
 };
 
-/// The campaign's strategy.
+/// The fleet rollout's strategy.
 const STRATEGY: &str = "together";
 
-/// If no campaign could be started by then, each cluster's operator upgrades it.
+/// If no fleet rollout could be started by then, each cluster's operator upgrades it.
 const LAUNCHED_MS: u64 = 4_000;
 
 /// A preflight waits so long for facts.
 const LOOK_MS: u64 = 1_500;
 
-/// A campaign that has not ended so long after the last fault is stopped.
+/// A fleet rollout that has not ended so long after the last fault is stopped.
 const CAMPAIGN_MS: u64 = 60_000;
 
 /// What operators do with a fleet as a whole.
 #[derive(Debug, Clone)]
 pub struct CampaignRequests {
-    /// A campaign upgrades it, two clusters at a time. Without one each cluster has an operator who does.
+    /// A fleet rollout upgrades it, two clusters at a time. Without one each cluster has an operator who does.
     pub campaign: bool,
     /// When the first two clusters are declared to be partners.
     partners_ms: Option<u64>,
@@ -204,7 +204,7 @@ impl World {
         self.request_fleet_action(FleetAction::Steer { campaign: None, steer }, what);
     }
 
-    /// Tells whether a campaign upgrades this cluster, or is about to.
+    /// Tells whether a fleet rollout upgrades this cluster, or is about to.
     pub(crate) fn is_left_to_campaign(&self) -> bool {
         if !self.fleet.as_ref().is_some_and(|among| among.wishes.campaign) {
             return false;
@@ -230,7 +230,7 @@ impl World {
         (view.wall_ms, view.openings) = (wall_ms, openings);
     }
 
-    /// Takes the campaign on, as the driver of the coordinator that leads does: to its next stage, and with this
+    /// Takes the fleet rollout on, as the driver of the coordinator that leads does: to its next stage, and with this
     /// cluster if its turn has come.
     pub(crate) fn drive_campaign(&mut self) {
         let Some(r) = self.groups[0].leader.filter(|_| self.fleet.is_some()) else { return };

@@ -24,7 +24,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins to write, or goes on at another rate.
+    /// Begins to write, or continues at another rate.
     pub fn start(&mut self, number: OrderNumber, order: &CanaryOrder) {
         self.runs = Some(number);
         if !self.order.replace(order.clone()).is_some_and(|it| it.is_same_writer(order)) {

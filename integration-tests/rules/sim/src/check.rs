@@ -99,7 +99,7 @@ impl World {
                 });
             }
             Task::Close => {
-                // A lock that was broken may be closed while a later one is open: that one goes on.
+                // A lock that was broken may be closed while a later one is open: that one continues.
                 let whole = before.filter(|b| b.token == token).is_none_or(|b| {
                     !b.is_disturbed() || self.cluster.hosts[h].tree != InstalledSoftware::Half
                 });

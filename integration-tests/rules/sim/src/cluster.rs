@@ -103,7 +103,7 @@ pub struct Host {
     pub forgets_memory: bool,
     /// Somebody has a table in memory that no startup script makes again.
     pub scratch: bool,
-    /// A helper process of a dead host agent goes on with the copy until then.
+    /// A helper process of a dead host agent continues with the copy until then.
     pub helper_until: Option<u64>,
     /// What becomes of a start.
     pub starts: Startability,

@@ -13,7 +13,7 @@
 //! | `agent` | the host agent dies; in the middle of a copy its helper lives on |
 //! | `agent+` | the leading coordinator dies with it |
 //! | `machine` | the host loses its power and what was not on disk; it boots with its units |
-//! | `stopped` | the host agent stands still, its lock is broken, the rollout goes on, and then so does the host agent |
+//! | `stopped` | the host agent stands still, its lock is broken, the rollout continues, and then so does the host agent |
 //! | `wiped` | the host agent dies, and its ledger is gone |
 //! | `put-back` | the host agent dies, and an older copy of its ledger is there |
 //! | `coordinator`, `coordinator+` | at commits: the leading coordinator dies, alone or with the locked host's agent |
@@ -56,7 +56,7 @@ pub enum Counter {
     Writes,
     /// Commits of the coordinators.
     Commits,
-    /// Moments in which a host agent goes on with a step: it is struck.
+    /// Moments in which a host agent continues with a step: it is struck.
     Moments,
 }
 

@@ -26,7 +26,7 @@ pub const AGENT_FIRST_FROM: u64 = 5_000_000_000_000;
 
 /// How a piece of a call ended.
 pub(crate) enum Flow {
-    /// Go on after so many milliseconds.
+    /// Continue after so many milliseconds.
     Wait(u64),
     /// The call is over.
     Done(Result<PrecheckResult, (Code, String)>),

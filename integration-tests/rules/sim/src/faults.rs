@@ -6,7 +6,7 @@
 //!   processes live on, or stand still for seconds. Ledgers are full, lost, or replaced by an older copy.
 //! - **Coordinators** die before and after any commit, lose the lead without knowing it, and join or leave the group while
 //!   a rollout runs. Their state is restored from a backup, or copied without anybody's word. The group is an abstract
-//!   replicated log: only the leader of the newest confirmed term commits, but one that lost the lead goes on sending.
+//!   replicated log: only the leader of the newest confirmed term commits, but one that lost the lead continues sending.
 //! - **Machines** restart, with their systemd units enabled or not, or die for good.
 //! - **Nodes** are stopped or started by hand, also just before Grayfin stops them. They do not start, ignore a stop, take
 //!   long to stop, or answer with the old version. A service of the site restarts them when a package is unpacked beside

@@ -4,10 +4,10 @@
 //! coordinators, so whatever strikes those strikes all clusters. One thing happens at a time, in the cluster in which
 //! it is due first, and that one has the coordinators meanwhile.
 //!
-//! Clusters have three, four and five hosts, and are upgraded by an operator each or by a campaign that takes two at once.
+//! Clusters have three, four and five hosts, and are upgraded by an operator each or by a fleet rollout that takes two at once.
 //! In one fleet of four nothing goes wrong. In the middle of many runs a freeze closes the window of one cluster, or of
-//! all, or two clusters are declared to be partners. A run goes on until the campaign has ended; copies of the
-//! coordinators go on with rollouts, but with no campaign.
+//! all, or two clusters are declared to be partners. A run continues until the fleet rollout has ended; copies of the
+//! coordinators continue with rollouts, but with no fleet rollout.
 
 use std::mem::take;
 
@@ -48,7 +48,7 @@ pub struct FleetMembership {
     pub hosts: usize,
     /// What operators do with the fleet as a whole.
     pub wishes: CampaignRequests,
-    /// Since when a campaign has wanted to know whether the cluster is ready.
+    /// Since when a fleet rollout has wanted to know whether the cluster is ready.
     pub asked_ms: Option<u64>,
     /// Group and number of each coordinator that has just ended its sessions: the others' end, too.
     pub(crate) ended: Vec<(usize, usize)>,
@@ -175,7 +175,7 @@ impl Fleet {
             && (0..self.worlds.len()).all(|number| self.switch_to(number).is_finished())
     }
 
-    /// Tells whether a campaign has not ended.
+    /// Tells whether a fleet rollout has not ended.
     fn has_campaign(&self) -> bool {
         self.worlds[self.acts].groups[0].state.fleet.active().is_some()
     }

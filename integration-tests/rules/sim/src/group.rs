@@ -2,7 +2,7 @@
 //!
 //! Raft itself is openraft's and its glue's business; here it is what it promises: a command is
 //! committed once, in order, by the leader of the newest confirmed term alone, or it is lost before
-//! that. A leader that was deposed goes on for a while with what it knew, and sends what follows from
+//! that. A leader that was deposed continues for a while with what it knew, and sends what follows from
 //! it, but commits nothing and gives no permit.
 
 use std::collections::BTreeMap;

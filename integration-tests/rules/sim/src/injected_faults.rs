@@ -19,7 +19,7 @@ use crate::{
 /// begin another rollout.
 const STOPPED_MS: u64 = 3_000;
 
-/// A helper that nobody ended goes on for so long at most: longer than its host agent is away.
+/// A helper that nobody ended continues for so long at most: longer than its host agent is away.
 const HELPER_MS: u64 = 1_500;
 
 /// What the fault hits.
@@ -31,7 +31,7 @@ pub enum InjectedFault {
     AgentAndCoordinator,
     /// The whole machine loses its power, and boots again with its vendor's units.
     Machine,
-    /// The host agent is stopped (SIGSTOP), its lock is broken, the rollout goes on, and then so does it.
+    /// The host agent is stopped (SIGSTOP), its lock is broken, the rollout continues, and then so does it.
     Stopped,
     /// The host agent dies, and its ledger is gone.
     Wiped,

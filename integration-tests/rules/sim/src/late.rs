@@ -22,7 +22,7 @@ pub enum DelayedEffect {
         /// Whether it restores that.
         undo: bool,
     },
-    /// A host agent that was stopped between its intent and the act goes on.
+    /// A host agent that was stopped between its intent and the act continues.
     Down {
         /// The host, by its place in the cluster.
         host: usize,
@@ -37,7 +37,7 @@ pub enum DelayedEffect {
 
 impl World {
     /// Nodes are told to end: at once after the durable intent, or when a host agent that was stopped
-    /// between the two goes on.
+    /// between the two continues.
     pub(crate) fn go_down(&mut self, host: usize, token: Token, nodes: Vec<usize>) {
         let thaws = self.thaws_in(host);
         if thaws > 0 {

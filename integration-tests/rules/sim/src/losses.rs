@@ -34,7 +34,7 @@ impl World {
     }
 
     /// Coordinators that were put back, or cloned, and a ledger of the same time: nobody but the other
-    /// host agents, and the mark outside the ledger's folder, knows what happened since.
+    /// host agents, and the mark outside the ledger's directory, knows what happened since.
     pub(crate) fn fault_double(&mut self, state: &State) {
         if !self.chaos.side.percent(40) {
             return;
@@ -124,7 +124,7 @@ impl crate::agent::HostAgent {
         }
     }
 
-    /// Compares the ledger with the mark outside its folder, as a new process does.
+    /// Compares the ledger with the mark outside its directory, as a new process does.
     pub fn compare_mark(&mut self) {
         self.lost = self.mark.as_ref().is_some_and(|mark| {
             mark.generation >= self.generation

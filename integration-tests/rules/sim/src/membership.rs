@@ -3,7 +3,7 @@
 //! As the coordinator does it (`coordinator/src/coordinators/mod.rs`): a change is a command first and
 //! the engine's business then; only the one that leads makes it, never takes itself out, and never takes
 //! the majority away. Whoever is out is told so when it asks, and ends. It can still lead alone: a copy
-//! of some folders from before the group changed is a majority in its own eyes. Host agents that have
+//! of some directories from before the group changed is a majority in its own eyes. Host agents that have
 //! seen a newer membership do not listen to it (`fence::check_welcome`); for the others there are promises.
 
 use grayfin_coordinator_core::{
@@ -105,13 +105,13 @@ impl World {
         }
         let one = &mut self.groups[0].replicas[r];
         one.out = true;
-        // One that led before and does not know better goes on until it asks.
+        // One that led before and does not know better continues until it asks.
         one.up &= one.stale.is_some();
         self.log_trace(|_| format!("coordinator 0.{r} is taken out"));
         self.tally.record("coordinator taken out of the group");
     }
 
-    /// Starts old folders of a majority of the coordinators again. They do not know of the change of their
+    /// Starts old directories of a majority of the coordinators again. They do not know of the change of their
     /// group, and elect a leader.
     fn old_coordinators_return(&mut self) {
         if self.groups.len() > 1 {

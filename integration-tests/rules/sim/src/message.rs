@@ -94,7 +94,7 @@ pub enum SimEvent {
         session: u64,
         message: FromHost,
     },
-    /// A host agent goes on.
+    /// A host agent continues.
     Wake {
         /// The host, by its place in the cluster.
         host: usize,

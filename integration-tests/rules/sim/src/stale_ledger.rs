@@ -6,7 +6,7 @@
 //! grown since.
 //!
 //! If the coordinators' state was restored as well, two things still show it: the other host agents remember for which host
-//! they promised a token, and there is a mark in the folder of backups (`agent/src/ledger/high_water_mark.rs`).
+//! they promised a token, and there is a mark in the directory of backups (`agent/src/ledger/high_water_mark.rs`).
 //!
 //! An old ledger that none of these can notice does no harm: nothing goes down under a lock from before the coordinators'
 //! state was restored (`apply::restore`), nor while another host agent says that it has a lock open or knows a later
@@ -35,7 +35,7 @@ impl World {
         tokens.chain([self.groups[0].state.last_token]).max().unwrap_or_default()
     }
 
-    /// S8: a host that goes on is proven, and refuses all that its lost ledger had promised away.
+    /// S8: a host that continues is proven, and refuses all that its lost ledger had promised away.
     pub(crate) fn check_readmitted(&mut self, h: usize, readmit: &Readmit, by: (u64, u64)) {
         let id = self.agents[h].id.clone();
         let operators = !readmit.act.starts_with("enrolment");

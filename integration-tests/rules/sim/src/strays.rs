@@ -12,7 +12,7 @@ impl Chaos {
 }
 
 impl World {
-    /// A host's agent does not see one of its nodes: it runs from another folder than configured.
+    /// A host's agent does not see one of its nodes: it runs from another directory than configured.
     pub(crate) fn fault_stray(&mut self, until_ms: u64) {
         let node = self.chaos.side.index(self.cluster.nodes.len());
         self.chaos.stray = Some((node, self.now_ms, until_ms));

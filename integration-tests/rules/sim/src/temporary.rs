@@ -69,7 +69,7 @@ struct Reconciler {
     asked: TemporarySettings,
     taken: (u64, Option<u64>),
     telling: Option<SettingsCall>,
-    /// It goes on by itself.
+    /// It continues by itself.
     busy: bool,
     problem: Option<String>,
 }
@@ -315,7 +315,7 @@ impl World {
         written == WriteOutcome::Yes
     }
 
-    /// The controller does not answer: returns when the host agent tries again.
+    /// The controller does not answer: returns when the host agent retries.
     fn call_fails(
         &mut self,
         h: usize,

@@ -313,7 +313,7 @@ impl World {
         self.schedule(TICK_MS, SimEvent::Tick);
     }
 
-    /// A helper that nobody ended goes on with the copy that it was started for.
+    /// A helper that nobody ended continues with the copy that it was started for.
     fn step_helpers(&mut self) {
         for h in 0..self.cluster.hosts.len() {
             if self.cluster.hosts[h].helper_until.is_some_and(|until| until <= self.now_ms) {

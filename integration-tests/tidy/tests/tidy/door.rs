@@ -1,4 +1,4 @@
-//! Root's work in folders that others can change has one door: `agent/src/files`.
+//! Root's work in directories that others can change has one door: `agent/src/files`.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ const BEHIND_THE_DOOR: [&str; 14] = [
     "steps",
 ];
 
-/// Functions there that touch no such folder, and why.
+/// Functions there that touch no such directory, and why.
 const NO_DOOR: [(&str, &[&str], &str); 10] = [
     ("checks/stop_script.rs", &["ps_line", "ps_lines"], "they read /proc"),
     (
@@ -99,7 +99,7 @@ fn goes_past_the_door(line: &str) -> bool {
     looks || calls || opens.iter().any(|open| line.contains(open))
 }
 
-/// Root's work in folders that others can change goes through `crate::files`, which no link leads elsewhere.
+/// Root's work in directories that others can change goes through `crate::files`, which no link leads elsewhere.
 #[test]
 fn root_works_through_one_door_where_others_can_change_files() {
     for past in [

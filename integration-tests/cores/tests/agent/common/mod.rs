@@ -206,7 +206,7 @@ impl Driver {
         true
     }
 
-    /// Goes on until there is nothing to do; everything goes as `world` says.
+    /// Continues until there is nothing to do; everything goes as `world` says.
     pub(crate) fn finish(
         &mut self,
         mut world: impl FnMut(&NextAction) -> Option<ActionOutcome>,
@@ -219,7 +219,7 @@ impl Driver {
         panic!("it never ends: {:#?}", self.state.lock);
     }
 
-    /// Goes on, all going well.
+    /// Continues, all going well.
     pub(crate) fn finish_well(&mut self) -> Option<SequenceState> {
         self.finish(|_| None)
     }

@@ -2,7 +2,7 @@
 //! and once more, which changes nothing.
 //!
 //! Ansible runs on the first host of a lab. Whatever it does to a server, `door.py` hands to the first process of that
-//! host, which has system folders of its own: nothing is installed on the machine that runs the test. Where there is no
+//! host, which has system directories of its own: nothing is installed on the machine that runs the test. Where there is no
 //! package index, the test says so and is skipped; with `CI=true` it fails.
 
 use std::fs;
@@ -36,7 +36,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the folder with Ansible's programs, which is kept in the target folder. Of all versions the package index
+/// Returns the directory with Ansible's programs, which is kept in the target directory. Of all versions the package index
 /// has, pip takes the newest one that this machine's python3 can run.
 fn ansible() -> anyhow::Result<PathBuf> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("ansible");
@@ -51,7 +51,7 @@ fn ansible() -> anyhow::Result<PathBuf> {
     Ok(programs)
 }
 
-/// Writes the inventory, the accounts and a door to each host into the folder in which lines are typed on the first one.
+/// Writes the inventory, the accounts and a door to each host into the directory in which lines are typed on the first one.
 fn prepare(lab: &Lab, programs: &Path, tarball: &Path) -> anyhow::Result<()> {
     let home = |number: u8| anyhow::Ok(lab.private_root(&lab.host(number)?.name).join("home"));
     let (place, python) = (home(1)?, programs.join("python"));
@@ -97,7 +97,7 @@ fn prepare(lab: &Lab, programs: &Path, tarball: &Path) -> anyhow::Result<()> {
 async fn play(lab: &Lab, programs: &Path, option: &str) -> anyhow::Result<(String, Vec<u32>)> {
     let playbook = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/ansible/grayfin.yml");
     let (program, playbook) = (programs.join("ansible-playbook"), playbook.canonicalize()?);
-    // Only a host with system folders of its own has this one.
+    // Only a host with system directories of its own has this one.
     let line = format!(
         "test -e /run/started && {} -i inventory.ini -e @accounts.yml {option} {}",
         program.display(),

@@ -54,7 +54,7 @@ const STATE: [&str; 4] =
 const TAR: &str = "-linux-x86_64.tar.gz";
 const DEB: &str = "_amd64.deb";
 
-/// Finds a package in a folder.
+/// Finds a package in a directory.
 fn package(folder: &Path, ending: &str) -> Option<PathBuf> {
     let names = fs::read_dir(folder).ok()?.filter_map(Result::ok).map(|entry| entry.path());
     names.into_iter().find(|path| path.to_string_lossy().ends_with(ending))
@@ -84,7 +84,7 @@ fn released() -> anyhow::Result<Option<(tempfile::TempDir, PathBuf)>> {
     Ok(Some((folder, programs)))
 }
 
-/// A tarball of this workspace's programs, unless somebody names another one; it goes with its folder.
+/// A tarball of this workspace's programs, unless somebody names another one; it goes with its directory.
 pub(crate) fn packed() -> anyhow::Result<(tempfile::TempDir, PathBuf)> {
     let folder = integration_tests::lab::temp_lab_dir("programs-")?;
     if let Some(named) = std::env::var_os(TARBALL) {

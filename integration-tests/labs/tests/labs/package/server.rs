@@ -1,4 +1,4 @@
-//! A server to install things on: this machine's own files, with every change in a folder of the test.
+//! A server to install things on: this machine's own files, with every change in a directory of the test.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -84,7 +84,7 @@ impl Server {
         Ok(said.text)
     }
 
-    /// Every file that differs from this machine's, and every new folder, with owner, mode and content. What the
+    /// Every file that differs from this machine's, and every new directory, with owner, mode and content. What the
     /// test itself needs is left out, and so are the lists of accounts, of which tools keep copies.
     pub(super) fn changes(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let mut found = BTreeMap::new();
