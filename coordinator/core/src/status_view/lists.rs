@@ -34,7 +34,7 @@ pub fn rollout_status(
     build_status(rollout, live.map(|(view, _)| view), &live_waits(state, live))
 }
 
-/// All rollouts, newest first; `live` as in [`rollout`].
+/// All rollouts, newest first; `live` as in [`rollout_status`].
 pub fn list(state: &State, live: Option<(&View, u64)>) -> Vec<RolloutStatus> {
     let now = live_waits(state, live);
     let mut all: Vec<&Rollout> = state.rollouts.values().collect();

@@ -184,7 +184,7 @@ impl<'lab> Boots<'lab> {
 
 /// Starts a rollout with `start` once every host agent can be met at its places, and drives it to its
 /// end: who is met is killed and started again, what is halted is retried if it had to halt. All places
-/// must have been met, and each cell must have ended as [`super::end`] says. Returns the rollout.
+/// must have been met, and each cell must have ended as [`super::expected_outcome`] says. Returns the rollout.
 ///
 /// # Errors
 /// If anything ends in another way.

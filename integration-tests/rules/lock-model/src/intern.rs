@@ -42,7 +42,7 @@ impl<T> Interner<T> {
         number
     }
 
-    /// Returns the value of a number that [`Self::number`] gave.
+    /// Returns the value of a number that [`Self::intern`] gave.
     pub fn value(&self, number: u32) -> Arc<T> {
         let kept = self.kept.read();
         let index = usize::try_from(number).expect("a number of 32 bits is an index");
