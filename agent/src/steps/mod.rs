@@ -27,7 +27,7 @@
 //!    here on the host counts as disturbed), then act at once, with no other entry in between.
 //! 4. **Stop when told.** Call [`Context::check_cancelled`] between any two effects and wait with
 //!    [`Context::with_deadline`]; both end with an error when the deadline has passed or an operator aborted.
-//!    A step may block its thread for a look or a small write; a task that it spawns needs `may_block_in` for that.
+//!    A step may block its thread for a look or a small write; a task that it spawns needs `allow_blocking` for that.
 //!    Longer work goes through [`Context::run_blocking`]. A thread that hangs is left behind, so files are changed only
 //!    through the step's own disk, and anything else within [`Context::begin_change`] (see [`crate::io_tracker`]).
 //! 5. **`verify` believes nothing that `execute` returned**; it looks again.
