@@ -427,4 +427,12 @@ mod tests {
         let line = first_line_releases();
         assert!(line.len() > 3 && line.iter().all(|version| version.starts_with("2.")), "{line:?}");
     }
+
+    #[test]
+    fn the_command_lines_are_well_formed() {
+        use clap::{Args, Command};
+        Arguments::augment_args(Command::new("lab")).debug_assert();
+        group::Arguments::augment_args(Command::new("group")).debug_assert();
+        scale::Arguments::augment_args(Command::new("scale")).debug_assert();
+    }
 }
