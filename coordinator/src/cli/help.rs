@@ -1,5 +1,6 @@
 //! `help CODE` and `help PAGE`: the manual is embedded in the binary, because servers have no `docs`.
 
+mod error_pages;
 mod markdown;
 
 use std::ffi::OsString;
@@ -91,8 +92,9 @@ pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
     let name = topic.strip_suffix(".md").unwrap_or(topic);
     let among = |all: &[(&str, &'static str)]| all.iter().find(|it| it.0 == name).map(|it| it.1);
     let is_chinese = Language::current_language() == Language::Chinese;
-    let chinese = code.map(Code::chinese_page).or_else(|| among(CHINESE)).filter(|_| is_chinese);
-    let Some(text) = chinese.or_else(|| code.map(Code::page)).or_else(|| among(PAGES)) else {
+    let chinese = code.map(error_pages::chinese).or_else(|| among(CHINESE)).filter(|_| is_chinese);
+    let Some(text) = chinese.or_else(|| code.map(error_pages::english)).or_else(|| among(PAGES))
+    else {
         return Err(Error::usage(format!("there is no code {topic}"))
             .hint("a code is GF and four digits, such as GF0303"));
     };
@@ -165,7 +167,7 @@ mod tests {
 
     #[test]
     fn every_page_fits_a_terminal_and_leads_to_others_that_are_there() {
-        let pages = Code::ALL.iter().map(|code| code.page());
+        let pages = Code::ALL.iter().copied().map(error_pages::english);
         for text in pages.chain(PAGES.iter().map(|(_, text)| *text)) {
             let all = render_page(text, usize::MAX).render(false);
             for line in all.split('`').filter(|part| part.starts_with("grayfin help ")) {

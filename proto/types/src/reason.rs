@@ -96,25 +96,15 @@ macro_rules! codes {
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$name => $title,)* }
             }
+        }
 
-            /// The code's help page, compiled in because servers have no `docs`. A code without a page does not
-            /// compile.
-            pub const fn page(self) -> &'static str {
-                match self {
-                    $(Self::$name => {
-                        include_str!(concat!("../../../docs/errors/", $code, ".md"))
-                    })*
-                }
-            }
-
-            /// The code's help page in Chinese.
-            pub const fn chinese_page(self) -> &'static str {
-                match self {
-                    $(Self::$name => {
-                        include_str!(concat!("../../../docs/zh/errors/", $code, ".md"))
-                    })*
-                }
-            }
+        /// Matches a [`Code`]. Each arm calls the macro `$arm` with the code's text as a literal, as `include_str!`
+        /// needs it.
+        #[macro_export]
+        macro_rules! match_code {
+            ($value:expr, $arm:ident) => {
+                match $value { $($crate::Code::$name => $arm!($code),)* }
+            };
         }
     };
 }

@@ -250,8 +250,9 @@ fn a_chinese_page_has_the_commands_of_its_twin() {
     }
     for code in Code::ALL {
         let title = format!("# {code}：{}\n", Language::Chinese.translate(code.title()));
-        assert!(code.chinese_page().starts_with(&title), "its page must begin with {title}");
-        twins.push((code.page().to_owned(), code.chinese_page().to_owned()));
+        let chinese = read(&format!("docs/zh/errors/{code}.md"));
+        assert!(chinese.starts_with(&title), "its page must begin with {title}");
+        twins.push((read(&format!("docs/errors/{code}.md")), chinese));
     }
     let prose = |page: &str| page.split("```").step_by(2).collect::<String>();
     for (english, chinese) in twins {
