@@ -29,13 +29,14 @@ fn a_promise_closes_the_way_to_every_token_up_to_it() {
     let mut driver = Driver::default();
     assert_eq!(promise(&mut driver, 0), Err(Code::BadRequest));
     assert_eq!(promise(&mut driver, 5), Ok(()));
+    assert_eq!(driver.state.floor, Token(5), "the promise is not kept");
     let entries = driver.entries.len();
     assert_eq!(promise(&mut driver, 5), Ok(()), "again");
     assert_eq!(promise(&mut driver, 3), Ok(()), "a late one says nothing new");
     assert_eq!(driver.entries.len(), entries);
     assert_eq!(driver.state.floor, Token(5));
     for late in [4, 5] {
-        assert!(!driver.order(late, Task::Run { plan: plan() }), "{late}");
+        assert!(!driver.order(late, Task::Run { plan: plan() }), "token {late} was taken up");
     }
     assert!(driver.order(6, Task::Run { plan: plan() }));
     assert_eq!(promise(&mut driver, 7), Err(Code::LockOpen));

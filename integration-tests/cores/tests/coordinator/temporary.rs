@@ -10,7 +10,7 @@ use grayfin_types::{
     events::EventBody,
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
-    rollout::RolloutState,
+    rollout::{HostPhase, RolloutState},
     step::Step,
     temporary_settings::TemporarySetting,
 };
@@ -163,6 +163,7 @@ fn no_next_host_and_no_success_while_one_controller_is_not_restored() {
     world.steps(600);
     assert_eq!(world.granted(), [host(2)]);
     assert_eq!(world.model.changed(), ["ctl3"]);
+    assert_eq!(world.phase(2), HostPhase::Recovering, "it is done too early");
     let open = open(&world);
     assert!(
         open.iter().any(|why| why.subject == "ctl3" && why.evidence.contains("restored")),

@@ -4,11 +4,9 @@
 //!
 //! 1. Name the rule beside its condition in the code: `check_rule("controller-quorum", stay * 2 > all.len())`. A mutation makes
 //!    this true. Where breaking takes more than a condition, ask `mutant_active` by that name. Gates are broken by their own names.
-//! 2. `cargo sim mutations --find 3000 NAME` looks for a seed that finds it: write that into the simulator's
-//!    `tests/mutations.txt`. One that is `rare` there is only found by such a search: repeat it before a release. A change
-//!    of the cores moves what happens in every seed; without a name the command prints the file anew.
-//! 3. Where the simulator does not reach, add a line to `test_cases.rs`, with its test and the words with which that fails.
-//! 4. Add a row to the simulator's `tests/clauses.txt`.
+//! 2. Add a line to `test_cases.rs`, with a directed test and the words with which that fails. Or leave it to the
+//!    simulator: `cargo sim mutations --find 3000 NAME` looks for a seed, and stores it in `tests/mutations.txt`.
+//! 3. Add a row to the simulator's `tests/clauses.txt`.
 
 /// A way to break the rules on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! `cargo sim`: runs seeds, replays one, lists mutations.
 
-use std::{io::Write, ops::Range, process::ExitCode, time::Instant};
+use std::{fs, io::Write, ops::Range, process::ExitCode, time::Instant};
 
 use clap::{Parser, Subcommand};
 use grayfin_sim::{
@@ -66,8 +66,8 @@ enum Command {
     Telling,
     /// List the mutations.
     Mutations {
-        /// Look for a seed that finds each, among so many, and print `tests/mutations.txt` anew (debug
-        /// builds only).
+        /// Look for a seed that finds each, among so many, and rewrite `tests/mutations.txt` (debug builds
+        /// only). A `rare` mutation is skipped unless it is named in full.
         #[arg(long, value_name = "SEEDS")]
         find: Option<u64>,
         /// Only those whose names contain this.
@@ -82,23 +82,12 @@ fn main() -> anyhow::Result<ExitCode> {
     std::panic::set_hook(Box::new(|_| {}));
     let mut out = std::io::stdout().lock();
     match command {
-        Command::Mutations { find, name: part } => {
-            let chosen = mutations::all().into_iter().filter(|(name, _)| name.contains(&part));
-            let mut missed = 0;
-            for (name, what) in chosen {
-                let Some(seeds) = find else {
-                    writeln!(out, "{name:<28} {what}")?;
-                    continue;
-                };
-                match mutations::search(mutations::find(name)?, seeds) {
-                    Some(seed) => writeln!(out, "{name} {seed}")?,
-                    None => {
-                        missed += 1;
-                        writeln!(out, "{name} rare")?;
-                    }
-                }
+        Command::Mutations { find: Some(seeds), name } => find_seeds(&mut out, &name, seeds),
+        Command::Mutations { find: None, name: part } => {
+            for (name, what) in mutations::all().iter().filter(|(name, _)| name.contains(&part)) {
+                writeln!(out, "{name:<28} {what}")?;
             }
-            Ok(if missed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+            Ok(ExitCode::SUCCESS)
         }
         Command::Telling => {
             write!(out, "{}", fixed_seeds::covering_seeds()?)?;
@@ -126,6 +115,38 @@ fn main() -> anyhow::Result<ExitCode> {
             }
         }
     }
+}
+
+/// Searches a seed for each mutation whose name contains `part`, and stores each as it is found.
+fn find_seeds(out: &mut impl Write, part: &str, seeds: u64) -> anyhow::Result<ExitCode> {
+    let mut names: Vec<&str> = mutations::all().into_iter().map(|(name, _)| name).collect();
+    names.retain(|name| name.contains(part));
+    anyhow::ensure!(!names.is_empty(), "no mutation matches `{part}`: see `cargo sim mutations`");
+    let mut exit = ExitCode::SUCCESS;
+    for name in names {
+        if mutations::is_rare(name) && name != part {
+            writeln!(out, "{name}: rare, searched only by its full name")?;
+            continue;
+        }
+        let (name, stored) = (mutations::find(name)?, mutations::stored_seed(name));
+        let candidates = mutations::candidates(stored, seeds);
+        match mutations::search(&candidates, |seed| mutations::is_found_by(name, seed)) {
+            Some(hit) if Some(hit.seed) == stored => writeln!(out, "{name}: {}", hit.seed)?,
+            Some(hit) => {
+                let file = fs::read_to_string(mutations::SEED_FILE)?;
+                fs::write(mutations::SEED_FILE, mutations::with_seed(&file, name, hit.seed))?;
+                writeln!(out, "{name}: {}, written to mutations.txt", hit.seed)?;
+            }
+            None => {
+                exit = ExitCode::FAILURE;
+                writeln!(
+                    out,
+                    "{name}: not found in {seeds} seeds; list a directed test for it in `JUDGED`"
+                )?;
+            }
+        }
+    }
+    Ok(exit)
 }
 
 fn explore_crashes(

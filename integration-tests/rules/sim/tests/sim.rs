@@ -169,26 +169,64 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
+/// How many seeds may miss their mutations, all together: about two minutes on two cores.
+const SPARE_SEEDS: u64 = 1_200;
+
+/// A change of the cores shifts what a seed draws, so the search goes on where a stored seed misses.
 #[test]
 fn every_mutation_is_found() {
     assert!(std::hint::black_box(BREAKABLE), "mutations are compiled into debug builds only");
     // A panic of an assertion in the cores counts as found; it need not be printed. One in another test names the seed
     // that broke a rule.
-    let (own, usual) = (thread::current().id(), std::panic::take_hook());
+    let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if thread::current().id() != own {
+        if thread::current().name() != Some(mutations::SEARCH_THREAD) {
             usual(panic);
         }
     }));
-    let mut missed = Vec::new();
+    let (mut spare, mut missed) = (SPARE_SEEDS, Vec::new());
     for (name, what) in mutations::all().into_iter().filter(|(name, _)| !mutations::is_rare(name)) {
-        let first = mutations::first_seed(name);
-        let mut seeds = first..first + mutations::FOUND_WITHIN;
-        let found = seeds.any(|seed| !run(seed, Some(name), false).broken.is_empty());
-        if !found {
+        let candidates = mutations::candidates(mutations::stored_seed(name), spare + 1);
+        let hit = mutations::search(&candidates, |seed| mutations::is_found_by(name, seed));
+        spare -= hit.map_or(spare, |hit| hit.misses);
+        if hit.is_none() {
             missed.push(format!("{name}: {what}"));
         }
     }
     drop(std::panic::take_hook());
-    assert!(missed.is_empty(), "`cargo sim mutations --find 3000` looks for them: {missed:#?}");
+    assert!(missed.is_empty(), "`cargo sim mutations --find 3000` searches further: {missed:#?}");
+    if spare < SPARE_SEEDS {
+        let hint = b"some seeds have shifted: `cargo sim mutations --find 3000` stores new ones\n";
+        std::io::stdout().write_all(hint).unwrap();
+    }
+}
+
+#[test]
+fn a_search_goes_on_from_the_stored_seed_and_then_through_every_range() {
+    let seeds = mutations::candidates(Some(500), 32);
+    assert_eq!(seeds[..16], (500..516).collect::<Vec<u64>>());
+    let firsts: Vec<u64> = seed_ranges(8).iter().map(|range| range.start).collect();
+    assert_eq!((&seeds[16..24], seeds.len()), (&firsts[..], 32));
+    assert_eq!(mutations::candidates(Some(500), 1), [500]);
+    assert_eq!(mutations::candidates(None, 8), firsts);
+
+    let hit = mutations::search(&seeds, |seed| seed >= 503);
+    assert_eq!(hit, Some(mutations::Hit { seed: 503, misses: 3 }));
+    assert_eq!(mutations::search(&seeds, |_| false), None);
+}
+
+#[test]
+fn a_new_seed_replaces_only_the_line_of_its_mutation() {
+    let file = "# a comment\ns1-a 1\ns1-ab rare\n";
+    assert_eq!(mutations::with_seed(file, "s1-a", 7), "# a comment\ns1-a 7\ns1-ab rare\n");
+    assert_eq!(mutations::with_seed(file, "s1-b", 7), format!("{file}s1-b 7\n"));
+}
+
+#[test]
+fn the_manual_names_every_mutation_that_no_test_checks() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/develop/simulation.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    for (name, _) in mutations::all().into_iter().filter(|(name, _)| mutations::is_rare(name)) {
+        assert!(page.contains(&format!("`{name}`")), "simulation.md does not name `{name}`");
+    }
 }
