@@ -5,6 +5,7 @@
 
 use grayfin_types::{
     ClusterId, Code, HostId, Incarnation, LedgerId, NodeAlias, OrderNumber, RolloutId, Term, Token,
+    host::Processes,
     host_sequence::{Report, ReportKind, SequenceState, VerifiedBackup},
     lost_state::Readmit,
     plan::{CanaryOrder, Plan},
@@ -20,6 +21,9 @@ pub const BACKUP_TAKEN: &str = "taken";
 
 /// The journal key under which a step records the units that went down with a node and are not running again.
 pub const UNITS_DOWN: &str = "units-down";
+
+/// The journal key under which the step `join` records the process of each node, as a `ProcessIdentity` by alias.
+pub const JOINED_PROCESSES: &str = "joined-processes";
 
 /// The newest entry format version; this build reads it and older ones. Each entry is written in the oldest version
 /// that can represent it ([`EntryBody::version`]).
@@ -295,6 +299,9 @@ pub enum Event {
         /// The units that the step recorded under [`UNITS_DOWN`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
+        /// What the step recorded under [`JOINED_PROCESSES`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        processes: Option<Processes>,
     },
     /// The step refused or failed.
     Failed { step: Step, code: Code, message: String },
@@ -388,9 +395,13 @@ fn sequence_report(token: Token, event: &Event) -> Option<ReportContent> {
             let seen = if *attempt > 1 { format!("attempt {attempt}") } else { nothing() };
             (token, *step, false, ReportKind::Started, seen)
         }
-        Event::Finished { step, seen, took_ms, backup, units_down } => {
-            let (backup, units_down) = (backup.clone(), units_down.clone());
-            let happened = ReportKind::Finished { took_ms: *took_ms, backup, units_down };
+        Event::Finished { step, seen, took_ms, backup, units_down, processes } => {
+            let happened = ReportKind::Finished {
+                took_ms: *took_ms,
+                backup: backup.clone(),
+                units_down: units_down.clone(),
+                processes: processes.clone(),
+            };
             (token, *step, false, happened, seen.clone())
         }
         Event::Failed { step, code, message } => {

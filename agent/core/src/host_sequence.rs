@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use grayfin_types::{
     ClusterId, Code, NodeAlias, RolloutId, Token,
+    host::{ProcessIdentity, Processes},
     host_sequence::{SequenceState, VerifiedBackup},
     plan::Plan,
     rule::{check_rule, mutant_active},
@@ -15,7 +16,7 @@ use grayfin_types::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::entries::{BACKUP_TAKEN, Event, UNITS_DOWN};
+use crate::entries::{BACKUP_TAKEN, Event, JOINED_PROCESSES, UNITS_DOWN};
 
 /// An open lock: the right, and the duty, to complete this host's sequence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -690,6 +691,13 @@ fn next_forward(lock: &HostLock, outcome: Option<&ActionOutcome>) -> NextAction 
     NextAction::Check(step)
 }
 
+fn joined_processes(lock: &HostLock, step: Step) -> Option<Processes> {
+    let joined = lock.journal(step, JOINED_PROCESSES).last()?;
+    let joined = BTreeMap::<NodeAlias, ProcessIdentity>::deserialize(joined).ok()?;
+    let nodes = joined.into_iter().map(|(alias, id)| (alias, id.key(&lock.boot_id))).collect();
+    Some(Processes { boot_id: lock.boot_id.clone(), nodes })
+}
+
 fn record_result(
     lock: &HostLock,
     step: Step,
@@ -702,7 +710,8 @@ fn record_result(
             let down = lock.journal(step, UNITS_DOWN).last();
             let units_down = down.and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default();
             let StepSuccess { seen, took_ms } = success.clone();
-            Event::Finished { step, seen, took_ms, backup, units_down }
+            let processes = joined_processes(lock, step);
+            Event::Finished { step, seen, took_ms, backup, units_down, processes }
         }
         Err(failure) => {
             Event::Failed { step, code: failure.code, message: failure.message.clone() }

@@ -73,6 +73,11 @@ pub fn last_error(log: &Path, since_ms: Option<i64>) -> Option<LogLine> {
     is_since(at, since_ms).then(|| quote_line(log, line))
 }
 
+/// Returns the error that a process exited with: one of its own, and near the end of its log.
+pub fn last_exit_error(log: &Path, started_ms: Option<i64>) -> Option<LogLine> {
+    last_error(log, None).and_then(|_| last_error(log, started_ms))
+}
+
 /// Whether a node logged an error that is certainly later than `moment_ms`.
 pub fn has_failed_since(log: &Path, moment_ms: i64) -> bool {
     // The file system's clock may be a few milliseconds behind.
@@ -104,9 +109,14 @@ pub fn to_log_time(log: &Path, moment_ms: i64) -> i64 {
     moment_ms.saturating_sub(behind.unwrap_or_default())
 }
 
-/// The last error, with its time.
+/// The last error of the newest process, with its time.
 fn find_last_error<'a>(lines: &[&'a str]) -> Option<(Option<i64>, &'a str)> {
-    let at = lines.iter().rposition(|line| ERRORS.iter().any(|mark| line.contains(mark)))?;
+    let is_error = |line: &&str| ERRORS.iter().any(|mark| line.contains(mark));
+    let at = lines.iter().rposition(is_error)?;
+    // What precedes a clean shutdown is from an earlier process.
+    if lines.get(at..)?.iter().any(|line| line.contains(IN_ORDER)) {
+        return None;
+    }
     Some((last_timestamp(lines.get(..=at)?), lines.get(at).copied()?))
 }
 

@@ -58,7 +58,7 @@ use crate::{
         config_files::{
             self, ConfigPaths, ConfigStamp, ConfiguredNodes, DdbConfig, SeenSites, is_local_address,
         },
-        logs,
+        logs, started_ms,
     },
     ledger::Ledger,
 };
@@ -229,6 +229,8 @@ struct ProbeCache {
     live: Option<(Instant, ConfiguredNodes)>,
     /// The nodes' log files, as seen from their processes.
     logs: BTreeMap<NodeAlias, PathBuf>,
+    /// When the last seen process of each node started, in Unix milliseconds.
+    started_ms: BTreeMap<NodeAlias, i64>,
     cluster_cfg: Option<cluster::ClusterCfg>,
     /// The catch-up targets of Raft group members, by kind and id of the group.
     groups: BTreeMap<(String, String), raft_groups::CatchUpTracker>,
@@ -270,6 +272,7 @@ impl Prober {
             seen: SeenSites::new(),
             live: None,
             logs: BTreeMap::new(),
+            started_ms: BTreeMap::new(),
             cluster_cfg: None,
             groups: BTreeMap::new(),
             starts_by_site: false,
@@ -432,7 +435,11 @@ impl Inner {
             let own = all.iter().filter(|spec| configured.is_local(&all, spec));
             processes.resolve_aliases(&own.cloned().collect::<Vec<_>>());
         }
+        let start =
+            |process: &NodeProcess| process.alias.clone().zip(started_ms(&process.identity));
+        let starts: Vec<_> = processes.as_slice().iter().filter_map(start).collect();
         let mut memo = self.lock_cache();
+        memo.started_ms.extend(starts);
         let log = |process: &NodeProcess| process.alias.clone().zip(process.log.clone());
         memo.logs.extend(processes.as_slice().iter().filter_map(log));
         memo.configured = Some((stamp, seen, Arc::clone(&configured)));
@@ -616,7 +623,8 @@ impl Inner {
         if local.processes.state(spec) != ProcessState::Absent {
             return String::new();
         }
-        let said = logs::last_error(&self.log_path(local, spec), None);
+        let since_ms = self.lock_cache().started_ms.get(&spec.alias).copied();
+        let said = logs::last_exit_error(&self.log_path(local, spec), since_ms);
         said.map(|said| said.to_string()).unwrap_or_default()
     }
 }

@@ -8,9 +8,14 @@ use std::{
     time::Duration,
 };
 
+use grayfin_agent_core::entries::JOINED_PROCESSES;
 use grayfin_types::{
-    Code, NodeAlias, host::MemoryObject, host_sequence::node_state, reason::Observed,
-    rule::check_rule, vouch::VouchedFact,
+    Code, NodeAlias,
+    host::{MemoryObject, ProcessIdentity},
+    host_sequence::node_state,
+    reason::Observed,
+    rule::check_rule,
+    vouch::VouchedFact,
 };
 use tokio::time::Instant;
 
@@ -46,6 +51,9 @@ const SCRIPT_PAUSE: Duration = Duration::from_secs(5);
 
 /// The losses that were reported to an operator.
 const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
+
+/// The coordinator watches these processes from here on, so it also learns of an exit while it was away.
+const PROCESSES: Key<BTreeMap<NodeAlias, ProcessIdentity>> = Key::new(JOINED_PROCESSES);
 
 /// Missing objects named in a message; the rest is counted.
 const SHOWN_MAX: usize = 5;
@@ -115,7 +123,7 @@ impl HostStep for JoinStep {
     }
 
     async fn verify(host: &HostSteps, ctx: &Context) -> Result<StepSummary, StepError> {
-        let mut count = 0;
+        let mut processes = BTreeMap::new();
         for node in host.local_nodes(ctx, |_| true).await? {
             let look =
                 ctx.with_deadline(host.nodes(ctx).probe_node(ctx, &node, &log_marks(ctx)?)).await?;
@@ -123,8 +131,11 @@ impl HostStep for JoinStep {
                 let text = format!("`{}`: {why}", node.spec.alias);
                 return Err(StepError::new(Code::JoinFailed, text));
             }
-            count += 1;
+            processes.extend(node.process.map(|process| (node.spec.alias, process)));
         }
+        // Best effort: without this entry the coordinator takes the processes from the next probe.
+        ctx.append_journal(&PROCESSES, &processes).ok();
+        let count = processes.len();
         Ok(format!("{count} nodes answer with {}", ctx.plan().target).into())
     }
 }

@@ -109,6 +109,9 @@ impl Applier<'_> {
             Cmd::StagingDisturbed { rollout, watched, reason } => {
                 self.halt_disturbed_staging(rollout, watched, reason)
             }
+            Cmd::WatchProcesses { rollout, host, watched, exits } => {
+                self.watch_processes(rollout, host, watched, exits)
+            }
             Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
             Cmd::RecordPromise(answer) => self.record_promise(answer),
@@ -258,6 +261,7 @@ impl Applier<'_> {
             entry.canary.phase = CanaryPhase::Ended;
         }
         for run in &mut entry.hosts {
+            run.watched = None;
             if run.phase() == HostPhase::Granting {
                 run.on_lock_given_up();
             }

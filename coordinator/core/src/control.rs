@@ -161,6 +161,9 @@ impl Applier<'_> {
     /// Continues after a pause or a halt.
     pub(crate) fn continue_rollout(&mut self, id: &RolloutId) {
         let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        if entry.halted.as_ref().is_some_and(|why| why.code == Code::NodeExited) {
+            entry.exits.clear();
+        }
         // An earlier release recorded a loss only in the checks, which are cleared below.
         entry.loss = entry.data_loss();
         entry.canary.refused.clear();

@@ -316,8 +316,8 @@ impl Applier<'_> {
             return denied("the host is not part of the rollout");
         };
         let repeat = run.last_go.as_ref() == Some(&record);
-        let too_late = decided.reasons.iter().any(|why| windows::is_postponement(why.code));
-        run.on_permit_answered(record, too_late);
+        let can_wait = |code: Code| windows::is_postponement(code) || code.is_version_fault();
+        run.on_permit_answered(record, decided.reasons.iter().any(|why| can_wait(why.code)));
         if !repeat {
             let body = EventBody::Go {
                 host: decided.host.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use grayfin_types::{
     ClusterId, HostId, RolloutId,
+    host::Processes,
     plan::Plan,
     proofs::{EvidenceKind, FeaturesInUse},
     rollout::RolloutState,
@@ -15,7 +16,7 @@ use crate::{
     apply::Applier,
     gates::proofs,
     state::{
-        PROVEN_MAX, Processes, ProofRecord, Trial, TrialStage, VersionPair,
+        PROVEN_MAX, ProofRecord, Trial, TrialStage, VersionPair,
         commands::Response,
         proofs::{TrialFact, TrialObservation},
     },

@@ -18,7 +18,7 @@ use crate::{
     apply::Applier,
     state::{
         CanaryRun, CloseAs, FINISHED_KEPT, HostRun, LockStage, PendingHostAction, Rollout,
-        StagingProgress, TURNS_KEPT, commands::Response, rollout::RolloutStart,
+        StagingProgress, TURNS_KEPT, WatchedProcesses, commands::Response, rollout::RolloutStart,
     },
     windows::partner_busy_reason,
 };
@@ -101,6 +101,7 @@ impl Applier<'_> {
             watched: None,
             canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
             loss: None,
+            exits: BTreeMap::new(),
             waiting: Vec::new(),
             waiting_since_ms: None,
             halted: None,
@@ -170,6 +171,29 @@ impl Applier<'_> {
         entry.lists.clone_from(lists);
         let kept = lists.values().map(|list| list.chunks).max().unwrap_or_default();
         self.emit(id, "coordinator", EventBody::Baseline { chunks: chunks.to_vec(), kept });
+        Response::Done
+    }
+
+    pub(crate) fn watch_processes(
+        &mut self,
+        id: &RolloutId,
+        host: &HostId,
+        watched: &WatchedProcesses,
+        exits: &BTreeMap<NodeAlias, Reason>,
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        let is_news =
+            |run: &&mut HostRun| run.is_upgraded() && run.watched.as_ref() != Some(watched);
+        let Some(run) = entry.host_mut(host).filter(is_news) else {
+            return Response::ignored(
+                "the host is not up on the new version, or nothing has changed",
+            );
+        };
+        run.watched = Some(watched.clone());
+        run.exits = run.exits.saturating_add(exits.len() as u64);
+        entry.exits.extend(exits.clone());
         Response::Done
     }
 
@@ -312,6 +336,10 @@ impl Applier<'_> {
         if let Some(rollout) = self.rollout_for_report(report) {
             let by = format!("host {}", report.host);
             let mut kept = report.clone();
+            if let ReportKind::Finished { processes, .. } = &mut kept.happened {
+                // Older clients would drop them, and then find the event's hash wrong.
+                *processes = None;
+            }
             if self.run_mut(&rollout, &report.host).is_some_and(|run| run.charge_report(&mut kept))
             {
                 self.emit(&rollout, &by, EventBody::Reported { report: kept });
@@ -369,9 +397,16 @@ impl Applier<'_> {
                     run.backup = Some((taken.name.clone(), taken.bytes));
                 }
             }
-            ReportKind::Finished { units_down, .. } if report.step == Step::Join => {
+            ReportKind::Finished { units_down, processes, .. } if report.step == Step::Join => {
+                let is_watched = self.is_lock_in_force(rollout, host, token) && !report.undo;
                 if let Some(run) = self.run_mut(rollout, host) {
                     run.units_down = units_down.iter().take(UNITS_MAX).cloned().collect();
+                    if is_watched {
+                        let position = report.position;
+                        run.watched = processes
+                            .clone()
+                            .map(|processes| WatchedProcesses { processes, position });
+                    }
                 }
             }
             ReportKind::Started

@@ -1,10 +1,8 @@
 //! Staging hosts: orders, reports, and the halt when staging disturbs nodes (S15).
 
-use std::collections::BTreeMap;
-
 use grayfin_types::{
     Code, HostId, NodeAlias, RolloutId, Token,
-    host::{HostFacts, ProcessState},
+    host::ProcessState,
     host_sequence::{Report, ReportKind, SequenceState},
     reason::Reason,
     rollout::RolloutState,
@@ -21,7 +19,6 @@ use crate::{
         HostRun, OrderBody, OrderEntry, OrderKind, StagingProgress, StagingWatch,
         commands::{Cmd, OrderAnswered, Response},
     },
-    view::View,
 };
 
 impl Applier<'_> {
@@ -209,7 +206,7 @@ impl RolloutDecider<'_> {
                 let host = first.host.clone();
                 let watched = StagingWatch {
                     host: host.clone(),
-                    processes: running_processes(facts),
+                    processes: facts.running_processes().nodes,
                     restarted,
                 };
                 let (hosts, watched) = (vec![host], Some(watched));
@@ -237,7 +234,7 @@ impl RolloutDecider<'_> {
     /// Returns whether no node of a host is observed running: then a disturbance could not be detected.
     fn has_no_running_nodes(&self, host: &HostId) -> bool {
         let facts = self.gate_input(GatePhase::Grant, None).host_facts(host);
-        facts.is_ok_and(|facts| running_processes(facts).is_empty())
+        facts.is_ok_and(|facts| facts.running_processes().nodes.is_empty())
     }
 
     fn is_staged(&self, host: &HostId) -> bool {
@@ -304,7 +301,7 @@ impl RolloutDecider<'_> {
         else {
             return false;
         };
-        let now = running_processes(facts);
+        let now = facts.running_processes().nodes;
         let absent = |alias: &NodeAlias| {
             let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
             node.is_some_and(|node| node.process == ProcessState::Absent)
@@ -340,15 +337,4 @@ impl RolloutDecider<'_> {
         self.commands.push(Cmd::StagingDisturbed { rollout: id.clone(), watched, reason: why });
         true
     }
-}
-
-/// Identifies the processes of a host's nodes, where its agent sees them.
-fn running_processes(facts: &HostFacts) -> BTreeMap<NodeAlias, String> {
-    let running = |node: &grayfin_types::host::NodeFacts| match &node.process {
-        ProcessState::Running(id) => {
-            Some((node.spec.alias.clone(), View::process_key(&facts.boot_id, id)))
-        }
-        ProcessState::Absent | ProcessState::Unknown(_) => None,
-    };
-    facts.nodes.iter().filter_map(running).collect()
 }

@@ -1,6 +1,6 @@
 //! The observed facts of a host and its nodes, with "unknown" as a distinct value (S9).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,22 @@ pub struct ProcessIdentity {
     /// The executable was replaced or removed while the process ran.
     pub executable_deleted: bool,
     pub working_directory: String,
+}
+
+impl ProcessIdentity {
+    /// Builds an identifier that no other process has, at any time.
+    pub fn key(&self, boot_id: &str) -> String {
+        format!("{boot_id} {} {}", self.pid, self.start_ticks)
+    }
+}
+
+/// The processes of a host's nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Processes {
+    /// The boot of the machine in which they run.
+    pub boot_id: String,
+    /// By node, its [`ProcessIdentity::key`].
+    pub nodes: BTreeMap<NodeAlias, String>,
 }
 
 /// Whether a node's process exists.
@@ -293,4 +309,15 @@ pub struct HostFacts {
     /// predates this field.
     #[serde(default)]
     pub temporary: Option<TemporaryFacts>,
+}
+
+impl HostFacts {
+    /// The processes of the nodes that are seen to run.
+    pub fn running_processes(&self) -> Processes {
+        let running = self.nodes.iter().filter_map(|node| match &node.process {
+            ProcessState::Running(id) => Some((node.spec.alias.clone(), id.key(&self.boot_id))),
+            ProcessState::Absent | ProcessState::Unknown(_) => None,
+        });
+        Processes { boot_id: self.boot_id.clone(), nodes: running.collect() }
+    }
 }

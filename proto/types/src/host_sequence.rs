@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Code, HostId, NodeAlias, Token, step::Step};
+use crate::{ClusterId, Code, HostId, NodeAlias, Token, host::Processes, step::Step};
 
 /// The state of a host agent's sequence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +83,9 @@ pub enum ReportKind {
         /// Units that systemd stopped together with a node, and that are still down.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         units_down: Vec<String>,
+        /// The processes that the step `join` has verified. Older host agents do not report them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        processes: Option<Processes>,
     },
     Failed {
         /// The error code, which has a page.
@@ -131,7 +134,7 @@ impl ReportKind {
 
     /// A finished step with nothing to report but its duration.
     pub const fn finished(took_ms: u64) -> Self {
-        Self::Finished { took_ms, backup: None, units_down: Vec::new() }
+        Self::Finished { took_ms, backup: None, units_down: Vec::new(), processes: None }
     }
 }
 

@@ -174,6 +174,7 @@ codes! {
     TurnInDoubt = "GF0420", You, "nothing proves that the command of a turn has ended";
     TurnNotRenewed = "GF0421", Itself, "nobody waits for a turn any more";
     TurnLost = "GF0422", You, "a command has lost its turn while it ran";
+    NodeExited = "GF0423", You, "an upgraded node has exited or was restarted";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -226,6 +227,11 @@ codes! {
 }
 
 impl Code {
+    /// Whether it says that an upgraded node does not work as it should.
+    pub const fn is_version_fault(self) -> bool {
+        matches!(self, Self::NodeExited)
+    }
+
     /// Finds a code by its text.
     pub fn from_text(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.as_str() == text)

@@ -27,15 +27,28 @@ fn the_last_error_counts_and_none_from_before_the_start() {
     let failed = |since: &str| has_failed_since(&path, at(since).unwrap());
     assert!(failed("2026-12-20 08:00:00") && !failed("2026-12-20 08:00:01"));
     assert_eq!(last_error(&path, None), Some(found), "shortly before the end");
+    assert!(last_exit_error(&path, at("2026-12-20 08:00:00")).is_some());
+    assert_eq!(last_exit_error(&path, at("2026-12-20 08:00:05")), None, "an earlier process's");
     assert!(last_line(&path, None).unwrap().line.ends_with(":bye"));
     assert_eq!(last_line(&path, at("2026-12-20 09:00:00")), None);
 
     let (_dir, path) = log(LINES.split_once("2026-12-20 08:00:01").unwrap().0);
     assert_eq!(last_error(&path, None), None, "it did not end with that one");
+    assert_eq!(last_exit_error(&path, Some(0)), None, "however long it had run");
     assert_eq!(last_error(Path::new("/nowhere/x.log"), None), None);
     let (_dir, path) =
         log(&format!("{LINES}2026-12-20 08:00:03.000001 <INFO> :MainServer shutdown.\n"));
     assert!(last_error(&path, None).unwrap().line.ends_with("MainServer shutdown."));
+}
+
+#[test]
+fn an_error_of_the_process_before_a_clean_shutdown_is_not_quoted() {
+    let (_dir, path) = log("\
+        2026-12-20 08:00:01.000001 <ERROR> :Shut down the subscription daemon.\n\
+        2026-12-20 08:00:01.000002 <INFO> :MainServer shutdown.\n\
+        2026-12-20 08:00:01.500000 <INFO> :Data node n1 is starting.\n");
+    assert_eq!(last_error(&path, None), None);
+    assert_eq!(last_error(&path, parse_timestamp_ms("2026-12-20 08:00:01")), None);
 }
 
 #[test]

@@ -45,7 +45,14 @@ fn back_up(ledger: &Ledger, digest: &str) -> Token {
     for step in Step::ALL.into_iter().filter(|step| *step < Step::Backup) {
         write(Event::Started { step, attempt: 1 });
         let (seen, units_down) = (String::new(), Vec::new());
-        write(Event::Finished { step, seen, took_ms: 1, backup: None, units_down });
+        write(Event::Finished {
+            step,
+            seen,
+            took_ms: 1,
+            backup: None,
+            units_down,
+            processes: None,
+        });
     }
     write(Event::Started { step: Step::Backup, attempt: 1 });
     let value = serde_json::json!({ "name": "b1", "digest": digest });

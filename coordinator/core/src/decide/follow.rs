@@ -40,6 +40,7 @@ impl RolloutDecider<'_> {
             HostPhase::Granting => self.drive_grant(&run.host, token),
             HostPhase::Working { .. } => {
                 self.run_canary(Some(&run.host));
+                self.waiting.extend(self.rollout.exits.values().cloned());
                 if run.is_lent() {
                     self.waiting.extend(turns::taken_reasons(self.view, self.rollout, self.now_ms));
                 } else if !self.view.is_connected(&run.host) && self.rollout.plan.turn.is_some() {

@@ -15,7 +15,8 @@
 //! 6. **End** when every node reports the target version.
 //!
 //! An unmet condition becomes a reason, and the rollout waits. A timeout halts it, and an operator decides. A paused
-//! rollout continues with 4 and 5 and begins no other host.
+//! rollout continues with 4 and 5 and begins no other host. All the while the upgraded nodes are watched: if one fails,
+//! the rollout halts as soon as no host is being worked on.
 //!
 //! # What the driver does with a [`Decision`]
 //!
@@ -29,6 +30,7 @@
 //!    probe.
 
 mod follow;
+mod new_version;
 pub mod next_host;
 mod proofs;
 mod temporary_settings;
@@ -187,6 +189,9 @@ impl<'a> RolloutDecider<'a> {
     fn drive(&mut self) {
         if let Some(change) = turns::decide_change(self.view, self.rollout, self.now_ms) {
             self.commands.push(change);
+            return;
+        }
+        if self.watch_new_version() {
             return;
         }
         let in_turn = self.rollout.current_host();

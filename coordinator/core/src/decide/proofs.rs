@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    ClusterId, HostId, NodeAlias,
-    host::{HostFacts, ProcessState},
+    ClusterId, HostId,
+    host::{HostFacts, ProcessState, Processes},
     rule::check_rule,
 };
 
 use crate::{
     gates::{is_target, proofs::WATCHED_MS},
     state::{
-        Enrolment, Processes, Rollout, State, Trial, TrialStage,
+        Enrolment, Rollout, State, Trial, TrialStage,
         commands::Cmd,
         proofs::{TrialFact, TrialObservation},
     },
@@ -146,7 +146,7 @@ fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> Wa
         let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
         let how = match node.map(|node| &node.process) {
             Some(ProcessState::Running(id)) => {
-                let is_same = View::process_key(&facts.boot_id, id) == *process;
+                let is_same = id.key(&facts.boot_id) == *process;
                 if check_rule("restart-ends-proof", is_same) {
                     continue;
                 }
@@ -166,14 +166,7 @@ fn compare_processes(host: &HostId, before: &Processes, facts: &HostFacts) -> Wa
 
 /// Returns the processes of a host's nodes if all run.
 fn running_processes(facts: &HostFacts) -> Option<Processes> {
-    let nodes = facts.nodes.iter().map(|node| match &node.process {
-        ProcessState::Running(id) => {
-            Some((node.spec.alias.clone(), View::process_key(&facts.boot_id, id)))
-        }
-        ProcessState::Absent | ProcessState::Unknown(_) => None,
-    });
-    let nodes: BTreeMap<NodeAlias, String> = nodes.collect::<Option<_>>()?;
-    Some(Processes { boot_id: facts.boot_id.clone(), nodes })
+    Some(facts.running_processes()).filter(|it| it.nodes.len() == facts.nodes.len())
 }
 
 /// The command that records the processes of a rollout's hosts at its end, if the rollout is an open trial.

@@ -102,15 +102,16 @@ pub enum FailureBlame {
 /// started on the host: before that it is hardly at fault, and afterwards it is blamed for everything that is not
 /// certainly the site's fault.
 pub const fn assign_blame(code: Code, started: bool) -> FailureBlame {
-    let version = matches!(
-        code,
-        Code::StartFailed
-            | Code::JoinFailed
-            | Code::VersionNotReached
-            | Code::CanaryLoss
-            | Code::StagingDisturbed
-            | Code::Internal
-    );
+    let version = code.is_version_fault()
+        || matches!(
+            code,
+            Code::StartFailed
+                | Code::JoinFailed
+                | Code::VersionNotReached
+                | Code::CanaryLoss
+                | Code::StagingDisturbed
+                | Code::Internal
+        );
     let site = matches!(
         code,
         Code::AgentMissing

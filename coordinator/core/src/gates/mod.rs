@@ -12,6 +12,7 @@ pub mod proofs;
 mod replicas;
 pub(crate) mod software;
 mod start_options;
+mod stays_up;
 mod unreadable;
 
 use grayfin_types::{
@@ -33,6 +34,7 @@ pub(crate) use host_agents::{nodes_down, unaccepted_down_nodes};
 pub(crate) use input::host_version;
 pub use input::{GateInput, GatePhase};
 pub(crate) use software::{WITHOUT_SHOULD, mismatched_plugins, package_of};
+pub(crate) use stays_up::process_changes;
 
 /// How many reasons one check gives; the rest are counted.
 const REASONS_MAX: usize = 10;
@@ -378,6 +380,9 @@ gates! {
     /// Nodes report the target version.
     Versions: "every node runs the new version"
         => row("versions", "S7", &[After, End], after_host::versions).for_upgrades(),
+    /// No process of an upgraded host has exited unasked.
+    StaysUp: "no upgraded node has exited"
+        => row("stays-up", "S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_upgrades(),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear),

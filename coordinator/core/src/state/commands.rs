@@ -19,7 +19,7 @@ use grayfin_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::state::{
-    StagingWatch,
+    StagingWatch, WatchedProcesses,
     fleet::FleetCmd,
     joining::{Admission, GroupChangeRequest},
     proofs::TrialObservation,
@@ -116,6 +116,15 @@ pub enum Cmd {
         watched: StagingWatch,
         /// What was seen.
         reason: Reason,
+    },
+    /// The processes of an upgraded host have changed, or are seen for the first time (S7).
+    WatchProcesses {
+        rollout: RolloutId,
+        host: HostId,
+        /// The processes to watch from here on.
+        watched: WatchedProcesses,
+        /// The nodes that have exited, each with what was seen.
+        exits: BTreeMap<NodeAlias, Reason>,
     },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {
@@ -275,6 +284,7 @@ kinds! {
     Turn => "turn",
     Stage => "stage",
     StagingDisturbed => "staging_disturbed",
+    WatchProcesses => "watch_processes",
     AllotToken => "allot_token",
     AbandonToken => "abandon_token",
     RecordPromise => "record_promise",

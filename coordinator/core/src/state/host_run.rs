@@ -20,6 +20,7 @@
 
 use grayfin_types::{
     Code, HostId, Token,
+    host::Processes,
     host_sequence::{Report, SequenceState},
     rollout::HostPhase,
     rule::mutant_active,
@@ -84,6 +85,14 @@ pub enum TurnHandover {
     Returned,
 }
 
+/// The processes of an upgraded host, which must stay up (S7).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchedProcesses {
+    pub processes: Processes,
+    /// The position of the host's ledger when they ran. A probe from before may show earlier processes.
+    pub position: u64,
+}
+
 /// One host of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRun {
@@ -126,6 +135,12 @@ pub struct HostRun {
     /// The rollout halted over a check after its upgrade, which has not passed since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     check_failed: bool,
+    /// Its processes since its upgrade. Dropped when the rollout ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watched: Option<WatchedProcesses>,
+    /// How many of them have exited unasked.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub exits: u64,
     /// When progress was recorded last, by the host's own wall clock.
     pub progress_ms: u64,
     /// The approximate size of its agent's reports that the events store, in bytes.
@@ -175,6 +190,8 @@ impl HostRun {
             units_down: Vec::new(),
             vouches: Vec::new(),
             check_failed: false,
+            watched: None,
+            exits: 0,
             progress_ms: 0,
             reported_bytes: 0,
         }
@@ -218,6 +235,7 @@ impl HostRun {
 
     /// Its agent has begun a step, or to undo one.
     pub fn on_step_began(&mut self, step: Step, undo: bool) {
+        self.watched = None;
         if matches!(self.phase, HostPhase::Working { .. })
             && !(self.is_lent() && self.awaits_tool())
         {
@@ -228,8 +246,8 @@ impl HostRun {
         }
     }
 
-    /// Records the decision on its agent's permit request. A host that came `too_late` for its window, or whose partner
-    /// is being upgraded by now, is queued again for later: nothing that serves clients is down yet.
+    /// Records the decision on its agent's permit request. A host that came `too_late` is queued again: its window has
+    /// closed, its partner is being upgraded, or an upgraded node has failed. Nothing that serves clients is down yet.
     pub fn on_permit_answered(&mut self, answer: PermitRecord, too_late: bool) {
         let denied_before = self.last_go.as_ref().is_some_and(|last| !last.allowed);
         // The guard step requests a permit before the host's files are copied, which may take long. Nothing goes down
@@ -457,6 +475,13 @@ impl HostRun {
         let bytes = REPORT_BYTES.saturating_add(u64::try_from(texts).unwrap_or(u64::MAX));
         self.reported_bytes = self.reported_bytes.saturating_add(bytes).min(REPORTS_MAX);
         self.reported_bytes < REPORTS_MAX
+    }
+
+    /// Returns whether it has come up on the new version, in this rollout or before.
+    pub fn is_upgraded(&self) -> bool {
+        let is_up = self.sequence == Some(SequenceState::Up)
+            && matches!(self.phase, HostPhase::Recovering | HostPhase::Closing);
+        is_up || self.phase == HostPhase::Done || self.staging == StagingProgress::NotNeeded
     }
 
     /// Returns whether the host is done or skipped.

@@ -35,12 +35,13 @@ pub use host_agents::{
 };
 pub use host_run::{
     CloseAs, HostRun, PendingHostAction, PermitRecord, StagingProgress, TurnHandover,
+    WatchedProcesses,
 };
 pub use joining::{
     GroupAction, GroupChangeRecord, GroupHistory, JoinRecord, JoinToken, Joining, TOKEN_SHOWN_MS,
     TOKENS_KEPT, TokenScope, TokenUse,
 };
-pub use proofs::{PROVEN_MAX, Processes, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
+pub use proofs::{PROVEN_MAX, ProofRecord, Proofs, Trial, TrialStage, VersionPair};
 pub use rollout::{CanaryPhase, CanaryRun, ReadBackRound, Rollout, StagingWatch, WriterStatus};
 
 /// The format version of [`State`]; a reader refuses a newer one.

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grayfin_types::{ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, proofs::FeaturesInUse};
+use grayfin_types::{
+    ClusterId, DdbVersion, HostId, RolloutId, host::Processes, proofs::FeaturesInUse,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::state::SharedMap;
@@ -78,15 +80,6 @@ pub struct Trial {
     pub processes: BTreeMap<HostId, Processes>,
     /// For how long they have been watched since.
     pub watched_ms: u64,
-}
-
-/// The processes of a host's nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Processes {
-    /// The boot of the machine in which they run.
-    pub boot_id: String,
-    /// By node, an identifier that no other process of this boot has.
-    pub nodes: BTreeMap<NodeAlias, String>,
 }
 
 impl VersionPair {

@@ -62,6 +62,9 @@ pub struct Rollout {
     /// What the canary found missing. Read it with [`Self::data_loss`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<DataLoss>,
+    /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub exits: BTreeMap<NodeAlias, Reason>,
     /// What it waits for.
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.

@@ -171,6 +171,15 @@ pub(super) fn annotate_failed_checks(rollout: &Rollout, lines: &mut [HostSummary
     }
 }
 
+/// Adds how often nodes of a host have exited since its upgrade.
+pub(super) fn annotate_exits(rollout: &Rollout, lines: &mut [HostSummary]) {
+    for run in rollout.hosts.iter().filter(|run| run.exits > 0 && run.has_ended()) {
+        if let Some(line) = lines.iter_mut().find(|line| line.host == run.host) {
+            line.step = format!("{}, node exits: {}", line.step, run.exits);
+        }
+    }
+}
+
 /// Counts the hosts that are staged, and those that need staging.
 pub(super) fn staging_counts(rollout: &Rollout) -> (usize, usize) {
     let to_do = |run: &&HostRun| !run.has_ended() && run.staging != StagingProgress::NotNeeded;
@@ -338,6 +347,9 @@ pub(crate) fn add_obstacles(
             state.lock_of(&rollout.id).filter(|_| !operator_actions::may_have_started_new(run));
         waiting.extend(held.map(|held| lost_promises(state, held)).unwrap_or_default());
     }
+    if rollout.halted.is_some() {
+        waiting.extend(rollout.exits.values().filter(|exit| !is_named(rollout, exit)).cloned());
+    }
     if rollout.state.is_final() {
         waiting.extend(broken_lock_obstacles(state, rollout));
     }
@@ -348,6 +360,12 @@ pub(crate) fn add_obstacles(
         let open = own.map(|_| outstanding_settings(state, view, &rollout.cluster, None, now_ms));
         waiting.extend(open.unwrap_or_default());
     }
+}
+
+/// Whether the halt is about this exit.
+fn is_named(rollout: &Rollout, exit: &Reason) -> bool {
+    let halted = rollout.halted.as_ref();
+    halted.is_some_and(|why| why.code == exit.code && why.subject_key() == exit.subject_key())
 }
 
 fn describe_current_host(rollout: &Rollout, run: &HostRun) -> String {

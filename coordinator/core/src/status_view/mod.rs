@@ -46,6 +46,7 @@ pub fn build(
     now.actions = available_actions(state, rollout);
     hosts::annotate_staging(rollout, &mut now.hosts);
     hosts::annotate_failed_checks(rollout, &mut now.hosts);
+    hosts::annotate_exits(rollout, &mut now.hosts);
     if rollout.state == RolloutState::Staging {
         let (ready, all) = hosts::staging_counts(rollout);
         now.now = staging_headline(ready, all);

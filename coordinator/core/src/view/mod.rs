@@ -16,7 +16,7 @@ use std::{
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, LedgerId, NodeAlias, OrderNumber, RolloutId, Token,
     cluster::ClusterFacts,
-    host::{HostFacts, ProcessIdentity, ProcessState},
+    host::{HostFacts, ProcessState},
     host_sequence::{Report, ReportKind},
     packages::{PackageTransfer, TransferState},
     reason::Finding,
@@ -385,11 +385,6 @@ impl View {
     /// The client of a turn still waits for it, or runs its tool.
     pub fn renew_turn(&mut self, turn: &RolloutId, now_ms: u64) {
         self.renewals.insert(turn.clone(), now_ms);
-    }
-
-    /// Builds an identifier that no other process has, at any time.
-    pub(crate) fn process_key(boot_id: &str, id: &ProcessIdentity) -> String {
-        format!("{boot_id} {} {}", id.pid, id.start_ticks)
     }
 
     /// Returns the fencing token of a lock that is open at a host, as its agent last reported.

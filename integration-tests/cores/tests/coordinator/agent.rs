@@ -147,6 +147,10 @@ impl FakeHostAgent {
         self.sent = self.core.reports.len();
     }
 
+    pub(crate) fn reports_after(&self, position: u64) -> Vec<Report> {
+        self.core.reports.iter().filter(|report| report.position > position).cloned().collect()
+    }
+
     /// After a reconnect: reports that were not committed are sent again.
     pub(crate) fn resend(&mut self, committed: u64) {
         self.out.clear();

@@ -211,11 +211,9 @@ fn a_node_that_ends_after_its_upgrade_is_to_be_started_and_not_upgraded_again() 
     world.until_phase(2, HostPhase::Recovering);
     let now_ms = world.now_ms;
     world.model.set_up(&alias("node2"), false, now_ms);
-    let missed = |world: &World| {
-        let waiting = &world.state.rollouts[&world.id].waiting;
-        waiting.iter().find(|why| why.code == Code::NodeDown).cloned()
-    };
-    world.until("its node is missed", |w| missed(w).is_some());
-    let remedy = missed(&world).unwrap().remedy;
-    assert!(remedy.starts_with("start `node2`") && !remedy.contains("--override"), "{remedy}");
+    let remedy = world.until_halted().remedy;
+    assert!(
+        remedy.contains("start it if it is down") && !remedy.contains("--override"),
+        "{remedy}"
+    );
 }

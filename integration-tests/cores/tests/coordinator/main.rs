@@ -43,6 +43,7 @@ mod rollout;
 mod sessions;
 mod staging;
 mod status_views;
+mod stays_up;
 mod stopping;
 mod temporary;
 mod tokens;

@@ -15,6 +15,7 @@ use grayfin_types::{
     Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
     events::{Event, EventBody},
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
+    reason::Reason,
     rollout::{HostPhase, RolloutState},
     step::Step,
 };
@@ -520,6 +521,19 @@ impl World {
                 _ => None,
             })
             .collect()
+    }
+
+    /// Runs until the rollout halts, and returns why.
+    pub(crate) fn until_halted(&mut self) -> Reason {
+        self.until_state(RolloutState::Halted);
+        self.state.rollouts[&self.id].halted.clone().unwrap()
+    }
+
+    /// Does what a remedy says with `grayfin rollout VERB ID`; the remedy must name that.
+    pub(crate) fn follow_remedy(&mut self, why: &Reason, action: ControlAction) {
+        let command = format!("`grayfin rollout {} {}`", action.label(), self.id);
+        assert!(why.remedy.contains(&command), "{why:?} does not name {command}");
+        assert_eq!(self.control(action), Response::Done);
     }
 
     /// How often the rollout was halted.

@@ -28,7 +28,6 @@
 //!
 //! - the volume of the backups or of a ledger hangs; a reboot is planned, or a package manager works
 //! - recovery does not end, or begins again; the leader moves again and again
-//! - a node of the new version dies after its start
 //! - another host's controller dies when everything is stopped, and no majority is left
 //!
 //! **Everything is undone, and it halts. `retry` succeeds once the cause is gone**
@@ -47,6 +46,7 @@
 //! - nothing of the new version can start, for example without its executable bit: `retry` and `rollback-host` succeed
 //! - a data node of the new version does not start, or answers with the old version: `retry` or `abort` go forward
 //! - acknowledged rows of the canary are missing
+//! - a node of the new version dies after its start, even if it is started again at once
 //! - somebody saves a setting between two hosts that only the new version knows: the next host is not touched
 //!
 //! **It is refused before anything is stopped**
@@ -62,6 +62,7 @@
 //! - a host is silent and down: `lock break`, `host declare-dead`. If it only stood still, its agent brings it up and stops
 //!   nothing, and it needs a new certificate
 
+mod bad_versions;
 mod bench;
 mod builds;
 mod chaos;

@@ -148,23 +148,14 @@ async fn dies_after_its_start(lab: &Lab, id: &str, host: u8) -> anyhow::Result<(
     let data = lab.alias(host, Role::DataNode)?;
     lab.inject_fault(&data, Kind::StartThenDie, "1500")?;
     lab.resume_agent(host).await?;
-    // It may be seen by the sequence or by the gates after it; nothing continues either way.
-    let waits = |status: &RolloutStatus| {
-        status.state == RolloutState::Halted
-            || status.waiting.iter().any(|it| {
-                it.code == Code::NodeDown
-                    && it.subject == data
-                    && it.evidence.contains("no process")
-            })
-    };
-    let status = lab.wait_status(id, "to miss the node", waits).await?;
-    suite::print_line(&suite::summary(&status));
-    ensure!(suite::summary(&status).contains(&data), "{}", suite::summary(&status));
+    // It may be seen by the sequence or by the checks after it.
+    let status = lab.wait_halted(id, &[&data]).await?;
     lab.clear_fault(&data, Kind::StartThenDie)?;
-    if status.state == RolloutState::Halted {
+    if status.waiting.iter().all(|why| why.code != Code::NodeExited) {
         return lab.steer("retry", id).await;
     }
-    lab.restart(&Target::Node(data)).await
+    lab.restart(&Target::Node(data)).await?;
+    lab.steer("resume", id).await
 }
 
 /// With the host up again, the leader gives up again and again: nothing continues until one stays. The

@@ -90,6 +90,7 @@ pub const MUTATIONS: &[Mutation] = &[
     new_mutation("s7-any-list", &["list-from-before"], "a list of chunks from another time counts"),
     new_mutation("s7-fewer-is-fine", &["chunk-has-enough"], "a chunk may have fewer replicas than before the rollout"),
     new_mutation("s7-constructing-is-fine", &["construction-ends"], "a chunk may be under construction for ever"),
+    new_mutation("s7-exit-unnoticed", &["stays-up"], "an upgraded node may exit and be started again"),
     new_mutation("s8-order-twice", &["each-order-once"], "an order that comes again, or late, runs again"),
     new_mutation("s8-readmit-without-floor", &["readmitted-takes-floor"], "a readmitted host does not take the floor of the others"),
     new_mutation("s8-acts-before-it-writes", &["written-before-done"], "the upgrade is begun without its durable intent"),

@@ -354,4 +354,10 @@ pub const JUDGED: &[MutationCase] = &[
         "operator_commands::a_pause_lets_the_present_host_finish_and_takes_no_other",
         "never: db2 is Done",
     ),
+    mutation_case(
+        "s7-exit-unnoticed",
+        "cores/coordinator",
+        "stays_up::a_quick_restart_of_any_role_halts_a_paused_rollout_under_the_next_coordinator",
+        "never: halted",
+    ),
 ];

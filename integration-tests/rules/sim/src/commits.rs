@@ -92,6 +92,7 @@ impl World {
             | Cmd::Turn { .. }
             | Cmd::Stage { .. }
             | Cmd::StagingDisturbed { .. }
+            | Cmd::WatchProcesses { .. }
             | Cmd::AllotToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)

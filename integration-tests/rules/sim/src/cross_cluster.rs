@@ -47,6 +47,7 @@ impl World {
         let rollout = match cmd {
             Cmd::Stage { rollout, .. }
             | Cmd::StagingDisturbed { rollout, .. }
+            | Cmd::WatchProcesses { rollout, .. }
             | Cmd::AllotToken { rollout, .. }
             | Cmd::AbandonToken { rollout, .. }
             | Cmd::Grant { rollout, .. }

@@ -1,0 +1,70 @@
+//! Watches the upgraded nodes, and halts the rollout when they show that the new version is bad (S7).
+
+use grayfin_types::{
+    reason::Reason,
+    rollout::{HostPhase, RolloutState},
+    rule::mutant_active,
+};
+
+use crate::{
+    decide::RolloutDecider,
+    gates::{self, Gate, GatePhase},
+    operator_actions::is_busy,
+    state::commands::Cmd,
+};
+
+impl RolloutDecider<'_> {
+    /// Returns whether it has proposed something: the rest is decided on the state after that.
+    pub(super) fn watch_new_version(&mut self) -> bool {
+        if self.rollout.plan.turn.is_some() || self.rollout.state == RolloutState::Aborting {
+            return false;
+        }
+        self.record_processes();
+        if self.commands.is_empty()
+            && self.rollout.state != RolloutState::Halted
+            && let Some(why) = self.exit_halt_reason()
+        {
+            self.halt_when_up(why);
+        }
+        !self.commands.is_empty()
+    }
+
+    fn record_processes(&mut self) {
+        if mutant_active(Gate::StaysUp.name()) {
+            return;
+        }
+        let input = self.gate_input(GatePhase::Grant, None);
+        for (host, changes) in gates::process_changes(&input) {
+            self.commands.extend(changes.watched.map(|watched| Cmd::WatchProcesses {
+                rollout: self.rollout.id.clone(),
+                host: host.clone(),
+                watched,
+                exits: changes.exits,
+            }));
+        }
+    }
+
+    fn exit_halt_reason(&self) -> Option<Reason> {
+        // A log line says more than any other evidence, and makes it the longest. The status lists the other exits.
+        let first = self.rollout.exits.values().rev().max_by_key(|why| why.evidence.len())?;
+        let id = &self.rollout.id;
+        let remedy = format!(
+            "find the cause in its log, and start it if it is down. If the new version is not at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}` leaves the other hosts on the old version"
+        );
+        Some(Reason { remedy, ..first.clone() })
+    }
+
+    /// Halts, unless a host agent is at work: a halted rollout gives no permit, so a half-stopped host would roll back.
+    fn halt_when_up(&mut self, reason: Reason) {
+        let rollout = self.rollout.id.clone();
+        if let Some(run) = self.rollout.current_host() {
+            if is_busy(run) {
+                return;
+            }
+            if let (HostPhase::Granting, Some(token)) = (run.phase(), run.token) {
+                self.commands.push(Cmd::AbandonToken { rollout: rollout.clone(), token });
+            }
+        }
+        self.commands.push(Cmd::Halt { rollout, reason });
+    }
+}

@@ -1,0 +1,135 @@
+//! The check that upgraded nodes stay up (S7).
+//!
+//! A process is compared with the one that was recorded, so an exit is seen however quickly the node is started again,
+//! and however long nobody probed it. The record is part of the replicated state.
+
+use std::collections::BTreeMap;
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    host::{HostFacts, NodeFacts, ProcessState},
+    reason::Reason,
+};
+
+use crate::{
+    gates::{GateInput, GateResult, GateVerdict},
+    operator_actions::reprobe_remedy,
+    state::{HostRun, WatchedProcesses},
+};
+
+/// How an upgraded host's processes differ from those that are recorded.
+#[derive(Debug, Default)]
+pub(crate) struct ProcessChanges {
+    /// The new record, if it differs.
+    pub(crate) watched: Option<WatchedProcesses>,
+    pub(crate) exits: BTreeMap<NodeAlias, Reason>,
+    /// Why some processes cannot be compared now.
+    unknown: Vec<Reason>,
+}
+
+pub(super) fn stays_up(input: &GateInput<'_>) -> GateResult {
+    let mut verdict = GateVerdict::default();
+    for why in input.rollout.iter().flat_map(|rollout| rollout.exits.values()) {
+        verdict.block(why.clone());
+    }
+    for (_, changes) in process_changes(input) {
+        changes.exits.into_values().for_each(|why| verdict.block(why));
+        changes.unknown.into_iter().for_each(|why| verdict.wait(why));
+    }
+    Ok(verdict)
+}
+
+/// Compares the processes of every upgraded host that is not declared dead.
+pub(crate) fn process_changes<'a>(
+    input: &GateInput<'a>,
+) -> impl Iterator<Item = (&'a HostId, ProcessChanges)> {
+    let is_alive = |host| input.state.hosts.get(host).is_some_and(|it| it.gone.is_none());
+    let runs = input.rollout.into_iter().flat_map(|rollout| &rollout.hosts);
+    runs.filter(move |run| run.is_upgraded() && is_alive(&run.host)).map(|run| {
+        let changes = compare_host(input, run).unwrap_or_else(|why| ProcessChanges {
+            unknown: run.watched.iter().map(|_| why.clone()).collect(),
+            ..ProcessChanges::default()
+        });
+        (&run.host, changes)
+    })
+}
+
+fn compare_host(input: &GateInput<'_>, run: &HostRun) -> Result<ProcessChanges, Reason> {
+    let (host, facts) = (&run.host, input.host_facts(&run.host)?);
+    // A ledger that was replaced has begun its positions again.
+    let committed = input.state.hosts.get(host).map_or(0, |it| it.committed_position);
+    let since = run.watched.as_ref().map_or(committed, |it| it.position.min(committed));
+    let position = facts.standing.ledger_position;
+    let mut running = facts.running_processes();
+    if position < since && run.watched.as_ref().is_none_or(|it| it.processes != running) {
+        let evidence = "waiting for news from its host agent";
+        return Err(Reason::new(
+            Code::FactUnknown,
+            host.as_str(),
+            evidence,
+            reprobe_remedy(Some(host)),
+        ));
+    }
+    let mut changes = ProcessChanges::default();
+    let Some(before) = run.watched.as_ref().filter(|it| it.processes.boot_id == facts.boot_id)
+    else {
+        // While a machine boots, a node may need several attempts to start.
+        let accepted = input.accepted_down();
+        let has_started = |node: &NodeFacts| {
+            running.nodes.contains_key(&node.spec.alias) || accepted.contains(&node.spec.alias)
+        };
+        if !facts.nodes.is_empty() && facts.nodes.iter().all(has_started) {
+            changes.watched = Some(WatchedProcesses { processes: running, position });
+        }
+        return Ok(changes);
+    };
+    for (alias, key) in &before.processes.nodes {
+        if running.nodes.get(alias) == Some(key) {
+            continue;
+        }
+        match find_exit(host, facts, alias) {
+            Ok(exit) => drop(changes.exits.insert(alias.clone(), exit)),
+            Err(why) => {
+                changes.unknown.push(why);
+                running.nodes.insert(alias.clone(), key.clone());
+            }
+        }
+    }
+    // A node that has exited is watched again from the resume on: until then the operator may restart it.
+    let has_exited =
+        |alias: &NodeAlias| input.rollout.is_some_and(|it| it.exits.contains_key(alias));
+    running.nodes.retain(|alias, _| !changes.exits.contains_key(alias) && !has_exited(alias));
+    if running != before.processes {
+        changes.watched = Some(WatchedProcesses { processes: running, position });
+    }
+    Ok(changes)
+}
+
+/// Describes the exit of a node whose recorded process is not seen, or why it is not known to have exited.
+fn find_exit(host: &HostId, facts: &HostFacts, alias: &NodeAlias) -> Result<Reason, Reason> {
+    let unknown = |why: &str| {
+        GateInput::unknown_host_fact(host, &format!("whether `{alias}` was restarted"), why)
+    };
+    let node = facts.nodes.iter().find(|node| node.spec.alias == *alias);
+    let node = node.ok_or_else(|| unknown("its host agent does not name it any more"))?;
+    let role = node.spec.role;
+    let mut evidence = match &node.process {
+        ProcessState::Unknown(why) => return Err(unknown(why)),
+        ProcessState::Absent if !facts.other_tools.is_empty() => {
+            return Err(unknown(
+                "it has no process, and another tool may be rebooting its machine",
+            ));
+        }
+        ProcessState::Absent => format!("this {role} has exited after the upgrade of {host}"),
+        ProcessState::Running(_) => {
+            format!("this {role} has exited after the upgrade of {host}, and was started again")
+        }
+    };
+    if !node.last_words.is_empty() {
+        evidence = format!("{evidence}; {}", node.last_words);
+    }
+    let remedy = format!(
+        "see its log on {host}. No further host is stopped: the rollout halts when the present one is up"
+    );
+    Ok(Reason::new(Code::NodeExited, alias.as_str(), evidence, remedy))
+}
