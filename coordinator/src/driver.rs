@@ -385,6 +385,7 @@ fn request_host_probe(looks: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &Clu
             whole_cluster: false,
             chunks: false,
             list: None,
+            reads: None,
             package: None,
         });
     }

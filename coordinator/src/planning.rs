@@ -43,9 +43,9 @@ pub(crate) async fn plan(
     if let Ok(target) = shared.view.read(|view| plan::resolve_target(&state, view, &request)) {
         // Probe the request's own cluster last: the plan is built from its facts.
         for cluster in state.colocated_clusters(&request.cluster, request.turn.as_ref()) {
-            deep_probe(shared, cluster, &request.by, &target).await;
+            deep_probe(shared, cluster, &request, &target).await;
         }
-        deep_probe(shared, &request.cluster, &request.by, &target).await;
+        deep_probe(shared, &request.cluster, &request, &target).await;
     }
     // Probing took a while: leadership may be lost, and the state may have changed.
     require_leader(shared).await?;
@@ -161,7 +161,7 @@ fn refuse_start(mut answer: PlanResponse, reason: Reason) -> StartAnswer {
 async fn deep_probe(
     shared: &CoordinatorContext,
     cluster: &ClusterId,
-    by: &str,
+    request: &PlanRequest,
     target: &DdbVersion,
 ) {
     if shared.store.state().hosts_of(cluster).next().is_none() {
@@ -174,7 +174,7 @@ async fn deep_probe(
         shared.view.read(|view| has_plan_facts(&state, view, cluster, target, asked_ms))
     };
     let looking = async {
-        let _turn = shared.turns.acquire(cluster, by).await;
+        let _turn = shared.turns.acquire(cluster, &request.by).await;
         // The previous request in the queue may have fetched the same facts.
         if is_seen() {
             return;
@@ -184,7 +184,10 @@ async fn deep_probe(
             monotonic_ms().saturating_add(millis(LOOK_MAX)).saturating_add(STAYS_WANTED_MS);
         // Before the driver wakes up, or it would request the same probes twice.
         shared.agent_sessions.expedite(cluster);
-        shared.view.update(|view| view.request_probes(cluster, Some(target.clone()), until_ms));
+        shared.view.update(|view| {
+            view.request_probes(cluster, Some(target.clone()), until_ms);
+            view.request_reads(cluster, &request.canary);
+        });
         let _question = DeepProbeGuard { shared, cluster };
         // Its sender is part of `shared`.
         drop(changes.wait_for(|_| is_seen()).await);

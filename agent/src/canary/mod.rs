@@ -52,7 +52,6 @@ use crate::{
 };
 
 pub use self::range_set::RangeSet;
-pub(crate) use table::own_databases;
 
 /// The report interval: well below the age at which facts count as stale.
 const REPORT_EVERY: Duration = Duration::from_millis(500);

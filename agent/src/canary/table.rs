@@ -27,13 +27,11 @@ use crate::{
     canary::{CanaryCluster, Tally},
     ddb::{
         CallOptions, Error, Table, Value, Vector,
-        catalogue::{
-            self, Account, EXISTS_TABLE, OWN_DATABASE, OWN_TABLE, PartialApplication, Script,
-        },
+        catalogue::{self, Account, EXISTS_TABLE, OWN_TABLE, PartialApplication, Script},
         pool::PooledConnection,
     },
     files::Hasher,
-    probe::OLAP,
+    probe::{OLAP, own_database, validate_site_table},
 };
 
 /// Declared partitions: with a new one every ten seconds they last eleven hours before the first is
@@ -42,14 +40,6 @@ pub(super) const PARTS: u32 = 4000;
 
 /// The columns of our tables, in their order.
 const COLUMNS: [&str; 5] = ["epoch", "seq", "attempt", "part", "sent"];
-
-/// The engines in which the canary can have a database of its own.
-const ENGINES: [&str; 3] = [OLAP, "TSDB", "PKEY"];
-
-/// Lists every database that the canary may have created.
-pub(crate) fn own_databases() -> impl Iterator<Item = String> {
-    ENGINES.into_iter().filter_map(own_database)
-}
 
 /// The table that the canary writes to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,19 +63,9 @@ pub(super) enum CanaryTableError {
     Unknown(String),
 }
 
-/// The canary's own database for an engine; `None` for an unsupported engine.
-fn own_database(engine: &str) -> Option<String> {
-    match engine {
-        // No suffix: existing sites have this name.
-        "" | OLAP => Some(OWN_DATABASE.to_owned()),
-        _ if ENGINES.contains(&engine) => Some(format!("{OWN_DATABASE}_{}", engine.to_lowercase())),
-        _ => None,
-    }
-}
-
 impl CanaryTable {
     /// Returns the table that `spec` selects in a storage engine; `None` if the canary is off or cannot write to the
-    /// engine. Names from the site are validated, because they are interpolated into scripts.
+    /// engine.
     pub(super) fn from_spec(spec: &CanarySpec, engine: &str) -> Result<Option<Self>, String> {
         match spec {
             CanarySpec::Off => Ok(None),
@@ -97,16 +77,7 @@ impl CanaryTable {
                 rows_per_second: (*rows_per_second).max(1),
             })),
             CanarySpec::Table { database, table, rows_per_second } => {
-                let good = |text: &str, others: &str| {
-                    !text.is_empty()
-                        && text.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
-                };
-                let path = database.strip_prefix("dfs://").unwrap_or_default();
-                if !good(path, "_-./") || !good(table, "_") {
-                    return Err(format!(
-                        "`{database}` and `{table}` are not a database `dfs://…` and a table whose names are letters, digits and `_`"
-                    ));
-                }
+                validate_site_table(database, table)?;
                 Ok(Some(Self {
                     database: database.clone(),
                     table: table.clone(),

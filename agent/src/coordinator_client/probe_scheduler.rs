@@ -19,6 +19,7 @@ use grayfin_types::{
     ClusterId,
     cluster::{BaselineRequest, ChunkFacts, ClusterFacts},
     host::HostFacts,
+    plan::ReadProbe,
     reason::Observed,
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -43,6 +44,7 @@ pub(super) enum ProbeKind {
         chunks: bool,
         known_scan: u64,
         list: Option<BaselineRequest>,
+        reads: Option<ReadProbe>,
     },
     /// This host, with the package of this version and the backup's size.
     Package {
@@ -59,6 +61,7 @@ impl ProbeKind {
             chunks: wanted.chunks,
             known_scan: wanted.known_scan,
             list: rollout.map(|rollout| BaselineRequest { rollout, digest }),
+            reads: documents::read("ReadProbe", wanted.read_probe.as_ref()).ok(),
         }
     }
 
@@ -74,9 +77,9 @@ impl ProbeKind {
     fn coalesce(self, waiting: Option<Self>) -> Self {
         match (self, waiting) {
             (
-                Self::Cluster { chunks, known_scan, list },
+                Self::Cluster { chunks, known_scan, list, reads },
                 Some(Self::Cluster { chunks: before, .. }),
-            ) => Self::Cluster { chunks: chunks || before, known_scan, list },
+            ) => Self::Cluster { chunks: chunks || before, known_scan, list, reads },
             (newer, Some(_) | None) => newer,
         }
     }
@@ -208,8 +211,8 @@ impl<L: FactSource> ProbeScheduler<L> {
                 }
                 Ok(self.host_result(look, after(asked_ms), facts))
             }
-            ProbeKind::Cluster { chunks, known_scan, list } => {
-                let facts = self.look.cluster_facts(cluster, chunks, list.as_ref());
+            ProbeKind::Cluster { chunks, known_scan, list, reads } => {
+                let facts = self.look.cluster_facts(cluster, chunks, list.as_ref(), reads.as_ref());
                 let facts = timeout(LOOK_MAX, facts).await;
                 let facts = facts.map(|facts| ClusterFacts {
                     look,

@@ -11,7 +11,6 @@ use grayfin_proto::{client::error_chain, command_line};
 use grayfin_types::Code;
 
 use crate::{
-    canary::own_databases,
     config::{AgentConfig, Installation},
     files::{RealDisk, remove_tree},
     joining::{
@@ -20,6 +19,7 @@ use crate::{
         restart_after_failure,
     },
     packages::is_staging_dir_name,
+    probe::own_databases,
     terminal::{
         CliError, ConfigArg, Prompter, SERVICE, Terminal, command_runtime, confirm, load_config,
         print,

@@ -137,6 +137,7 @@ impl Prober {
             group_progress: None,
             settings: from.settings,
             uses,
+            reads: None,
         }
     }
 

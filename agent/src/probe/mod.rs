@@ -9,6 +9,7 @@
 
 mod api_check;
 mod calendar;
+mod canary_tables;
 mod chunks;
 pub mod cluster;
 mod commands;
@@ -24,6 +25,7 @@ mod node;
 pub mod node_control;
 mod raft_groups;
 mod restarts;
+mod serving;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,6 +41,7 @@ use grayfin_types::{
     cluster::{BaselineRequest, ClusterFacts},
     host::{AgentStatus, HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
+    plan::ReadProbe,
     reason::Observed,
     temporary_settings::TemporarySetting,
 };
@@ -64,6 +67,7 @@ use crate::{
 };
 
 pub use api_check::{AccountCheck, ApiCheckFailure, ApiCheckOutcome, ApiCheckResult};
+pub(crate) use canary_tables::{own_database, own_databases, validate_site_table};
 pub use commands::CommandError;
 pub(crate) use environment::exposed_backups;
 pub(crate) use features::OLAP;
@@ -109,12 +113,13 @@ pub trait FactSource: Send + Sync + 'static {
         package: Option<&str>,
     ) -> impl Future<Output = HostFacts> + Send;
     /// Probes the whole cluster, as its designated observer. Scans the chunks if requested, subject to its own rate
-    /// limit, and compares them with the baseline `list`.
+    /// limit, and compares them with the baseline `list`. With `reads`, also queries every data and compute node.
     fn cluster_facts(
         &self,
         cluster: &ClusterId,
         chunks: bool,
         list: Option<&BaselineRequest>,
+        reads: Option<&ReadProbe>,
     ) -> impl Future<Output = ClusterFacts> + Send;
     /// Probes this host's controller; `None` on a host without one. The error says why that is unknown.
     fn probe_controller(
@@ -162,6 +167,8 @@ const LIVE_AGE_MAX: Duration = Duration::from_secs(30);
 pub struct Options {
     /// For one query to one node.
     pub probe: Duration,
+    /// For one read probe, whose calls wait in the queue of a busy node.
+    pub read: Duration,
     /// For one part of a chunk scan: a table of 10 million rows is built.
     pub scan: Duration,
     /// For starting and stopping data nodes and flushing caches.
@@ -177,6 +184,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             probe: Duration::from_secs(2),
+            read: Duration::from_secs(5),
             scan: Duration::from_secs(120),
             command: Duration::from_secs(60),
             effect: CALL_LIVES,
@@ -213,6 +221,7 @@ struct Inner {
     markers: logs::LogFollower,
     scanner: chunks::Scanner,
     used: features::UsageCache,
+    read_probes: Mutex<Option<serving::ReadProbes>>,
     /// Serializes calls of `getClusterPerf`.
     cluster_turn: tokio::sync::Mutex<()>,
     host_cache: host::Cache,
@@ -287,6 +296,7 @@ impl Prober {
             markers: logs::LogFollower::default(),
             scanner: chunks::Scanner::default(),
             used: features::UsageCache::default(),
+            read_probes: Mutex::new(None),
             cluster_turn: tokio::sync::Mutex::new(()),
             host_cache: host::Cache::default(),
         }))
@@ -506,8 +516,9 @@ impl FactSource for Probers {
         cluster: &ClusterId,
         chunks: bool,
         list: Option<&BaselineRequest>,
+        reads: Option<&ReadProbe>,
     ) -> ClusterFacts {
-        self.prober(cluster).cluster_facts(chunks, list).await
+        self.prober(cluster).observe_cluster(chunks, list, reads).await
     }
 
     async fn probe_controller(

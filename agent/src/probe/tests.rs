@@ -6,6 +6,7 @@ mod hosts;
 pub(crate) mod memory;
 mod replicas;
 mod running;
+mod serving;
 mod temporary;
 mod uses;
 

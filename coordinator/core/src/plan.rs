@@ -20,7 +20,7 @@ use crate::{
     decide::next_host,
     gates::{
         self, Gate, GateInput, GatePhase, WITHOUT_SHOULD, host_version, is_target, known_problems,
-        package_of, proofs,
+        package_of, proofs, serving,
     },
     operator_actions::start_agent_remedy,
     packages,
@@ -257,8 +257,10 @@ fn assemble_plan(
     let leader = input.leader().ok();
     let leads = leader.and_then(|alias| topology.host_of(alias)).cloned();
     let mut todo: Vec<&HostId> = input.hosts.iter().collect();
+    let failing = serving::failing_old_nodes(input);
+    let fails = |host: &HostId| serving::has_any(input, host, &failing);
     todo.sort_by_cached_key(|host| {
-        (input.accepted_exited_nodes(host).is_empty(), Some(*host) == leads.as_ref())
+        (input.accepted_exited_nodes(host).is_empty(), !fails(host), Some(*host) == leads.as_ref())
     });
     let ordered: Vec<&HostId> = done.iter().chain(todo).collect();
     let nodes: Vec<_> =
@@ -270,7 +272,10 @@ fn assemble_plan(
     let mut hosts = Vec::new();
     for host in ordered {
         let replicas = kept.next().flatten().and_then(|least| u32::try_from(least).ok());
-        let host = host_plan(input, host, leader, leads.as_ref(), done.contains(host))?;
+        let mut host = host_plan(input, host, leader, leads.as_ref(), done.contains(host))?;
+        if fails(&host.host) && input.accepted_exited_nodes(&host.host).is_empty() {
+            next_host::NOT_SERVING.clone_into(&mut host.reason);
+        }
         let mode = host.mode.filter(|mode| request.mode_of_hosts && *mode != request.mode);
         let stays = RemainingCapacity { replicas_min: replicas, ..host.stays };
         hosts.push(HostPlan { stays, mode, ..host });

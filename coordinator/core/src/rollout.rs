@@ -11,6 +11,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
+    serving::ProbeResults,
     step::Step,
 };
 
@@ -102,6 +103,7 @@ impl Applier<'_> {
             canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
             loss: None,
             exits: BTreeMap::new(),
+            probes_before: BTreeMap::new(),
             waiting: Vec::new(),
             waiting_since_ms: None,
             halted: None,
@@ -194,6 +196,18 @@ impl Applier<'_> {
         run.watched = Some(watched.clone());
         run.exits = run.exits.saturating_add(exits.len() as u64);
         entry.exits.extend(exits.clone());
+        Response::Done
+    }
+
+    pub(crate) fn record_probes(
+        &mut self,
+        id: &RolloutId,
+        before: &BTreeMap<NodeAlias, ProbeResults>,
+    ) -> Response {
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+            return Response::ignored("there is no such unfinished rollout");
+        };
+        entry.probes_before.extend(before.clone());
         Response::Done
     }
 

@@ -511,6 +511,7 @@ fn probe_request(look: &ProbeDemand, known_scan: u64) -> Message {
         known_scan,
         list_rollout: list.map(|list| list.rollout.to_string()).unwrap_or_default(),
         list_digest: list.and_then(|list| list.digest.clone()).unwrap_or_default(),
+        read_probe: look.reads.as_ref().map(documents::to_document),
     })
 }
 

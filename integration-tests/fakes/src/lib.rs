@@ -104,5 +104,6 @@ pub fn cluster(cluster: &ClusterId, seen_from: &HostId) -> ClusterFacts {
         group_progress: None,
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         uses: Observed::Known(FeaturesInUse::default()),
+        reads: None,
     }
 }

@@ -12,6 +12,7 @@ use crate::{
     proofs::FeaturesInUse,
     reason::Observed,
     rule::check_rule,
+    serving::ReadFacts,
 };
 
 /// A node as the DolphinDB controllers see it.
@@ -95,6 +96,10 @@ pub struct ClusterFacts {
     /// The DolphinDB features that the cluster uses.
     #[serde(default = "crate::proofs::features_not_reported")]
     pub uses: Observed<FeaturesInUse>,
+    /// Whether data and compute nodes answer queries. Unknown if that was not asked; `None` from host agents that predate
+    /// this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<Observed<ReadFacts>>,
 }
 
 impl ClusterFacts {

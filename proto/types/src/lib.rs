@@ -20,6 +20,7 @@ pub mod proofs;
 pub mod reason;
 pub mod rollout;
 pub mod rule;
+pub mod serving;
 pub mod status_view;
 pub mod step;
 pub mod temporary_settings;

@@ -455,6 +455,14 @@ impl CanaryOrder {
     }
 }
 
+/// A request to query the canary's table through every data and compute node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadProbe {
+    /// `None` for a plan, which waits for the results.
+    pub rollout: Option<RolloutId>,
+    pub canary: CanarySpec,
+}
+
 /// The response to a plan or preflight request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanResponse {

@@ -175,6 +175,9 @@ codes! {
     TurnNotRenewed = "GF0421", Itself, "nobody waits for a turn any more";
     TurnLost = "GF0422", You, "a command has lost its turn while it ran";
     NodeExited = "GF0423", You, "an upgraded node has exited or was restarted";
+    NodeProbed = "GF0424", Itself, "a node has not answered enough probes yet";
+    NotServing = "GF0425", You, "an upgraded node does not answer queries";
+    LastServing = "GF0426", You, "the next host has the last data node that answers queries";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -229,7 +232,7 @@ codes! {
 impl Code {
     /// Whether it says that an upgraded node does not work as it should.
     pub const fn is_version_fault(self) -> bool {
-        matches!(self, Self::NodeExited)
+        matches!(self, Self::NodeExited | Self::NotServing | Self::LastServing)
     }
 
     /// Finds a code by its text.

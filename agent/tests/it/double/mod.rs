@@ -28,7 +28,7 @@ use grayfin_types::{
     cluster::{BaselineRequest, ClusterFacts},
     host::{AgentStatus, HostFacts, NodeSpec},
     ids::NodeRole,
-    plan::{CanaryOrder, CanarySpec, HostPlan, Package, Plan, Policy},
+    plan::{CanaryOrder, CanarySpec, HostPlan, Package, Plan, Policy, ReadProbe},
     reason::Observed,
     rollout::CanaryStatus,
     temporary_settings::TemporarySetting,
@@ -262,6 +262,7 @@ impl FactSource for Looker {
         cluster: &ClusterId,
         chunks: bool,
         list: Option<&BaselineRequest>,
+        _: Option<&ReadProbe>,
     ) -> ClusterFacts {
         let beside = list.map_or_else(String::new, |list| format!(" beside {}", list.rollout));
         let unknown = || format!("chunks {chunks}{beside}");

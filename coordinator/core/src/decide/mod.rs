@@ -40,6 +40,7 @@ use std::collections::BTreeMap;
 use grayfin_types::{
     ClusterId, Code, DdbVersion, HostId, RolloutId, Token,
     cluster::BaselineRequest,
+    plan::ReadProbe,
     reason::{Reason, ReasonKey},
     rollout::RolloutState,
     rule::mutant_active,
@@ -95,6 +96,8 @@ pub struct ProbeDemand {
     pub chunks: bool,
     /// The baseline list that the scan compares the chunks with, or creates.
     pub list: Option<BaselineRequest>,
+    /// Also query each data and compute node.
+    pub reads: Option<ReadProbe>,
     /// Also check packages of this version and measure the backup's size.
     pub package: Option<DdbVersion>,
 }
@@ -357,12 +360,13 @@ pub(crate) fn are_same_reasons(a: &[Reason], b: &[Reason]) -> bool {
 }
 
 /// The codes and subjects of the reasons, without what changes between probes. Dozens of chunks come and go while a
-/// host catches up, so they are named only once, with the first such reason.
+/// host catches up, so they are named only once, with the first such reason. So are nodes that are being probed.
 fn reason_keys(reasons: &[Reason]) -> std::collections::BTreeSet<(Code, Option<ReasonKey<'_>>)> {
     reasons
         .iter()
         .map(|r| {
-            let chunks = matches!(r.code, Code::ChunksRecovering | Code::ReplicasMissing);
+            let chunks =
+                matches!(r.code, Code::ChunksRecovering | Code::ReplicasMissing | Code::NodeProbed);
             (r.code, (!chunks).then(|| r.subject_key()))
         })
         .collect()
@@ -458,6 +462,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
                     list: active
                         .filter(|_| whole_cluster)
                         .and_then(|rollout| view.baseline_request(rollout, &enrolment.host)),
+                    reads: whole_cluster.then(|| view.read_probe(state, &cluster)).flatten(),
                     package: package.clone(),
                 });
             }

@@ -1,7 +1,7 @@
 //! Watches the upgraded nodes, and halts the rollout when they show that the new version is bad (S7).
 
 use grayfin_types::{
-    reason::Reason,
+    reason::{Decision, Reason},
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
 };
@@ -22,7 +22,7 @@ impl RolloutDecider<'_> {
         self.record_processes();
         if self.commands.is_empty()
             && self.rollout.state != RolloutState::Halted
-            && let Some(why) = self.exit_halt_reason()
+            && let Some(why) = self.exit_halt_reason().or_else(|| self.probe_halt_reason())
         {
             self.halt_when_up(why);
         }
@@ -52,6 +52,35 @@ impl RolloutDecider<'_> {
             "find the cause in its log, and start it if it is down. If the new version is not at fault, `grayfin rollout resume {id}`; otherwise `grayfin rollout abort {id}` leaves the other hosts on the old version"
         );
         Some(Reason { remedy, ..first.clone() })
+    }
+
+    /// A check that probes the upgraded nodes blocks when one of them keeps failing.
+    fn probe_halt_reason(&self) -> Option<Reason> {
+        if !matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused) {
+            return None;
+        }
+        let findings =
+            gates::evaluate_gates([Gate::Serves], &self.gate_input(GatePhase::Grant, None));
+        let mut failed = findings.iter().filter(|finding| !gates::is_passing(finding));
+        let blocking = failed.find(|finding| matches!(finding.decision, Decision::Block { .. }))?;
+        let why = blocking.decision.reasons().first()?;
+        let remedy = format!(
+            "{}. If you have repaired it: `grayfin rollout resume {}`",
+            why.remedy, self.rollout.id
+        );
+        Some(Reason { remedy, ..why.clone() })
+    }
+
+    /// Records how the old nodes answer, before the next host. Returns false while that is not known.
+    pub(super) fn record_baseline_probes(&mut self) -> bool {
+        match gates::serving::baseline_probes(&self.gate_input(GatePhase::Grant, None)) {
+            Ok(before) if before.is_empty() => {}
+            Ok(before) => {
+                self.commands.push(Cmd::RecordProbes { rollout: self.rollout.id.clone(), before });
+            }
+            Err(why) => self.wait(why),
+        }
+        self.waiting.is_empty()
     }
 
     /// Halts, unless a host agent is at work: a halted rollout gives no permit, so a half-stopped host would roll back.

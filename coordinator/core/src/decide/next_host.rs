@@ -8,7 +8,7 @@ use grayfin_types::{
 
 use crate::{
     decide::{REASONS_MAX, RolloutDecider},
-    gates::{self, Gate, GateInput, GatePhase},
+    gates::{self, Gate, GateInput, GatePhase, serving},
     locks,
     operator_actions::{self, start_agent_remedy},
     state::{HostLock, LockStage, Rollout, StagingProgress, State, commands::Cmd},
@@ -62,7 +62,7 @@ impl RolloutDecider<'_> {
             return;
         }
         self.waiting = gates::failures(&findings);
-        if self.waiting.is_empty() {
+        if self.waiting.is_empty() && self.record_baseline_probes() {
             let rollout = self.rollout.id.clone();
             self.commands.push(Cmd::AllotToken { rollout, host: choice.host });
         }
@@ -242,7 +242,7 @@ impl RolloutDecider<'_> {
 
 // The order of hosts: first those without the DolphinDB leader controller, last the one that has it. A host with nodes
 // down that an operator wants upgraded as it is comes before all others, since no other host may go down at the same
-// time.
+// time. Next come hosts with a node that fails queries.
 //
 // The leader can move, so it is read again before each choice. A rollout thus causes at most one failover, if nothing
 // else goes wrong.
@@ -250,6 +250,9 @@ impl RolloutDecider<'_> {
 /// Why a host comes before all others.
 pub(crate) const DOWN: &str =
     "some of its nodes are down, and an operator accepted that with `--override nodes-up`";
+
+/// The same for a host with a node that fails.
+pub(crate) const NOT_SERVING: &str = "early, because one of its nodes does not answer queries";
 
 /// The next host, and why it was chosen.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -282,6 +285,10 @@ pub fn choose_next_host(
     let leads = topology.host_of(leader);
     if let Some(host) = left.iter().find(|host| !input.accepted_exited_nodes(host).is_empty()) {
         return Ok(Some(HostChoice { host: (*host).clone(), reason: DOWN.to_owned() }));
+    }
+    let failing = serving::failing_old_nodes(&input);
+    if let Some(host) = left.iter().find(|host| serving::has_any(&input, host, &failing)) {
+        return Ok(Some(HostChoice { host: (*host).clone(), reason: NOT_SERVING.to_owned() }));
     }
     let reason = |host: &HostId| explain_position(Some(host) == leads, leader, left.len());
     let choice = left.iter().find(|host| Some(**host) != leads).unwrap_or(first);

@@ -10,6 +10,7 @@ mod input;
 pub mod known_problems;
 pub mod proofs;
 mod replicas;
+pub(crate) mod serving;
 pub(crate) mod software;
 mod start_options;
 mod stays_up;
@@ -383,6 +384,12 @@ gates! {
     /// No process of an upgraded host has exited unasked.
     StaysUp: "no upgraded node has exited"
         => row("stays-up", "S7", &[Grant, FirstPermit, After, End], stays_up::stays_up).for_upgrades(),
+    /// Every upgraded data and compute node answers a query.
+    Serves: "every upgraded node answers queries"
+        => row("serves", "S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_upgrades(),
+    /// A data node that answers queries stays up.
+    ServingElsewhere: "a data node that answers queries stays up"
+        => row("serving-elsewhere", "S4", &[Grant, FirstPermit], serving::serving_elsewhere).for_upgrades(),
     /// A majority of the configured DolphinDB controllers names the same leader.
     LeaderClear: "the DolphinDB controllers agree on a leader"
         => row("leader-clear", "S4", &[Start, Grant, FirstPermit, Permit, After], availability::leader_clear),

@@ -13,6 +13,7 @@ use grayfin_types::{
     lost_state::{LedgerMark, Readmit},
     reason::{Finding, Reason},
     rollout::CanaryStatus,
+    serving::ProbeResults,
     temporary_settings::{TemporarySetting, TemporarySettings},
     vouch::Vouch,
 };
@@ -125,6 +126,12 @@ pub enum Cmd {
         watched: WatchedProcesses,
         /// The nodes that have exited, each with what was seen.
         exits: BTreeMap<NodeAlias, Reason>,
+    },
+    /// Results of the read probe are kept for comparison (S7).
+    RecordProbes {
+        rollout: RolloutId,
+        /// Those of nodes that are not upgraded yet.
+        before: BTreeMap<NodeAlias, ProbeResults>,
     },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {
@@ -285,6 +292,7 @@ kinds! {
     Stage => "stage",
     StagingDisturbed => "staging_disturbed",
     WatchProcesses => "watch_processes",
+    RecordProbes => "record_probes",
     AllotToken => "allot_token",
     AbandonToken => "abandon_token",
     RecordPromise => "record_promise",

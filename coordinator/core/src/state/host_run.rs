@@ -436,6 +436,15 @@ impl HostRun {
         self.disturbed
     }
 
+    /// Returns whether it is between its first stop and the end of its start.
+    pub const fn may_be_down(&self) -> bool {
+        let is_up = matches!(
+            self.sequence,
+            Some(SequenceState::Up | SequenceState::Refused { .. } | SequenceState::Undone { .. })
+        );
+        self.disturbed && (!is_up || matches!(self.phase, HostPhase::Working { .. }))
+    }
+
     /// Returns whether a check after its upgrade has failed, and not passed since.
     pub const fn has_failed_check(&self) -> bool {
         self.check_failed

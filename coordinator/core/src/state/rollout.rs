@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use grayfin_types::{
     ClusterId, HostId, NodeAlias, OrderNumber, RolloutId, Seq,
     cluster::{BaselineRef, UnsettledChunk},
+    host::NodeSpec,
     plan::{CanaryOrder, Plan},
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState},
     rule::check_rule,
+    serving::ProbeResults,
 };
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +67,9 @@ pub struct Rollout {
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
+    /// The read probes of each node before its upgrade.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub probes_before: BTreeMap<NodeAlias, ProbeResults>,
     /// What it waits for.
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.
@@ -128,6 +133,17 @@ impl Rollout {
     /// Identifies the canary's current writer.
     pub(crate) fn canary_writer(&self) -> CanaryOrder {
         CanaryOrder::new(self.id.clone(), self.canary.epoch, self.plan.canary.clone())
+    }
+
+    /// Lists the nodes of the hosts that have come up on the new version.
+    pub fn upgraded_nodes(&self) -> impl Iterator<Item = &NodeSpec> {
+        let upgraded: BTreeSet<&HostId> =
+            self.hosts.iter().filter(|run| run.is_upgraded()).map(|run| &run.host).collect();
+        self.plan
+            .hosts
+            .iter()
+            .filter(move |it| upgraded.contains(&it.host))
+            .flat_map(|it| &it.nodes)
     }
 
     /// Returns whether any host has been locked in this rollout.

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::{
     State, View,
-    gates::{Gate, GateInput, GatePhase},
+    gates::{Gate, GateInput, GatePhase, serving},
     state::{CanaryPhase, Rollout},
     status_view::lists,
 };
@@ -103,6 +103,10 @@ fn availability_from_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availa
     }
     if let Some(problem) = lists::live_canary_status(rollout, Some(input.view)).problem {
         return Err(doubt(&format!("test writes fail: {problem}")));
+    }
+    let probed = serving::probed_nodes(input).unwrap_or_default();
+    if let Some(node) = probed.iter().find(|node| node.upgraded && node.now.failing().is_some()) {
+        return Err(doubt(&format!("queries through `{}` fail", node.alias)));
     }
     let proof = if matches!(rollout.canary.phase, CanaryPhase::Writing { .. }) {
         if let Some(why) = Gate::Canary.evaluate(input).reasons().first() {

@@ -12,6 +12,7 @@ use grayfin_types::{
     },
     host::{HostFacts, NodeSpec, ProcessState},
     ids::NodeRole,
+    plan::CanarySpec,
     reason::{Observed, Reason},
     rule::{check_rule, mutant_active},
 };
@@ -38,6 +39,8 @@ pub struct AdHocProbe {
     pub package: Option<DdbVersion>,
     /// How many queries still wait for such deep probes.
     pub questions: usize,
+    /// The canary whose table is queried through each node, if an earlier rollout has left it.
+    pub canary: CanarySpec,
 }
 
 /// How many host agents store a list of chunks: one may be on the host that is down, and the machine of another may

@@ -19,12 +19,13 @@ use grayfin_types::{
     host::{HostFacts, ProcessState},
     host_sequence::{Report, ReportKind},
     packages::{PackageTransfer, TransferState},
+    plan::{CanarySpec, ReadProbe},
     reason::Finding,
     rollout::{CanaryStatus, HostPhase, RolloutState},
     windows::Span,
 };
 
-use crate::state::{CanaryPhase, HostRun, StagingProgress, State};
+use crate::state::{CanaryPhase, HostRun, Rollout, StagingProgress, State};
 
 pub use cluster::{AdHocProbe, ChunkScan, ClusterView, Observer};
 pub(crate) use cluster::{exceeds_baseline_max, is_majority, under_replicated, votes_for};
@@ -299,7 +300,40 @@ impl View {
             package.or_else(|| entry.demand.as_ref().and_then(|demand| demand.package.clone()));
         let until_ms = entry.demand.as_ref().map_or(until_ms, |d| d.until_ms.max(until_ms));
         let questions = entry.demand.as_ref().map_or(0, |d| d.questions).saturating_add(1);
-        entry.demand = Some(AdHocProbe { until_ms, package, questions });
+        let canary = entry.demand.take().map_or(CanarySpec::Off, |demand| demand.canary);
+        entry.demand = Some(AdHocProbe { until_ms, package, questions, canary });
+    }
+
+    /// Adds the read probe to the probes that are requested.
+    pub fn request_reads(&mut self, cluster: &ClusterId, canary: &CanarySpec) {
+        if let Some(demand) = self.clusters.get_mut(cluster).and_then(|it| it.demand.as_mut()) {
+            demand.canary = canary.clone();
+        }
+    }
+
+    /// Returns the read probe that a cluster's observer is to run now.
+    pub fn read_probe(&self, state: &State, cluster: &ClusterId) -> Option<ReadProbe> {
+        let Some(rollout) = state.active_rollout(cluster) else {
+            let canary = &self.clusters.get(cluster)?.demand.as_ref()?.canary;
+            return (*canary != CanarySpec::Off)
+                .then(|| ReadProbe { rollout: None, canary: canary.clone() });
+        };
+        self.may_probe_nodes(rollout).then(|| ReadProbe {
+            rollout: Some(rollout.id.clone()),
+            canary: rollout.plan.canary.clone(),
+        })
+    }
+
+    /// Probes of nodes need the canary's table, and must not load a cluster that lacks a host.
+    pub(crate) fn may_probe_nodes(&self, rollout: &Rollout) -> bool {
+        self.has_canary_rows(rollout) && !rollout.hosts.iter().any(HostRun::may_be_down)
+    }
+
+    /// Whether a row of this rollout's canary was acknowledged.
+    pub(crate) fn has_canary_rows(&self, rollout: &Rollout) -> bool {
+        let live = self.canaries.get(&rollout.id).map(|seen| &seen.value.status);
+        let writers = rollout.canary.writers.iter().map(|writer| &writer.status);
+        writers.chain(live).any(|status| status.acknowledged > 0)
     }
 
     /// A caller that requested probes has them, or no longer waits. The cluster is still probed, but after the last

@@ -4,7 +4,6 @@ use grayfin_coordinator_core::{
     Cmd,
     fleet::{FailureBlame, assign_blame},
     state::commands::ControlAction,
-    status_view::lists::describe,
 };
 use grayfin_types::{
     Code,
@@ -13,7 +12,6 @@ use grayfin_types::{
     host_sequence::{Report, ReportKind},
     plan::{CanarySpec, PauseAfter, PlanRequest},
     rollout::{HostPhase, RolloutState},
-    status_view::StatusView,
     step::Step,
 };
 
@@ -40,11 +38,6 @@ fn restart(world: &mut World, node: &str) {
     set_up(world, node, true);
 }
 
-fn screen(world: &World) -> StatusView {
-    let live = Some((&world.view, world.now_ms));
-    describe(&world.state, &world.state.rollouts[&world.id], live, 0).situation.unwrap()
-}
-
 #[test]
 fn a_quick_restart_of_any_role_halts_a_paused_rollout_under_the_next_coordinator() {
     for node in ["node2", "ctl2", "agent2"] {
@@ -57,7 +50,7 @@ fn a_quick_restart_of_any_role_halts_a_paused_rollout_under_the_next_coordinator
         assert!(why.evidence.ends_with("of db2, and was started again"), "{why:?}");
         assert_eq!(assign_blame(why.code, false), FailureBlame::AgainstVersion);
         assert_eq!(world.granted(), [host(2)]);
-        assert_eq!(screen(&world).hosts[0].step, "done, node exits: 1");
+        assert_eq!(world.screen().hosts[0].step, "done, node exits: 1");
     }
 }
 
@@ -89,7 +82,7 @@ fn a_second_exit_during_the_halt_is_shown_before_the_operator_resumes() {
     let why = world.until_halted();
     restart(&mut world, "ctl2");
     world.steps(5);
-    let shown = screen(&world).waits.remove(0);
+    let shown = world.screen().waits.remove(0);
     assert!(shown.text.starts_with("node2: ") && shown.text.ends_with("(also ctl2)"), "{shown:?}");
     world.follow_remedy(&why, ControlAction::Resume);
     world.finish(RolloutState::Succeeded);
@@ -138,7 +131,7 @@ fn a_host_that_is_down_is_finished_before_the_halt() {
     restart(&mut world, "agent2");
     world.steps(4);
     assert_eq!(world.rollout_state(), Some(RolloutState::Running));
-    assert_eq!(screen(&world).waits[0].code, Code::NodeExited);
+    assert_eq!(world.screen().waits[0].code, Code::NodeExited);
     let why = world.until_halted();
     assert!(world.model.of_host(&host(3)).all(|node| node.up && node.version == version(NEW)));
     assert_eq!(world.granted(), [host(2), host(3)]);

@@ -9,14 +9,16 @@ use grayfin_coordinator_core::{
         commands::{Control, ControlAction, Enrol},
         rollout::RolloutStart,
     },
+    status_view::lists::describe,
     view::{AgentConnection, Fence},
 };
 use grayfin_types::{
-    Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
+    Code, Generation, HostId, LedgerId, OrderNumber, RolloutId, Term, Token,
     events::{Event, EventBody},
     plan::{CanarySpec, PlanRequest, PlanResponse, Policy},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
+    status_view::StatusView,
     step::Step,
 };
 
@@ -24,6 +26,7 @@ use crate::{
     agent::{FakeHostAgent, Said},
     chunk_baseline::Lists,
     model::{Model, NEW, cluster, host, standing, version},
+    probes::ReadProber,
 };
 
 /// One step of virtual time.
@@ -105,6 +108,8 @@ pub(crate) struct World {
     gos: Vec<permit::Request>,
     /// The chunks with too few replicas, as host agents have listed them.
     pub(crate) lists: Lists,
+    /// `None` where host agents are too old to probe nodes.
+    pub(crate) reads: Option<ReadProber>,
     pub(crate) policy: Policy,
     pub(crate) leaders_host_at: Vec<HostId>,
 }
@@ -130,6 +135,7 @@ impl World {
             late: Vec::new(),
             gos: Vec::new(),
             lists: Lists::default(),
+            reads: None,
             policy: policy(),
             leaders_host_at: Vec::new(),
         };
@@ -284,6 +290,16 @@ impl World {
             let rollout = self.state.active_rollout(&cluster());
             let wanted = rollout.and_then(|rollout| self.view.baseline_request(rollout, host));
             self.lists.add(host, &mut facts, wanted);
+            let asked = self.view.read_probe(&self.state, &cluster()).map(|it| (host.clone(), it));
+            let is_down = |it: &FakeHostAgent| {
+                it.lock.is_some()
+                    && self.model.of_host(&it.host).any(|node| !node.up && node.start_ticks == 1)
+            };
+            assert!(
+                self.reads.is_none() || asked.is_none() || !self.agents.values().any(is_down),
+                "a probe while a host is down"
+            );
+            facts.reads = self.reads.as_mut().map(|it| it.probe(&self.model, asked, self.now_ms));
             self.view.ingest_cluster_facts(&self.state, facts, self.now_ms);
         }
     }
@@ -402,6 +418,8 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, request: &PlanRequest) -> PlanResponse {
+        self.view.request_probes(&cluster(), None, self.now_ms + 5_000);
+        self.view.request_reads(&cluster(), &request.canary);
         self.look_around(NEW);
         let answer = self.plan(request);
         if answer.ready {
@@ -534,6 +552,34 @@ impl World {
         let command = format!("`grayfin rollout {} {}`", action.label(), self.id);
         assert!(why.remedy.contains(&command), "{why:?} does not name {command}");
         assert_eq!(self.control(action), Response::Done);
+    }
+
+    /// Runs until the rollout waits for a reason with this code.
+    pub(crate) fn until_waiting(&mut self, code: Code) -> Reason {
+        let find =
+            |w: &Self| w.state.rollouts[&w.id].waiting.iter().find(|why| why.code == code).cloned();
+        self.until(&format!("it waits for {code:?}"), |w| find(w).is_some());
+        find(self).unwrap()
+    }
+
+    /// Does what a remedy says to continue without a check: aborts, and starts again with the override that it names.
+    pub(crate) fn follow_override(&mut self, why: &Reason) {
+        let start = format!("`grayfin rollout start {} --to {NEW} --override ", cluster());
+        let (_, rest) = why.remedy.split_once(&start).unwrap();
+        let (gate, _) = rest.split_once("=REASON`").unwrap();
+        let canary = self.state.rollouts[&self.id].plan.canary.clone();
+        self.follow_remedy(why, ControlAction::Abort);
+        self.finish(RolloutState::Aborted);
+        self.id = RolloutId::new("overridden").unwrap();
+        let overrides = vec![(gate.to_owned(), "accepted".to_owned())];
+        let answer = self.start(&PlanRequest { overrides, ..request(canary) });
+        assert!(answer.ready, "{:#?}", answer.findings);
+    }
+
+    /// The status, as screens and pages show it.
+    pub(crate) fn screen(&self) -> StatusView {
+        let live = Some((&self.view, self.now_ms));
+        describe(&self.state, &self.state.rollouts[&self.id], live, 0).situation.unwrap()
     }
 
     /// How often the rollout was halted.

@@ -1,10 +1,14 @@
 //! A new version that starts well and is bad all the same stops after one host.
 
 use anyhow::ensure;
-use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, TO};
+use grayfin_types::{
+    Code,
+    rollout::{RolloutState, RolloutStatus},
+};
+use integration_tests::suite::{self, CANARY, FROM, Refusal, TO};
 use integration_tests::{Lab, Options, Target};
 use standin::config::Role;
+use standin::faults::Kind;
 
 fn options() -> Options {
     Options { version: FROM.to_owned(), ..Options::default() }
@@ -51,6 +55,62 @@ async fn a_node_that_crashes_halts_the_rollout_however_quickly_it_is_back() {
         ensure_one_host_upgraded(lab, &hosts).await?;
         lab.restart(&node).await?;
         lab.steer("resume", &id).await?;
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+/// A function of every data node misbehaves once that node is upgraded.
+fn break_in_new_version(lab: &Lab, function: &str) -> anyhow::Result<()> {
+    for node in lab.cluster().with_role(Role::DataNode) {
+        lab.inject_fault(node.alias(), Kind::StrangeAnswer, &format!("{function}@{TO}"))?;
+    }
+    Ok(())
+}
+
+/// Waits until the rollout halts or begins a second host; it must be the halt, with this code. Returns the first host.
+async fn halted_after_one_host(lab: &Lab, id: &str, code: Code) -> anyhow::Result<u8> {
+    let status = lab
+        .wait_status(id, "to halt", |status| {
+            let begun = status.hosts.iter().filter(|host| host.started_ms.is_some());
+            status.state == RolloutState::Halted || begun.count() > 1
+        })
+        .await?;
+    suite::print_line(&lab.cli(&["rollout", "status", id]).await?.out);
+    let hosts = status.hosts.iter().map(|host| lab.host_number(&host.host));
+    let hosts = hosts.collect::<anyhow::Result<Vec<u8>>>()?;
+    let node = lab.alias(hosts[0], Role::DataNode)?;
+    let is_named = status.waiting.iter().any(|why| why.code == code && why.subject == node);
+    ensure!(is_named, "{}", suite::summary(&status));
+    ensure_one_host_upgraded(lab, &hosts).await?;
+    Ok(hosts[0])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_version_that_serves_nobody_stops_after_one_host_and_is_refused_afterwards() {
+    suite::in_lab(&options(), async |lab| {
+        break_in_new_version(lab, "loadTable")?;
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &[&CANARY[..], &["--soak", "1s"]].concat()).await?;
+        let first = halted_after_one_host(lab, &id, Code::NotServing).await?;
+        lab.steer("abort", &id).await?;
+        lab.wait_state(&id, RolloutState::Aborted).await?;
+        let names = [&lab.alias(first, Role::DataNode)?, "--override serves=REASON"];
+        let refusal =
+            Refusal { to: TO, more: &CANARY, code: Code::NotServing, also: &[], names: &names };
+        lab.ensure_refused(&refusal).await?;
+
+        let id = lab
+            .start_rollout(TO, &[&CANARY[..], &["--override", "serves=a test"]].concat())
+            .await?;
+        let is_last =
+            |status: &RolloutStatus| status.waiting.iter().any(|why| why.code == Code::LastServing);
+        lab.wait_status(&id, "to spare the last data node", is_last).await?;
+        suite::print_line(&lab.cli(&["explain", &id]).await?.out);
+        for node in lab.cluster().with_role(Role::DataNode) {
+            lab.clear_fault(node.alias(), Kind::StrangeAnswer)?;
+        }
         lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })
     .await;

@@ -46,7 +46,7 @@
 //! - nothing of the new version can start, for example without its executable bit: `retry` and `rollback-host` succeed
 //! - a data node of the new version does not start, or answers with the old version: `retry` or `abort` go forward
 //! - acknowledged rows of the canary are missing
-//! - a node of the new version dies after its start, even if it is started again at once
+//! - a node of the new version dies after its start, even if it is started again at once; or it fails queries
 //! - somebody saves a setting between two hosts that only the new version knows: the next host is not touched
 //!
 //! **It is refused before anything is stopped**

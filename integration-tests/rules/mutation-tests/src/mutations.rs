@@ -91,6 +91,8 @@ pub const MUTATIONS: &[Mutation] = &[
     new_mutation("s7-fewer-is-fine", &["chunk-has-enough"], "a chunk may have fewer replicas than before the rollout"),
     new_mutation("s7-constructing-is-fine", &["construction-ends"], "a chunk may be under construction for ever"),
     new_mutation("s7-exit-unnoticed", &["stays-up"], "an upgraded node may exit and be started again"),
+    new_mutation("s7-serving-unchecked", &["serves"], "an upgraded node may fail every query"),
+    new_mutation("s4-last-serving-stopped", &["serving-elsewhere"], "the last data node that answers queries may be stopped"),
     new_mutation("s8-order-twice", &["each-order-once"], "an order that comes again, or late, runs again"),
     new_mutation("s8-readmit-without-floor", &["readmitted-takes-floor"], "a readmitted host does not take the floor of the others"),
     new_mutation("s8-acts-before-it-writes", &["written-before-done"], "the upgrade is begun without its durable intent"),

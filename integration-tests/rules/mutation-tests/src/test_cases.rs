@@ -360,4 +360,16 @@ pub const JUDGED: &[MutationCase] = &[
         "stays_up::a_quick_restart_of_any_role_halts_a_paused_rollout_under_the_next_coordinator",
         "never: halted",
     ),
+    mutation_case(
+        "s7-serving-unchecked",
+        "cores/coordinator",
+        "serving::a_node_that_begins_to_fail_in_a_pause_halts_the_rollout",
+        "never: halted",
+    ),
+    mutation_case(
+        "s4-last-serving-stopped",
+        "cores/coordinator",
+        "serving::starting_again_is_refused_and_no_override_stops_the_last_data_node_that_serves",
+        "never: it waits for LastServing",
+    ),
 ];

@@ -93,6 +93,7 @@ impl World {
             | Cmd::Stage { .. }
             | Cmd::StagingDisturbed { .. }
             | Cmd::WatchProcesses { .. }
+            | Cmd::RecordProbes { .. }
             | Cmd::AllotToken { .. }
             | Cmd::AbandonToken { .. }
             | Cmd::RecordPromise(_)

@@ -48,6 +48,7 @@ impl World {
             Cmd::Stage { rollout, .. }
             | Cmd::StagingDisturbed { rollout, .. }
             | Cmd::WatchProcesses { rollout, .. }
+            | Cmd::RecordProbes { rollout, .. }
             | Cmd::AllotToken { rollout, .. }
             | Cmd::AbandonToken { rollout, .. }
             | Cmd::Grant { rollout, .. }

@@ -49,7 +49,8 @@ pub enum Kind {
     /// inserts. With `column=value` as the argument this node's rows with that value are hidden
     /// from every reader instead, as long as the fault is there.
     DropAckedRow,
-    /// The function that the argument names answers in a form that no version has.
+    /// The function that the argument names answers in a form that no version has. With `FUNCTION@VERSION` it does so
+    /// only in that version.
     StrangeAnswer,
     /// A member of a Raft group of stream tables that was away fetches what it missed one entry at a time, each after
     /// so many milliseconds.

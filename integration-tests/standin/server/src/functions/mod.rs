@@ -237,7 +237,10 @@ impl Caller {
         let Some((group, function)) = find(name) else { return Err(CallError::Unknown) };
         self.check(session, function)?;
         let shared = &self.node.shared;
-        let is_strange = shared.faults.get(Kind::StrangeAnswer).as_deref() == Some(name);
+        let is_strange = shared
+            .faults
+            .get(Kind::StrangeAnswer)
+            .is_some_and(|which| which == name || which == format!("{name}@{}", shared.version));
         let change = is_strange.then_some(Change::Unreadable);
         let mut call = Call { caller: self, node: &self.node, session, name, args };
         match change.or_else(|| shared.quirks().change_of(name)) {

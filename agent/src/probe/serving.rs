@@ -1,0 +1,230 @@
+//! The read probe: queries the canary's table through each data and compute node, without failover.
+//!
+//! The queries run in the background, so a node that hangs delays no other fact. Each probe of the cluster starts those
+//! that are due, and reports the results so far.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{
+    DdbVersion, NodeAlias,
+    cluster::{BaselineRequest, ClusterFacts, ClusterNode, up_nodes},
+    host::NodeSpec,
+    ids::NodeRole,
+    plan::{CanarySpec, ReadProbe},
+    reason::Observed,
+    serving::{Latency, ProbeWindow, ReadFacts},
+    text::millis,
+};
+use parking_lot::Mutex;
+use tokio::{sync::watch, task::JoinHandle};
+
+use crate::{
+    ddb::{
+        CallOptions, Value,
+        catalogue::{self, Account, EXISTS_TABLE, OWN_TABLE, VERSION},
+    },
+    probe::{Prober, own_databases, validate_site_table},
+};
+
+/// A node is probed at most this often.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a rollout's probe of the cluster waits for a node's first result.
+const FIRST_WAIT: Duration = Duration::from_millis(250);
+/// Results are dropped if nobody has asked for so long: another host agent was the observer meanwhile.
+const EXPIRY: Duration = Duration::from_secs(60);
+
+/// The probes of the request that was seen last.
+#[derive(Debug)]
+pub(super) struct ReadProbes {
+    request: ReadProbe,
+    asked: Instant,
+    /// The database and table, once a node has confirmed that they exist.
+    table: Arc<Mutex<Option<(String, String)>>>,
+    nodes: BTreeMap<NodeAlias, NodeProbe>,
+}
+
+#[derive(Debug)]
+struct NodeProbe {
+    spec: NodeSpec,
+    version: Observed<DdbVersion>,
+    created: Instant,
+    window: Arc<Mutex<ProbeWindow>>,
+    last: Option<ProbeTask>,
+}
+
+#[derive(Debug)]
+struct ProbeTask {
+    started: Instant,
+    task: JoinHandle<()>,
+    /// Its sender is dropped when the task ends.
+    ended: watch::Receiver<()>,
+}
+
+impl Drop for ProbeTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Prober {
+    /// Probes the cluster as [`Self::cluster_facts`] does, and runs the read probe if it is requested.
+    pub async fn observe_cluster(
+        &self,
+        chunks: bool,
+        list: Option<&BaselineRequest>,
+        request: Option<&ReadProbe>,
+    ) -> ClusterFacts {
+        {
+            let mut probes = self.0.read_probes.lock();
+            probes.take_if(|it| Some(&it.request) != request || it.asked.elapsed() > EXPIRY);
+            // Before the other calls: a node that has just answered one is awake, and would hide its stalls.
+            probes.iter_mut().for_each(|probes| self.start_due_reads(probes, false));
+        }
+        let facts = self.cluster_facts(chunks, list).await;
+        let reads = match request {
+            Some(request) => Observed::Known(self.collect_reads(request, &facts).await),
+            None => Observed::Unknown("no node was queried yet".to_owned()),
+        };
+        ClusterFacts { reads: Some(reads), ..facts }
+    }
+
+    async fn collect_reads(&self, request: &ReadProbe, facts: &ClusterFacts) -> ReadFacts {
+        let is_for_plan = request.rollout.is_none();
+        let awaited: Vec<watch::Receiver<()>> = {
+            let mut probes = self.0.read_probes.lock();
+            let probes = probes.get_or_insert_with(|| ReadProbes {
+                request: request.clone(),
+                asked: Instant::now(),
+                table: Arc::default(),
+                nodes: BTreeMap::new(),
+            });
+            probes.asked = Instant::now();
+            if let Some(nodes) = facts.nodes.known() {
+                probes.sync_nodes(nodes);
+            }
+            self.start_due_reads(probes, true);
+            let matters = |node: &&NodeProbe| is_for_plan || node.created.elapsed() < FIRST_WAIT;
+            let tasks = probes.nodes.values().filter(matters).flat_map(|node| &node.last);
+            tasks.map(|task| task.ended.clone()).collect()
+        };
+        let all_ended = async {
+            for mut ended in awaited {
+                ended.changed().await.ok();
+            }
+        };
+        let limit = if is_for_plan { self.0.options.read + FIRST_WAIT } else { FIRST_WAIT };
+        tokio::time::timeout(limit, all_ended).await.ok();
+        let probes = self.0.read_probes.lock();
+        let nodes = probes.iter().flat_map(|probes| &probes.nodes);
+        let nodes = nodes.map(|(alias, node)| (alias.clone(), node.window.lock().results()));
+        ReadFacts { rollout: request.rollout.clone(), nodes: nodes.collect() }
+    }
+
+    fn start_due_reads(&self, probes: &mut ReadProbes, only_new: bool) {
+        let is_due = |last: &ProbeTask| {
+            !only_new && last.task.is_finished() && last.started.elapsed() >= INTERVAL
+        };
+        for node in probes.nodes.values_mut().filter(|node| node.last.as_ref().is_none_or(is_due)) {
+            let (prober, spec, canary) =
+                (self.clone(), node.spec.clone(), probes.request.canary.clone());
+            let (table, window, created) =
+                (Arc::clone(&probes.table), Arc::clone(&node.window), node.created);
+            let (running, ended) = watch::channel(());
+            let task = tokio::spawn(async move {
+                let _running = running;
+                let read = prober.read_through(&spec, &canary, &table);
+                let read = tokio::time::timeout(prober.0.options.read, read).await;
+                match read.unwrap_or_else(|_| Err("it did not answer in time".to_owned())) {
+                    Ok(latency) => window.lock().record_success(latency),
+                    Err(why) => window.lock().record_failure(&why, millis(created.elapsed())),
+                }
+            });
+            node.last = Some(ProbeTask { started: Instant::now(), task, ended });
+        }
+    }
+
+    /// Both calls wait in the node's queue like a client's.
+    async fn read_through(
+        &self,
+        spec: &NodeSpec,
+        canary: &CanarySpec,
+        found: &Mutex<Option<(String, String)>>,
+    ) -> Result<Latency, String> {
+        let (pool, call) = (&self.0.pool, CallOptions::normal(self.0.options.read));
+        let known = found.lock().clone();
+        let (database, table) = match known {
+            Some(names) => names,
+            None => self.find_canary_table(spec, canary, &call).await?,
+        };
+        let query = catalogue::count_first_partition(&database, &table);
+        *found.lock() = Some((database, table));
+        let began = Instant::now();
+        if let Err(error) = pool.query_as(spec, Account::Operate, &VERSION, &[], &call).await
+            && !error.is_unreadable()
+        {
+            return Err(error.describe());
+        }
+        let ping = began.elapsed();
+        pool.run_script(spec, &query, &call).await.map_err(|error| error.describe())?;
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        Ok(Latency {
+            ping_us: micros(ping),
+            query_us: micros(began.elapsed().saturating_sub(ping)),
+        })
+    }
+
+    /// Asks first, because a query of a missing table puts an error into the node's log.
+    async fn find_canary_table(
+        &self,
+        spec: &NodeSpec,
+        canary: &CanarySpec,
+        call: &CallOptions,
+    ) -> Result<(String, String), String> {
+        let candidates = match canary {
+            CanarySpec::Off => Vec::new(),
+            CanarySpec::New { .. } => {
+                own_databases().map(|it| (it, OWN_TABLE.to_owned())).collect()
+            }
+            CanarySpec::Table { database, table, .. } => {
+                validate_site_table(database, table)?;
+                vec![(database.clone(), table.clone())]
+            }
+        };
+        for (database, table) in candidates {
+            let names = [Value::text(database.as_str()), Value::text(table.as_str())];
+            let exists = self.0.pool.query(spec, &EXISTS_TABLE, &names, call).await;
+            if exists.map_err(|error| error.describe())?.boolean() == Some(true) {
+                return Ok((database, table));
+            }
+        }
+        Err("it does not find the canary's table".to_owned())
+    }
+}
+
+impl ReadProbes {
+    /// A node that was down, or has another version, begins without results.
+    fn sync_nodes(&mut self, nodes: &[ClusterNode]) {
+        let up = up_nodes(nodes);
+        let mut before = std::mem::take(&mut self.nodes);
+        for ClusterNode { spec, version, .. } in nodes {
+            let serves = matches!(spec.role, NodeRole::DataNode | NodeRole::ComputeNode);
+            if !serves || !up.contains(&spec.alias) {
+                continue;
+            }
+            let is_same =
+                |it: &NodeProbe| it.spec == *spec && it.version.known() == version.known();
+            let probe = before.remove(&spec.alias).filter(is_same).unwrap_or_else(|| NodeProbe {
+                spec: spec.clone(),
+                version: version.clone(),
+                created: Instant::now(),
+                window: Arc::default(),
+                last: None,
+            });
+            self.nodes.insert(spec.alias.clone(), probe);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The read probe.
+
+use grayfin_types::{
+    RolloutId,
+    plan::CanarySpec,
+    serving::{ProbeResults, ReadFacts},
+};
+
+use super::*;
+use crate::ddb::catalogue;
+
+/// A cluster with the canary's table in an engine other than the default one.
+async fn cluster_with_table() -> Cluster {
+    let cluster = Cluster::start(PASSWORD).await;
+    let create = catalogue::create_canary_table("dfs://grayfin_canary_tsdb", "rows", "TSDB", 8);
+    let pool = cluster.prober.pool();
+    pool.credentials().refresh();
+    pool.run_script(&cluster.data[0].spec, &create, &CallOptions::normal(PATIENT)).await.unwrap();
+    cluster
+}
+
+fn request(rollout: Option<&str>) -> ReadProbe {
+    let rollout = rollout.map(|id| RolloutId::new(id).unwrap());
+    ReadProbe { rollout, canary: CanarySpec::New { rows_per_second: 1 } }
+}
+
+async fn probe(cluster: &Cluster, request: &ReadProbe) -> Vec<ProbeResults> {
+    let facts = cluster.prober.observe_cluster(false, None, Some(request)).await;
+    let Some(Observed::Known(ReadFacts { nodes, .. })) = facts.reads else { panic!("{facts:?}") };
+    nodes.into_values().collect()
+}
+
+#[tokio::test]
+async fn each_node_is_queried_itself_and_at_most_once_a_second() {
+    let cluster = cluster_with_table().await;
+    *cluster.data[1].refused_word.lock().unwrap() = Some("loadTable");
+    let (request, began) = (request(Some("r1")), Instant::now());
+    loop {
+        let nodes = probe(&cluster, &request).await;
+        let failures = nodes[1].failure.as_ref().map_or(0, |streak| u64::from(streak.count));
+        assert!(failures <= began.elapsed().as_secs() + 1, "{failures} in {:?}", began.elapsed());
+        if nodes[0].serves() && nodes[1].failing().is_some() {
+            assert_eq!(nodes[1].successes, 0, "no other node answers for it");
+            break;
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "{nodes:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    // While a host is down nothing is asked, and the results from before do not count afterwards.
+    let facts = cluster.prober.observe_cluster(false, None, None).await;
+    assert!(matches!(facts.reads, Some(Observed::Unknown(_))), "{:?}", facts.reads);
+    assert_eq!(probe(&cluster, &request).await[1].failing(), None);
+}
+
+#[tokio::test]
+async fn a_plan_waits_for_a_node_that_hangs_and_a_timeout_is_a_failure() {
+    let cluster = cluster_with_table().await;
+    cluster.data[1].stuck.send_replace(Some("loadTable"));
+    let nodes = probe(&cluster, &request(None)).await;
+    assert!(nodes[1].failure.is_some(), "{nodes:?}");
+}
+
+#[tokio::test]
+async fn a_missing_table_and_a_name_that_is_a_script_are_not_queried() {
+    let cluster = Cluster::start(PASSWORD).await;
+    let table = "t\"); dropDatabase(\"dfs://a".to_owned();
+    let canary = CanarySpec::Table { database: "dfs://a".to_owned(), table, rows_per_second: 1 };
+    for request in [request(None), ReadProbe { rollout: None, canary }] {
+        assert!(probe(&cluster, &request).await.iter().all(|node| node.failure.is_some()));
+    }
+    assert!(cluster.data.iter().all(|node| node.call_count("loadTable") == 0));
+}

@@ -1,0 +1,282 @@
+//! The checks that upgraded nodes answer queries (S7), and that a data node which does stays up (S4).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grayfin_types::{
+    Code, HostId, NodeAlias,
+    cluster::ClusterNode,
+    ids::NodeRole,
+    plan::CanarySpec,
+    reason::{Observed, Reason},
+    serving::{FailureStreak, ProbeResults},
+};
+
+use crate::gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target};
+
+/// So many successful probes make a node's baseline: their median ignores a cold first one.
+pub(super) const BASELINE_PROBES: usize = 3;
+
+/// A node must fail for the soak time, but within these bounds, before the rollout halts.
+const FAILING_MS: (u64, u64) = (5_000, 60_000);
+
+/// A data or compute node that is up, with the results of its read probe.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProbedNode<'a> {
+    pub(crate) alias: &'a NodeAlias,
+    pub(crate) role: NodeRole,
+    pub(crate) upgraded: bool,
+    pub(crate) now: &'a ProbeResults,
+    /// The same before its upgrade.
+    pub(crate) before: Option<&'a ProbeResults>,
+}
+
+/// Why nodes cannot be judged by probes.
+#[derive(Debug)]
+pub(crate) enum Unjudged {
+    /// No results will come. That blocks nothing.
+    Never(&'static str),
+    NotYet(Reason),
+}
+
+impl From<Reason> for Unjudged {
+    fn from(why: Reason) -> Self {
+        Self::NotYet(why)
+    }
+}
+
+impl From<Unjudged> for GateResult {
+    fn from(unjudged: Unjudged) -> Self {
+        match unjudged {
+            Unjudged::Never(why) => {
+                Ok(GateVerdict { note: Some(not_judged(why)), ..GateVerdict::default() })
+            }
+            Unjudged::NotYet(why) => Err(why),
+        }
+    }
+}
+
+pub(crate) fn not_judged(why: &str) -> String {
+    format!("not judged: {why}")
+}
+
+/// Fails unless the canary has a table to probe nodes with.
+pub(super) fn require_canary(input: &GateInput<'_>) -> Result<(), Unjudged> {
+    if *input.canary == CanarySpec::Off {
+        return Err(Unjudged::Never("the canary is off"));
+    }
+    if input.rollout.is_some_and(|rollout| !input.view.has_canary_rows(rollout)) {
+        return Err(Unjudged::Never("the canary has written no row yet"));
+    }
+    Ok(())
+}
+
+/// The nodes of the hosts that need no upgrade any more.
+fn upgraded_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    if let Some(rollout) = input.rollout {
+        return rollout.upgraded_nodes().map(|spec| spec.alias.clone()).collect();
+    }
+    let done = input.state.hosts_of(input.cluster).filter(|it| !input.hosts.contains(&it.host));
+    done.flat_map(|it| input.nodes_of(&it.host).unwrap_or_default()).collect()
+}
+
+pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'a>>, Unjudged> {
+    static NONE: ProbeResults = ProbeResults::NONE;
+    require_canary(input)?;
+    let Some(reads) = &input.cluster_facts()?.reads else {
+        return Err(Unjudged::Never("the host agent that probes the cluster is too old"));
+    };
+    let id = input.rollout.map(|rollout| &rollout.id);
+    let reads = match reads {
+        Observed::Known(reads) if reads.rollout.as_ref() == id => reads,
+        // The probes rest from a host's first stop on. It has passed this check before that.
+        Observed::Known(_) | Observed::Unknown(_) => {
+            let why = "no node was queried yet";
+            return Err(match input.moment {
+                GatePhase::Start | GatePhase::FirstPermit | GatePhase::Permit => {
+                    Unjudged::Never(why)
+                }
+                GatePhase::Grant | GatePhase::After | GatePhase::End => {
+                    probing_reason(input, Gate::Serves, input.cluster.as_str(), why.to_owned())
+                        .into()
+                }
+            });
+        }
+    };
+    let upgraded = upgraded_nodes(input);
+    let probed = |node: &'a ClusterNode| {
+        let (alias, role) = (&node.spec.alias, node.spec.role);
+        let (now, upgraded) = (reads.nodes.get(alias)?, upgraded.contains(alias));
+        let is_outdated =
+            upgraded && node.version.known().is_some_and(|it| !is_target(it, input.target));
+        let before = input.rollout.and_then(|rollout| rollout.probes_before.get(alias));
+        Some(ProbedNode {
+            alias,
+            role,
+            upgraded,
+            now: if is_outdated { &NONE } else { now },
+            before,
+        })
+    };
+    Ok(input.nodes()?.iter().filter_map(probed).collect())
+}
+
+/// Every upgraded node answers, if it did before or an old node does.
+pub(super) fn serves(input: &GateInput<'_>) -> GateResult {
+    let nodes = match probed_nodes(input) {
+        Ok(nodes) => nodes,
+        Err(why) => return why.into(),
+    };
+    let old = || nodes.iter().filter(|node| !node.upgraded);
+    let old_serves = old().any(|node| node.now.serves());
+    // If all nodes fail, the cause may be elsewhere: an election, or the observer's own network.
+    let any_serves = nodes.iter().any(|node| node.now.serves());
+    let mut verdict = GateVerdict::default();
+    for node in nodes.iter().filter(|node| node.upgraded && !node.now.serves()) {
+        let is_required = old_serves || node.before.is_some_and(|it| it.successes > 0);
+        let may_be_required = is_required || old().any(|node| node.now.is_empty());
+        let Some(streak) = &node.now.failure else {
+            if input.rollout.is_some() && input.moment != GatePhase::FirstPermit {
+                let evidence = "it has not answered a query yet".to_owned();
+                verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
+            }
+            continue;
+        };
+        let evidence =
+            format!("queries through this upgraded {} fail: {}", node.role, streak.error);
+        if is_required && (input.rollout.is_none() || node.now.failing().is_some()) {
+            let remedy = failure_remedy(input, Gate::Serves);
+            let why = Reason::new(Code::NotServing, node.alias.as_str(), evidence, remedy);
+            if any_serves && has_lasted(input, streak) {
+                verdict.block(why);
+            } else {
+                verdict.wait(why);
+            }
+        } else if !may_be_required {
+            verdict.set_note(not_judged("no old node answers queries either"));
+        } else if holds_back(input, node.now) {
+            verdict.wait(probing_reason(input, Gate::Serves, node.alias.as_str(), evidence));
+        }
+    }
+    Ok(verdict)
+}
+
+/// Whether a failure below the threshold holds the rollout back. It does not restart the soak of a node that has
+/// answered, nor turn back a host that is locked.
+pub(super) fn holds_back(input: &GateInput<'_>, results: &ProbeResults) -> bool {
+    input.moment == GatePhase::Grant || input.moment == GatePhase::After && results.successes == 0
+}
+
+/// Whether a node has failed for long enough to halt the rollout. A resume gives it that time again.
+pub(super) fn has_lasted(input: &GateInput<'_>, streak: &FailureStreak) -> bool {
+    let Some(rollout) = input.rollout else { return true };
+    let since_ms = input.view.stages.get(&rollout.id).map_or(input.now_ms, |seen| seen.at_ms);
+    let lasted_ms = streak.lasted_ms.min(input.now_ms.saturating_sub(since_ms));
+    lasted_ms >= input.policy.soak_ms.clamp(FAILING_MS.0, FAILING_MS.1)
+}
+
+/// The commands that continue without a check.
+pub(super) fn override_commands(input: &GateInput<'_>, gate: Gate) -> String {
+    let (cluster, target, gate) = (input.cluster, input.target, gate.name());
+    let start = format!("`grayfin rollout start {cluster} --to {target} --override {gate}=REASON`");
+    match input.rollout {
+        Some(rollout) => format!("`grayfin rollout abort {}`, then {start}", rollout.id),
+        None => start,
+    }
+}
+
+pub(super) fn failure_remedy(input: &GateInput<'_>, gate: Gate) -> String {
+    format!(
+        "see its log. If the new version is at fault, upgrade to one with the fix. To continue in spite of it: {}",
+        override_commands(input, gate)
+    )
+}
+
+pub(super) fn probing_reason(
+    input: &GateInput<'_>,
+    gate: Gate,
+    subject: &str,
+    evidence: String,
+) -> Reason {
+    let remedy = format!(
+        "it continues automatically; only if this stays: {}",
+        override_commands(input, gate)
+    );
+    Reason::new(Code::NodeProbed, subject, evidence, remedy)
+}
+
+/// The host does not have the last data node that answers queries.
+pub(super) fn serving_elsewhere(input: &GateInput<'_>) -> GateResult {
+    let nodes = match probed_nodes(input) {
+        Ok(nodes) => nodes,
+        Err(why) => return why.into(),
+    };
+    let (Some(host), Some(rollout)) = (input.host(), input.rollout) else {
+        return Ok(GateVerdict::default());
+    };
+    let own = input.nodes_of(host)?;
+    let data = nodes.iter().filter(|node| node.role == NodeRole::DataNode);
+    let (here, others): (Vec<&ProbedNode<'_>>, Vec<_>) =
+        data.partition(|node| own.contains(node.alias));
+    let last = here.iter().find(|node| node.now.serves() || node.now.is_empty());
+    let Some(last) = last.filter(|_| !others.iter().any(|node| node.now.serves())) else {
+        return Ok(GateVerdict::default());
+    };
+    if last.now.is_empty() || others.iter().any(|node| node.now.is_empty()) {
+        return Err(
+            input.unknown_fact("which data nodes answer queries", "no node was queried yet")
+        );
+    }
+    Err(Reason::new(
+        Code::LastServing,
+        last.alias.as_str(),
+        format!("no data node of another host answers queries, so {host} is not stopped"),
+        format!(
+            "repair another data node, and it continues automatically; or `grayfin rollout abort {}`, and upgrade to a version with the fix",
+            rollout.id
+        ),
+    ))
+}
+
+/// The nodes that are still to be upgraded and fail, while another node answers. Their hosts go first: that stops no
+/// node that serves, and the new version may have the fix.
+pub(crate) fn failing_old_nodes(input: &GateInput<'_>) -> BTreeSet<NodeAlias> {
+    let nodes = probed_nodes(input).unwrap_or_default();
+    // A plan has one probe of each node.
+    let fails = |now: &ProbeResults| {
+        if input.rollout.is_some() { now.failing().is_some() } else { now.failure.is_some() }
+    };
+    let any_serves = nodes.iter().any(|node| node.now.serves());
+    let failing = nodes.iter().filter(|node| any_serves && !node.upgraded && fails(node.now));
+    failing.map(|node| node.alias.clone()).collect()
+}
+
+/// Whether a host has one of these nodes.
+pub(crate) fn has_any(input: &GateInput<'_>, host: &HostId, nodes: &BTreeSet<NodeAlias>) -> bool {
+    !nodes.is_empty() && input.nodes_of(host).is_ok_and(|own| !own.is_disjoint(nodes))
+}
+
+/// The results of old nodes that are to be recorded before the next host, or what is still missing for that. Until the
+/// first host they replace earlier ones.
+pub(crate) fn baseline_probes(
+    input: &GateInput<'_>,
+) -> Result<BTreeMap<NodeAlias, ProbeResults>, Reason> {
+    let nodes = match probed_nodes(input) {
+        Ok(nodes) => nodes,
+        Err(Unjudged::Never(_)) => Vec::new(),
+        Err(Unjudged::NotYet(why)) => return Err(why),
+    };
+    let has_begun = input.rollout.is_some_and(|rollout| rollout.has_begun());
+    let lacking =
+        nodes.iter().filter(|node| !node.upgraded && (!has_begun || node.before.is_none()));
+    let baseline = lacking.map(|node| {
+        if node.now.successes >= BASELINE_PROBES || node.now.failing().is_some() {
+            return Ok((node.alias.clone(), node.now.clone()));
+        }
+        let (evidence, remedy) = (
+            "it is probed before its upgrade, for comparison",
+            "it continues automatically within seconds",
+        );
+        Err(Reason::new(Code::NodeProbed, node.alias.as_str(), evidence, remedy))
+    });
+    baseline.collect()
+}

@@ -1,0 +1,122 @@
+//! Whether each data and compute node serves queries, and how fast (S7).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeAlias, RolloutId, text::truncate_foreign};
+
+/// How many of a node's latest successful probes its medians are taken over.
+pub const WINDOW: usize = 9;
+
+/// So many probes must fail in a row before a node counts as failing.
+pub const FAILURE_THRESHOLD: u32 = 3;
+
+/// The results of the read probes of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadFacts {
+    /// The rollout that asked for them; `None` for a plan.
+    pub rollout: Option<RolloutId>,
+    /// Every data and compute node that is up.
+    pub nodes: BTreeMap<NodeAlias, ProbeResults>,
+}
+
+/// The latest probes of one node, since it came up.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbeResults {
+    /// How many succeeded, up to [`WINDOW`].
+    pub successes: usize,
+    /// The medians over these.
+    pub latency: Latency,
+    /// Set if the last probe failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FailureStreak>,
+}
+
+/// How long a probe's calls took, in microseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Latency {
+    /// A call that the node answers by itself.
+    pub ping_us: u64,
+    /// A query of the canary's table, which may involve other nodes.
+    pub query_us: u64,
+}
+
+/// Probes that have failed in a row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureStreak {
+    pub count: u32,
+    /// The time from the first to the last of them.
+    pub lasted_ms: u64,
+    /// The last error.
+    pub error: String,
+}
+
+impl ProbeResults {
+    /// Before the first probe.
+    pub const NONE: Self =
+        Self { successes: 0, latency: Latency { ping_us: 0, query_us: 0 }, failure: None };
+
+    /// Whether the last probe succeeded.
+    pub const fn serves(&self) -> bool {
+        self.successes > 0 && self.failure.is_none()
+    }
+
+    /// Whether no probe has ended yet.
+    pub const fn is_empty(&self) -> bool {
+        self.successes == 0 && self.failure.is_none()
+    }
+
+    /// Returns the failures if they have reached [`FAILURE_THRESHOLD`].
+    pub fn failing(&self) -> Option<&FailureStreak> {
+        self.failure.as_ref().filter(|streak| streak.count >= FAILURE_THRESHOLD)
+    }
+}
+
+/// Collects the probes of one node.
+#[derive(Debug, Clone, Default)]
+pub struct ProbeWindow {
+    samples: VecDeque<Latency>,
+    /// With the time of its first failure.
+    failure: Option<(u64, FailureStreak)>,
+}
+
+impl ProbeWindow {
+    pub fn record_success(&mut self, latency: Latency) {
+        if self.samples.len() == WINDOW {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(latency);
+        self.failure = None;
+    }
+
+    /// `now_ms` is from a monotonic clock.
+    pub fn record_failure(&mut self, error: &str, now_ms: u64) {
+        let (since_ms, count) = self
+            .failure
+            .as_ref()
+            .map_or((now_ms, 0), |(since_ms, streak)| (*since_ms, streak.count));
+        let streak = FailureStreak {
+            count: count.saturating_add(1),
+            lasted_ms: now_ms.saturating_sub(since_ms),
+            error: truncate_foreign(error).into_owned(),
+        };
+        self.failure = Some((since_ms, streak));
+    }
+
+    pub fn results(&self) -> ProbeResults {
+        let of = |part: fn(&Latency) -> u64| median(self.samples.iter().map(part)).unwrap_or(0);
+        ProbeResults {
+            successes: self.samples.len(),
+            latency: Latency { ping_us: of(|it| it.ping_us), query_us: of(|it| it.query_us) },
+            failure: self.failure.as_ref().map(|(_, streak)| streak.clone()),
+        }
+    }
+}
+
+/// The median; of an even number of values, the lower one.
+pub fn median(values: impl IntoIterator<Item = u64>) -> Option<u64> {
+    let mut values: Vec<u64> = values.into_iter().collect();
+    values.sort_unstable();
+    values.get(values.len().checked_sub(1)? / 2).copied()
+}
