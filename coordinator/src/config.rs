@@ -430,6 +430,9 @@ impl Config {
                 ),
             ));
         }
+        if policy.slow_factor < 2 {
+            return Err(self.value_error(&format!("{section}.slow_factor"), "must be at least 2"));
+        }
         if policy.start_attempts == 0 {
             return Err(
                 self.value_error(&format!("{section}.start_attempts"), "must be at least 1")
@@ -631,6 +634,7 @@ key = "1.key"
                 format!("{MINIMAL}\n[cluster.trade.policy]\nbackups_kept = 0\n"),
                 "`cluster.trade.policy.backups_kept`",
             ),
+            (format!("{MINIMAL}\n[policy]\nslow_factor = 1\n"), "`policy.slow_factor`"),
         ];
         for (text, expected) in cases {
             let error = parse(&text).unwrap_err().to_string();

@@ -386,6 +386,7 @@ fn request_host_probe(looks: &mut Vec<ProbeDemand>, run: &HostRun, cluster: &Clu
             chunks: false,
             list: None,
             reads: None,
+            writes: None,
             package: None,
         });
     }

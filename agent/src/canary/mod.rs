@@ -4,6 +4,7 @@
 //! - `writer` sends rows (epoch, sequence, attempt, part, sent) at a steady rate. A row whose outcome is unknown is
 //!   resent with the next attempt number, so it may be duplicated, which is counted separately. Each storage engine
 //!   that holds the site's data has its own table and writer; they share the order's row rate.
+//! - `write_probe` picks the batches that the writer sends through an upgraded data node instead of its own.
 //! - [`journal`] is a writer's durable state, one per epoch and engine. It survives a restart of the host agent, and
 //!   each host keeps the journals of the last rollout that it wrote for.
 //! - `table` reads every acknowledged row back and counts verified, lost and duplicate rows.
@@ -13,6 +14,7 @@ pub mod journal;
 mod range_set;
 mod scheduler;
 mod table;
+mod write_probe;
 mod writer;
 
 use std::{

@@ -8,6 +8,7 @@ use std::{
 use standin_lang::value::{Cell, Table};
 
 mod footprint;
+mod write_probe;
 
 use super::*;
 use crate::{

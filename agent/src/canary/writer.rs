@@ -30,8 +30,13 @@ use crate::{
         scheduler::{PartitionPicker, RowScheduler},
         table::{Batch, CanaryTable, CanaryTableError, epoch_column_value},
         with_engine,
+        write_probe::{self, WriteProbes},
     },
-    ddb::{CallOptions, Error, RedirectTag, Value, catalogue::Account, pool::PooledConnection},
+    ddb::{
+        CallOptions, Error, RedirectTag, Value,
+        catalogue::{Account, VERSION},
+        pool::PooledConnection,
+    },
     probe::OLAP,
 };
 
@@ -102,6 +107,10 @@ struct WriterState {
     resting: bool,
     /// The writer has slowed down, and no row was acknowledged at the full rate since.
     idle: bool,
+    probes: WriteProbes,
+    /// The time that a probe has cost since the last acknowledgement. It is no gap of the cluster, if the usual node
+    /// then accepts the same rows much faster.
+    probe_ms: u64,
 }
 
 impl SharedWriterState {
@@ -124,6 +133,8 @@ impl SharedWriterState {
             without_table: false,
             resting: false,
             idle: false,
+            probes: WriteProbes::default(),
+            probe_ms: 0,
         };
         Self { state: Mutex::new(state), stalled_ms: AtomicU64::new(0), news }
     }
@@ -136,7 +147,7 @@ impl SharedWriterState {
     fn gap_ms(&self, state: &WriterState) -> Option<u64> {
         let (at, stalled) = state.last_ack.filter(|_| !state.resting)?;
         let own = self.stalled_ms.load(Ordering::Relaxed).saturating_sub(stalled);
-        Some(millis(at.elapsed()).saturating_sub(own))
+        Some(millis(at.elapsed()).saturating_sub(own).saturating_sub(state.probe_ms))
     }
 
     pub(super) fn status(&self) -> CanaryStatus {
@@ -204,7 +215,11 @@ impl SharedWriterState {
     fn record_ack(&self, batch: &Batch, took: Duration, idle: bool) {
         let stalled = self.stalled_ms.load(Ordering::Relaxed);
         let mut state = self.state();
+        if batch.attempt != 2 || millis(took) > state.probe_ms / 2 {
+            state.probe_ms = 0;
+        }
         let gap = self.gap_ms(&state);
+        state.probe_ms = 0;
         state.tally.record_ack(batch.from, batch.to, millis(took), gap);
         if state.last_ack.is_none() || state.problem.is_some() || state.idle != idle {
             self.news.notify_one();
@@ -332,7 +347,7 @@ impl Writer {
             let quick = in_turn.clone().find(|node| !slow.contains_key(&node.alias));
             let Some(node) = quick.or_else(|| in_turn.clone().next()) else { continue };
             let (before, began) = (self.shown.tally().acked.count(), Instant::now());
-            match self.write_to(node).await {
+            match self.write_to(node, &nodes).await {
                 Disconnect::Stopped => break,
                 Disconnect::Journal(why) => {
                     self.shown.mark_broken(why);
@@ -442,7 +457,7 @@ impl Writer {
     }
 
     /// Writes over one connection until it fails or the writer is stopped.
-    async fn write_to(&mut self, node: &NodeSpec) -> Disconnect {
+    async fn write_to(&mut self, node: &NodeSpec, all: &[NodeSpec]) -> Disconnect {
         let site = Arc::clone(&self.site);
         let opened = site.prober.pool().open(node, Account::Operate, site.limits.connect).await;
         let mut lease = match opened {
@@ -474,7 +489,10 @@ impl Writer {
                     Err(why) => return Disconnect::Journal(why),
                 },
             };
-            match self.insert(&mut lease, &batch, unknown).await {
+            if batch.attempt == 1 && self.probe_if_due(&batch, all).await {
+                continue;
+            }
+            match self.insert(&mut lease, &batch, unknown, site.limits.insert).await {
                 Ok(()) => refusals = 0,
                 Err(error) if error.is_server() => {
                     let part = self.parts.pick_fallback(batch.part);
@@ -500,6 +518,34 @@ impl Writer {
         }
     }
 
+    /// Sends new rows through a node whose probe is due, and returns whether one was. If that fails, they are pending.
+    async fn probe_if_due(&mut self, batch: &Batch, all: &[NodeSpec]) -> bool {
+        let interval = if self.is_idle() { self.site.limits.idle } else { write_probe::INTERVAL };
+        let named = self.site.prober.write_targets();
+        let Some(alias) = self.shown.state().probes.next_due(named, interval) else { return false };
+        let (site, began, limit) =
+            (Arc::clone(&self.site), Instant::now(), self.site.limits.insert / 2);
+        self.shown.state().probe_ms = millis(limit);
+        let outcome = match connect(&site, all, &alias, limit).await {
+            Ok(mut lease) => {
+                let inserted = self.insert(&mut lease, batch, false, limit).await;
+                inserted.map_err(|error| (error_chain(&error), error.is_outcome_unknown()))
+            }
+            Err(why) => {
+                self.shown.state().tally.record_send(batch.rows(), true, false);
+                Err((why, false))
+            }
+        };
+        let mut state = self.shown.state();
+        if let Err((_, unknown)) = outcome {
+            state.probe_ms = millis(began.elapsed());
+            state.in_flight = if unknown { 0 } else { batch.rows() };
+            self.pending = Some((Batch { attempt: 2, ..batch.clone() }, unknown));
+        }
+        state.probes.record(&alias, outcome.map_err(|(why, _)| why), began.elapsed());
+        true
+    }
+
     /// Takes the next rows: as many as the rate limiter allows since the last batch.
     async fn next_batch(&mut self) -> Result<Batch, String> {
         let idle = self.is_idle();
@@ -523,13 +569,14 @@ impl Writer {
         lease: &mut PooledConnection<'_>,
         batch: &Batch,
         unknown: bool,
+        limit: Duration,
     ) -> Result<(), Error> {
         {
             let mut state = self.shown.state();
             state.tally.record_send(batch.rows(), batch.attempt == 1, unknown);
             state.in_flight = if unknown { 0 } else { batch.rows() };
         }
-        let call = CallOptions::normal(self.site.limits.insert);
+        let call = CallOptions::normal(limit);
         let rows = Value::Table(batch.to_table(self.epoch, wall_ms()));
         let began = Instant::now();
         let answer = lease.call_partial(&self.target.insert_function(), &[rows], &call).await?;
@@ -573,6 +620,26 @@ impl Writer {
             Err(error) => Err(format!("write the canary's journal: {error}")),
         }
     }
+}
+
+/// Returns a connection that has just worked: an insert into one that died with its node has an unknown outcome.
+async fn connect<'a>(
+    site: &'a CanaryCluster,
+    all: &[NodeSpec],
+    alias: &NodeAlias,
+    limit: Duration,
+) -> Result<PooledConnection<'a>, String> {
+    let spec = all.iter().find(|spec| spec.alias == *alias);
+    let spec = spec.ok_or("the host of the canary does not know this data node")?;
+    let (pool, call) = (site.prober.pool(), CallOptions::normal(limit));
+    if let Err(error) = pool.query_as(spec, Account::Operate, &VERSION, &[], &call).await
+        && !error.is_unreadable()
+    {
+        return Err(error.describe());
+    }
+    pool.checkout(spec, Account::Operate, site.limits.connect)
+        .await
+        .map_err(|error| error.describe())
 }
 
 /// Whether this node cannot accept rows right now, while another may.
@@ -627,6 +694,8 @@ impl Writers {
         let mut sum = combine_statuses(self.all.iter().map(one).collect());
         sum.engines.extend(self.others.iter().cloned());
         sum.host = Some(self.host.clone());
+        let nodes = sum.nodes.insert(BTreeMap::new());
+        self.all.iter().for_each(|(_, shown)| shown.state().probes.merge_into(nodes));
         sum
     }
 }

@@ -561,6 +561,9 @@ impl<'a, L: FactSource> Session<'a, L> {
             return;
         };
         self.looks.record_request_time(wanted.asked_ms);
+        if let Ok(nodes) = documents::read("WriteProbe", wanted.write_probe.as_ref()) {
+            self.looks.look.set_write_targets(&installation.cluster, nodes);
+        }
         if wanted.package_version.is_empty() {
             self.looks.schedule(&installation.cluster, ProbeKind::Host);
         } else {

@@ -121,6 +121,8 @@ pub trait FactSource: Send + Sync + 'static {
         list: Option<&BaselineRequest>,
         reads: Option<&ReadProbe>,
     ) -> impl Future<Output = ClusterFacts> + Send;
+    /// Names the data nodes through which this host's canary is to write in turn.
+    fn set_write_targets(&self, cluster: &ClusterId, nodes: Vec<NodeAlias>);
     /// Probes this host's controller; `None` on a host without one. The error says why that is unknown.
     fn probe_controller(
         &self,
@@ -222,6 +224,8 @@ struct Inner {
     scanner: chunks::Scanner,
     used: features::UsageCache,
     read_probes: Mutex<Option<serving::ReadProbes>>,
+    /// The nodes that the canary is to write through, and when the coordinator named them.
+    write_targets: Mutex<Option<(Instant, Vec<NodeAlias>)>>,
     /// Serializes calls of `getClusterPerf`.
     cluster_turn: tokio::sync::Mutex<()>,
     host_cache: host::Cache,
@@ -297,6 +301,7 @@ impl Prober {
             scanner: chunks::Scanner::default(),
             used: features::UsageCache::default(),
             read_probes: Mutex::new(None),
+            write_targets: Mutex::new(None),
             cluster_turn: tokio::sync::Mutex::new(()),
             host_cache: host::Cache::default(),
         }))
@@ -519,6 +524,10 @@ impl FactSource for Probers {
         reads: Option<&ReadProbe>,
     ) -> ClusterFacts {
         self.prober(cluster).observe_cluster(chunks, list, reads).await
+    }
+
+    fn set_write_targets(&self, cluster: &ClusterId, nodes: Vec<NodeAlias>) {
+        self.prober(cluster).set_write_targets(nodes);
     }
 
     async fn probe_controller(

@@ -92,6 +92,17 @@ impl Prober {
         ClusterFacts { reads: Some(reads), ..facts }
     }
 
+    pub(crate) fn set_write_targets(&self, nodes: Vec<NodeAlias>) {
+        *self.0.write_targets.lock() = Some((Instant::now(), nodes));
+    }
+
+    /// The data nodes through which the canary is to write in turn.
+    pub(crate) fn write_targets(&self) -> Vec<NodeAlias> {
+        let targets = self.0.write_targets.lock();
+        let fresh = targets.as_ref().filter(|(asked, _)| asked.elapsed() <= EXPIRY);
+        fresh.map(|(_, nodes)| nodes.clone()).unwrap_or_default()
+    }
+
     async fn collect_reads(&self, request: &ReadProbe, facts: &ClusterFacts) -> ReadFacts {
         let is_for_plan = request.rollout.is_none();
         let awaited: Vec<watch::Receiver<()>> = {

@@ -112,7 +112,9 @@ impl Applier<'_> {
             Cmd::WatchProcesses { rollout, host, watched, exits } => {
                 self.watch_processes(rollout, host, watched, exits)
             }
-            Cmd::RecordProbes { rollout, before } => self.record_probes(rollout, before),
+            Cmd::RecordProbes { rollout, before, after } => {
+                self.record_probes(rollout, before, after.as_ref())
+            }
             Cmd::AllotToken { rollout, host } => self.allocate_token(rollout, host),
             Cmd::AbandonToken { rollout, token } => self.abandon_token(rollout, *token),
             Cmd::RecordPromise(answer) => self.record_promise(answer),

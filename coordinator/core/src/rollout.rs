@@ -11,7 +11,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
-    serving::ProbeResults,
+    serving::{ProbeResults, ProbeSnapshot},
     step::Step,
 };
 
@@ -104,6 +104,7 @@ impl Applier<'_> {
             loss: None,
             exits: BTreeMap::new(),
             probes_before: BTreeMap::new(),
+            probes_after: None,
             waiting: Vec::new(),
             waiting_since_ms: None,
             halted: None,
@@ -203,11 +204,13 @@ impl Applier<'_> {
         &mut self,
         id: &RolloutId,
         before: &BTreeMap<NodeAlias, ProbeResults>,
+        after: Option<&ProbeSnapshot>,
     ) -> Response {
         let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
             return Response::ignored("there is no such unfinished rollout");
         };
         entry.probes_before.extend(before.clone());
+        entry.probes_after = after.cloned().or_else(|| entry.probes_after.take());
         Response::Done
     }
 

@@ -284,6 +284,7 @@ pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {
     draw_waits(&mut out, &now.waits, StatusLayout::full(width));
     draw_failed_notifications(&mut out, now, width);
     out.blank_line();
+    status_view::draw_comparison(&mut out, now, width);
     if let Some((host, why)) = &explained.next {
         out.paragraph(Tone::Plain, "next:     ", &format!("{host}, {why}"), width);
     }

@@ -72,6 +72,10 @@ pub(crate) fn draw_rollout(status: &RolloutStatus, frame: StatusLayout) -> Text 
     }
     out.blank_line();
     draw_host_table(&mut out, now, now_ms, frame);
+    // On a small terminal this goes before any host does.
+    if frame.hosts_max == usize::MAX {
+        draw_comparison(&mut out, now, frame.width);
+    }
     let is_halted = now.standing == RolloutHealth::Halted;
     let mut against = now.waits.clone();
     if is_halted {
@@ -157,6 +161,35 @@ fn draw_host_table(out: &mut Text, now: &StatusView, now_ms: u64, frame: StatusL
         let name = if is_shown { "*" } else { host.host.as_str() };
         let text = format!("{name} has the leading DolphinDB controller, {leader}");
         out.paragraph(Tone::Plain, "", &text, frame.width);
+    }
+}
+
+/// Draws how the upgraded nodes do, beside how they did before.
+pub(super) fn draw_comparison(out: &mut Text, now: &StatusView, width: usize) {
+    let Some(comparison) = &now.comparison else { return };
+    let head = ["NODE", "QUERY BEFORE", "NOW", "PING BEFORE", "NOW", "RESULT"];
+    let mut rows = vec![TableRow::new(Tone::Title, head)];
+    for row in &comparison.rows {
+        let [query_before, query_now, ping_before, ping_now] = row.times();
+        // The last row stands for all old nodes; the others are names.
+        let node = if row.result.is_empty() {
+            grayfin_language::translate(&row.node)
+        } else {
+            row.node.as_str().into()
+        };
+        let cells: [&str; 6] =
+            [&node, &query_before, &query_now, &ping_before, &ping_now, &row.result];
+        rows.push(TableRow::new(if row.failed { Tone::Bad } else { Tone::Plain }, cells));
+    }
+    if rows.len() > 1 {
+        out.blank_line();
+        out.table(&rows, 5, width);
+    }
+    for note in &comparison.notes {
+        out.paragraph(Tone::Plain, "", note, width);
+    }
+    if rows.len() > 1 {
+        out.blank_line();
     }
 }
 

@@ -511,6 +511,7 @@ fn probe_request(look: &ProbeDemand, known_scan: u64) -> Message {
         known_scan,
         list_rollout: list.map(|list| list.rollout.to_string()).unwrap_or_default(),
         list_digest: list.and_then(|list| list.digest.clone()).unwrap_or_default(),
+        write_probe: look.writes.as_ref().map(documents::to_document),
         read_probe: look.reads.as_ref().map(documents::to_document),
     })
 }
@@ -574,11 +575,11 @@ fn build_order(wanted: &PendingOrder, state: &State, authority: &Authority) -> O
     })
 }
 
-/// The plan as sent to host agents. An older agent rejects an unknown policy limit, and agents do not need
-/// `stage_watch_ms`.
+/// The plan as sent to host agents. An older agent rejects an unknown policy limit, and agents do not need these.
 fn plan_for_agent(plan: &Plan) -> Plan {
     let mut plan = plan.clone();
     plan.policy.stage_watch_ms = Policy::default().stage_watch_ms;
+    plan.policy.slow_factor = Policy::default().slow_factor;
     plan
 }
 

@@ -60,6 +60,7 @@ fn render_rollout(scene: &PageContext<'_>, id: &str, is_report: bool) -> Option<
         ("waits", waits_section(scene, &status, &now)),
         ("actions", actions_section(&now)),
         ("hosts", hosts_section(scene, &status, &now)),
+        ("comparison", comparison_section(&now)),
         ("writes", canary_section(scene, &status, &now, events)),
         ("checks", checks_section(scene, rollout, events, is_report)),
         ("plan", plan_section(scene, rollout, is_report)),
@@ -182,6 +183,27 @@ fn hosts_section(scene: &PageContext<'_>, status: &RolloutStatus, now: &StatusVi
                     @else if let Some(ms) = host.left_ms { (translate(&format!("about {}", format_estimate(ms)))) }
                 },
             ))
+        }
+    }
+}
+
+fn comparison_section(now: &StatusView) -> Markup {
+    html! {
+        @if let Some(comparison) = &now.comparison {
+            h2 { (translate("Upgraded nodes, before and now")) }
+            @for it in &comparison.rows {
+                @let [query_before, query_now, ping_before, ping_now] = it.times().map(|time| translate(&time).into_owned());
+                @let is_control = it.result.is_empty();
+                (row(
+                    html! { @if is_control { (translate(&it.node)) } @else { b { (it.node) } } },
+                    html! {
+                        div { (translate("Query")) " " (query_before) " → " (query_now) }
+                        div { (translate("Ping")) " " (ping_before) " → " (ping_now) }
+                    },
+                    html! { span class=[it.failed.then_some("word bad")] { (LocalizedText(&it.result)) } },
+                ))
+            }
+            @for note in &comparison.notes { p.faint { (LocalizedText(note)) } }
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 pub use fake_agent::alias;
 use fake_agent::{Dialect, HostState};
 pub use fakes::ledger_id;
-use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, v1};
+use grayfin_proto::{certificate_files::TlsFiles, certificates::Identity, documents, v1};
 use grayfin_types::{
     ClusterId, Generation, HostId, NodeAlias,
     cluster::{ChunkFacts, ClusterFacts, ClusterNode, Placement},
@@ -20,7 +20,9 @@ use grayfin_types::{
     },
     ids::NodeRole,
     known_problems::SettingsFacts,
+    plan::ReadProbe,
     reason::Observed,
+    serving::{ProbeResults, ReadFacts, WINDOW},
     temporary_settings::TemporaryFacts,
 };
 
@@ -39,6 +41,8 @@ pub struct World {
     machines: Mutex<BTreeMap<HostId, HostState>>,
     /// The most hosts that ever had a node down at the same time.
     pub down_at_once: Mutex<usize>,
+    /// Whether its host agents know the read probe.
+    probes_reads: bool,
 }
 
 pub fn host(name: &str) -> HostId {
@@ -57,7 +61,13 @@ impl World {
             cluster: cluster.parse().unwrap(),
             machines: Mutex::new(hosts.iter().map(|h| (host(h), machine.clone())).collect()),
             down_at_once: Mutex::new(0),
+            probes_reads: false,
         }
+    }
+
+    /// Every data node that is up answers the read probe.
+    pub fn with_read_probe(self) -> Self {
+        Self { probes_reads: true, ..self }
     }
 
     pub fn hosts(&self) -> Vec<HostId> {
@@ -191,7 +201,16 @@ impl fake_agent::World for World {
     }
 
     fn cluster_facts(&self, from: &HostId, asked: &v1::Observe) -> ClusterFacts {
-        ClusterFacts { asked_ms: Some(asked.asked_ms), ..self.cluster_facts(from, asked.chunks) }
+        let facts = self.cluster_facts(from, asked.chunks);
+        let probe = documents::read::<ReadProbe>("ReadProbe", asked.read_probe.as_ref()).ok();
+        let reads = probe.filter(|_| self.probes_reads).map(|probe| {
+            let nodes = facts.nodes.known().into_iter().flatten();
+            let nodes = nodes.filter(|node| node.up && node.spec.role == NodeRole::DataNode);
+            let results = ProbeResults { successes: WINDOW, ..ProbeResults::NONE };
+            let nodes = nodes.map(|node| (node.spec.alias.clone(), results.clone())).collect();
+            Observed::Known(ReadFacts { rollout: probe.rollout, nodes })
+        });
+        ClusterFacts { asked_ms: Some(asked.asked_ms), reads, ..facts }
     }
 }
 

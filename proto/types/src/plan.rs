@@ -97,6 +97,13 @@ const fn is_default_watch(stage_watch_ms: &u64) -> bool {
     *stage_watch_ms == STAGE_WATCH_MS
 }
 
+const SLOW_FACTOR: u32 = 5;
+
+/// As [`is_default_watch`].
+const fn is_default_factor(slow_factor: &u32) -> bool {
+    *slow_factor == SLOW_FACTOR
+}
+
 /// The limits of a rollout. All durations in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -133,6 +140,9 @@ pub struct Policy {
     /// all concurrently (S15).
     #[serde(skip_serializing_if = "is_default_watch")]
     pub stage_watch_ms: u64,
+    /// The rollout waits while an upgraded node is more than this many times slower than before (S7).
+    #[serde(skip_serializing_if = "is_default_factor")]
+    pub slow_factor: u32,
     /// How often a node that died at startup is restarted after the first start.
     pub start_attempts: u32,
     /// How many backups per installation are kept.
@@ -165,6 +175,7 @@ impl Default for Policy {
             // "Normally within about half an hour".
             recover_timeout_ms: 3_600_000,
             stage_watch_ms: STAGE_WATCH_MS,
+            slow_factor: SLOW_FACTOR,
             start_attempts: 3,
             backups_kept: 3,
             free_floor_bytes: 1 << 30,

@@ -178,6 +178,8 @@ codes! {
     NodeProbed = "GF0424", Itself, "a node has not answered enough probes yet";
     NotServing = "GF0425", You, "an upgraded node does not answer queries";
     LastServing = "GF0426", You, "the next host has the last data node that answers queries";
+    NodeSlow = "GF0427", You, "an upgraded node is much slower than before";
+    WritesRefused = "GF0428", You, "an upgraded data node does not accept writes";
     StepTimeout = "GF0501", You, "a step took longer than its limit";
     StopFailed = "GF0502", You, "a process did not end";
     ProcessAppeared = "GF0503", You, "a DolphinDB process appeared while none may run";
@@ -232,7 +234,14 @@ codes! {
 impl Code {
     /// Whether it says that an upgraded node does not work as it should.
     pub const fn is_version_fault(self) -> bool {
-        matches!(self, Self::NodeExited | Self::NotServing | Self::LastServing)
+        matches!(
+            self,
+            Self::NodeExited
+                | Self::NotServing
+                | Self::LastServing
+                | Self::NodeSlow
+                | Self::WritesRefused
+        )
     }
 
     /// Finds a code by its text.

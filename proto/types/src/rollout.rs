@@ -1,12 +1,15 @@
 //! The states of a rollout and its hosts, as `status`, `hosts`, `lock show` and `explain` print them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, DdbVersion, HostId, RolloutId, Seq, Token,
+    ClusterId, DdbVersion, HostId, NodeAlias, RolloutId, Seq, Token,
     host_sequence::SequenceState,
     plan::MaintenanceTurn,
     reason::{Finding, HasReasons, Reason},
+    serving::ProbeResults,
     status_view::StatusView,
     step::Step,
     vouch::Vouch,
@@ -164,6 +167,10 @@ pub struct CanaryStatus {
     /// The results per storage engine that it writes to. Empty from host agents that support only one table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub engines: Vec<EngineRows>,
+    /// The writes through the data nodes that the coordinator has named. Only a running writer reports them, and only if
+    /// its host agent is new enough.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<BTreeMap<NodeAlias, ProbeResults>>,
 }
 
 /// What the canary did in one storage engine.

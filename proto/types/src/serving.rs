@@ -1,6 +1,6 @@
 //! Whether each data and compute node serves queries, and how fast (S7).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ pub struct ProbeResults {
     pub successes: usize,
     /// The medians over these.
     pub latency: Latency,
+    /// Their lower quartiles: three in four probes took at least so long.
+    pub lower_quartile: Latency,
     /// Set if the last probe failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FailureStreak>,
@@ -54,8 +56,10 @@ pub struct FailureStreak {
 
 impl ProbeResults {
     /// Before the first probe.
-    pub const NONE: Self =
-        Self { successes: 0, latency: Latency { ping_us: 0, query_us: 0 }, failure: None };
+    pub const NONE: Self = {
+        let zero = Latency { ping_us: 0, query_us: 0 };
+        Self { successes: 0, latency: zero, lower_quartile: zero, failure: None }
+    };
 
     /// Whether the last probe succeeded.
     pub const fn serves(&self) -> bool {
@@ -105,10 +109,16 @@ impl ProbeWindow {
     }
 
     pub fn results(&self) -> ProbeResults {
-        let of = |part: fn(&Latency) -> u64| median(self.samples.iter().map(part)).unwrap_or(0);
+        let at = |divisor: usize| {
+            let of = |call: fn(&Latency) -> u64| {
+                quantile(self.samples.iter().map(call), divisor).unwrap_or(0)
+            };
+            Latency { ping_us: of(|it| it.ping_us), query_us: of(|it| it.query_us) }
+        };
         ProbeResults {
             successes: self.samples.len(),
-            latency: Latency { ping_us: of(|it| it.ping_us), query_us: of(|it| it.query_us) },
+            latency: at(2),
+            lower_quartile: at(4),
             failure: self.failure.as_ref().map(|(_, streak)| streak.clone()),
         }
     }
@@ -116,7 +126,22 @@ impl ProbeWindow {
 
 /// The median; of an even number of values, the lower one.
 pub fn median(values: impl IntoIterator<Item = u64>) -> Option<u64> {
+    quantile(values, 2)
+}
+
+/// The value below which one in `divisor` lies.
+fn quantile(values: impl IntoIterator<Item = u64>, divisor: usize) -> Option<u64> {
     let mut values: Vec<u64> = values.into_iter().collect();
     values.sort_unstable();
-    values.get(values.len().checked_sub(1)? / 2).copied()
+    values.get(values.len().checked_sub(1)? / divisor).copied()
+}
+
+/// The probes of all nodes at one moment of a rollout.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbeSnapshot {
+    pub upgraded: BTreeMap<NodeAlias, ProbeResults>,
+    pub old: BTreeMap<NodeAlias, ProbeResults>,
+    /// The upgraded data nodes whose writes keep failing; `None` if writes are not probed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusing_writes: Option<BTreeSet<NodeAlias>>,
 }

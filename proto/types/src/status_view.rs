@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Code, HostId, reason::Responsible};
+use crate::{Code, HostId, reason::Responsible, serving::Latency, text::format_latency};
 
 /// Whether a rollout progresses, waits, or needs an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -115,6 +115,36 @@ pub struct HostSummary {
     pub leads: bool,
 }
 
+/// How the upgraded nodes do, beside how they did before.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// A few upgraded nodes, the worst first; then the median of the old nodes.
+    pub rows: Vec<ComparisonRow>,
+    /// What is not judged, or not listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComparisonRow {
+    pub node: String,
+    pub before: Option<Latency>,
+    pub now: Option<Latency>,
+    /// The verdict in words; empty for the old nodes.
+    pub result: String,
+    /// The verdict holds the rollout back, unless its check is overridden.
+    pub failed: bool,
+}
+
+impl ComparisonRow {
+    /// The query before and now, then the ping before and now.
+    pub fn times(&self) -> [String; 4] {
+        let (query, ping) = (|it: Latency| it.query_us, |it: Latency| it.ping_us);
+        [self.before.map(query), self.now.map(query), self.before.map(ping), self.now.map(ping)]
+            .map(|us| us.map_or_else(|| "-".to_owned(), format_latency))
+    }
+}
+
 /// A rollout's status, worded by the coordinator, for every screen and page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusView {
@@ -143,6 +173,9 @@ pub struct StatusView {
     /// What the canary found.
     #[serde(default)]
     pub canary: String,
+    /// Absent until a host is upgraded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
     /// The blockers, the most important first.
     #[serde(default)]
     pub waits: Vec<Wait>,

@@ -106,6 +106,15 @@ pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Formats a latency given in microseconds.
+pub fn format_latency(us: u64) -> String {
+    match us {
+        0..10_000 => format!("{}.{} ms", us / 1_000, us % 1_000 / 100),
+        10_000..1_000_000 => format!("{} ms", us / 1_000),
+        _ => format_duration(us / 1_000),
+    }
+}
+
 /// Formats a duration given in milliseconds.
 pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;

@@ -253,6 +253,8 @@ impl FactSource for Looker {
         Ok(ApplyOutcome::Done)
     }
 
+    fn set_write_targets(&self, _: &ClusterId, _: Vec<NodeAlias>) {}
+
     async fn trading_days(&self, _: &ClusterId, _: &str) -> Observed<BTreeSet<String>> {
         Observed::Unknown("the double has no calendar".to_owned())
     }

@@ -38,11 +38,11 @@ mod temporary_settings;
 use std::collections::BTreeMap;
 
 use grayfin_types::{
-    ClusterId, Code, DdbVersion, HostId, RolloutId, Token,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId, Token,
     cluster::BaselineRequest,
     plan::ReadProbe,
     reason::{Reason, ReasonKey},
-    rollout::RolloutState,
+    rollout::{CanaryStatus, RolloutState},
     rule::mutant_active,
     temporary_settings::TemporarySettings,
 };
@@ -98,6 +98,8 @@ pub struct ProbeDemand {
     pub list: Option<BaselineRequest>,
     /// Also query each data and compute node.
     pub reads: Option<ReadProbe>,
+    /// The data nodes through which this host's canary is to write in turn.
+    pub writes: Option<Vec<NodeAlias>>,
     /// Also check packages of this version and measure the backup's size.
     pub package: Option<DdbVersion>,
 }
@@ -242,6 +244,7 @@ impl<'a> RolloutDecider<'a> {
                 reasons: self.waiting.clone(),
             });
         }
+        self.record_judged_probes();
         if !self.waiting.is_empty() {
             decision.waiting.insert(self.rollout.id.clone(), self.waiting);
         }
@@ -296,7 +299,11 @@ impl<'a> RolloutDecider<'a> {
             host: live.host.clone(),
             epoch: live.epoch,
             order: grayfin_types::OrderNumber(0),
-            status: live.status.clone(),
+            // The next leader only needs to know that this writer reports them.
+            status: CanaryStatus {
+                nodes: live.status.nodes.as_ref().map(|_| BTreeMap::new()),
+                ..live.status.clone()
+            },
         })
     }
 
@@ -453,7 +460,8 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
             });
         for enrolment in state.hosts_of(&cluster).filter(|e| view.is_connected(&e.host)) {
             let whole_cluster = observer.is_some_and(|o| o.host == enrolment.host);
-            if whole_cluster || package.is_some() {
+            let writes = active.and_then(|rollout| view.write_probe(rollout, &enrolment.host));
+            if whole_cluster || package.is_some() || writes.is_some() {
                 wanted.looks.push(ProbeDemand {
                     host: enrolment.host.clone(),
                     cluster: cluster.clone(),
@@ -463,6 +471,7 @@ fn desired_requests(state: &State, view: &View) -> DesiredRequests {
                         .filter(|_| whole_cluster)
                         .and_then(|rollout| view.baseline_request(rollout, &enrolment.host)),
                     reads: whole_cluster.then(|| view.read_probe(state, &cluster)).flatten(),
+                    writes,
                     package: package.clone(),
                 });
             }

@@ -1,5 +1,7 @@
 //! Watches the upgraded nodes, and halts the rollout when they show that the new version is bad (S7).
 
+use std::collections::BTreeMap;
+
 use grayfin_types::{
     reason::{Decision, Reason},
     rollout::{HostPhase, RolloutState},
@@ -59,8 +61,10 @@ impl RolloutDecider<'_> {
         if !matches!(self.rollout.state, RolloutState::Running | RolloutState::Paused) {
             return None;
         }
-        let findings =
-            gates::evaluate_gates([Gate::Serves], &self.gate_input(GatePhase::Grant, None));
+        let findings = gates::evaluate_gates(
+            [Gate::Serves, Gate::AcceptsWrites],
+            &self.gate_input(GatePhase::Grant, None),
+        );
         let mut failed = findings.iter().filter(|finding| !gates::is_passing(finding));
         let blocking = failed.find(|finding| matches!(finding.decision, Decision::Block { .. }))?;
         let why = blocking.decision.reasons().first()?;
@@ -76,11 +80,31 @@ impl RolloutDecider<'_> {
         match gates::serving::baseline_probes(&self.gate_input(GatePhase::Grant, None)) {
             Ok(before) if before.is_empty() => {}
             Ok(before) => {
-                self.commands.push(Cmd::RecordProbes { rollout: self.rollout.id.clone(), before });
+                self.commands.push(Cmd::RecordProbes {
+                    rollout: self.rollout.id.clone(),
+                    before,
+                    after: None,
+                });
             }
             Err(why) => self.wait(why),
         }
         self.waiting.is_empty()
+    }
+
+    /// Keeps the figures on which a host is passed or the rollout is held back: probes end with the rollout.
+    pub(super) fn record_judged_probes(&mut self) {
+        let is_verdict = |command: &Cmd| {
+            matches!(command, Cmd::Close { .. } | Cmd::Halt { .. })
+                || matches!(command, Cmd::Waiting { reasons, .. } if reasons.iter().any(|why| why.code.is_version_fault()))
+        };
+        if !self.commands.iter().any(is_verdict) {
+            return;
+        }
+        let after = gates::serving::snapshot(&self.gate_input(GatePhase::Grant, None)).ok();
+        if after.is_some() && after != self.rollout.probes_after {
+            let rollout = self.rollout.id.clone();
+            self.commands.push(Cmd::RecordProbes { rollout, before: BTreeMap::new(), after });
+        }
     }
 
     /// Halts, unless a host agent is at work: a halted rollout gives no permit, so a half-stopped host would roll back.

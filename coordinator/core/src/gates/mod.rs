@@ -8,6 +8,7 @@ mod availability;
 mod host_agents;
 mod input;
 pub mod known_problems;
+pub mod latency;
 pub mod proofs;
 mod replicas;
 pub(crate) mod serving;
@@ -15,6 +16,7 @@ pub(crate) mod software;
 mod start_options;
 mod stays_up;
 mod unreadable;
+pub(crate) mod writes;
 
 use grayfin_types::{
     ClusterId, Code, HostId,
@@ -387,6 +389,12 @@ gates! {
     /// Every upgraded data and compute node answers a query.
     Serves: "every upgraded node answers queries"
         => row("serves", "S7", &[Start, Grant, FirstPermit, After], serving::serves).overridable().for_upgrades(),
+    /// The canary has written through every upgraded data node.
+    AcceptsWrites: "every upgraded data node accepts writes"
+        => row("accepts-writes", "S7", &[Grant, FirstPermit, After], writes::accepts_writes).overridable().for_upgrades(),
+    /// No upgraded node is much slower than before, unless the old nodes are too.
+    Latency: "no upgraded node is much slower than before"
+        => row("latency", "S7", &[Grant, After], latency::latency).overridable().for_upgrades(),
     /// A data node that answers queries stays up.
     ServingElsewhere: "a data node that answers queries stays up"
         => row("serving-elsewhere", "S4", &[Grant, FirstPermit], serving::serving_elsewhere).for_upgrades(),

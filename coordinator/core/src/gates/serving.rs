@@ -8,10 +8,12 @@ use grayfin_types::{
     ids::NodeRole,
     plan::CanarySpec,
     reason::{Observed, Reason},
-    serving::{FailureStreak, ProbeResults},
+    serving::{FailureStreak, ProbeResults, ProbeSnapshot},
 };
 
-use crate::gates::{Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target};
+use crate::gates::{
+    Gate, GateInput, GatePhase, GateResult, GateVerdict, is_target, writes::write_results,
+};
 
 /// So many successful probes make a node's baseline: their median ignores a cold first one.
 pub(super) const BASELINE_PROBES: usize = 3;
@@ -118,6 +120,22 @@ pub(crate) fn probed_nodes<'a>(input: &GateInput<'a>) -> Result<Vec<ProbedNode<'
         })
     };
     Ok(input.nodes()?.iter().filter_map(probed).collect())
+}
+
+pub(crate) fn snapshot(input: &GateInput<'_>) -> Result<ProbeSnapshot, Unjudged> {
+    let mut snapshot = ProbeSnapshot::default();
+    for node in probed_nodes(input)? {
+        let side = if node.upgraded { &mut snapshot.upgraded } else { &mut snapshot.old };
+        side.insert(node.alias.clone(), node.now.clone());
+    }
+    snapshot.refusing_writes = write_results(input).ok().map(|nodes| {
+        nodes
+            .iter()
+            .filter(|(_, it)| it.failing().is_some())
+            .map(|(alias, _)| alias.clone())
+            .collect()
+    });
+    Ok(snapshot)
 }
 
 /// Every upgraded node answers, if it did before or an old node does.

@@ -13,7 +13,7 @@ use grayfin_types::{
     lost_state::{LedgerMark, Readmit},
     reason::{Finding, Reason},
     rollout::CanaryStatus,
-    serving::ProbeResults,
+    serving::{ProbeResults, ProbeSnapshot},
     temporary_settings::{TemporarySetting, TemporarySettings},
     vouch::Vouch,
 };
@@ -132,6 +132,8 @@ pub enum Cmd {
         rollout: RolloutId,
         /// Those of nodes that are not upgraded yet.
         before: BTreeMap<NodeAlias, ProbeResults>,
+        /// Those of all nodes, for the status and the report.
+        after: Option<ProbeSnapshot>,
     },
     /// Requests a fencing token for this host; its number is assigned when the command is applied.
     AllotToken {

@@ -10,7 +10,7 @@ use grayfin_types::{
     reason::{Finding, Reason},
     rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState},
     rule::check_rule,
-    serving::ProbeResults,
+    serving::{ProbeResults, ProbeSnapshot},
 };
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,9 @@ pub struct Rollout {
     /// The read probes of each node before its upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub probes_before: BTreeMap<NodeAlias, ProbeResults>,
+    /// The read probes when a host was last verified, or the rollout was held back. Shown while there are no newer ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probes_after: Option<ProbeSnapshot>,
     /// What it waits for.
     pub waiting: Vec<Reason>,
     /// Since when, milliseconds since 1970.

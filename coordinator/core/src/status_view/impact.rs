@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::{
     State, View,
-    gates::{Gate, GateInput, GatePhase, serving},
+    gates::{Gate, GateInput, GatePhase, serving, writes},
     state::{CanaryPhase, Rollout},
     status_view::lists,
 };
@@ -107,6 +107,10 @@ fn availability_from_cluster(input: &GateInput<'_>, rollout: &Rollout) -> Availa
     let probed = serving::probed_nodes(input).unwrap_or_default();
     if let Some(node) = probed.iter().find(|node| node.upgraded && node.now.failing().is_some()) {
         return Err(doubt(&format!("queries through `{}` fail", node.alias)));
+    }
+    let mut written = writes::write_results(input).into_iter().flatten();
+    if let Some((node, _)) = written.find(|(_, it)| it.failing().is_some()) {
+        return Err(doubt(&format!("writes through `{node}` fail")));
     }
     let proof = if matches!(rollout.canary.phase, CanaryPhase::Writing { .. }) {
         if let Some(why) = Gate::Canary.evaluate(input).reasons().first() {

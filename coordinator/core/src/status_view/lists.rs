@@ -67,6 +67,7 @@ pub fn describe_list(
         let mut now = status_view::build(state, of, status, live, wall_ms);
         if of.state.is_final() {
             now.hosts.clear();
+            now.comparison = None;
         }
         status.situation = Some(now);
     }

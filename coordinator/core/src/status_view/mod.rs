@@ -3,6 +3,7 @@
 //! [`build`] builds it from the state, the view and the time. [`from_status`] builds as much of it as a [`RolloutStatus`] holds:
 //! for a coordinator that is not the leader, and for clients of an older one.
 
+mod comparison;
 pub mod hosts;
 pub mod impact;
 pub mod lists;
@@ -46,6 +47,7 @@ pub fn build(
     now.actions = available_actions(state, rollout);
     hosts::annotate_staging(rollout, &mut now.hosts);
     hosts::annotate_failed_checks(rollout, &mut now.hosts);
+    now.comparison = comparison::build(state, rollout, live);
     hosts::annotate_exits(rollout, &mut now.hosts);
     if rollout.state == RolloutState::Staging {
         let (ready, all) = hosts::staging_counts(rollout);
@@ -107,6 +109,7 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
         waits,
         actions: Vec::new(),
         unsent: Vec::new(),
+        comparison: None,
     }
 }
 
@@ -158,6 +161,7 @@ pub fn from_reasons(
         waits: rollout_waits(state, reasons),
         actions,
         unsent: Vec::new(),
+        comparison: None,
     }
 }
 

@@ -18,6 +18,7 @@ use grayfin_types::{
     cluster::ClusterFacts,
     host::{HostFacts, ProcessState},
     host_sequence::{Report, ReportKind},
+    ids::NodeRole,
     packages::{PackageTransfer, TransferState},
     plan::{CanarySpec, ReadProbe},
     reason::Finding,
@@ -322,6 +323,18 @@ impl View {
             rollout: Some(rollout.id.clone()),
             canary: rollout.plan.canary.clone(),
         })
+    }
+
+    /// Returns the data nodes that a host's canary is to write through now; `None` if no writer there can do that.
+    pub fn write_probe(&self, rollout: &Rollout, host: &HostId) -> Option<Vec<NodeAlias>> {
+        let live = &self.canaries.get(&rollout.id)?.value;
+        let is_writer = live.host == *host && rollout.canary.phase.host() == Some(host);
+        live.status.nodes.as_ref().filter(|_| is_writer)?;
+        if !self.may_probe_nodes(rollout) {
+            return Some(Vec::new());
+        }
+        let nodes = rollout.upgraded_nodes().filter(|spec| spec.role == NodeRole::DataNode);
+        Some(nodes.map(|spec| spec.alias.clone()).collect())
     }
 
     /// Probes of nodes need the canary's table, and must not load a cluster that lacks a host.

@@ -152,6 +152,7 @@ pub(crate) fn running() -> RolloutStatus {
         waits: Vec::new(),
         actions: Vec::new(),
         unsent: Vec::new(),
+        comparison: None,
     };
     RolloutStatus {
         state: RolloutState::Running,

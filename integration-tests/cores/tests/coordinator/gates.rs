@@ -47,6 +47,8 @@ fn gates_that_judge_by_facts_hold_when_these_are_missing_or_stale() {
         Gate::Canary,
         Gate::StaysUp,
         Gate::Serves,
+        Gate::AcceptsWrites,
+        Gate::Latency,
         Gate::ServingElsewhere,
     ];
     let stale = after_a_while(3, 60_000);

@@ -7,7 +7,7 @@ use grayfin_types::{
     ids::NodeRole,
     plan::ReadProbe,
     reason::Observed,
-    serving::{Latency, ProbeWindow, ReadFacts},
+    serving::{Latency, ProbeResults, ProbeWindow, ReadFacts},
 };
 
 use crate::model::{Model, Node};
@@ -65,5 +65,43 @@ impl ReadProber {
             self.nodes.insert(alias, (version, last_ms, window));
         }
         Observed::Known(facts)
+    }
+}
+
+/// The write probe of the canary, wherever that runs.
+#[derive(Debug, Default)]
+pub(crate) struct WriteProber {
+    /// The nodes that refuse.
+    pub(crate) refusing: Vec<NodeAlias>,
+    /// With the time of each node's last probe.
+    nodes: BTreeMap<NodeAlias, (u64, ProbeWindow)>,
+}
+
+impl WriteProber {
+    /// Each result comes with the report after the one at which it was due.
+    pub(crate) fn probe(
+        &mut self,
+        named: Vec<NodeAlias>,
+        now_ms: u64,
+    ) -> BTreeMap<NodeAlias, ProbeResults> {
+        self.nodes.retain(|alias, _| named.contains(alias));
+        let before = self
+            .nodes
+            .iter()
+            .map(|(alias, (_, window))| (alias.clone(), window.results()))
+            .collect();
+        for alias in named {
+            let refuses = self.refusing.contains(&alias);
+            let (last_ms, window) = self.nodes.entry(alias).or_default();
+            if now_ms - *last_ms >= 1_000 {
+                *last_ms = now_ms;
+                if refuses {
+                    window.record_failure("read-only", now_ms);
+                } else {
+                    window.record_success(Latency::default());
+                }
+            }
+        }
+        before
     }
 }

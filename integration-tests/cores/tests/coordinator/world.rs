@@ -26,7 +26,7 @@ use crate::{
     agent::{FakeHostAgent, Said},
     chunk_baseline::Lists,
     model::{Model, NEW, cluster, host, standing, version},
-    probes::ReadProber,
+    probes::{ReadProber, WriteProber},
 };
 
 /// One step of virtual time.
@@ -110,6 +110,7 @@ pub(crate) struct World {
     pub(crate) lists: Lists,
     /// `None` where host agents are too old to probe nodes.
     pub(crate) reads: Option<ReadProber>,
+    pub(crate) writes: Option<WriteProber>,
     pub(crate) policy: Policy,
     pub(crate) leaders_host_at: Vec<HostId>,
 }
@@ -136,6 +137,7 @@ impl World {
             gos: Vec::new(),
             lists: Lists::default(),
             reads: None,
+            writes: None,
             policy: policy(),
             leaders_host_at: Vec::new(),
         };
@@ -329,8 +331,11 @@ impl World {
             Said::Report(report) => drop(self.apply(Cmd::Reported { report })),
             Said::Go(ask) => self.gos.push(ask),
             Said::Canary(report) if report.order == OrderNumber(0) => {
-                let status = report.status;
+                let mut status = report.status;
                 let (id, host) = (report.rollout, report.host);
+                let named =
+                    self.view.write_probe(&self.state.rollouts[&id], &host).unwrap_or_default();
+                status.nodes = self.writes.as_mut().map(|it| it.probe(named, self.now_ms));
                 self.view.record_canary_report(
                     &self.state,
                     &id,

@@ -1,5 +1,9 @@
 //! A new version that starts well and is bad all the same stops after one host.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use anyhow::ensure;
 use grayfin_types::{
     Code,
@@ -7,6 +11,7 @@ use grayfin_types::{
 };
 use integration_tests::suite::{self, CANARY, FROM, Refusal, TO};
 use integration_tests::{Lab, Options, Target};
+use rustix::process::Signal;
 use standin::config::Role;
 use standin::faults::Kind;
 
@@ -111,6 +116,113 @@ async fn a_version_that_serves_nobody_stops_after_one_host_and_is_refused_afterw
         for node in lab.cluster().with_role(Role::DataNode) {
             lab.clear_fault(node.alias(), Kind::StrangeAnswer)?;
         }
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+/// Lets a node run for a tenth of the time, until the future is dropped.
+async fn stall(lab: &Lab, node: &Target) -> anyhow::Result<()> {
+    let processes = lab.processes_of(node).await?;
+    loop {
+        for (signal, ms) in [(Signal::STOP, 300), (Signal::CONT, 30)] {
+            processes.iter().for_each(|process| process.signal(signal));
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_much_slower_node_holds_the_rollout_back_until_it_is_fast_again() {
+    suite::in_lab(&options(), async |lab| {
+        let hosts = lab.arm_stop_points(&["ledger.ended.up.after"]).await?;
+        let (data, observer) = (lab.alias(hosts[0], Role::DataNode)?, lab.observer()?);
+        let node = Target::Node(data.clone());
+        let id =
+            lab.start_in_order(&hosts, TO, &[&CANARY[..], &["--soak", "10s"]].concat()).await?;
+        lab.wait_agent_stopped(hosts[0]).await?;
+        lab.resume_agent(hosts[0]).await?;
+        let is_slow = |status: &RolloutStatus| {
+            status.waiting.iter().any(|why| why.code.as_str() == "GF0427" && why.subject == data)
+        };
+        let judged = async {
+            let is_over =
+                |status: &RolloutStatus| is_slow(status) || status.hosts[1].started_ms.is_some();
+            let status = lab.wait_status(&id, "to wait", is_over).await?;
+            ensure!(is_slow(&status), "{}", suite::summary(&status));
+            for (command, control) in [
+                (&["rollout", "status"][..], "old nodes  "),
+                (&["explain"], "old nodes  "),
+                (&["explain", "--lang", "zh"], "旧版本节点"),
+            ] {
+                let shown = lab.cli(&[command, &[&id]].concat()).await?.out;
+                ensure!(shown.contains(control), "{shown}");
+                suite::print_line(&shown);
+            }
+            let file = lab.paths().root().join("report.html").display().to_string();
+            lab.cli(&["rollout", "report", &id, "--output", &file]).await?;
+            let report = tokio::fs::read_to_string(&file).await?;
+            ensure!(report.contains("much slower"), "{report}");
+            ensure_one_host_upgraded(lab, &hosts).await
+        };
+        tokio::select! { outcome = judged => outcome?, outcome = stall(lab, &node) => outcome? }
+        lab.signal(&node, Signal::CONT).await?;
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+/// The load begins after the baseline, so every node is slower than before.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_good_version_beside_busy_loops_raises_no_alarm() {
+    suite::in_lab(&Options { compute_nodes_per_host: 1, ..options() }, async |lab| {
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &[&CANARY[..], &["--soak", "10s"]].concat()).await?;
+        lab.wait_status(&id, "to begin", |status| status.hosts[0].started_ms.is_some()).await?;
+        let busy = Arc::new(AtomicBool::new(true));
+        for _ in 0..std::thread::available_parallelism()?.get() {
+            let busy = Arc::clone(&busy);
+            std::thread::spawn(move || {
+                while busy.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+        let is_alarmed =
+            |status: &RolloutStatus| status.waiting.iter().any(|why| why.code.is_version_fault());
+        let status =
+            lab.wait_status(&id, "to end", |it| it.state.is_final() || is_alarmed(it)).await;
+        busy.store(false, Ordering::Relaxed);
+        let status = status?;
+        ensure!(!is_alarmed(&status), "{}", suite::summary(&status));
+        let shown = lab.cli(&["rollout", "status", &id]).await?.out;
+        suite::print_line(&shown);
+        ensure!(
+            shown.contains(&lab.alias(1, Role::ComputeNode)?)
+                || shown.contains("not listed: 2 nodes"),
+            "{shown}"
+        );
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_version_that_refuses_writes_stops_after_one_host() {
+    suite::in_lab(&options(), async |lab| {
+        for node in lab.cluster().with_role(Role::DataNode) {
+            lab.inject_fault(node.alias(), Kind::RefuseInserts, TO)?;
+        }
+        let observer = lab.observer()?;
+        let id = lab.start_rollout(TO, &[&CANARY[..], &["--soak", "1s"]].concat()).await?;
+        halted_after_one_host(lab, &id, Code::WritesRefused).await?;
+        for node in lab.cluster().with_role(Role::DataNode) {
+            lab.clear_fault(node.alias(), Kind::RefuseInserts)?;
+        }
+        lab.steer("resume", &id).await?;
         lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })
     .await;

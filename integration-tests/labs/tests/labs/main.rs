@@ -28,6 +28,7 @@
 //!
 //! - the volume of the backups or of a ledger hangs; a reboot is planned, or a package manager works
 //! - recovery does not end, or begins again; the leader moves again and again
+//! - a node of the new version is much slower
 //! - another host's controller dies when everything is stopped, and no majority is left
 //!
 //! **Everything is undone, and it halts. `retry` succeeds once the cause is gone**
@@ -46,7 +47,7 @@
 //! - nothing of the new version can start, for example without its executable bit: `retry` and `rollback-host` succeed
 //! - a data node of the new version does not start, or answers with the old version: `retry` or `abort` go forward
 //! - acknowledged rows of the canary are missing
-//! - a node of the new version dies after its start, even if it is started again at once; or it fails queries
+//! - a node of the new version dies after its start, even if it is started again at once; or it fails queries or writes
 //! - somebody saves a setting between two hosts that only the new version knows: the next host is not touched
 //!
 //! **It is refused before anything is stopped**

@@ -93,6 +93,8 @@ pub const MUTATIONS: &[Mutation] = &[
     new_mutation("s7-exit-unnoticed", &["stays-up"], "an upgraded node may exit and be started again"),
     new_mutation("s7-serving-unchecked", &["serves"], "an upgraded node may fail every query"),
     new_mutation("s4-last-serving-stopped", &["serving-elsewhere"], "the last data node that answers queries may be stopped"),
+    new_mutation("s7-latency-unchecked", &["latency"], "an upgraded node may be any number of times slower"),
+    new_mutation("s7-writes-unchecked", &["accepts-writes"], "an upgraded data node may refuse every write"),
     new_mutation("s8-order-twice", &["each-order-once"], "an order that comes again, or late, runs again"),
     new_mutation("s8-readmit-without-floor", &["readmitted-takes-floor"], "a readmitted host does not take the floor of the others"),
     new_mutation("s8-acts-before-it-writes", &["written-before-done"], "the upgrade is begun without its durable intent"),

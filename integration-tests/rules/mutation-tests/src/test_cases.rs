@@ -372,4 +372,16 @@ pub const JUDGED: &[MutationCase] = &[
         "serving::starting_again_is_refused_and_no_override_stops_the_last_data_node_that_serves",
         "never: it waits for LastServing",
     ),
+    mutation_case(
+        "s7-latency-unchecked",
+        "cores/coordinator",
+        "latency::a_slow_node_is_found_by_its_ping_if_the_old_nodes_read_its_replicas",
+        "never: it waits for NodeSlow",
+    ),
+    mutation_case(
+        "s7-writes-unchecked",
+        "cores/coordinator",
+        "writes::starting_again_halts_before_any_host_and_the_override_continues",
+        "never: halted",
+    ),
 ];

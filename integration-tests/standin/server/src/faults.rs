@@ -35,6 +35,8 @@ pub enum Kind {
     CrashAfterApply,
     /// Does not start if its version is the argument.
     RefuseStartVersion,
+    /// Refuses the `tableInsert` of clients if its version is the argument.
+    RefuseInserts,
     /// Dies so many milliseconds after its start was complete.
     StartThenDie,
     /// Says that its version is the argument.
@@ -61,13 +63,14 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Hang,
         Self::SlowStop,
         Self::IgnoreSigterm,
         Self::CrashBeforeApply,
         Self::CrashAfterApply,
         Self::RefuseStartVersion,
+        Self::RefuseInserts,
         Self::StartThenDie,
         Self::ReportOldVersion,
         Self::NeverFinishRecovery,
@@ -89,6 +92,7 @@ impl Kind {
             Self::CrashBeforeApply => "crash_before_apply",
             Self::CrashAfterApply => "crash_after_apply",
             Self::RefuseStartVersion => "refuse_start_version",
+            Self::RefuseInserts => "refuse_inserts",
             Self::StartThenDie => "start_then_die",
             Self::ReportOldVersion => "report_old_version",
             Self::NeverFinishRecovery => "never_finish_recovery",

@@ -241,7 +241,10 @@ impl Caller {
             .faults
             .get(Kind::StrangeAnswer)
             .is_some_and(|which| which == name || which == format!("{name}@{}", shared.version));
-        let change = is_strange.then_some(Change::Unreadable);
+        let refuses = name == "tableInsert"
+            && shared.faults.get(Kind::RefuseInserts) == Some(shared.version.to_string());
+        let change =
+            is_strange.then_some(Change::Unreadable).or_else(|| refuses.then_some(Change::Refused));
         let mut call = Call { caller: self, node: &self.node, session, name, args };
         match change.or_else(|| shared.quirks().change_of(name)) {
             Some(Change::Missing) => return Err(call.not_in_this_version()),

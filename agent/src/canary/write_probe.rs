@@ -1,0 +1,79 @@
+//! The write probe: which data node gets the writer's next batch, and how each has answered.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use grayfin_types::{
+    NodeAlias,
+    serving::{Latency, ProbeResults, ProbeWindow},
+    text::millis,
+};
+
+/// A node is probed at most this often.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// One writer's probes of the nodes that the coordinator has named.
+#[derive(Debug, Default)]
+pub(super) struct WriteProbes(BTreeMap<NodeAlias, Target>);
+
+#[derive(Debug)]
+struct Target {
+    created: Instant,
+    /// When the last probe ended, and the extra backoff after it.
+    last: Option<(Instant, Duration)>,
+    window: ProbeWindow,
+}
+
+impl WriteProbes {
+    /// Forgets the nodes that are no longer named, and returns the one whose probe is longest overdue.
+    pub(super) fn next_due(
+        &mut self,
+        named: Vec<NodeAlias>,
+        interval: Duration,
+    ) -> Option<NodeAlias> {
+        let mut before = std::mem::take(&mut self.0);
+        for alias in named {
+            let target = before.remove(&alias).unwrap_or_else(|| Target {
+                created: Instant::now(),
+                last: None,
+                window: ProbeWindow::default(),
+            });
+            self.0.insert(alias, target);
+        }
+        let is_due = |target: &Target| {
+            target.last.is_none_or(|(at, backoff)| at.elapsed() >= interval + backoff)
+        };
+        let due = self.0.iter().filter(|(_, target)| is_due(target));
+        due.min_by_key(|(_, target)| target.last).map(|(alias, _)| alias.clone())
+    }
+
+    /// A node that hangs gets a backoff, so that it takes at most half of the writer's time.
+    pub(super) fn record(
+        &mut self,
+        alias: &NodeAlias,
+        outcome: Result<(), String>,
+        took: Duration,
+    ) {
+        let Some(target) = self.0.get_mut(alias) else { return };
+        target.last = Some((Instant::now(), if outcome.is_ok() { Duration::ZERO } else { took }));
+        match outcome {
+            // The latency of writes is not judged: it depends on the replicas.
+            Ok(()) => target.window.record_success(Latency::default()),
+            Err(why) => target.window.record_failure(&why, millis(target.created.elapsed())),
+        }
+    }
+
+    /// Adds the results to those of other engines' writers; the worse one counts.
+    pub(super) fn merge_into(&self, all: &mut BTreeMap<NodeAlias, ProbeResults>) {
+        let badness =
+            |it: &ProbeResults| (it.failure.as_ref().map(|streak| streak.count), it.is_empty());
+        for (alias, target) in &self.0 {
+            let results = target.window.results();
+            if all.get(alias).is_none_or(|known| badness(known) < badness(&results)) {
+                all.insert(alias.clone(), results);
+            }
+        }
+    }
+}

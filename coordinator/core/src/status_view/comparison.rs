@@ -1,0 +1,119 @@
+//! The table of upgraded nodes: before beside now.
+
+use grayfin_types::{
+    NodeAlias,
+    ids::NodeRole,
+    plan::CanarySpec,
+    serving::{Latency, ProbeResults, ProbeSnapshot, median},
+    status_view::{Comparison, ComparisonRow},
+    text::pluralize,
+};
+
+use crate::{
+    gates::{
+        GateInput, GatePhase,
+        latency::{Speed, judge},
+        serving::{self, Unjudged, not_judged},
+    },
+    state::{Rollout, State},
+    view::View,
+};
+
+/// How many upgraded nodes are listed; the rest are counted.
+const ROWS_MAX: usize = 4;
+
+/// Builds the table from the leader's current probes, or else from the last recorded ones.
+pub(super) fn build(
+    state: &State,
+    rollout: &Rollout,
+    live: Option<(&View, u64)>,
+) -> Option<Comparison> {
+    let nodes = rollout
+        .upgraded_nodes()
+        .filter(|it| matches!(it.role, NodeRole::DataNode | NodeRole::ComputeNode));
+    let nodes: Vec<&NodeAlias> = nodes.map(|spec| &spec.alias).collect();
+    if nodes.is_empty() || rollout.plan.turn.is_some() {
+        return None;
+    }
+    let live = live.filter(|_| !rollout.state.is_final());
+    let input = live.map(|(view, now_ms)| {
+        GateInput::for_rollout(state, view, rollout, GatePhase::Grant, None, now_ms)
+    });
+    let unjudged = |why| {
+        Some(Comparison {
+            rows: Vec::new(),
+            notes: vec![format!("queries, writes and latency are {}", not_judged(why))],
+        })
+    };
+    let now = match (input.as_ref().map(serving::snapshot), &rollout.probes_after) {
+        _ if rollout.plan.canary == CanarySpec::Off => return unjudged("the canary is off"),
+        (Some(Ok(now)), _) => now,
+        (Some(Err(Unjudged::Never(why))), _) => return unjudged(why),
+        (_, Some(recorded)) => recorded.clone(),
+        (_, None) if rollout.state.is_final() => return unjudged("no node was probed"),
+        (_, None) => ProbeSnapshot::default(),
+    };
+    let speeds = judge(&rollout.probes_before, &now, rollout.plan.policy.slow_factor);
+    let row = |alias: &NodeAlias| {
+        let results = now.upgraded.get(alias).filter(|it| !it.is_empty());
+        let (failed, result) = match (results, speeds.get(alias)) {
+            _ if rollout.exits.contains_key(alias) => (true, "has exited".to_owned()),
+            (Some(it), _) if !it.serves() => (it.failing().is_some(), "fails queries".to_owned()),
+            _ if now.refusing_writes.as_ref().is_some_and(|it| it.contains(alias)) => {
+                (true, "refuses writes".to_owned())
+            }
+            (None, _) | (_, None) => (false, "not probed yet".to_owned()),
+            (_, Some(Speed::Slow { .. })) => (true, "much slower".to_owned()),
+            (_, Some(Speed::Suspect)) => (false, "slow so far".to_owned()),
+            (_, Some(Speed::NotJudged(why))) => {
+                (false, format!("answers; latency is {}", not_judged(why)))
+            }
+            (_, Some(Speed::Fine)) => (false, "passes".to_owned()),
+        };
+        let before = rollout.probes_before.get(alias).and_then(latency_of);
+        ComparisonRow {
+            node: alias.to_string(),
+            before,
+            now: results.and_then(latency_of),
+            result,
+            failed,
+        }
+    };
+    let mut rows: Vec<(bool, ComparisonRow)> = nodes
+        .into_iter()
+        .map(|alias| (speeds.get(alias) == Some(&Speed::Fine), row(alias)))
+        .collect();
+    rows.sort_by_key(|(is_fine, row)| (!row.failed, *is_fine));
+    let more = rows.len().saturating_sub(ROWS_MAX);
+    let rows =
+        rows.into_iter().take(ROWS_MAX).map(|(_, row)| row).chain(control_row(rollout, &now));
+    let notes = (more > 0).then(|| format!("not listed: {}", pluralize(more, "node")));
+    let is_unprobed = now.refusing_writes.is_none()
+        && !now.upgraded.is_empty()
+        && rollout.canary.writers.iter().all(|it| it.status.nodes.is_none());
+    let writes = is_unprobed
+        .then(|| format!("writes are {}", not_judged("the host agent of the canary is too old")));
+    Some(Comparison { rows: rows.collect(), notes: notes.into_iter().chain(writes).collect() })
+}
+
+fn latency_of(results: &ProbeResults) -> Option<Latency> {
+    results.serves().then_some(results.latency)
+}
+
+/// The median of the old nodes.
+fn control_row(rollout: &Rollout, now: &ProbeSnapshot) -> Option<ComparisonRow> {
+    let both = |(alias, now)| latency_of(rollout.probes_before.get(alias)?).zip(latency_of(now));
+    let (before, now): (Vec<Latency>, Vec<Latency>) = now.old.iter().filter_map(both).unzip();
+    let middle = |all: &[Latency]| {
+        let ping_us = median(all.iter().map(|it| it.ping_us))?;
+        Some(Latency { ping_us, query_us: median(all.iter().map(|it| it.query_us))? })
+    };
+    let (before, now) = (middle(&before), Some(middle(&now)?));
+    Some(ComparisonRow {
+        node: "old nodes".to_owned(),
+        before,
+        now,
+        result: String::new(),
+        failed: false,
+    })
+}
