@@ -8,6 +8,7 @@
 //! What fails by something that a busy machine can do, such as a deadline that passed, is tried once more from the
 //! beginning, and has to hold then.
 
+mod bad_version;
 pub mod checks;
 mod controls;
 pub mod site;
@@ -38,6 +39,9 @@ const TO: &str = "2.00.8.12";
 /// to stop.
 pub const CANARY_RATE: &str = "80";
 
+/// The exit code of `--until-halt` at a halt.
+const EXIT_HALTED: i32 = 5;
+
 /// The whole rollout takes a minute at the lab's defaults; ten times that on a busy machine.
 const ROLLOUT_LIMIT: Duration = Duration::from_secs(600);
 
@@ -54,6 +58,9 @@ pub struct Arguments {
     /// Factor on the stand-in's times; 1 is the documented timing.
     #[arg(long, default_value_t = 0.1, conflicts_with = "server")]
     pub time_scale: f64,
+    /// Upgrade to a version whose data nodes fail every query, and see Grayfin halt after one host.
+    #[arg(long, conflicts_with = "server")]
+    pub bad_version: bool,
     /// Leave out the controls at the end.
     #[arg(long)]
     pub no_controls: bool,
@@ -210,11 +217,20 @@ async fn run_scenario(
         ));
         wait_for_enter("start the upgrade").await;
     }
-    let (status, seen) = run_rollout(lab, verdict).await?;
+    if arguments.bad_version {
+        print_line(&format!(
+            "   {TO} is made a bad version: it starts well, and fails every query"
+        ));
+        bad_version::inject_fault(lab)?;
+    }
+    let (status, seen) = run_rollout(lab, arguments.bad_version, verdict).await?;
     if arguments.web {
         wait_for_enter("continue with the checks; the page ends with the demo").await;
     }
     print_line("3. checking what came of it, without asking Grayfin where it can be done …");
+    if arguments.bad_version {
+        return bad_version::check_all(lab, &status, &seen, verdict).await;
+    }
     checks::check_all(lab, &status, &seen, TO, verdict).await;
     verdict.claim("the site's own files are as they were", checks::check_untouched(lab, &files));
     verdict.claim("data, jobs and stream tables are there again", site::verify_contents(lab).await);
@@ -245,10 +261,14 @@ fn print_tally(verdict: &Verdict) {
 }
 
 /// Runs the rollout while the observer watches.
-async fn run_rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(RolloutStatus, Report)> {
+async fn run_rollout(
+    lab: &Lab,
+    expects_halt: bool,
+    verdict: &mut Verdict,
+) -> anyhow::Result<(RolloutStatus, Report)> {
     let name = lab.cluster().name.clone();
     lab.wait_ready(TO, &["--canary", "new", "--rate", CANARY_RATE]).await?;
-    print_line(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch"));
+    print_line(&format!("2. grayfin rollout start {name} --to {TO} --yes --watch --until-halt"));
     let observer = lab.observer()?;
     let arguments = [
         "rollout",
@@ -258,6 +278,7 @@ async fn run_rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(Rollou
         TO,
         "--yes",
         "--watch",
+        "--until-halt",
         "--canary",
         "new",
         "--rate",
@@ -283,9 +304,14 @@ async fn run_rollout(lab: &Lab, verdict: &mut Verdict) -> anyhow::Result<(Rollou
             anyhow!(text)
         });
     };
+    let expected = if expects_halt { EXIT_HALTED } else { 0 };
     verdict.claim(
-        "the rollout's command ended with exit code 0",
-        if code == Some(0) { Ok("it did".to_owned()) } else { Err(anyhow!("it was {code:?}")) },
+        &format!("the rollout's command ended with exit code {expected}"),
+        if code == Some(expected) {
+            Ok("it did".to_owned())
+        } else {
+            Err(anyhow!("it was {code:?}"))
+        },
     );
     Ok((status, seen))
 }

@@ -80,15 +80,21 @@ pub async fn populate(lab: &Lab) -> anyhow::Result<()> {
     verify_contents(lab).await.map(drop)
 }
 
+/// Counts the rows of both databases through one node.
+pub(super) async fn verify_rows(lab: &Lab, alias: &str) -> anyhow::Result<()> {
+    for (database, _, _) in DATA {
+        let query = format!("exec count(*) from loadTable(\"{database}\", \"rows\")");
+        let count = lab.ddb(alias)?.number(&query).await?;
+        ensure!(count == 10, "`{database}` has {count} of 10 rows");
+    }
+    Ok(())
+}
+
 /// Checks that every data node has everything, and describes how much there is.
 pub async fn verify_contents(lab: &Lab) -> anyhow::Result<String> {
     let mut found = 0;
     let first = lab.cluster().with_role(Role::DataNode).next().context("a data node")?;
-    for (database, _, _) in DATA {
-        let query = format!("exec count(*) from loadTable(\"{database}\", \"rows\")");
-        let count = lab.ddb(first.alias())?.number(&query).await?;
-        ensure!(count == 10, "`{database}` has {count} of 10 rows");
-    }
+    verify_rows(lab, first.alias()).await?;
     for node in lab.cluster().with_role(Role::DataNode) {
         for (thing, query) in THINGS {
             if thing.contains("orders") && !GROUP.contains(node.alias()) {

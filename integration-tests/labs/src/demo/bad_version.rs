@@ -1,0 +1,82 @@
+//! `cargo demo --bad-version`: the new version starts well and fails every query. Grayfin must halt after one host.
+
+use anyhow::{Context, ensure};
+use grayfin_types::{
+    Code,
+    rollout::{RolloutState, RolloutStatus},
+};
+use standin::{config::Role, faults::Kind};
+
+use super::{FROM, TO, Verdict, site};
+use crate::{Lab, observer::Report};
+
+/// Makes `loadTable` fail on every data node, once that node is upgraded.
+pub(super) fn inject_fault(lab: &Lab) -> anyhow::Result<()> {
+    for node in lab.cluster().with_role(Role::DataNode) {
+        lab.inject_fault(node.alias(), Kind::StrangeAnswer, &format!("loadTable@{TO}"))?;
+    }
+    Ok(())
+}
+
+pub(super) async fn check_all(
+    lab: &Lab,
+    status: &RolloutStatus,
+    seen: &Report,
+    verdict: &mut Verdict,
+) -> anyhow::Result<()> {
+    let first = status.hosts.first().context("the rollout has no host")?;
+    let first = lab.host_number(&first.host)?;
+    let failing = lab.alias(first, Role::DataNode)?;
+    verdict.claim("the rollout halted, and names the node", check_halted(status, &failing));
+    verdict.claim("only one host was stopped (observer)", check_one_host_stopped(lab, seen));
+    verdict.claim("the other hosts run the old version", check_old_version(lab, first).await);
+    verdict.claim("their data nodes answer with all rows", check_serving(lab, &failing).await);
+    verdict.claim("the canary still writes", check_writing(lab, status).await);
+    Ok(())
+}
+
+fn check_halted(status: &RolloutStatus, node: &str) -> anyhow::Result<String> {
+    let is_named =
+        status.waiting.iter().any(|why| why.code == Code::NotServing && why.subject == node);
+    ensure!(
+        status.state == RolloutState::Halted && is_named,
+        "it is {}: {:?}",
+        status.state,
+        status.waiting
+    );
+    Ok(node.to_owned())
+}
+
+fn check_one_host_stopped(lab: &Lab, seen: &Report) -> anyhow::Result<String> {
+    let mut hosts = seen.downtime_by_host(&lab.cluster().name);
+    hosts.retain(|_, spans| !spans.is_empty());
+    let hosts: Vec<String> = hosts.into_keys().collect();
+    ensure!(hosts.len() == 1, "{hosts:?}");
+    Ok(hosts.concat())
+}
+
+async fn check_old_version(lab: &Lab, first: u8) -> anyhow::Result<String> {
+    let mut names = Vec::new();
+    for host in lab.topology().hosts.iter().filter(|host| host.number != first) {
+        lab.check_host_version(host.number, FROM).await.map_err(anyhow::Error::msg)?;
+        names.push(host.name.as_str());
+    }
+    Ok(names.join(", "))
+}
+
+async fn check_serving(lab: &Lab, failing: &str) -> anyhow::Result<String> {
+    let mut aliases = Vec::new();
+    for node in lab.cluster().with_role(Role::DataNode).filter(|node| node.alias() != failing) {
+        site::verify_rows(lab, node.alias()).await?;
+        aliases.push(node.alias());
+    }
+    Ok(aliases.join(", "))
+}
+
+async fn check_writing(lab: &Lab, halted: &RolloutStatus) -> anyhow::Result<String> {
+    let before = halted.canary.acknowledged;
+    let has_written = |now: &RolloutStatus| now.canary.acknowledged > before;
+    let canary = lab.wait_status(halted.id.as_str(), "writing", has_written).await?.canary;
+    ensure!(canary.lost == 0, "{canary:?}");
+    Ok(format!("{} rows acknowledged", canary.acknowledged))
+}
