@@ -135,12 +135,10 @@ async fn second_controller_dies_while_a_host_is_down(
     lab.kill(&Target::Node(victim.clone())).await?;
     lab.resume_agent(held).await?;
     lab.wait_host_version(held, TO).await?;
-    let names = |status: &RolloutStatus| {
-        status.waiting.iter().any(|it| it.code == Code::NodeDown && it.subject == victim)
-    };
-    let status = lab.wait_status(id, "to miss the other controller", names).await?;
-    ensure!(status.state == RolloutState::Running, "{}", suite::summary(&status));
-    lab.restart(&Target::Node(victim)).await
+    // It ran the new version, so its exit halts the rollout once the held host is up.
+    lab.wait_halted(id, &["GF0423", &victim]).await?;
+    lab.restart(&Target::Node(victim)).await?;
+    lab.steer("resume", id).await.map(drop)
 }
 
 /// The host that was left out is upgraded by another rollout. With it up, rows that were acknowledged to
