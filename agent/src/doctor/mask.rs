@@ -98,6 +98,7 @@ fn register_names(masks: &mut Masks, record: &DoctorReport, users: &[String], ma
         // `host:port:alias/table/action`: each word is a name, even if it is on the allowlist.
         let words = object.name.split(|c: char| !c.is_alphanumeric() && c != '_');
         words.for_each(|word| masks.register(NameKind::Name, word));
+        object.user.iter().for_each(|user| masks.register(NameKind::User, user));
     }
 }
 

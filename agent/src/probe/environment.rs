@@ -315,17 +315,31 @@ pub(super) fn included_scripts(script: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Strips `// …` and `/* … */`: commented-out code recreates nothing.
+/// Strips `// …` and `/* … */`: commented-out code recreates nothing. Inside a string literal they begin no comment.
 pub(super) fn strip_comments(text: &str) -> String {
-    let mut kept = String::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once("/*") {
-        kept.push_str(before);
-        rest = after.split_once("*/").map_or("", |(_, after)| after);
+    let (mut kept, mut letters) = (String::new(), text.chars());
+    let mut quote = None;
+    while let Some(letter) = letters.next() {
+        let rest = letters.as_str();
+        let comment = match (quote, letter) {
+            (None, '/') if rest.starts_with('/') => Some((rest, "\n")),
+            (None, '/') => rest.strip_prefix('*').map(|body| (body, "*/")),
+            _ => None,
+        };
+        if let Some((body, end)) = comment {
+            letters = body.split_once(end).map_or("", |(_, after)| after).chars();
+            kept.push('\n');
+            continue;
+        }
+        kept.push(letter);
+        match (quote, letter) {
+            (Some(_), '\\') => kept.extend(letters.next()),
+            (Some(open), _) if open == letter => quote = None,
+            (None, '"' | '\'') => quote = Some(letter),
+            _ => {}
+        }
     }
-    kept.push_str(rest);
-    let lines = kept.lines().map(|line| line.split_once("//").map_or(line, |(code, _)| code));
-    lines.fold(String::new(), |text, line| text + line + "\n")
+    kept + "\n"
 }
 
 /// The longest value that is reported.

@@ -238,6 +238,25 @@ mod tests {
     }
 
     #[test]
+    fn comment_marks_in_strings_hide_nothing() {
+        for (script, is_made) in [
+            ("db = \"dfs://trade\"; share t as positions", true),
+            ("load(\"/data/in/*.csv\")\nshare t as positions", true),
+            ("load('/data/in/*.csv')\nshare t as positions", true),
+            ("x = \"a \\\" // b\"; share t as positions", true),
+            ("// see /data/*.csv\nshare t as positions", true),
+            ("// don't\nshare/* it */positions", true),
+            ("x = '\"' // share t as positions", false),
+            ("x = \"C:\\\\\" // share t as positions", false),
+            ("/* \" */ x = 1 /*\nshare t as positions */", false),
+            ("/*/ share t as positions", false),
+        ] {
+            let scripts = StartupScripts { text: strip_comments(script), preload: Vec::new() };
+            assert_eq!(scripts.recreates("shared_table", "positions"), is_made, "{script}");
+        }
+    }
+
+    #[test]
     fn a_line_is_named_without_what_may_be_a_secret() {
         for (line, shown) in [
             ("login(\"admin\", \"hunter2\")", "login…"),

@@ -101,7 +101,7 @@ pub(super) async fn list_objects(
         Err(QueryError::Call(error)) if error.is_unknown_function() => {}
         Err(error) => return Err(failed(&GET_LOADED_PLUGINS, error)),
     }
-    list.add("batch_job", running_jobs(pool, spec, call).await?);
+    list.objects.extend(running_jobs(pool, spec, call).await?);
     let jobs = ask(&GET_SCHEDULED_JOBS, vec![]).await;
     let jobs = jobs.map_err(|e| failed(&GET_SCHEDULED_JOBS, e))?;
     list.add_persisted(
@@ -161,16 +161,16 @@ async fn is_publishing_off(
     error.is_unreadable() && pool.query(spec, &GET_SETTING, &key, call).await.is_ok_and(is_off)
 }
 
-/// The ids of unfinished batch jobs. Filtered on the node, or here if that fails.
+/// The unfinished batch jobs. Filtered on the node, or here if that fails.
 async fn running_jobs(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<MemoryObject>, String> {
     let failed = |error| describe_failure(spec, &GET_RECENT_JOBS, &error);
     match pool.run_script(spec, &catalogue::running_jobs(), call).await {
-        Ok(Value::Scalar(ids) | Value::Vector(ids)) => {
-            return Ok(ids.to_strings().into_iter().filter(|id| !id.is_empty()).collect());
+        Ok(Value::Table(jobs)) if jobs.column("jobId").is_some() => {
+            return Ok(unfinished_jobs(spec, &jobs));
         }
         Err(error) if !error.is_unreadable() => return Err(failed(error)),
         Ok(_) | Err(_) => {}
@@ -180,10 +180,22 @@ async fn running_jobs(
     let jobs = as_table(&GET_RECENT_JOBS, &jobs)?;
     // An older one may still run.
     if i32::try_from(jobs.rows).is_ok_and(|rows| rows < JOBS_MAX) {
-        let ended = jobs.column("endTime");
-        return Ok(names_where(jobs, "jobId", |at| ended.is_none_or(|it| it.is_null(at))));
+        return Ok(unfinished_jobs(spec, jobs));
     }
     Err(format!("`{GET_RECENT_JOBS}` on `{}` answered no list", spec.alias))
+}
+
+fn unfinished_jobs(spec: &NodeSpec, jobs: &Table) -> Vec<MemoryObject> {
+    let text = |column: &str, at| {
+        let text = jobs.column(column)?.text_at(at)?;
+        (!text.is_empty()).then(|| text.into_owned())
+    };
+    let job = |at| {
+        let (node, kind, name) = (spec.alias.clone(), "batch_job".to_owned(), text("jobId", at)?);
+        Some(MemoryObject { node, kind, name, provided_for: false, user: text("userID", at) })
+    };
+    let is_running = |at: &usize| jobs.column("endTime").is_none_or(|ended| ended.is_null(*at));
+    (0..jobs.rows).filter(is_running).filter_map(job).collect()
 }
 
 /// Tells whether a node has stream tables, loaded or on disk, or subscriptions to those of others.
@@ -322,7 +334,13 @@ impl ObjectCollector<'_> {
 
     fn push(&mut self, kind: &str, name: String, provided_for: bool) {
         let node: NodeAlias = self.spec.alias.clone();
-        self.objects.push(MemoryObject { node, kind: kind.to_owned(), name, provided_for });
+        self.objects.push(MemoryObject {
+            node,
+            kind: kind.to_owned(),
+            name,
+            provided_for,
+            user: None,
+        });
     }
 
     fn finish(mut self) -> Result<Vec<MemoryObject>, String> {
@@ -421,7 +439,13 @@ impl Prober {
         let object = |(at, name): (usize, String)| {
             let node = silent.get(at)?.alias.clone();
             let provided_for = startup.recreates("subscription", &name);
-            Some(MemoryObject { node, kind: "subscription".to_owned(), name, provided_for })
+            Some(MemoryObject {
+                node,
+                kind: "subscription".to_owned(),
+                name,
+                provided_for,
+                user: None,
+            })
         };
         let found: Vec<MemoryObject> = found.into_iter().filter_map(object).collect();
         self.0.host_cache.state().published = Some((processes, found.clone()));

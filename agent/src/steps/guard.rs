@@ -20,6 +20,7 @@ use crate::{
         guard::config_drift::ensure_no_drift,
         installation_interlock, installation_processes,
         interlock::InterlockState,
+        memory::judge_before_stop,
         node_identity::wait_for_volumes,
         start::log_excerpt,
     },
@@ -117,6 +118,7 @@ pub(super) async fn acquire_permit(
     loop {
         let no = match try_acquire_permit(host, ctx, nodes).await {
             Ok(may) => return Ok(may),
+            Err(no) if no.code == Code::MemoryLoss => return Err(no),
             Err(no) => no,
         };
         if ctx.with_deadline(host.nodes(ctx).await_chunk_scan(ctx)).await? {
@@ -140,6 +142,7 @@ async fn try_acquire_permit(
     }
     let began = ctx.now();
     let seen = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
+    judge_before_stop(host, ctx).await?;
     Ok((renew_if_stale(ctx, nodes, permit, began).await?, seen))
 }
 

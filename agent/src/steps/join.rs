@@ -25,8 +25,11 @@ use crate::{
     steps::{
         HostStep, HostSteps, Precheck, is_worker_role,
         join::hooks::put_into_service,
+        memory::{
+            TELLS_MEMORY, expected_objects, format_names, is_memory_overridden, memory_objects,
+        },
         node_identity::{ensure_same_nodes, unacknowledged},
-        quiesce::{captured_memory, join_summaries},
+        quiesce::join_summaries,
         start::{
             StartProgress, describe_waiting, is_version_match, log_excerpt, log_marks,
             runs_installed_executable,
@@ -34,9 +37,6 @@ use crate::{
         systemd::{move_into_scopes, start_dependent_units},
     },
 };
-
-/// How long the query for a node's memory objects is retried: a busy node may be late.
-const TELLS_MEMORY: Duration = Duration::from_secs(30);
 
 /// How long to wait for what a startup script recreates, unless the node's log shows that one still runs: a node is
 /// ready before it has run the script.
@@ -54,9 +54,6 @@ const REPORTED_LOST: Key<Vec<String>> = Key::new("told-lost");
 
 /// The coordinator watches these processes from here on, so it also learns of an exit while it was away.
 const PROCESSES: Key<BTreeMap<NodeAlias, ProcessIdentity>> = Key::new(JOINED_PROCESSES);
-
-/// Missing objects named in a message; the rest is counted.
-const SHOWN_MAX: usize = 5;
 
 /// The step `join`. Waits until every node is ready on the new version.
 pub(super) struct JoinStep;
@@ -216,32 +213,9 @@ async fn is_loading(
     Ok(ctx.now().duration_since(since) < STARTUP_SCRIPT)
 }
 
-/// What the nodes of this host hold only in memory; `None` if that is unknown, and an operator accepts that.
-pub(super) async fn memory_objects(
-    host: &HostSteps,
-    ctx: &Context,
-) -> Result<Option<Vec<MemoryObject>>, StepError> {
-    let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
-    loop {
-        match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
-            Err(unknown) if unknown.code == Code::FactUnknown => {
-                if ctx.is_vouched(VouchedFact::Memory) || is_memory_overridden(ctx) {
-                    return Ok(None);
-                }
-                if ctx.now() >= until {
-                    let message = with_remedy(ctx, VouchedFact::Memory, &unknown.message);
-                    return Err(StepError { message, ..unknown });
-                }
-                poller.pause(ctx).await?;
-            }
-            told => return told.map(Some),
-        }
-    }
-}
-
 /// S13: every memory-only object is back, or its loss was accepted by name, or by a retry after it was reported.
 async fn ensure_nothing_lost(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
-    let before = captured_memory(ctx)?;
+    let before = expected_objects(ctx)?;
     if before.is_empty() {
         return Ok(());
     }
@@ -285,17 +259,15 @@ fn report_lost(ctx: &Context, lost: Vec<String>, script_runs: bool) -> Result<()
     if lost.is_empty() {
         return Ok(());
     }
-    let shown: Vec<&str> = lost.iter().take(SHOWN_MAX).map(String::as_str).collect();
-    let more = if lost.len() > SHOWN_MAX { ", …" } else { "" };
     let way = if script_runs {
         "A startup script still runs: wait for its end, then retry. What is still missing then is given up"
     } else {
         "Make them again; or retry, and the upgrade continues without them"
     };
     let text = format!(
-        "{} things that were in memory are not there again, and nobody accepted that: {}{more}. {way}",
+        "{} things that were in memory are not there again, and nobody accepted that: {}. {way}",
         lost.len(),
-        shown.join(", ")
+        format_names(&lost)
     );
     Err(StepError::new(Code::MemoryLoss, text))
 }
@@ -316,11 +288,6 @@ async fn is_script_running(
     Ok(!busy.is_empty())
 }
 
-/// Tells whether the rollout was started with `--override memory-loss`.
-fn is_memory_overridden(ctx: &Context) -> bool {
-    ctx.plan().overrides.iter().any(|it| it.gate == VouchedFact::Memory.name())
-}
-
 /// Returns `missing`, unless an operator vouches for the fact. Vouching never counts for a node that does not respond.
 fn unless_vouched(
     ctx: &Context,
@@ -334,7 +301,7 @@ fn unless_vouched(
     (!ctx.is_vouched(fact)).then(|| with_remedy(ctx, fact, &missing))
 }
 
-fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
+pub(super) fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> String {
     format!("{missing}; {}", fact.remedy(&ctx.input().rollout, &ctx.input().host))
 }
 
@@ -373,6 +340,7 @@ mod tests {
             kind: "stream_table".into(),
             name: name.into(),
             provided_for: false,
+            user: None,
         };
         let before = [object("a"), object("b"), object("c")];
         let accepted = ["node43/stream_table/b".to_owned()];
@@ -390,6 +358,7 @@ mod tests {
             kind: "subscription".into(),
             name: name.into(),
             provided_for: false,
+            user: None,
         };
         let before = [
             subscription("10.0.0.1:8902:node43/trades/agg"),

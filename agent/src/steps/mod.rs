@@ -44,6 +44,7 @@ mod backup;
 mod guard;
 mod interlock;
 mod join;
+mod memory;
 mod node_identity;
 mod quiesce;
 mod stage;

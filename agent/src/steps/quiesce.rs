@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grayfin_types::{
     Code,
-    host::{MemoryObject, NodeSpec, ProcessIdentity},
+    host::{NodeSpec, ProcessIdentity},
     ids::NodeRole,
     reason::Observed,
     rule::mutant_active,
@@ -28,10 +28,8 @@ use crate::{
         fail_point, file_error, format_aliases,
         guard::{acquire_permit, ensure_all_running},
         installation_systemctl, is_worker_role,
-        join::{
-            hooks::{is_out_of_service, return_to_service, take_out_of_service},
-            memory_objects,
-        },
+        join::hooks::{is_out_of_service, return_to_service, take_out_of_service},
+        memory::{describe_losses, is_before_first_stop, wait_for_jobs},
         node_identity::capture_identities,
         stage::select_parts,
         start::{
@@ -54,9 +52,6 @@ const UNITS: Key<Vec<UnitState>> = Key::new("units");
 /// What a backup consists of, by the configuration that ran.
 const BACKUP_SOURCES: Key<Vec<BackupSource>> = Key::new("backup-parts");
 
-/// What was only in memory (S13).
-const MEMORY: Key<Vec<MemoryObject>> = Key::new("memory");
-
 const NOTHING_RUNS: &str = "no data node, no compute node and no DolphinDB agent runs here";
 
 /// The step `quiesce`. Stops the data nodes, the compute nodes and the DolphinDB agent.
@@ -65,9 +60,8 @@ pub(super) struct QuiesceStep;
 impl HostStep for QuiesceStep {
     async fn precheck(host: &HostSteps, ctx: &Context) -> Result<Precheck, StepError> {
         let here = host.local_nodes(ctx, is_stopped_in_quiesce).await?;
-        let prepared = ctx.captured(&LAUNCH_SPECS)?.is_some()
-            && ctx.captured(&BACKUP_SOURCES)?.is_some()
-            && ctx.captured(&MEMORY)?.is_some();
+        let prepared =
+            ctx.captured(&LAUNCH_SPECS)?.is_some() && ctx.captured(&BACKUP_SOURCES)?.is_some();
         let prepared = prepared && is_out_of_service(ctx)?;
         if prepared
             && here.iter().all(|node| node.process.is_none())
@@ -88,6 +82,7 @@ impl HostStep for QuiesceStep {
         let mut seen = vec![precopy(host, ctx).await?];
         capture_all(host, ctx).await?;
         let out_of_service = take_out_of_service(host, ctx).await?;
+        let jobs = wait_for_jobs(host, ctx).await?;
         capture_dependent_units(ctx).await?;
         mask_units(ctx).await?;
         fail_point("step.quiesce.kept_down");
@@ -99,7 +94,7 @@ impl HostStep for QuiesceStep {
         }
         let specs: Vec<NodeSpec> = working.iter().map(|node| node.spec.clone()).collect();
         let flushed = ctx.with_deadline(host.nodes(ctx).flush(ctx, &specs)).await??;
-        seen.extend([out_of_service, flushed.0]);
+        seen.extend([out_of_service, jobs, flushed.0]);
         if let Err(why) = check_workers_survive(ctx, &agents, &working).await? {
             seen.push(format!("the data nodes went before the DolphinDB agent: {why}"));
             seen.push(stop_nodes(host, ctx, &working).await?);
@@ -114,6 +109,7 @@ impl HostStep for QuiesceStep {
             seen.push(take_down_with_follower(host, ctx, &working).await?);
         }
         seen.push(take_down_restarted(host, ctx).await?);
+        seen.push(describe_losses(ctx)?);
         Ok(join_summaries(seen))
     }
 
@@ -323,9 +319,8 @@ async fn capture_all(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
         ctx.capture(&BACKUP_SOURCES, &select_parts(host, ctx).await?)?;
     }
     capture_identities(host, ctx).await?;
-    if ctx.captured(&MEMORY)?.is_none() {
+    if is_before_first_stop(host, ctx).await? {
         wait_until_ready(host, ctx).await?;
-        ctx.capture(&MEMORY, &memory_objects(host, ctx).await?.unwrap_or_default())?;
     }
     Ok(())
 }
@@ -417,11 +412,6 @@ pub(super) fn backup_sources(ctx: &Context) -> Result<Vec<BackupSource>, StepErr
     ctx.captured(&BACKUP_SOURCES)?.ok_or_else(|| {
         StepError::new(Code::Internal, "the parts of a backup were not captured in this lock")
     })
-}
-
-/// What was in memory only, as captured.
-pub(super) fn captured_memory(ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
-    Ok(ctx.captured(&MEMORY)?.unwrap_or_default())
 }
 
 async fn mask_units(ctx: &Context) -> Result<(), StepError> {

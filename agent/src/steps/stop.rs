@@ -408,6 +408,11 @@ fn signal_keys(
     Ok((told, spared))
 }
 
+/// Whether this lock has signalled a process, or was about to.
+pub(super) fn is_signalled(ctx: &Context, process: &ProcessIdentity) -> Result<bool, StepError> {
+    Ok(ctx.captured(&signal_keys(ctx, process)?.0)?.is_some())
+}
+
 /// Persists, in one entry, that these nodes are about to be signalled. The inner error means that the permit has
 /// expired: then they are not signalled.
 pub(super) fn persist_stop_intent(
@@ -455,7 +460,7 @@ pub(super) async fn wait_for_signalled(
     for node in host.local_nodes(ctx, wanted).await? {
         let Some(identity) = node.process else { continue };
         let is = |key: &Key<bool>| ctx.captured(key).map(|found| found.is_some());
-        let is_told = is(&signal_keys(ctx, &identity)?.0)?;
+        let is_told = is_signalled(ctx, &identity)?;
         if is_told && (whom == UndoWait::All || !is(&process_key(&TIMED_OUT, &identity))?) {
             ctx.report_node(&node.spec.alias, "watched: it was told to end");
             told.push(StopTarget { node: node.spec.alias.clone(), identity });

@@ -20,6 +20,7 @@ mod hooks;
 mod joining;
 mod last_check;
 mod link;
+mod memory;
 mod packages;
 mod power;
 mod process;

@@ -519,7 +519,8 @@ async fn a_lie_another_home_and_a_lost_table_are_noticed_at_join() {
         node: "node43".parse().unwrap(),
         kind: "stream_table".into(),
         name: name.into(),
-        provided_for: false,
+        provided_for: name == "dear",
+        user: None,
     };
     let group = RaftGroup {
         kind: "streaming".into(),

@@ -17,7 +17,7 @@ fn vouch(host: &Host, fact: VouchedFact) {
 
 fn table() -> MemoryObject {
     let (node, kind, name) = ("node43".parse().unwrap(), "stream_table".into(), "dear".into());
-    MemoryObject { node, kind, name, provided_for: false }
+    MemoryObject { node, kind, name, provided_for: true, user: None }
 }
 
 #[tokio::test]

@@ -190,12 +190,20 @@ pub struct MemoryObject {
     pub name: String,
     /// It survives a restart: the installation's startup script recreates it, or DolphinDB persists it.
     pub provided_for: bool,
+    /// Who submitted it, if it is a batch job and the node says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 impl MemoryObject {
     /// Its name in the form that `--accept-loss` takes.
     pub fn loss_name(&self) -> String {
         format!("{}/{}/{}", self.node, self.kind, self.name)
+    }
+
+    /// Whether it is a running batch job: that ends by itself, and no script brings it back.
+    pub fn is_batch_job(&self) -> bool {
+        self.kind == "batch_job"
     }
 
     /// The objects of `before` that are not in `now`.

@@ -8,6 +8,7 @@ use crate::{
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
     step::{Rollback, Step, Timeout},
+    text::shell_quote,
 };
 
 /// How the software is replaced.
@@ -464,6 +465,15 @@ impl CanaryOrder {
     pub fn is_same_writer(&self, other: &Self) -> bool {
         (&self.rollout, self.epoch, &self.spec) == (&other.rollout, other.epoch, &other.spec)
     }
+}
+
+/// The commands that accept further losses while a rollout runs. Its plan cannot change, so it is started again.
+pub fn accept_loss_commands(rollout: &RolloutId, plan: &Plan, names: &[String]) -> String {
+    let all = plan.accepted_losses.iter().chain(names);
+    let names: Vec<String> = all.map(|name| shell_quote(name)).collect();
+    let (cluster, target, names) = (&plan.cluster, &plan.target, names.join(" --accept-loss "));
+    let start = format!("`grayfin rollout start {cluster} --to {target} --accept-loss {names}`");
+    format!("`grayfin rollout abort {rollout}`, then {start}")
 }
 
 /// A request to query the canary's table through every data and compute node.

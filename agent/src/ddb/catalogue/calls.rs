@@ -458,9 +458,9 @@ pub(super) const MEMORY: &[&Function] = &[
     &GET_HA_MVCC_LEADER,
 ];
 
-/// The ids of batch jobs that have not ended.
+/// The ids and users of batch jobs that have not ended.
 pub fn running_jobs() -> Script {
-    let source = "exec jobId from getRecentJobs() where isNull(endTime)";
+    let source = "select jobId, userID from getRecentJobs() where isNull(endTime)";
     Script::new(&GET_RECENT_JOBS, &[], source)
 }
 

@@ -537,6 +537,8 @@ pub(crate) struct Inner {
     /// Every controller confirms a restart interval of 0.
     pub(crate) restarts_off: bool,
     pub(crate) memory: Vec<MemoryObject>,
+    /// After each query, the next of these becomes `memory`.
+    pub(crate) next_memory: std::collections::VecDeque<Vec<MemoryObject>>,
     /// The data node's home, if it is another one than before.
     pub(crate) other_home: Option<PathBuf>,
     /// So many looks find nodes that still load.
@@ -684,6 +686,11 @@ impl NodeControl for FakeNodes {
         self.set(|inner| inner.late = inner.late.saturating_sub(1));
         let error = || StepError::new(Code::FactUnknown, "`objs` on `node43`: it isn't ready");
         let answer = if loads { Err(error()) } else { Ok(self.get(|it| it.memory.clone())) };
+        self.set(|inner| {
+            if let Some(next) = inner.next_memory.pop_front() {
+                inner.memory = next;
+            }
+        });
         Box::pin(std::future::ready(answer))
     }
 

@@ -6,6 +6,7 @@ use grayfin_types::{
     Code, HostId, NodeAlias,
     host::{MemoryObject, VolumeFacts},
     ids::NodeRole,
+    plan::accept_loss_commands,
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rule::check_rule,
@@ -50,20 +51,33 @@ fn check_memory_at_risk(input: &GateInput<'_>, memory: &[MemoryObject], verdict:
     for object in memory.iter().filter(|o| !o.provided_for) {
         let name = object.loss_name();
         if !check_rule("loss-accepted", input.accepted_losses.contains(&name)) {
-            verdict.block_at_start(
-                input,
-                Reason::new(
-                    Code::MemoryLoss,
-                    name.clone(),
-                    "it exists only in memory, and no startup script creates it again: a restart loses it",
-                    format!(
-                        "have startup.dos create it, or accept the loss with `--accept-loss {}`",
-                        shell_quote(&name)
-                    ),
-                ),
-            );
+            verdict.block_at_start(input, memory_at_risk_reason(input, object));
         }
     }
+}
+
+fn memory_at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason {
+    let name = object.loss_name();
+    let accept = match input.rollout {
+        Some(rollout) => {
+            accept_loss_commands(&rollout.id, &rollout.plan, std::slice::from_ref(&name))
+        }
+        None => format!("`--accept-loss {}`", shell_quote(&name)),
+    };
+    if object.is_batch_job() {
+        let evidence = object.user.as_ref().map_or_else(
+            || "this batch job is running: a restart ends it".to_owned(),
+            |user| format!("this batch job of `{user}` is running: a restart ends it"),
+        );
+        let remedy = format!("wait for its end, or accept the loss with {accept}");
+        return Reason::new(Code::MemoryLoss, name, evidence, remedy);
+    }
+    Reason::new(
+        Code::MemoryLoss,
+        name,
+        "it exists only in memory, and no startup script creates it again: a restart loses it",
+        format!("have startup.dos create it, or accept the loss with {accept}"),
+    )
 }
 
 /// After a host, the in-memory objects that were provided for must exist again.

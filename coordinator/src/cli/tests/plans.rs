@@ -171,6 +171,7 @@ fn what_an_operator_accepted_is_never_left_out() {
         kind: "stream_table".to_owned(),
         name: "quotes".to_owned(),
         provided_for: false,
+        user: None,
     });
     let text = plan::draw_plan(&answer(sample), false, 80).render(false);
     assert_screen("plans-accepted_risks", &text);

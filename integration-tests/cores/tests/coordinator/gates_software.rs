@@ -23,6 +23,7 @@ fn memory_loss_is_accepted_by_name_only() {
         kind: "stream_table".to_owned(),
         name: "ticks".to_owned(),
         provided_for: false,
+        user: None,
     };
     bench.host(2).memory = Observed::Known(vec![table.clone()]);
     bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/stream_table/ticks");
@@ -35,6 +36,21 @@ fn memory_loss_is_accepted_by_name_only() {
     bench.goes(Gate::MemoryLoss);
     bench.host(2).memory = unknown();
     bench.holds(Gate::MemoryLoss, Code::FactUnknown, "db2");
+}
+
+#[test]
+fn a_batch_job_is_named_with_its_user_and_is_to_be_waited_for() {
+    let mut bench = Bench::new(3);
+    let (node, kind, name) = (alias("node2"), "batch_job".to_owned(), "import".to_owned());
+    let job = MemoryObject { node, kind, name, provided_for: false, user: Some("etl".to_owned()) };
+    bench.host(2).memory = Observed::Known(vec![job]);
+    bench.stops(Gate::MemoryLoss, Code::MemoryLoss, "node2/batch_job/import");
+    let why = bench.ask(Gate::MemoryLoss).reasons()[0].clone();
+    assert!(why.evidence.contains("`etl`"), "{why:?}");
+    assert!(
+        why.remedy.starts_with("wait for its end") && !why.remedy.contains("startup"),
+        "{why:?}"
+    );
 }
 
 #[test]
@@ -144,7 +160,8 @@ fn a_bundled_plugin_that_lags_behind_blocks_unless_it_is_known_to_be_unused() {
         host.packages[0].version = version(target);
         host.packages[0].plugins = vec![("aws".to_owned(), from.to_owned())];
         let (kind, name) = ("plugin".to_owned(), loaded.to_owned());
-        let loaded = MemoryObject { node: alias("node1"), kind, name, provided_for: true };
+        let loaded =
+            MemoryObject { node: alias("node1"), kind, name, provided_for: true, user: None };
         host.memory = Observed::Known(vec![loaded]);
         bench.ask(Gate::Plugins).is_pass()
     };

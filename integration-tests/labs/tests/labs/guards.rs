@@ -6,9 +6,8 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::{
-    Code,
     host_sequence::SequenceState,
-    rollout::{HostPhase, RolloutState, RolloutStatus},
+    rollout::{HostPhase, RolloutState},
 };
 use integration_tests::observer::Report;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, ROLLOUT_LIMIT, TO};

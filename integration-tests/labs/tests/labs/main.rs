@@ -28,7 +28,7 @@
 //!
 //! - the volume of the backups or of a ledger hangs; a reboot is planned, or a package manager works
 //! - recovery does not end, or begins again; the leader moves again and again
-//! - a node of the new version is much slower
+//! - a node of the new version is much slower; a batch job begins just before the stop
 //! - another host's controller dies when everything is stopped, and no majority is left
 //!
 //! **Everything is undone, and it halts. `retry` succeeds once the cause is gone**
@@ -38,6 +38,7 @@
 //! - the volume of the software hangs beyond the limit of `upgrade`: nothing is undone before it answers again
 //! - somebody changes the installation or the new software meanwhile
 //! - `upgrade.sh` says success and changes nothing, fails after success, asks an unknown question, or never ends
+//! - a table is shared just before the stop
 //! - a controller ignores SIGTERM, and SIGKILL is not allowed
 //! - another host's node dies just before a stop or during it; `skip` leaves the host out
 //!
@@ -77,6 +78,7 @@ mod faults_of_others;
 mod first_hour;
 mod fleets;
 mod footprint;
+mod fresh_memory;
 mod full_disks;
 mod group_by_name;
 mod guards;

@@ -229,6 +229,7 @@ fn memory_objects(cluster: &Cluster, host: usize) -> Vec<MemoryObject> {
         kind: "shared_table".to_owned(),
         name: name.to_owned(),
         provided_for,
+        user: None,
     };
     let quotes = cluster.hosts[host].memory_there.then(|| object("quotes", true));
     let scratch = cluster.unrecreated_object(host).map(|_| object("scratch", false));

@@ -1,0 +1,115 @@
+//! Before the first stop, the host agent judges its own list of what is only in memory (S13).
+
+use std::time::Duration;
+
+use grayfin_agent::{
+    step_context::{Canceller, StepError},
+    steps::Executor,
+};
+use grayfin_types::{Code, host::MemoryObject, plan::Override, step::Step};
+
+use crate::common::{Host, within_some_limit};
+
+fn table(name: &str) -> MemoryObject {
+    let (node, kind) = ("node43".parse().unwrap(), "stream_table".into());
+    MemoryObject { node, kind, name: name.into(), provided_for: false, user: None }
+}
+
+fn job(name: &str) -> MemoryObject {
+    MemoryObject { kind: "batch_job".into(), user: Some("etl".into()), ..table(name) }
+}
+
+/// Passes `guard`. Then each query gets the next of these lists; the last one stays.
+async fn guarded(lists: &[&[MemoryObject]]) -> Host {
+    let host = Host::up().await;
+    host.run_to(Step::Guard).await;
+    host.fake.set(|inner| {
+        inner.memory = lists[0].to_vec();
+        inner.next_memory = lists[1..].iter().map(|list| list.to_vec()).collect();
+    });
+    host
+}
+
+async fn quiesce(host: &Host) -> Result<String, StepError> {
+    Ok(host.steps.execute(Step::Quiesce, &host.context(Step::Quiesce)).await?.0)
+}
+
+/// Runs the remaining steps. The restart empties the memory.
+async fn restart(host: &Host) -> Result<(), StepError> {
+    host.fake.set(|inner| inner.memory.clear());
+    for step in [Step::Stop, Step::Backup, Step::Upgrade] {
+        host.run(step).await.unwrap();
+    }
+    host.double.set_first_start(true);
+    host.run(Step::Start).await.unwrap();
+    host.run(Step::Join).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_new_table_leaves_every_node_running_and_a_retry_accepts_nothing() {
+    let host = guarded(&[&[table("accepted"), table("orders")]]).await;
+    for _ in 0..2 {
+        let StepError { code, message, .. } = quiesce(&host).await.unwrap_err();
+        assert_eq!((code, host.count()), (Code::MemoryLoss, 3), "{message}");
+        assert!(message.contains("--accept-loss node43/stream_table/orders`"), "{message}");
+        assert!(message.contains("`grayfin rollout abort r1`"), "{message}");
+        host.undo_from(Step::Quiesce).await;
+    }
+    host.fake.set(|inner| inner.memory = vec![table("accepted")]);
+    quiesce(&host).await.unwrap();
+    restart(&host).await.unwrap();
+}
+
+/// The flush and the permit may take minutes.
+#[tokio::test]
+async fn a_table_that_appears_after_the_first_list_is_seen_before_the_stop() {
+    let host = guarded(&[&[], &[table("orders")]]).await;
+    let error = quiesce(&host).await.unwrap_err();
+    assert_eq!((error.code, host.count()), (Code::MemoryLoss, 3), "{error}");
+}
+
+#[tokio::test]
+async fn a_second_stop_in_the_same_lock_is_judged_anew() {
+    let host = guarded(&[&[]]).await;
+    quiesce(&host).await.unwrap();
+    host.undo_from(Step::Quiesce).await;
+    host.fake.set(|inner| inner.memory = vec![table("orders")]);
+    let error = quiesce(&host).await.unwrap_err();
+    assert_eq!((error.code, host.count()), (Code::MemoryLoss, 3), "{error}");
+}
+
+#[tokio::test]
+async fn a_running_job_is_awaited_and_a_later_one_is_only_named() {
+    let (first, both) = ([job("import")], [job("import"), job("later")]);
+    let host = guarded(&[&first, &both, &both, &[job("later")]]).await;
+    let summary = quiesce(&host).await.unwrap();
+    let (waited, ended) = summary.split_once("which ends them").expect(&summary);
+    assert!(waited.contains("for these batch jobs: node43/batch_job/import (etl)"), "{summary}");
+    assert!(ended.contains("node43/batch_job/later (etl)"), "{summary}");
+    assert!(!ended.contains("import"), "{summary}");
+    restart(&host).await.expect("no job is expected back");
+}
+
+#[tokio::test]
+async fn a_job_that_outlasts_the_wait_leaves_every_node_running() {
+    let host = guarded(&[&[job("import")]]).await;
+    let error = within_some_limit("the job to be named", async |limit: Duration| {
+        let ctx = host.context(Step::Quiesce);
+        let ctx = ctx.for_step(Step::Quiesce, false, limit, Canceller::default());
+        let error = host.steps.execute(Step::Quiesce, &ctx).await.unwrap_err();
+        (error.code == Code::MemoryLoss).then_some(error)
+    });
+    let message = error.await.message;
+    assert!(message.contains("node43/batch_job/import (etl)"), "{message}");
+    assert_eq!(host.count(), 3);
+}
+
+#[tokio::test]
+async fn the_override_holds_and_what_it_gives_up_is_named() {
+    let mut host = guarded(&[&[job("import"), table("orders")]]).await;
+    let (gate, reason, by) = ("memory-loss".into(), "checked".into(), "ann".into());
+    host.overrides.push(Override { gate, reason, by });
+    let summary = quiesce(&host).await.unwrap();
+    assert!(summary.contains("/import") && summary.contains("/orders"), "{summary}");
+    restart(&host).await.unwrap();
+}
