@@ -284,6 +284,21 @@ impl coordinator_client::Canary for Canaries {
         }
         sum
     }
+
+    async fn check_for_coordinator(
+        &self,
+        cluster: &ClusterId,
+        order: &CanaryOrder,
+    ) -> CanaryStatus {
+        let mut status = self.check(cluster, order).await;
+        if self.is_superseded(cluster, &order.rollout, &status).await {
+            status.lost = 0;
+            status.lost_examples.clear();
+            status.engines.iter_mut().for_each(|rows| rows.lost = 0);
+            status.problem = Some("a later rollout has dropped their table".to_owned());
+        }
+        status
+    }
 }
 
 impl Canaries {
@@ -294,8 +309,7 @@ impl Canaries {
         Some((run.order.clone(), run.writers.status()))
     }
 
-    /// Whether the rows that a check found missing were dropped with their table when a later rollout began. For the
-    /// command line only: for the rollout that wrote them, missing rows are lost.
+    /// Whether the rows that a check found missing were dropped with their table when a later rollout began.
     pub async fn is_superseded(
         &self,
         cluster: &ClusterId,

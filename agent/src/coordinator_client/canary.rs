@@ -90,7 +90,7 @@ impl<C: Canary> CanaryLoop<C> {
                             (order, status)
                         }
                         CanaryTask::Check(order) => {
-                            let status = self.canary.check(&cluster, &order).await;
+                            let status = self.canary.check_for_coordinator(&cluster, &order).await;
                             (order, status)
                         }
                     };

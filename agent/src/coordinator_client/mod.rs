@@ -481,6 +481,15 @@ pub trait Canary: Send + Sync + 'static {
         cluster: &ClusterId,
         order: &CanaryOrder,
     ) -> impl Future<Output = CanaryStatus> + Send;
+    /// As `check`, but rows that a later rollout dropped with their table are unreadable, not lost. A coordinator asks
+    /// for such rows after its state was restored from an old backup.
+    fn check_for_coordinator(
+        &self,
+        cluster: &ClusterId,
+        order: &CanaryOrder,
+    ) -> impl Future<Output = CanaryStatus> + Send {
+        self.check(cluster, order)
+    }
 }
 
 #[cfg(test)]

@@ -211,6 +211,7 @@ impl Applier<'_> {
         }
         if to.is_final() {
             self.clean_up(rollout);
+            self.record_unverified_rows(rollout);
         }
         self.emit(rollout, "coordinator", EventBody::State { state: to });
         if to.is_final()

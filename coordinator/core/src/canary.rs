@@ -16,7 +16,7 @@ use crate::{
     decide::RolloutDecider,
     gates::{self, Gate, GatePhase},
     state::{
-        CanaryPhase, OrderBody, OrderKind, ReadBackRound, Rollout, WriterStatus,
+        CanaryPhase, OrderBody, OrderKind, ReadBackRound, Rollout, State, WriterStatus,
         commands::{CanaryReported, Cmd, Response},
     },
     windows::is_postponed,
@@ -32,6 +32,14 @@ impl Rollout {
         }
         status
     }
+}
+
+/// Whether a report answers an open read-back of a finished rollout, with a result that still counts.
+fn is_late_answer(state: &State, rollout: &Rollout, report: &CanaryReported) -> bool {
+    let check = rollout.canary.checks.get(&report.host);
+    check.is_some_and(|it| it.result.is_none() && it.number == report.order)
+        && (report.status.lost > 0 || rollout.has_unverified_rows())
+        && !data_loss::is_superseded(state, rollout)
 }
 
 impl Applier<'_> {
@@ -110,7 +118,8 @@ impl Applier<'_> {
     }
 
     pub(crate) fn canary_check(&mut self, id: &RolloutId, purpose: &str) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(id).filter(|r| !r.state.is_final()) else {
+        let is_open = |it: &&mut Rollout| !it.state.is_final() || it.has_unverified_rows();
+        let Some(entry) = self.state.rollouts.get_mut(id).filter(is_open) else {
             return Response::ignored("there is no such unfinished rollout");
         };
         entry.canary.rounds = entry.canary.rounds.saturating_add(1);
@@ -132,15 +141,13 @@ impl Applier<'_> {
     }
 
     pub(crate) fn canary_reported(&mut self, report: &CanaryReported) -> Response {
-        let Some(entry) = self.state.rollouts.get_mut(&report.rollout) else {
-            return Response::ignored("there is no such rollout");
-        };
-        // Rows may have been read back while the rollout was aborted.
-        let open = entry.canary.checks.get(&report.host).filter(|c| c.result.is_none());
-        let is_late_loss = report.status.lost > 0 && open.is_some_and(|c| c.number == report.order);
-        if entry.state.is_final() && !is_late_loss || !entry.canary.wrote.contains(&report.host) {
+        let is_heard = self.state.rollouts.get(&report.rollout).is_some_and(|it| {
+            it.canary.wrote.contains(&report.host)
+                && (!it.state.is_final() || is_late_answer(self.state, it, report))
+        });
+        let Some(entry) = self.state.rollouts.get_mut(&report.rollout).filter(|_| is_heard) else {
             return Response::ignored("this rollout has no such canary now");
-        }
+        };
         let answers =
             entry.canary.checks.get_mut(&report.host).filter(|c| c.number == report.order);
         if let Some(check) = answers {

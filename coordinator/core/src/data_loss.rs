@@ -1,21 +1,33 @@
 //! Data loss outlives its rollout (S11): no host of the cluster goes down until an operator has acknowledged it.
 //!
 //! A loss is stored with the rollout that found it. That rollout, with its events, is retained until then.
+//!
+//! So is a rollout that ended without a complete read-back. Its rows are unverified: the next rollout reads them before
+//! its own canary drops their table.
 
 use grayfin_types::{
-    ClusterId, Code, RolloutId,
+    ClusterId, Code, HostId, RolloutId,
     reason::Reason,
-    rollout::{DataLoss, LossAcknowledgement},
+    rollout::{CanaryStatus, DataLoss, LossAcknowledgement, RolloutState, UnverifiedRows},
     text::format_count,
 };
 
 use crate::{
     apply::Applier,
     state::{
-        HostRun, ReadBackRound, Rollout, State,
+        CanaryRun, HostRun, OrderKind, ReadBackRound, Rollout, State,
         commands::{Control, Response, wrong_state},
     },
 };
+
+/// The purpose of the read-back after the last host.
+pub(crate) const AT_END: &str = "end";
+
+/// The purpose of an abort's read-back.
+pub(crate) const AT_ABORT: &str = "abort";
+
+/// The purpose of a later rollout's read-back is this, and then its id.
+pub(crate) const BEFORE_NEXT: &str = "before ";
 
 /// Records the result of the canary's latest read-back. Only a complete round that finds every row clears a loss.
 pub(crate) fn record(rollout: &mut Rollout) {
@@ -27,18 +39,88 @@ pub(crate) fn record(rollout: &mut Rollout) {
             }
             rollout.hosts.iter_mut().for_each(HostRun::on_check_failed);
         }
-        None if canary.is_round_answered()
-            && canary.checks.values().all(ReadBackRound::is_complete) =>
-        {
+        None if canary.wrote.iter().all(|host| why_unread(canary, host).is_none()) => {
             rollout.loss = None;
         }
         None => {}
     }
+    if let Some(before) = rollout.unverified.take() {
+        rollout.unverified = why_unverified(canary).map(|why| UnverifiedRows { why, ..before });
+    }
+}
+
+/// Describes a response that does not account for every row.
+pub(crate) fn describe_incomplete(answer: &CanaryStatus) -> String {
+    let why = answer.problem.as_deref().unwrap_or("it does not say why");
+    format!(
+        "{} of {} acknowledged rows were read back: {why}",
+        answer.verified, answer.acknowledged
+    )
+}
+
+/// Why the current round does not account for every row that a host wrote.
+pub(crate) fn why_unread(canary: &CanaryRun, host: &HostId) -> Option<String> {
+    let check = canary.checks.get(host);
+    let Some(answer) = check.and_then(|it| it.result.as_ref()) else {
+        return Some(format!("the host agent of {host} has not answered"));
+    };
+    if !check.is_some_and(ReadBackRound::is_complete) {
+        return Some(format!("on {host}, {}", describe_incomplete(answer)));
+    }
+    let wrote = canary.writers.iter().any(|it| it.host == *host && it.status.acknowledged > 0);
+    (wrote && answer.acknowledged == 0)
+        .then(|| format!("{host} has no journal of its rows any more"))
+}
+
+/// Why the rows do not count as read back after the last host.
+fn why_unverified(canary: &CanaryRun) -> Option<String> {
+    let purpose = canary.purpose.as_str();
+    if ![AT_END, AT_ABORT].contains(&purpose) && !purpose.starts_with(BEFORE_NEXT) {
+        return Some("the rollout ended before the read-back".to_owned());
+    }
+    canary.wrote.iter().find_map(|host| why_unread(canary, host))
+}
+
+/// Describes a finished rollout's unverified rows, unless an operator has acknowledged them.
+pub fn unverified(rollout: &Rollout) -> Option<Reason> {
+    let rows = rollout.unverified.as_ref().filter(|_| rollout.has_unverified_rows())?;
+    Some(Reason::new(
+        Code::RowsUnverified,
+        rollout.cluster.as_str(),
+        format!("the canary's rows of rollout {} are unverified: {}", rollout.id, rows.why),
+        format!(
+            "see that the host agents and data nodes answer: the next rollout reads the rows before it writes its own. Only if they stay unreadable: `{}`",
+            acknowledge_command(&rollout.id)
+        ),
+    ))
+}
+
+/// What a finished rollout leaves for an operator, the gravest first.
+pub(crate) fn open_findings(rollout: &Rollout) -> Vec<Reason> {
+    let all = unacknowledged(rollout).into_iter().chain(rollout.halted.clone());
+    all.chain(unverified(rollout)).collect()
+}
+
+/// Finds the rollout of a cluster whose rows are to be read before a canary writes again.
+pub(crate) fn unverified_rollout<'a>(state: &'a State, cluster: &ClusterId) -> Option<&'a Rollout> {
+    state.rollouts.values().find(|it| it.cluster == *cluster && it.has_unverified_rows())
+}
+
+/// Whether a later rollout's canary may have dropped the table with this one's rows.
+pub(crate) fn is_superseded(state: &State, rollout: &Rollout) -> bool {
+    let is_later =
+        |it: &&Rollout| it.cluster == rollout.cluster && it.started_ms > rollout.started_ms;
+    state.rollouts.values().filter(is_later).any(|it| it.canary.epoch > 0)
 }
 
 /// A label with the number of lost rows.
 pub fn summary(loss: &DataLoss) -> String {
     format!("ROWS LOST: {}", format_count(loss.rows))
+}
+
+/// Ends the headline of a rollout whose rows were not read back.
+pub fn unverified_suffix(rows: Option<&UnverifiedRows>) -> &'static str {
+    if rows.is_some() { "; the canary's rows are unverified" } else { "" }
 }
 
 /// The CLI command that acknowledges a rollout's data loss.
@@ -84,9 +166,23 @@ pub(crate) fn has_failed_check(rollout: &Rollout, run: &HostRun) -> bool {
 }
 
 impl Applier<'_> {
+    /// Called when a rollout ends. One that succeeds, or is incomplete, has waited for its read-back.
+    pub(crate) fn record_unverified_rows(&mut self, id: &RolloutId) {
+        let Some(entry) = self.state.rollouts.get_mut(id) else { return };
+        let is_cut_short = matches!(entry.state, RolloutState::Aborted | RolloutState::Failed);
+        if is_cut_short && entry.has_begun() && !entry.canary.wrote.is_empty() {
+            entry.unverified =
+                why_unverified(&entry.canary).map(|why| UnverifiedRows { why, acknowledged: None });
+        }
+    }
+
     pub(crate) fn acknowledge_loss(&mut self, control: &Control) -> Response {
         let id = &control.rollout;
-        let entry = self.state.rollouts.get_mut(id).filter(|it| it.has_open_loss());
+        let entry = self
+            .state
+            .rollouts
+            .get_mut(id)
+            .filter(|it| it.has_open_loss() || it.has_unverified_rows());
         let Some(entry) = entry else {
             return wrong_state(format!("rollout `{id}` has no lost rows to acknowledge"));
         };
@@ -100,7 +196,16 @@ impl Applier<'_> {
         }
         let (by, reason) = (control.by.clone(), control.reason.clone());
         let acknowledged = Some(LossAcknowledgement { by, reason, at_ms: self.at_ms });
+        if let Some(rows) = &mut entry.unverified {
+            rows.acknowledged.clone_from(&acknowledged);
+        }
         entry.loss = entry.data_loss().map(|loss| DataLoss { acknowledged, ..loss });
+        for host in &entry.canary.wrote {
+            let Some(enrolment) = self.state.hosts.get_mut(host) else { continue };
+            enrolment.drop_orders(&entry.cluster, |it| {
+                it.rollout == *id && it.kind == OrderKind::CanaryCheck
+            });
+        }
         Response::Done
     }
 }

@@ -70,7 +70,7 @@ pub use view::View;
 /// storage engine; plans name why their versions may run side by side, and upgrades can prove that for other clusters;
 /// host agents store long chunk lists. 10: other tools take turns; units that did not restart. 11: a turn lasts as long
 /// as its tool; lost rows, vouches and request digests; an idle canary; no group is bootstrapped on a restored log.
-/// 12: upgraded nodes are watched and judged.
+/// 12: upgraded nodes are watched and judged; unverified rows.
 pub const FORM: u8 = 12;
 
 /// Computes SHA-256 in hex. The caller supplies it, so that the core needs no cryptography.

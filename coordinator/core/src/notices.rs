@@ -226,7 +226,9 @@ fn notice_text(rollout: &Rollout, event: NoticeKind, reason: Option<&Reason>) ->
     let units =
         units_down_suffix(rollout.hosts.iter().map(|run| (&run.host, run.units_down.as_slice())));
     let with_vouches = rollout.hosts.iter().filter(|run| !run.vouches.is_empty());
-    let units = units + &vouched_suffix(with_vouches.map(|run| &run.host));
+    let units = units
+        + &vouched_suffix(with_vouches.map(|run| &run.host))
+        + crate::data_loss::unverified_suffix(rollout.unverified.as_ref());
     let because = reason.map_or_else(String::new, |reason| {
         let evidence = grayfin_types::text::truncate_foreign(&reason.evidence);
         if reason.subject.is_empty() {

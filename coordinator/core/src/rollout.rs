@@ -102,6 +102,7 @@ impl Applier<'_> {
             watched: None,
             canary: CanaryRun::new(start.plan.canary == CanarySpec::Off),
             loss: None,
+            unverified: None,
             exits: BTreeMap::new(),
             probes_before: BTreeMap::new(),
             probes_after: None,
@@ -128,6 +129,7 @@ impl Applier<'_> {
                 .rollouts
                 .values()
                 .filter(|r| r.state.is_final() && !pinned.contains(&r.id) && !r.has_open_loss())
+                .filter(|r| !r.has_unverified_rows())
                 .filter(|r| r.hosts.iter().any(|run| run.handover().is_some()) == tracked)
                 .map(|r| (r.plan.turn.is_none(), r.started_ms, r.id.clone()))
                 .collect();

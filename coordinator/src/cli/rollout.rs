@@ -71,7 +71,7 @@ pub(crate) enum RolloutCommand {
     },
     /// Bring the present host back to the old version, if that is still possible
     RollbackHost(RolloutActionArgs),
-    /// Let maintenance of a cluster continue after a rollout has lost rows
+    /// Let maintenance of a cluster continue after a rollout has lost rows, or could not read them back
     AcknowledgeLoss {
         /// The rollout that lost them
         id: RolloutId,
@@ -292,7 +292,7 @@ fn describe_outcome(request: &ControlRequest) -> String {
             format!("Rollout {id} takes your word, for this host only.")
         }
         ControlAction::AcknowledgeLoss => {
-            format!("The lost rows of rollout {id} no longer block its cluster.")
+            format!("The lost or unverified rows of rollout {id} no longer block its cluster.")
         }
         ControlAction::Skip if host.is_empty() => {
             format!("Rollout {id} leaves the host on the old version.")

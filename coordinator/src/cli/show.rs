@@ -242,6 +242,9 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
                 .map_or_else(|| status.target.to_string(), |it| format!("turn of {}", it.host)),
             &match status.data_loss {
                 Some(_) => format!("{}, rows lost", status.state),
+                None if status.unverified_rows.is_some() => {
+                    format!("{}, rows unverified", status.state)
+                }
                 None => status.state.to_string(),
             },
             &format!("{done} of {}", status.hosts.len()),

@@ -228,6 +228,7 @@ codes! {
     CanaryLoss = "GF0901", You, "an acknowledged row of the canary is missing";
     CanaryDown = "GF0902", Itself, "the canary cannot write";
     LossUnacknowledged = "GF0903", You, "rows were lost, and nobody has acknowledged that";
+    RowsUnverified = "GF0904", You, "the canary's rows were not read back";
     Internal = "GF9999", You, "a fault in Grayfin itself";
 }
 

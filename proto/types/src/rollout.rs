@@ -120,7 +120,16 @@ pub struct DataLoss {
     pub acknowledged: Option<LossAcknowledgement>,
 }
 
-/// An operator has acknowledged the lost rows, and lets maintenance continue.
+/// Rows of the canary that were not read back after their rollout's last host (S11).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnverifiedRows {
+    /// Why the last attempt failed, or why there was none.
+    pub why: String,
+    /// Until an operator has acknowledged it, or the rows have been read, no canary of the cluster writes.
+    pub acknowledged: Option<LossAcknowledgement>,
+}
+
+/// An operator has acknowledged the lost or unverified rows, and lets maintenance continue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossAcknowledgement {
     /// The operator's name, from the certificate.
@@ -224,6 +233,9 @@ pub struct RolloutStatus {
     /// The rows that the canary has found missing, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_loss: Option<DataLoss>,
+    /// Set if the rollout ended without a complete read-back, and no later one has made up for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified_rows: Option<UnverifiedRows>,
     /// Changes of the leading DolphinDB controller since the start.
     pub leader_changes: u32,
     /// Last event.

@@ -169,7 +169,10 @@ async fn rows_that_a_later_rollout_removed_are_told_from_lost_ones() {
     bench.write(&first).await;
     bench.write(&second).await;
     assert!(superseded(&first).await);
+    let told = bench.canaries.check_for_coordinator(&cluster(), &first).await;
+    assert!(told.lost == 0 && told.verified == 0 && told.problem.is_some(), "{told:?}");
     bench.lose(PATH, 3);
+    assert!(bench.canaries.check_for_coordinator(&cluster(), &second).await.lost > 0);
     assert!(!superseded(&second).await);
     // All rows are lost, and those of an earlier rollout are there.
     let third = CanaryOrder { reset: false, ..first_of("r3") };

@@ -11,7 +11,7 @@ use grayfin_types::{
     rollout::{HostPhase, RolloutState},
 };
 
-use crate::state::{HostLock, LockStage, OrderKind, State};
+use crate::state::{HostLock, LockStage, OrderKind, Rollout, State};
 
 /// The invariants, one line each.
 pub const ALL: &[(&str, &str)] = &[
@@ -133,8 +133,11 @@ fn check_outboxes(state: &State, checker: &mut InvariantChecker) {
                     format!("order {} to `{}` has no lock in force", order.number, enrolment.host)
                 });
                 let over = state.rollouts.get(&order.rollout).is_none_or(|r| r.state.is_final());
-                let may_stay =
-                    broken || matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop);
+                let reads_back = order.kind == OrderKind::CanaryCheck
+                    && state.rollouts.get(&order.rollout).is_some_and(Rollout::has_unverified_rows);
+                let may_stay = broken
+                    || reads_back
+                    || matches!(order.kind, OrderKind::Close | OrderKind::CanaryStop);
                 checker.expect("I4", !over || may_stay, || {
                     format!("order {} to `{}` outlived its rollout", order.number, enrolment.host)
                 });

@@ -7,28 +7,22 @@ use grayfin_types::{
     cluster::ClusterFacts,
     host::{HostFacts, NodeSpec, ProcessState},
     reason::{Observed, Reason},
-    rollout::{CanaryStatus, HostPhase},
+    rollout::HostPhase,
     rule::{check_rule, mutant_active},
     text::{format_duration, format_time_progress},
 };
 
 use crate::{
+    data_loss::AT_END,
     decide::{Decision, RolloutDecider, proofs},
     gates::{self, GatePhase},
-    operator_actions::{self, start_agent_remedy},
-    state::{CanaryPhase, HostRun, LockStage, ReadBackRound, State, commands::Cmd},
+    operator_actions,
+    state::{HostRun, LockStage, State, commands::Cmd},
     temporary_settings::outstanding_settings,
     turns,
     view::{Soak, View},
     vouching,
 };
-
-/// Timeout for the response to a canary check, after which it is requested again. Reading back a million rows takes
-/// seconds.
-const CHECK_PATIENCE_MS: u64 = 60_000;
-
-/// Delay before rows that could not be read are requested again. The host agent first retries for a while on its own.
-const CHECK_AGAIN_MS: u64 = 5_000;
 
 impl RolloutDecider<'_> {
     pub(super) fn follow_host(&mut self, run: &HostRun) {
@@ -193,101 +187,7 @@ impl RolloutDecider<'_> {
         self.commands.push(Cmd::Halt { rollout, reason: why });
     }
 
-    /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all were found.
-    fn verify_canary_rows(&mut self, purpose: &str) -> bool {
-        let canary = &self.rollout.canary;
-        if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
-            return true;
-        }
-        let rollout = self.rollout.id.clone();
-        // A host agent reads back more than ten rows in a millisecond.
-        let reading_ms = CHECK_PATIENCE_MS.max(canary.total(None).acknowledged / 10);
-        let overdue = self.view.checks_since.iter().any(|((id, host, number), since)| {
-            let answered = canary.checks.get(host).is_some_and(|c| c.result.is_some());
-            let patience_ms = if answered { CHECK_AGAIN_MS } else { reading_ms };
-            *id == rollout
-                && self.now_ms.saturating_sub(*since) > patience_ms
-                && self
-                    .state
-                    .hosts
-                    .get(host)
-                    .is_some_and(|e| e.pending_order(&self.rollout.cluster, *number).is_none())
-        });
-        if canary.purpose != purpose || overdue {
-            let purpose = purpose.to_owned();
-            self.commands.push(Cmd::CanaryCheck { rollout, purpose });
-            return false;
-        }
-        if !canary.is_round_answered() {
-            let awaited = canary
-                .wrote
-                .iter()
-                .filter(|h| canary.checks.get(*h).is_none_or(|c| c.result.is_none()));
-            let reasons: Vec<Reason> = awaited
-                .map(|host| {
-                    match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
-                        Some(before) => unread_rows_reason(host, before),
-                        None => self.awaited_rows_reason(host),
-                    }
-                })
-                .collect();
-            self.waiting.extend(reasons);
-            return false;
-        }
-        let total = canary.total(None);
-        if check_rule("no-row-lost", total.lost == 0) {
-            let answers = canary.checks.iter();
-            let reasons: Vec<Reason> = answers
-                .filter_map(|(host, check)| {
-                    Some(unread_rows_reason(host, check.incomplete_result()?))
-                })
-                .collect();
-            let all_there = reasons.is_empty();
-            self.waiting.extend(reasons);
-            return all_there;
-        }
-        let why = Reason::new(
-            Code::CanaryLoss,
-            "canary",
-            format!(
-                "{} acknowledged row(s) are missing: {}",
-                total.lost,
-                total.lost_examples.join(", ")
-            ),
-            format!(
-                "find out what became of them before continuing; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
-            ),
-        );
-        self.commands.push(Cmd::Halt { rollout, reason: why });
-        false
-    }
-
-    /// The reason for waiting on a host's read-back, with its remedy. No other host can read those rows back.
-    fn awaited_rows_reason(&self, host: &HostId) -> Reason {
-        let why = |evidence: &str, remedy: String| {
-            let evidence = format!("the canary's rows that it wrote {evidence}");
-            Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
-        };
-        let cluster = &self.rollout.cluster;
-        match operator_actions::read_only_reason(self.state, cluster, host, false) {
-            Some(stale) => why(&format!("wait: {}", stale.evidence), stale.remedy),
-            None if self.view.is_connected(host) => {
-                let remedy = "it ends automatically, as long as the host agent is connected";
-                why("are read back now", remedy.to_owned())
-            }
-            None => {
-                let (start, dead) = (
-                    start_agent_remedy(host),
-                    operator_actions::declare_dead_command(self.state, host),
-                );
-                let remedy =
-                    format!("{start}; only if the host is switched off for good: `{dead}`");
-                why("wait: its host agent is not connected", remedy)
-            }
-        }
-    }
-
-    /// Brings the held host up, stops the canary, and ends the rollout.
+    /// Brings the held host up, stops the canary, reads its rows back, and ends the rollout.
     pub(super) fn drive_abort(&mut self, in_turn: Option<&HostRun>) {
         if let Some(run) = in_turn {
             self.set_canary_rate(false);
@@ -312,23 +212,10 @@ impl RolloutDecider<'_> {
             self.now_ms,
         ));
         let restored = self.state.requested_settings(cluster).changes.is_empty();
-        if self.end_canary() && restored {
+        if self.end_canary() && self.read_back_for_abort() && restored {
             self.commands.push(Cmd::FinishAbort { rollout: self.rollout.id.clone() });
         }
     }
-}
-
-fn unread_rows_reason(host: &HostId, answer: &CanaryStatus) -> Reason {
-    let why = answer.problem.as_deref().unwrap_or("it does not say why");
-    Reason::new(
-        Code::CanaryDown,
-        format!("canary of {host}"),
-        format!(
-            "{} of {} acknowledged rows were read back: {why}",
-            answer.verified, answer.acknowledged
-        ),
-        "fix what it names, and see that the data nodes answer; Grayfin reads the rows again until it knows of each",
-    )
 }
 
 fn soaking_reason(run: &HostRun, evidence: String) -> Reason {
@@ -448,7 +335,7 @@ impl View {
 
 impl RolloutDecider<'_> {
     pub(super) fn drive_final_check(&mut self) {
-        if !self.end_canary() || !self.verify_canary_rows("end") {
+        if !self.end_canary() || !self.verify_canary_rows(AT_END) {
             return;
         }
         let rollout = self.rollout;

@@ -33,6 +33,7 @@ mod follow;
 mod new_version;
 pub mod next_host;
 mod proofs;
+mod read_back;
 mod temporary_settings;
 
 use std::collections::BTreeMap;

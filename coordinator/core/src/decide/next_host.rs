@@ -21,7 +21,7 @@ use crate::{
 impl RolloutDecider<'_> {
     /// No host is in turn: verifies those that are done already, then chooses one.
     pub(super) fn advance_to_next_host(&mut self) {
-        if self.skip_upgraded_hosts() {
+        if self.skip_upgraded_hosts() || !self.verify_earlier_rows() {
             return;
         }
         let choice = match choose_next_host(self.state, self.view, self.rollout, self.now_ms) {

@@ -108,12 +108,24 @@ pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     // The event log of the rollout that lost the rows is closed, so the next one's records who acknowledged them.
     let before =
         input.state.newest_rollout(Some(input.cluster)).filter(|_| input.rollout.is_none());
-    if let Some(rollout) = before
+    let unverified = data_loss::unverified_rollout(input.state, input.cluster);
+    if let Some(id) = unverified.filter(|_| input.rollout.is_none()).map(|it| &it.id) {
+        verdict.set_note(format!(
+            "the canary's rows of rollout {id} are unverified: the next rollout with a canary reads them back first"
+        ));
+    } else if let Some(rollout) = before
         && let Some(loss) = &rollout.loss
         && let Some(known) = &loss.acknowledged
     {
         verdict.set_note(format!(
             "{} acknowledged the lost rows of rollout {}: {}",
+            known.by, rollout.id, known.reason
+        ));
+    } else if let Some(rollout) = before
+        && let Some(known) = rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref())
+    {
+        verdict.set_note(format!(
+            "{} acknowledged the unverified rows of rollout {}: {}",
             known.by, rollout.id, known.reason
         ));
     }

@@ -8,7 +8,7 @@ use grayfin_types::{
     host::NodeSpec,
     plan::{CanaryOrder, Plan},
     reason::{Finding, Reason},
-    rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState},
+    rollout::{CanaryStatus, DataLoss, EngineRows, HostPhase, RolloutState, UnverifiedRows},
     rule::check_rule,
     serving::{ProbeResults, ProbeSnapshot},
 };
@@ -64,6 +64,9 @@ pub struct Rollout {
     /// What the canary found missing. Read it with [`Self::data_loss`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<DataLoss>,
+    /// Set if it ended without a complete read-back, until one succeeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<UnverifiedRows>,
     /// The exits of upgraded nodes for which no operator has resumed the rollout yet (S7).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exits: BTreeMap<NodeAlias, Reason>,
@@ -126,6 +129,11 @@ impl Rollout {
     /// Returns whether rows were lost and no operator has acknowledged that.
     pub fn has_open_loss(&self) -> bool {
         self.data_loss().is_some_and(|loss| loss.acknowledged.is_none())
+    }
+
+    /// Returns whether rows still await their read-back, and no operator has waived it.
+    pub fn has_unverified_rows(&self) -> bool {
+        self.unverified.as_ref().is_some_and(|rows| rows.acknowledged.is_none())
     }
 
     /// Builds the payload of an order about the canary's current writer.

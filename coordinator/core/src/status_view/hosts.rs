@@ -282,7 +282,7 @@ pub fn explain(state: &State, view: &View, id: &RolloutId, now_ms: u64) -> Optio
             .map(|choice| (choice.host, choice.reason)),
     };
     let mut waiting: Vec<_> = if rollout.state.is_final() {
-        data_loss::unacknowledged(rollout).into_iter().chain(rollout.halted.clone()).collect()
+        data_loss::open_findings(rollout)
     } else {
         decide(state, view, now_ms).waiting.remove(id).unwrap_or_default()
     };

@@ -136,6 +136,7 @@ fn build_status(
         waiting_since_ms: rollout.waiting_since_ms,
         canary: live_canary_status(rollout, view),
         data_loss: rollout.data_loss(),
+        unverified_rows: rollout.unverified.clone(),
         leader_changes: rollout.leader_changes,
         last_seq: rollout.last_seq,
         by: rollout.by.clone(),
@@ -156,8 +157,7 @@ fn display_phase(rollout: &Rollout, run: &HostRun) -> HostPhase {
 /// What a rollout waits for. The log has the evidence from when the wait began; while it is the same wait, `now` shows
 /// its progress.
 fn wait_reasons(rollout: &Rollout, now: &BTreeMap<RolloutId, Vec<Reason>>) -> Vec<Reason> {
-    let stops: Vec<Reason> =
-        data_loss::unacknowledged(rollout).into_iter().chain(rollout.halted.clone()).collect();
+    let stops = data_loss::open_findings(rollout);
     if !stops.is_empty() {
         return stops;
     }

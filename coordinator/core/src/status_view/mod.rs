@@ -98,6 +98,7 @@ pub fn from_status(status: &RolloutStatus, wall_ms: u64) -> StatusView {
         standing,
         now: loss_prefix(status)
             + &headline(status)
+            + data_loss::unverified_suffix(status.unverified_rows.as_ref())
             + &units_down_suffix(status)
             + &vouched_suffix(status),
         since_ms: status.waiting_since_ms.filter(|_| stands),

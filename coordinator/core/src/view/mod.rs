@@ -486,7 +486,8 @@ impl View {
 
     fn track_checks(&mut self, state: &State, now_ms: u64) {
         let mut awaited = BTreeMap::new();
-        for rollout in state.unfinished_rollouts() {
+        let is_read = |it: &&Rollout| !it.state.is_final() || it.has_unverified_rows();
+        for rollout in state.rollouts.values().filter(is_read) {
             for (host, check) in rollout.canary.checks.iter().filter(|(_, c)| !c.is_complete()) {
                 let key = (rollout.id.clone(), host.clone(), check.number);
                 let since = self.checks_since.get(&key).copied().unwrap_or(now_ms);

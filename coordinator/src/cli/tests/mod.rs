@@ -107,6 +107,7 @@ pub(crate) fn status() -> RolloutStatus {
             ..CanaryStatus::default()
         },
         data_loss: None,
+        unverified_rows: None,
         leader_changes: 0,
         last_seq: Seq(42),
         by: "ann".to_owned(),

@@ -79,6 +79,8 @@ pub(crate) struct FakeHostAgent {
     pub(crate) runs: u32,
     pub(crate) rows_lost: u64,
     pub(crate) rows_unread: u64,
+    /// It accepts a read-back, and never reports its result.
+    pub(crate) read_back_hangs: bool,
     /// What it was told that an operator vouches for, and under which lock.
     pub(crate) vouched: Vec<(Token, grayfin_types::vouch::VouchedFact)>,
     /// What it says of a journal that is damaged.
@@ -128,6 +130,7 @@ impl FakeHostAgent {
             runs: 0,
             rows_lost: 0,
             rows_unread: 0,
+            read_back_hangs: false,
             vouched: Vec::new(),
             journal_damage: None,
             asked: TemporarySettings::default(),
@@ -221,6 +224,7 @@ impl FakeHostAgent {
                 }
             }
             OrderKind::CanaryStop => self.canary = None,
+            OrderKind::CanaryCheck if self.read_back_hangs => {}
             OrderKind::CanaryCheck => {
                 if let OrderBody::Canary(canary) = &order.body {
                     let acked: u64 = self.acked.values().sum();

@@ -97,6 +97,7 @@ fn a_loss_that_an_earlier_release_has_stored_counts() {
     let mut stored = serde_json::to_value(&world.state).unwrap();
     let rollout = stored["rollouts"]["r1"].as_object_mut().unwrap();
     rollout.remove("loss").unwrap();
+    rollout["canary"]["purpose"] = "db2:1:0:1:0".into();
     for run in rollout["hosts"].as_array_mut().unwrap() {
         run.as_object_mut().unwrap().remove("check_failed");
     }

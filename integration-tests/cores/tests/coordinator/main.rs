@@ -51,6 +51,7 @@ mod stopping;
 mod temporary;
 mod tokens;
 mod turns;
+mod unverified_rows;
 mod vouching;
 mod windows;
 mod witness;

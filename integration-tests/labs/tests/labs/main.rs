@@ -39,6 +39,7 @@
 //! - somebody changes the installation or the new software meanwhile
 //! - `upgrade.sh` says success and changes nothing, fails after success, asks an unknown question, or never ends
 //! - a table is shared just before the stop
+//! - rows are lost before an abort, which can or cannot read them back
 //! - a controller ignores SIGTERM, and SIGKILL is not allowed
 //! - another host's node dies just before a stop or during it; `skip` leaves the host out
 //!
@@ -64,6 +65,7 @@
 //! - a host is silent and down: `lock break`, `host declare-dead`. If it only stood still, its agent brings it up and stops
 //!   nothing, and it needs a new certificate
 
+mod aborted_rows;
 mod bad_versions;
 mod bench;
 mod builds;

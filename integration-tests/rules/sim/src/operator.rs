@@ -140,8 +140,12 @@ impl World {
 
     /// Lost rows block the cluster until then.
     fn acknowledge_losses(&mut self) {
+        let active = self.groups[0].state.active_rollout(&self.cluster.id);
+        let is_unreadable =
+            active.is_some_and(|it| it.waiting.iter().any(|why| why.code == Code::RowsUnverified));
         let lost = (self.groups[0].state.rollouts.values())
-            .find(|it| it.cluster == self.cluster.id && it.state.is_final() && it.has_open_loss())
+            .filter(|it| it.cluster == self.cluster.id && it.state.is_final())
+            .find(|it| it.has_open_loss() || is_unreadable && it.has_unverified_rows())
             .map(|it| it.id.clone());
         if let Some(id) = lost.filter(|_| self.chaos.over || self.dice.percent(20))
             && self.control(&id, ControlAction::AcknowledgeLoss) == Some(Response::Done)

@@ -1,0 +1,212 @@
+//! Has the canary's rows read back (S11): after each host, at the end, in an abort, and for an earlier rollout.
+
+use grayfin_types::{Code, HostId, reason::Reason, rollout::CanaryStatus, rule::check_rule};
+
+use crate::{
+    data_loss::{self, AT_ABORT, BEFORE_NEXT},
+    decide::RolloutDecider,
+    operator_actions::{self, start_agent_remedy},
+    state::{CanaryPhase, ReadBackRound, Rollout, commands::Cmd},
+};
+
+/// Timeout for the response to a canary check, after which it is requested again. Reading back a million rows takes
+/// seconds.
+const CHECK_PATIENCE_MS: u64 = 60_000;
+
+/// Delay before rows that could not be read are requested again. The host agent first retries for a while on its own.
+const CHECK_AGAIN_MS: u64 = 5_000;
+
+impl RolloutDecider<'_> {
+    /// Requests a read-back of every acknowledged row, once per `purpose`. Returns true once all were found.
+    pub(super) fn verify_canary_rows(&mut self, purpose: &str) -> bool {
+        let canary = &self.rollout.canary;
+        if canary.phase == CanaryPhase::Off || canary.wrote.is_empty() {
+            return true;
+        }
+        let rollout = self.rollout.id.clone();
+        if canary.purpose != purpose || self.is_round_overdue(self.rollout) {
+            let purpose = purpose.to_owned();
+            self.commands.push(Cmd::CanaryCheck { rollout, purpose });
+            return false;
+        }
+        if !canary.is_round_answered() {
+            let awaited = canary
+                .wrote
+                .iter()
+                .filter(|h| canary.checks.get(*h).is_none_or(|c| c.result.is_none()));
+            let reasons: Vec<Reason> = awaited
+                .map(|host| {
+                    match canary.checks.get(host).and_then(ReadBackRound::incomplete_result) {
+                        Some(before) => unread_rows_reason(host, before),
+                        None => self.awaited_rows_reason(host),
+                    }
+                })
+                .collect();
+            self.waiting.extend(reasons);
+            return false;
+        }
+        let total = canary.total(None);
+        if check_rule("no-row-lost", total.lost == 0) {
+            let answers = canary.checks.iter();
+            let reasons: Vec<Reason> = answers
+                .filter_map(|(host, check)| {
+                    Some(unread_rows_reason(host, check.incomplete_result()?))
+                })
+                .collect();
+            let all_there = reasons.is_empty();
+            self.waiting.extend(reasons);
+            return all_there;
+        }
+        let why = Reason::new(
+            Code::CanaryLoss,
+            "canary",
+            format!(
+                "{} acknowledged row(s) are missing: {}",
+                total.lost,
+                total.lost_examples.join(", ")
+            ),
+            format!(
+                "find out what became of them before continuing; `grayfin rollout resume {rollout}` reads them back again, `grayfin rollout abort {rollout}` ends"
+            ),
+        );
+        self.commands.push(Cmd::Halt { rollout, reason: why });
+        false
+    }
+
+    /// The reason for waiting on a host's read-back, with its remedy. No other host can read those rows back.
+    fn awaited_rows_reason(&self, host: &HostId) -> Reason {
+        let why = |evidence: &str, remedy: String| {
+            let evidence = format!("the canary's rows that it wrote {evidence}");
+            Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
+        };
+        let cluster = &self.rollout.cluster;
+        match operator_actions::read_only_reason(self.state, cluster, host, false) {
+            Some(stale) => why(&format!("wait: {}", stale.evidence), stale.remedy),
+            None if self.view.is_connected(host) => {
+                let remedy = "it ends automatically, as long as the host agent is connected";
+                why("are read back now", remedy.to_owned())
+            }
+            None => {
+                let (start, dead) = (
+                    start_agent_remedy(host),
+                    operator_actions::declare_dead_command(self.state, host),
+                );
+                let remedy =
+                    format!("{start}; only if the host is switched off for good: `{dead}`");
+                why("wait: its host agent is not connected", remedy)
+            }
+        }
+    }
+
+    /// Makes one attempt to read the rows back. Returns true once it is over, whatever came of it.
+    pub(super) fn read_back_for_abort(&mut self) -> bool {
+        let (rollout, canary) = (self.rollout, &self.rollout.canary);
+        if !rollout.has_begun() || canary.wrote.is_empty() {
+            return true;
+        }
+        if canary.purpose != AT_ABORT {
+            let (rollout, purpose) = (rollout.id.clone(), AT_ABORT.to_owned());
+            self.commands.push(Cmd::CanaryCheck { rollout, purpose });
+            return false;
+        }
+        let is_awaited = |(host, check): &(&HostId, &ReadBackRound)| {
+            // A new leader's host agents need a moment to connect.
+            let patience_ms = match self.can_read_back(host) {
+                true => reading_ms(rollout),
+                false => rollout.plan.policy.fact_age_max_ms,
+            };
+            check.result.is_none() && self.round_age_ms(rollout, host, check) <= patience_ms
+        };
+        let awaited: Vec<Reason> = (canary.checks.iter().filter(is_awaited))
+            .map(|(host, _)| {
+                let evidence = "the canary's rows that it wrote are read back now";
+                let remedy = "the abort ends automatically, also if they cannot be read";
+                Reason::new(Code::CanaryDown, host.to_string(), evidence, remedy)
+            })
+            .collect();
+        let is_over = awaited.is_empty();
+        self.waiting.extend(awaited);
+        is_over
+    }
+
+    /// A rollout's first writer drops the table. Returns true once that destroys no evidence: the rows of earlier
+    /// rollouts have been read back, and an operator has acknowledged what was lost or stays unreadable.
+    pub(super) fn verify_earlier_rows(&mut self) -> bool {
+        let (cluster, own) = (&self.rollout.cluster, &self.rollout.canary);
+        if own.phase == CanaryPhase::Off || own.epoch > 0 {
+            return true;
+        }
+        let Some(earlier) = data_loss::unverified_rollout(self.state, cluster) else {
+            let losses: Vec<Reason> = data_loss::blocking_losses(self.state, cluster).collect();
+            let is_clear = losses.is_empty();
+            self.waiting.extend(losses);
+            return is_clear;
+        };
+        let (canary, purpose) = (&earlier.canary, format!("{BEFORE_NEXT}{}", self.rollout.id));
+        if canary.purpose != purpose || self.is_round_overdue(earlier) {
+            self.commands.push(Cmd::CanaryCheck { rollout: earlier.id.clone(), purpose });
+            return false;
+        }
+        // The operator is asked only once this rollout has tried.
+        let is_first_attempt =
+            !canary.is_round_answered()
+                && canary
+                    .wrote
+                    .iter()
+                    .all(|host| self.can_read_back(host) && canary.checks.contains_key(host))
+                && self.view.stages.get(&self.rollout.id).is_some_and(|seen| {
+                    self.now_ms.saturating_sub(seen.at_ms) <= reading_ms(earlier)
+                })
+                && !self.rollout.waiting.iter().any(|why| why.code == Code::RowsUnverified);
+        if is_first_attempt {
+            let evidence =
+                format!("the canary's rows of rollout {} are read back first", earlier.id);
+            self.wait(Reason::new(
+                Code::CanaryDown,
+                cluster.as_str(),
+                evidence,
+                "it ends automatically, as long as the host agent is connected",
+            ));
+        } else {
+            self.waiting.extend(data_loss::unverified(earlier));
+        }
+        false
+    }
+
+    fn can_read_back(&self, host: &HostId) -> bool {
+        self.state.hosts.get(host).is_some_and(|it| super::can_take_orders(self.view, it))
+    }
+
+    /// How long this leader has awaited a complete response.
+    fn round_age_ms(&self, rollout: &Rollout, host: &HostId, check: &ReadBackRound) -> u64 {
+        let since = self.view.checks_since.get(&(rollout.id.clone(), host.clone(), check.number));
+        since.map_or(0, |since| self.now_ms.saturating_sub(*since))
+    }
+
+    /// Whether a host that took its order has yet to account for every row, and is to be asked again.
+    fn is_round_overdue(&self, rollout: &Rollout) -> bool {
+        rollout.canary.checks.iter().any(|(host, check)| {
+            let patience_ms =
+                if check.result.is_some() { CHECK_AGAIN_MS } else { reading_ms(rollout) };
+            let enrolment = self.state.hosts.get(host);
+            !check.is_complete()
+                && self.round_age_ms(rollout, host, check) > patience_ms
+                && enrolment
+                    .is_some_and(|it| it.pending_order(&rollout.cluster, check.number).is_none())
+        })
+    }
+}
+
+/// How long a read-back may take. A host agent reads more than ten rows in a millisecond.
+fn reading_ms(rollout: &Rollout) -> u64 {
+    CHECK_PATIENCE_MS.max(rollout.canary.total(None).acknowledged / 10)
+}
+
+fn unread_rows_reason(host: &HostId, answer: &CanaryStatus) -> Reason {
+    Reason::new(
+        Code::CanaryDown,
+        format!("canary of {host}"),
+        data_loss::describe_incomplete(answer),
+        "fix what it names, and see that the data nodes answer; Grayfin reads the rows again until it knows of each",
+    )
+}

@@ -1,0 +1,76 @@
+//! An aborted rollout reads the canary's rows back, or the next one does (S11).
+
+use anyhow::ensure;
+use grayfin_types::rollout::RolloutState;
+use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use integration_tests::{Lab, Options, Target, wait};
+use standin::config::Role;
+
+/// Pauses a rollout after its first host, and deletes some rows that have been read back.
+async fn pause_and_lose_rows(lab: &Lab) -> anyhow::Result<String> {
+    let id = lab.start_rollout(TO, &[&CANARY[..], &["--pause-after", "first"]].concat()).await?;
+    lab.wait_state(&id, RolloutState::Paused).await?;
+    let nodes: Vec<_> = lab.cluster().with_role(Role::DataNode).collect();
+    let client = lab.ddb(nodes[0].alias())?;
+    lab.expect_row_loss();
+    // A node that is too late for the transaction has it rolled back.
+    wait::until("rows to be deleted", NOTICE_LIMIT, || async {
+        let script = "delete from loadTable(\"dfs://grayfin_canary\", \"rows\") where seq < 5";
+        client.run(script).await.map(drop).map_err(|error| format!("{error:#}"))
+    })
+    .await?;
+    Ok(id)
+}
+
+async fn abort(lab: &Lab, id: &str) -> anyhow::Result<String> {
+    lab.steer("abort", id).await?;
+    lab.wait_state(id, RolloutState::Aborted).await?;
+    for language in ["en", "zh"] {
+        suite::print_line(&lab.cli(&["explain", id, "--lang", language]).await?.out);
+    }
+    Ok(lab.cli(&["rollout", "status", id]).await?.out)
+}
+
+fn options() -> Options {
+    Options { version: FROM.to_owned(), ..Options::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn an_abort_finds_lost_rows() {
+    suite::in_lab(&options(), async |lab| {
+        let id = pause_and_lose_rows(lab).await?;
+        let shown = abort(lab, &id).await?;
+        ensure!(shown.contains("ROWS LOST"), "{shown}");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn the_next_rollout_finds_what_an_abort_could_not_read() {
+    suite::in_lab(&options(), async |lab| {
+        let first = pause_and_lose_rows(lab).await?;
+        let agents: Vec<Target> = (1..=3).map(Target::Agent).collect();
+        for agent in &agents {
+            lab.kill(agent).await?;
+        }
+        let shown = abort(lab, &first).await?;
+        ensure!(shown.contains("unverified") && shown.contains("GF0904"), "{shown}");
+        for agent in &agents {
+            lab.restart(agent).await?;
+        }
+        lab.wait_hosts_connected().await?;
+        lab.wait_ready(TO, &CANARY).await?;
+        suite::print_line(&lab.cli(&["preflight", "--to", TO]).await?.out);
+        let observer = lab.observer()?;
+        let second = lab.start_rollout(TO, &CANARY).await?;
+        lab.wait_status(&second, "to find the loss", |it| suite::summary(it).contains("GF0903"))
+            .await?;
+        suite::print_line(&lab.cli(&["explain", &second]).await?.out);
+        lab.cli(&["rollout", "acknowledge-loss", &first, "--reason", "deleted by us"]).await?;
+        lab.wait_succeeded(&second, TO, observer).await.map(drop)
+    })
+    .await;
+}
