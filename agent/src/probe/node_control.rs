@@ -15,6 +15,7 @@ use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{MemoryObject, NodeSpec, Problem, ProcessIdentity, ProcessState},
     ids::NodeRole,
+    plan::HOST_CHECKS,
     reason::Observed,
     rule::mutant_active,
 };
@@ -164,13 +165,28 @@ pub trait NodeControl: Send + Sync + 'static {
 
 /// Checks that an operator may override.
 const CAPACITY_GATE: &str = "partition-capacity";
-const CHECKS_GATE: &str = "host-checks";
 const LICENCE_GATE: &str = "licence";
 /// How long to wait for transactions that were pending when a node was told to flush. The engines flush automatically
 /// every 30 and 60 s; what is left after that only makes the stop and the next start longer.
 const FLUSH_MAX: Duration = Duration::from_secs(75);
 /// That wait may take at most the step's remaining time divided by this.
 const FLUSH_SHARE: u32 = 4;
+
+/// Returns a finding of `host-checks`, unless the plan's override covers it.
+fn unless_accepted(ctx: &Context, mut problem: Problem) -> Option<Problem> {
+    let (plan, input) = (ctx.plan(), ctx.input());
+    if is_hard_blocker(&problem, ctx.mode()) || !plan.is_overridden(HOST_CHECKS) {
+        return Some(problem);
+    }
+    if plan.accepts_finding(&input.host, problem.code, &problem.subject) {
+        return None;
+    }
+    let (detail, accept) = (&problem.detail, plan.accept_finding_commands(&input.rollout));
+    problem.detail = format!(
+        "{detail}. The override covers only what was found at the start. To accept this too: {accept}"
+    );
+    Some(problem)
+}
 
 /// The nodes of one installation, as the steps see them through a prober.
 #[derive(Debug, Clone)]
@@ -250,13 +266,11 @@ impl ProbedNodes {
 
     async fn find_restart_blockers(&self, ctx: &Context) -> Vec<Problem> {
         let plan = ctx.plan();
-        let counts = |gate: &str| !plan.overrides.iter().any(|aside| aside.gate == gate);
         let found = self.0.probe_blockers(Some(&plan.target)).await;
-        let checks = found
-            .checks
-            .into_iter()
-            .filter(|problem| counts(CHECKS_GATE) || is_hard_blocker(problem, ctx.mode()));
-        checks.chain(found.licence.into_iter().filter(|_| counts(LICENCE_GATE))).collect()
+        let checks = found.checks.into_iter().filter_map(|problem| unless_accepted(ctx, problem));
+        checks
+            .chain(found.licence.into_iter().filter(|_| !plan.is_overridden(LICENCE_GATE)))
+            .collect()
     }
 
     /// Flushes the caches and waits a bounded time for what was pending then. Clients keep writing meanwhile; later

@@ -7,7 +7,13 @@ use std::{
     time::Duration,
 };
 
-use grayfin_types::{Code, host::BackupClass, packages, plan::UpgradeMode, text::format_bytes};
+use grayfin_types::{
+    Code,
+    host::BackupClass,
+    packages,
+    plan::{C_LIBRARY, UpgradeMode},
+    text::format_bytes,
+};
 use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags};
 
 use crate::{
@@ -46,9 +52,6 @@ const PROVEN_MAX: Duration = Duration::from_secs(5);
 
 /// The override that omits backup parts of class *should*.
 const WITHOUT_SHOULD: &str = "backup-should";
-
-/// The override for the checks that predict a failed start.
-const CHECKS: &str = "host-checks";
 
 /// The step `stage`. Verifies and unpacks the package, and checks disk space.
 pub(super) struct StageStep;
@@ -350,13 +353,15 @@ pub(super) fn prepare_backup_dir(host: &HostSteps, ctx: &Context) -> Result<(), 
 
 /// S14: fails if this system is too old for the new version. After its first start it would be too late to find out.
 fn ensure_loadable(ctx: &Context, staged: &StagedPackage) -> Result<(), StepError> {
-    let aside = ctx.plan().overrides.iter().any(|aside| aside.gate == CHECKS);
-    let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !aside) else {
+    let (plan, input) = (ctx.plan(), ctx.input());
+    let is_accepted = plan.accepts_finding(&input.host, Code::MayNotRestart, C_LIBRARY);
+    let Some(why) = crate::packages::libc_incompatibility(staged).filter(|_| !is_accepted) else {
         return Ok(());
     };
+    let accept = plan.accept_finding_commands(&input.rollout);
     let text = format!(
         "{why}: the new version would not start here. Update the system, or ask the vendor for a package that runs \
-         on it; `--override {CHECKS}=REASON` at the start of a rollout continues all the same"
+         on it. To continue all the same: {accept}"
     );
     Err(StepError::new(Code::MayNotRestart, text))
 }

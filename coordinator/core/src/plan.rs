@@ -8,8 +8,8 @@ use grayfin_types::{
     host::{BackupClass, HostFacts},
     ids::NodeRole,
     plan::{
-        HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest, PlanResponse, Policy,
-        RecoveryPolicy, RemainingCapacity, UpgradeMode,
+        AcceptedFinding, HostPlan, MaintenanceTurn, Override, Package, Plan, PlanRequest,
+        PlanResponse, Policy, RecoveryPolicy, RemainingCapacity, UpgradeMode,
     },
     reason::{Decision, Finding, Observed, Reason},
     status_view::Preflight,
@@ -296,6 +296,7 @@ fn assemble_plan(
         hosts,
         overrides: overrides.to_vec(),
         down: accepted_down(input),
+        accepted_findings: accepted_findings(input, request),
         accepted_losses: request.accept_losses.clone(),
         policy: input.policy.clone(),
         canary: request.canary.clone(),
@@ -314,6 +315,21 @@ fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
     let down = gates::nodes_down(input).unwrap_or_default();
     let names: BTreeSet<NodeAlias> = down.into_iter().map(|down| down.alias).collect();
     word.then(|| names.into_iter().collect())
+}
+
+/// Returns the findings that an operator's override of `host-checks` covers; `None` if it covers any.
+fn accepted_findings(input: &GateInput<'_>, request: &PlanRequest) -> Option<Vec<AcceptedFinding>> {
+    if !gates::host_agents::is_host_checks_overridden(input)
+        || request.for_fleet
+        || request.turn.is_some()
+    {
+        return None;
+    }
+    let found = gates::host_agents::host_findings(input).into_iter();
+    let accepted: BTreeSet<AcceptedFinding> = found
+        .map(|(host, it)| AcceptedFinding { host, code: it.code, subject: it.subject })
+        .collect();
+    Some(accepted.into_iter().collect())
 }
 
 /// Returns the package whose digest every host must match.

@@ -7,7 +7,7 @@ use grayfin_types::{
     cluster::{BaselineRef, UnsettledChunk},
     events::EventBody,
     host_sequence::{Report, ReportKind, SequenceState},
-    plan::{CanarySpec, HostPlan},
+    plan::{CanarySpec, HostPlan, Plan},
     reason::Reason,
     rollout::{HostPhase, RolloutState},
     rule::mutant_active,
@@ -60,7 +60,8 @@ impl Applier<'_> {
         if start.plan.turn.is_none() {
             self.begin_trial(&start.plan, &start.rollout);
         }
-        let plan = Box::new(start.plan.clone());
+        // Older clients would drop the findings, and then find the event's hash wrong. The next event lists them.
+        let plan = Box::new(Plan { accepted_findings: None, ..start.plan.clone() });
         self.emit_action(&start.rollout, &start.by, EventBody::Started { plan });
         let findings = start.findings.clone();
         self.emit(&start.rollout, "coordinator", EventBody::Gates { host: None, findings });

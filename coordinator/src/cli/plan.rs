@@ -391,6 +391,7 @@ fn build_request(asked: &PlanArgs, cluster: ClusterId) -> PlanRequest {
         // The coordinator takes the caller's name from the certificate.
         by: String::new(),
         turn: None,
+        for_fleet: false,
     }
 }
 

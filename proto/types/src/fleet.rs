@@ -504,6 +504,7 @@ impl RolloutOptions {
             pause_after: PauseAfter::Never,
             by: by.to_owned(),
             turn: None,
+            for_fleet: true,
         }
     }
 }

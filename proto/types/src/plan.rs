@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, DdbVersion, HostId, NodeAlias, RolloutId,
+    ClusterId, Code, DdbVersion, HostId, NodeAlias, RolloutId,
     host::{BackupPart, MemoryObject, NodeSpec},
     proofs::Compatibility,
     reason::{Finding, HasReasons, Reason},
@@ -30,6 +30,21 @@ pub struct Override {
     pub reason: String,
     /// The operator's name.
     pub by: String,
+}
+
+/// The check whose override covers only the findings that were listed with it.
+pub const HOST_CHECKS: &str = "host-checks";
+
+/// The subject of the finding that a package needs a newer C library than a host has. Only staging finds it.
+pub const C_LIBRARY: &str = "C library";
+
+/// A finding of [`HOST_CHECKS`] that an operator accepted.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AcceptedFinding {
+    pub host: HostId,
+    pub code: Code,
+    /// What it is about: a file, a node, a name.
+    pub subject: String,
 }
 
 /// What the canary does in this rollout.
@@ -305,6 +320,10 @@ pub struct Plan {
     /// plans have `None`, and there it covers any node at any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down: Option<Vec<NodeAlias>>,
+    /// The findings at planning time, if an operator overrode `host-checks`: the override covers only these. Older
+    /// plans and those of fleet rollouts have `None`, and there it covers any finding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_findings: Option<Vec<AcceptedFinding>>,
     /// Memory-only objects accepted by name, as `node/kind/name`.
     pub accepted_losses: Vec<String>,
     /// How long to wait, and for what.
@@ -342,6 +361,7 @@ impl Plan {
             hosts,
             overrides: Vec::new(),
             down: None,
+            accepted_findings: None,
             accepted_losses: Vec::new(),
             policy: Policy::default(),
             canary: CanarySpec::Off,
@@ -355,6 +375,28 @@ impl Plan {
     /// Finds a host's part.
     pub fn host(&self, host: &HostId) -> Option<&HostPlan> {
         self.hosts.iter().find(|h| &h.host == host)
+    }
+
+    pub fn is_overridden(&self, check: &str) -> bool {
+        self.overrides.iter().any(|it| it.gate == check)
+    }
+
+    /// Whether an override of `host-checks` covers a finding.
+    pub fn accepts_finding(&self, host: &HostId, code: Code, subject: &str) -> bool {
+        let is_same = |it: &AcceptedFinding| {
+            (&it.host, it.code, it.subject.as_str()) == (host, code, subject)
+        };
+        self.is_overridden(HOST_CHECKS)
+            && self.accepted_findings.as_ref().is_none_or(|all| all.iter().any(is_same))
+    }
+
+    /// The commands that accept a new finding of `host-checks` while a rollout runs.
+    pub fn accept_finding_commands(&self, rollout: &RolloutId) -> String {
+        let (cluster, target) = (&self.cluster, &self.target);
+        let start = format!(
+            "`grayfin rollout start {cluster} --to {target} --override {HOST_CHECKS}=REASON`"
+        );
+        format!("`grayfin rollout abort {rollout}`, then {start}")
     }
 
     /// See [`step_timeout_ms`]. After another tool's turn a person may have to start the nodes.
@@ -412,6 +454,9 @@ pub struct PlanRequest {
     /// `grayfin turn`. It has no `target`, so older coordinators refuse it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub turn: Option<MaintenanceTurn>,
+    /// A fleet rollout asks. Its overrides were given for all its clusters in advance, so they cover any finding.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub for_fleet: bool,
 }
 
 impl PlanRequest {
@@ -433,6 +478,7 @@ impl PlanRequest {
             pause_after: PauseAfter::Never,
             by: String::new(),
             turn: None,
+            for_fleet: false,
         }
     }
 }

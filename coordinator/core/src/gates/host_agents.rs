@@ -4,9 +4,11 @@ use std::{cell::LazyCell, collections::BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, Token,
+    host::Problem,
     host::ProcessState,
     ids::NodeRole,
     packages::parse_name,
+    plan::{C_LIBRARY, HOST_CHECKS},
     reason::{Observed, Reason},
     rollout::HostPhase,
     rule::mutant_active,
@@ -21,6 +23,7 @@ use crate::{
     locks,
     operator_actions::{self, start_agent_remedy},
     state::{Enrolment, HostRun},
+    state::{Rollout, StagingProgress},
     turns,
     view::cluster::reads_cluster_nodes,
 };
@@ -264,22 +267,50 @@ pub(super) fn config_equal(input: &GateInput<'_>) -> GateResult {
 
 pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
     let mut verdict = GateVerdict::default();
-    for enrolment in input.state.hosts_of(input.cluster) {
-        let Ok(facts) = input.host_facts(&enrolment.host) else {
-            // `facts-fresh` reports this.
-            continue;
-        };
-        // Check `package` covers the target's package, and no other package matters.
-        for problem in facts.problems.iter().filter(|it| parse_name(&it.subject).is_none()) {
-            verdict.block(Reason::new(
-                problem.code,
-                format!("{}: {}", enrolment.host, problem.subject),
-                problem.detail.clone(),
-                format!("fix it on {}; `grayfin help {}` says how", enrolment.host, problem.code),
-            ));
-        }
+    for (host, Problem { code, subject, detail }) in host_findings(input) {
+        let remedy = format!("fix it on {host}; `grayfin help {code}` says how");
+        verdict.block(Reason::new(code, format!("{host}: {subject}"), detail, remedy));
+    }
+    if is_host_checks_overridden(input) {
+        verdict.list_all();
     }
     Ok(verdict)
+}
+
+pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
+    input.overrides.iter().any(|it| it.gate == HOST_CHECKS)
+}
+
+/// What `host-checks` finds, which is also what its override covers.
+pub(crate) fn host_findings(input: &GateInput<'_>) -> Vec<(HostId, Problem)> {
+    let mut found = Vec::new();
+    for host in input.state.hosts_of(input.cluster).map(|it| &it.host) {
+        // `facts-fresh` reports missing facts.
+        let problems = input.host_facts(host).into_iter().flat_map(|facts| &facts.problems);
+        // Check `package` covers the target's package, and no other package matters.
+        let problems = problems.filter(|it| parse_name(&it.subject).is_none()).cloned();
+        // Without the override, staging looks again: the system may have been updated.
+        let staged = found_in_staging(input, host).filter(|_| is_host_checks_overridden(input));
+        found.extend(problems.chain(staged).map(|problem| (host.clone(), problem)));
+    }
+    found
+}
+
+/// What an earlier rollout to the same version found when it staged a host. No probe can see it.
+fn found_in_staging(input: &GateInput<'_>, host: &HostId) -> Option<Problem> {
+    let is_alike = |it: &&Rollout| it.cluster == *input.cluster && it.plan.target == *input.target;
+    let is_due = input.hosts.contains(host);
+    input.state.rollouts.values().filter(is_alike).filter(|_| is_due).find_map(|rollout| {
+        let StagingProgress::Failed { code: Code::MayNotRestart, message } =
+            &rollout.host(host)?.staging
+        else {
+            return None;
+        };
+        // The first sentence is the finding; the rest was its remedy.
+        let finding = message.split_once(". ").map_or(message.as_str(), |(finding, _)| finding);
+        let detail = format!("rollout {} found: {finding}", rollout.id);
+        Some(Problem { code: Code::MayNotRestart, subject: C_LIBRARY.to_owned(), detail })
+    })
 }
 
 /// Before a host goes down, other tools on every host count, except on the host that has the turn. Afterwards only that

@@ -5,7 +5,7 @@
 
 mod after_host;
 mod availability;
-mod host_agents;
+pub(crate) mod host_agents;
 mod input;
 pub mod known_problems;
 pub mod latency;
@@ -218,6 +218,8 @@ pub(crate) struct GateVerdict {
     blocks: Vec<Reason>,
     /// The number of similar reasons that were only counted.
     more: usize,
+    /// No reason is left out, however many there are.
+    lists_all: bool,
     /// A note for operators that does not fail the check.
     note: Option<String>,
 }
@@ -254,6 +256,11 @@ impl GateVerdict {
         self.more = self.more.saturating_add(count);
     }
 
+    /// An operator who accepts the reasons one by one must see every one.
+    pub(crate) const fn list_all(&mut self) {
+        self.lists_all = true;
+    }
+
     fn into_decision(self) -> Decision {
         let blocked = !self.blocks.is_empty();
         let mut reasons = self.blocks;
@@ -262,7 +269,7 @@ impl GateVerdict {
             return Decision::Pass;
         }
         let more = reasons.len().saturating_sub(REASONS_MAX).saturating_add(self.more);
-        if more > 0 {
+        if more > 0 && !self.lists_all {
             reasons.truncate(REASONS_MAX);
             if let Some(last) = reasons.last_mut() {
                 last.evidence.push_str(&format!("; and {more} more like this"));

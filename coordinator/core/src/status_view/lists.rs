@@ -376,6 +376,9 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
         (Decision::Block { .. }, None) => CheckResult::Block,
     };
     let seen = match (same.filter(|_| first.is_some()), &finding.overridden) {
+        (_, Some(why)) if first.is_some() && finding.gate == Gate::HostChecks.name() => {
+            format!("reason: {why}; {}", list_reasons(reasons))
+        }
         (_, Some(why)) if first.is_some() => {
             format!("reason: {why}; {}", summarize_reasons(reasons))
         }
@@ -407,6 +410,20 @@ fn describe_check(finding: &Finding, same: Option<&Finding>) -> Check {
         }),
         remedy: remedy.unwrap_or_default(),
     }
+}
+
+/// Writes every reason of a check, with nothing left out. Equal evidence stands once.
+fn list_reasons(reasons: &[Reason]) -> String {
+    let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
+    for reason in reasons {
+        match groups.iter_mut().find(|(evidence, _)| *evidence == reason.evidence) {
+            Some((_, subjects)) => subjects.push(&reason.subject),
+            None => groups.push((&reason.evidence, vec![&reason.subject])),
+        }
+    }
+    let line =
+        |(evidence, subjects): &(&str, Vec<&str>)| format!("{}: {evidence}", subjects.join(", "));
+    groups.iter().map(line).collect::<Vec<_>>().join("; ")
 }
 
 /// Writes the reasons of a check in one line: those like the first one, and how many others there are.

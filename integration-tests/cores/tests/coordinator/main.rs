@@ -14,6 +14,7 @@ mod bench;
 mod canary;
 mod chunk_baseline;
 mod compat;
+mod consent;
 mod copies;
 mod data_loss;
 mod dead_host;

@@ -39,6 +39,7 @@
 //! - somebody changes the installation or the new software meanwhile
 //! - `upgrade.sh` says success and changes nothing, fails after success, asks an unknown question, or never ends
 //! - a table is shared just before the stop
+//! - a host gets a new fault after `host-checks` was overridden for another
 //! - rows are lost before an abort, which can or cannot read them back
 //! - a controller ignores SIGTERM, and SIGKILL is not allowed
 //! - another host's node dies just before a stop or during it; `skip` leaves the host out
@@ -71,6 +72,7 @@ mod bench;
 mod builds;
 mod chaos;
 mod compat;
+mod consent;
 mod coordinators;
 mod crashes;
 mod disks;
