@@ -108,8 +108,7 @@ pub(super) fn first_inaccessible(
     names.flatten().take(NAMES_MAX).find_map(|entry| {
         let metadata = entry.metadata().ok().filter(|it| it.is_dir() || it.is_file())?;
         let needs = user.required_access(part, &metadata);
-        let shut = !user.can_access_by_mode(&metadata, needs)
-            && !user.can_access(entry.path(), &metadata, needs);
+        let shut = !user.can_access(entry.path(), &metadata, needs);
         (shut && !is_older(&metadata)).then(|| entry.into_path())
     })
 }

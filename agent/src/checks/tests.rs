@@ -157,7 +157,11 @@ fn what_was_closed_to_a_node_when_it_started_does_not_keep_it_from_starting() {
     let part = place.parts.iter().find(|part| part.path() == raft).unwrap();
     let closed = |started_s: i64| first_inaccessible(&stranger, part, Some(started_s * 1_000));
     assert_eq!(closed(found.ctime() + 10), None);
-    assert_eq!(closed(found.ctime() - 10), Some(log));
+    assert_eq!(closed(found.ctime() - 10).as_ref(), Some(&log));
+    fs::set_permissions(&log, fs::Permissions::from_mode(0o777)).unwrap();
+    assert_eq!(closed(found.ctime() - 10), None);
+    process::permissions::tests::deny(&log, stranger.uid);
+    assert_eq!(closed(found.ctime() - 10), Some(log), "its ACL denies what its mode grants");
 }
 
 #[test]

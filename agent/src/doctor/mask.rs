@@ -94,7 +94,7 @@ fn register_names(masks: &mut Masks, record: &DoctorReport, users: &[String], ma
     }
     users.iter().for_each(|user| masks.register(NameKind::User, user));
     cluster.zones.iter().for_each(|zone| masks.register(NameKind::Name, &zone.name));
-    for object in host.memory.known().into_iter().flatten() {
+    for object in host.known_memory() {
         // `host:port:alias/table/action`: each word is a name, even if it is on the allowlist.
         let words = object.name.split(|c: char| !c.is_alphanumeric() && c != '_');
         words.for_each(|word| masks.register(NameKind::Name, word));

@@ -12,8 +12,8 @@ use grayfin_proto::{client::error_chain, clock::wall_ms};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
     host::{
-        AgentStatus, BackupPart, HostFacts, MemoryObject, NodeFacts, NodeSpec, Problem,
-        ProcessIdentity, ProcessState,
+        AgentStatus, BackupPart, HostFacts, MemoryInventory, MemoryObject, NodeFacts, NodeSpec,
+        Problem, ProcessIdentity, ProcessState,
     },
     ids::NodeRole,
     plan::UpgradeMode,
@@ -39,7 +39,7 @@ use crate::{
         licence::Licence,
         memory::{self, HiddenSubscriptions},
         node::{self, BackupParts, NodeResponse, NodeSettings},
-        run_blocking, to_observed,
+        run_blocking,
     },
     process::{
         Helper, Scope,
@@ -70,7 +70,7 @@ pub(crate) struct HostCache {
     parts: Option<(Vec<NodeSettings>, BackupParts)>,
     /// Bytes by part, as last measured.
     weights: HashMap<String, Observed<Option<u64>>>,
-    memory: Option<(Instant, Vec<ProcessIdentity>, Observed<Vec<MemoryObject>>)>,
+    memory: Option<(Instant, Vec<ProcessIdentity>, MemoryInventory)>,
     pub(crate) published: Option<HiddenSubscriptions>,
     pub(crate) licence: Option<(Instant, Licence)>,
     /// The rights that the account `operate` lacks, with the generation of the credentials file that they were queried
@@ -126,7 +126,8 @@ impl Prober {
         }
         let answers = self.probe_local_nodes(&local, &topology).await;
         let settings = self.probe_settings(&local, &topology).await;
-        let memory = self.probe_memory(&local, &topology, full).await;
+        let (memory, partial_memory) =
+            memory_facts(self.probe_memory(&local, &topology, full).await);
         let licence = self.probe_licence(&local, &topology, full).await;
         let rights = self.probe_rights(&local, &topology, full).await;
         let next = if full {
@@ -196,6 +197,7 @@ impl Prober {
             licence: licence.facts,
             plugins: blocking.plugins,
             memory,
+            partial_memory,
             settings: Observed::Known(environment::local_settings(&settings, &local.configured)),
             problems,
             notes: blocking.notes,
@@ -291,7 +293,7 @@ impl Prober {
         local: &LocalFacts,
         topology: &Topology,
         full: bool,
-    ) -> Observed<Vec<MemoryObject>> {
+    ) -> Result<MemoryInventory, String> {
         let running: Vec<(NodeSpec, ProcessIdentity)> = topology
             .own
             .iter()
@@ -305,12 +307,12 @@ impl Prober {
             && !full
             && at.elapsed() < SLOW
             && *before == identities
-            && memory.known().is_some()
+            && memory.gaps.is_empty()
         {
-            return memory.clone();
+            return Ok(memory.clone());
         }
         if let Err(why) = &local.processes.all {
-            return Observed::Unknown(why.clone());
+            return Err(why.clone());
         }
         let startup = Arc::new(self.read_startup_scripts().await);
         let one = |(spec, _): &(NodeSpec, _)| (spec.clone(), Arc::clone(&startup));
@@ -319,19 +321,12 @@ impl Prober {
             let limit = prober.0.options.probe;
             let provides = |kind: &str, name: &str| startup.recreates(kind, name);
             let call = CallOptions::urgent(limit);
-            let asked = memory::list_objects(&prober.0.pool, &spec, &call, &provides);
-            // Eight queries, ending at the first that gets no reply: a busy node may take a while.
-            let asked = tokio::time::timeout(limit * 4, asked).await;
-            asked.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", spec.alias)))
+            memory::list_objects(&prober.0.pool, &spec, &call, &provides).await
         });
-        let lists = lists.await.into_iter().collect::<Result<Vec<_>, _>>();
-        let memory = match lists {
-            Ok(lists) => self.merge_subscriptions(topology, lists, &running, &startup, full).await,
-            Err(why) => Err(why),
-        };
-        let memory = to_observed(memory);
+        let memory =
+            self.merge_subscriptions(topology, lists.await, &running, &startup, full).await;
         self.0.host_cache.state().memory = Some((Instant::now(), identities, memory.clone()));
-        memory
+        Ok(memory)
     }
 
     /// Reads the startup scripts that the cached settings name.
@@ -549,6 +544,19 @@ impl Inner {
             return None;
         }
         Some(self.markers.scan(&spec.alias, &process.identity, &log))
+    }
+}
+
+/// A list with gaps is unknown. What was read is reported beside it.
+fn memory_facts(
+    read: Result<MemoryInventory, String>,
+) -> (Observed<Vec<MemoryObject>>, Option<MemoryInventory>) {
+    match read {
+        Err(why) => (Observed::Unknown(why), None),
+        Ok(inventory) => match inventory.why_incomplete() {
+            Some(why) => (Observed::Unknown(why.to_owned()), Some(inventory)),
+            None => (Observed::Known(inventory.objects), None),
+        },
     }
 }
 

@@ -1,11 +1,11 @@
 //! What a node holds in memory, and whether it survives a restart (S13).
 
-use std::{collections::BTreeSet, net::ToSocketAddrs};
+use std::{collections::BTreeSet, net::ToSocketAddrs, time::Instant};
 
 use grayfin_proto::client::error_chain;
 use grayfin_types::{
     NodeAlias,
-    host::{MemoryObject, NodeSpec, ProcessIdentity},
+    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, ProcessIdentity},
     ids::NodeRole,
 };
 
@@ -22,7 +22,7 @@ use crate::{
     probe::{Prober, Topology, init_script::StartupScripts, node, run_blocking},
 };
 
-/// Maximum objects listed per node; with more, the list is unknown rather than truncated.
+/// Maximum objects listed per node; a kind that does not fit is reported as a gap.
 const OBJECTS_MAX: usize = 10_000;
 /// Batch jobs to fetch if the node cannot filter for the running ones.
 const JOBS_MAX: i32 = 10_000;
@@ -32,83 +32,189 @@ pub(super) const TABLES_AT_ONCE: usize = 200;
 /// The objects that a node would lose in a restart.
 #[derive(Debug)]
 pub(super) struct InMemoryState {
-    pub(super) objects: Vec<MemoryObject>,
+    pub(super) inventory: MemoryInventory,
     /// The node does not report its subscriptions: the publishers must be queried.
     hides_subscriptions: bool,
 }
 
+/// Every kind of object that is listed.
+const KINDS: [&str; 7] = [
+    "shared_table",
+    "stream_table",
+    "subscription",
+    "engine",
+    "plugin",
+    "batch_job",
+    "scheduled_job",
+];
+
 /// Lists the in-memory objects of one data or compute node. `provides` says whether the startup script recreates an
-/// object of this kind and name; what DolphinDB itself persists counts as provided for.
+/// object of this kind and name; what DolphinDB itself persists counts as provided for. A query that fails leaves a gap,
+/// and the others still count.
 pub(super) async fn list_objects(
     pool: &Pool,
     spec: &NodeSpec,
     call: &CallOptions,
     provides: &(dyn Fn(&str, &str) -> bool + Sync),
-) -> Result<InMemoryState, String> {
-    let mut list = ObjectCollector { spec, provides, objects: Vec::new() };
-    let ask = |function: &'static Function, arguments: Vec<Value>| async move {
-        pool.query(spec, function, &arguments, call).await
+) -> InMemoryState {
+    let mut list = ObjectCollector {
+        pool,
+        spec,
+        call,
+        provides,
+        inventory: MemoryInventory::default(),
+        unread: KINDS.to_vec(),
+        hides_subscriptions: false,
     };
-    let failed = |function: &Function, error: QueryError| describe_failure(spec, function, &error);
-
-    let shared = ask(&OBJS, vec![Value::bool(true)]).await.map_err(|e| failed(&OBJS, e))?;
-    let shared = as_table(&OBJS, &shared)?;
-    let (streams, persisted) = match ask(&GET_STREAM_TABLES, vec![Value::int(0)]).await {
-        Ok(value) => loaded_stream_tables(as_table(&GET_STREAM_TABLES, &value)?),
-        // Fall back to the object's type. No stream table then counts as replicated by a Raft group.
-        Err(error) if error.is_unreadable() => {
-            (names_where(shared, "name", |at| cell_equals(shared, "type", at, "REALTIME")), vec![])
+    // A busy node may take a while for each of the queries.
+    let asked = tokio::time::timeout(call.deadline * 4, list.query_all()).await;
+    if let Err(why) =
+        asked.unwrap_or_else(|_| Err(format!("`{}` did not answer in time", spec.alias)))
+    {
+        for kind in list.unread.clone() {
+            list.add_gap(kind, why.clone());
         }
-        Err(error) => return Err(failed(&GET_STREAM_TABLES, error)),
-    };
-    let tables = names_where(shared, "name", |at| {
-        let flag = |name: &str| shared.column(name).and_then(|column| column.boolean(at));
+    }
+    list.finish()
+}
+
+impl ObjectCollector<'_> {
+    /// Ends at the first query that gets no reply.
+    async fn query_all(&mut self) -> Result<(), String> {
+        let (pool, spec, call) = (self.pool, self.spec, self.call);
+        let shared = match pool.query(spec, &OBJS, &[Value::bool(true)], call).await {
+            Err(error) if !error.is_unreadable() => {
+                return Err(describe_failure(spec, &OBJS, &error));
+            }
+            answer => answer.map_err(|error| describe_failure(spec, &OBJS, &error)),
+        };
+        let shared = shared.as_ref().map_err(String::clone).and_then(|it| as_table(&OBJS, it));
+        let mut began = Instant::now();
+        let tables = self.query_tables(shared).await;
+        self.settle(&["shared_table", "stream_table"], tables, &mut began)?;
+        let subscriptions = self.query_subscriptions().await;
+        self.settle(&["subscription"], subscriptions, &mut began)?;
+        let engines = self.query_engines().await;
+        self.settle(&["engine"], engines, &mut began)?;
+        let plugins = self.query_plugins().await;
+        self.settle(&["plugin"], plugins, &mut began)?;
+        let jobs = running_jobs(pool, spec, call).await;
+        let jobs = jobs.map(|jobs| self.inventory.objects.extend(jobs));
+        self.settle(&["batch_job"], jobs, &mut began)?;
+        let scheduled = self.query_scheduled_jobs().await;
+        self.settle(&["scheduled_job"], scheduled, &mut began)
+    }
+
+    /// Records how the queries for some kinds ended, and restarts the clock. Fails if they timed out.
+    fn settle(
+        &mut self,
+        kinds: &[&'static str],
+        result: Result<(), String>,
+        began: &mut Instant,
+    ) -> Result<(), String> {
+        let is_late = std::mem::replace(began, Instant::now()).elapsed() >= self.call.deadline;
+        match result {
+            Err(why) if is_late => return Err(why),
+            Err(why) => kinds.iter().for_each(|kind| self.add_gap(kind, why.clone())),
+            Ok(()) => {}
+        }
+        self.unread.retain(|kind| !kinds.contains(kind));
+        Ok(())
+    }
+
+    async fn ask(
+        &self,
+        function: &'static Function,
+        arguments: &[Value],
+    ) -> Result<Value, QueryError> {
+        self.pool.query(self.spec, function, arguments, self.call).await
+    }
+
+    /// Either of the two responses lists some tables if the other is unreadable.
+    async fn query_tables(&mut self, shared: Result<&Table, String>) -> Result<(), String> {
+        let (streams, persisted) = match self.ask(&GET_STREAM_TABLES, &[Value::int(0)]).await {
+            Ok(value) => loaded_stream_tables(as_table(&GET_STREAM_TABLES, &value)?),
+            // Fall back to the object's type. No stream table then counts as replicated by a Raft group.
+            Err(error) if error.is_unreadable() => {
+                let shared = shared.clone()?;
+                (
+                    names_where(shared, "name", |at| cell_equals(shared, "type", at, "REALTIME")),
+                    vec![],
+                )
+            }
+            Err(error) => return Err(describe_failure(self.spec, &GET_STREAM_TABLES, &error)),
+        };
+        match shared {
+            Ok(shared) => {
+                let tables = shared_tables(shared).into_iter();
+                self.add("shared_table", tables.filter(|name| !streams.contains(name)).collect());
+            }
+            Err(why) => self.add_gap("shared_table", why),
+        }
+        let of_groups = raft_backed_tables(self.pool, self.spec, &persisted, self.call).await?;
+        let (kept, streams) = streams.into_iter().partition(|name| of_groups.contains(name));
+        self.add_persisted("stream_table", kept);
+        self.add("stream_table", streams);
+        Ok(())
+    }
+
+    async fn query_subscriptions(&mut self) -> Result<(), String> {
+        let (pool, spec, call) = (self.pool, self.spec, self.call);
+        match self.ask(&GET_STREAMING_STAT, &[]).await {
+            Ok(stat) => {
+                let filter = (&FILTER_STREAMING_STAT, &GET_STREAMING_STAT);
+                let topics =
+                    names_without_orca(pool, spec, call, filter, &stat, ungrouped_topics).await?;
+                self.add("subscription", topics);
+            }
+            Err(error) if is_publishing_off(pool, spec, call, &error).await => {
+                self.hides_subscriptions = true;
+            }
+            Err(error) => return Err(describe_failure(spec, &GET_STREAMING_STAT, &error)),
+        }
+        Ok(())
+    }
+
+    async fn query_engines(&mut self) -> Result<(), String> {
+        let (pool, spec, call) = (self.pool, self.spec, self.call);
+        let engines = self.ask(&GET_STREAM_ENGINE_STAT, &[]).await;
+        let engines = engines.map_err(|e| describe_failure(spec, &GET_STREAM_ENGINE_STAT, &e))?;
+        let filter = (&FILTER_ENGINE_STAT, &GET_STREAM_ENGINE_STAT);
+        let names = names_without_orca(pool, spec, call, filter, &engines, engine_names).await?;
+        self.add("engine", names);
+        Ok(())
+    }
+
+    async fn query_plugins(&mut self) -> Result<(), String> {
+        match self.ask(&GET_LOADED_PLUGINS, &[]).await {
+            Ok(value) => {
+                let plugins = as_table(&GET_LOADED_PLUGINS, &value)?;
+                self.add("plugin", names_where(plugins, "plugin", |_| true));
+            }
+            // Older versions cannot list loaded plugins; the installed ones are compared anyway.
+            Err(QueryError::Call(error)) if error.is_unknown_function() => {}
+            Err(error) => return Err(describe_failure(self.spec, &GET_LOADED_PLUGINS, &error)),
+        }
+        Ok(())
+    }
+
+    async fn query_scheduled_jobs(&mut self) -> Result<(), String> {
+        let jobs = self.ask(&GET_SCHEDULED_JOBS, &[]).await;
+        let jobs = jobs.map_err(|e| describe_failure(self.spec, &GET_SCHEDULED_JOBS, &e))?;
+        let names = names_where(as_table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true);
+        self.add_persisted("scheduled_job", names);
+        Ok(())
+    }
+}
+
+/// The shared in-memory tables in a response of `objs`.
+fn shared_tables(objects: &Table) -> Vec<String> {
+    names_where(objects, "name", |at| {
+        let flag = |name: &str| objects.column(name).and_then(|column| column.boolean(at));
         // A table of a database is only a handle: it has a path.
-        let handle = shared.column("extra").and_then(|c| c.str(at)).is_some_and(|t| !t.is_empty());
-        flag("shared") == Some(true) && cell_equals(shared, "form", at, "TABLE") && !handle
-    });
-    list.add("shared_table", tables.into_iter().filter(|name| !streams.contains(name)).collect());
-    let of_groups = raft_backed_tables(pool, spec, &persisted, call).await?;
-    let (kept, streams) = streams.into_iter().partition(|name| of_groups.contains(name));
-    list.add_persisted("stream_table", kept);
-    list.add("stream_table", streams);
-
-    let mut hides_subscriptions = false;
-    match ask(&GET_STREAMING_STAT, vec![]).await {
-        Ok(stat) => {
-            let filter = (&FILTER_STREAMING_STAT, &GET_STREAMING_STAT);
-            list.add(
-                "subscription",
-                names_without_orca(pool, spec, call, filter, &stat, ungrouped_topics).await?,
-            );
-        }
-        Err(error) if is_publishing_off(pool, spec, call, &error).await => {
-            hides_subscriptions = true;
-        }
-        Err(error) => return Err(failed(&GET_STREAMING_STAT, error)),
-    }
-    let engines = ask(&GET_STREAM_ENGINE_STAT, vec![]).await;
-    let engines = engines.map_err(|e| failed(&GET_STREAM_ENGINE_STAT, e))?;
-    let filter = (&FILTER_ENGINE_STAT, &GET_STREAM_ENGINE_STAT);
-    list.add("engine", names_without_orca(pool, spec, call, filter, &engines, engine_names).await?);
-
-    match ask(&GET_LOADED_PLUGINS, vec![]).await {
-        Ok(value) => {
-            let plugins = as_table(&GET_LOADED_PLUGINS, &value)?;
-            list.add("plugin", names_where(plugins, "plugin", |_| true));
-        }
-        // Older versions cannot list loaded plugins; the installed ones are compared anyway.
-        Err(QueryError::Call(error)) if error.is_unknown_function() => {}
-        Err(error) => return Err(failed(&GET_LOADED_PLUGINS, error)),
-    }
-    list.objects.extend(running_jobs(pool, spec, call).await?);
-    let jobs = ask(&GET_SCHEDULED_JOBS, vec![]).await;
-    let jobs = jobs.map_err(|e| failed(&GET_SCHEDULED_JOBS, e))?;
-    list.add_persisted(
-        "scheduled_job",
-        names_where(as_table(&GET_SCHEDULED_JOBS, &jobs)?, "jobId", |_| true),
-    );
-    Ok(InMemoryState { objects: list.finish()?, hides_subscriptions })
+        let handle = objects.column("extra").and_then(|c| c.str(at)).is_some_and(|t| !t.is_empty());
+        flag("shared") == Some(true) && cell_equals(objects, "form", at, "TABLE") && !handle
+    })
 }
 
 /// Describes why the list is unknown. Names the query and quotes the response: an operator may have to vouch for it.
@@ -313,9 +419,14 @@ pub(super) async fn pending_transactions(
 
 /// Collects what one node holds only in memory, and would lose in a restart.
 struct ObjectCollector<'a> {
+    pool: &'a Pool,
     spec: &'a NodeSpec,
+    call: &'a CallOptions,
     provides: &'a (dyn Fn(&str, &str) -> bool + Sync),
-    objects: Vec<MemoryObject>,
+    inventory: MemoryInventory,
+    /// The kinds whose queries have not ended.
+    unread: Vec<&'static str>,
+    hides_subscriptions: bool,
 }
 
 impl ObjectCollector<'_> {
@@ -334,7 +445,7 @@ impl ObjectCollector<'_> {
 
     fn push(&mut self, kind: &str, name: String, provided_for: bool) {
         let node: NodeAlias = self.spec.alias.clone();
-        self.objects.push(MemoryObject {
+        self.inventory.objects.push(MemoryObject {
             node,
             kind: kind.to_owned(),
             name,
@@ -343,13 +454,26 @@ impl ObjectCollector<'_> {
         });
     }
 
-    fn finish(mut self) -> Result<Vec<MemoryObject>, String> {
-        if self.objects.len() > OBJECTS_MAX {
-            return Err(format!("`{}` holds more than {OBJECTS_MAX} objects", self.spec.alias));
+    fn add_gap(&mut self, kind: &str, why: String) {
+        if self.inventory.gaps.iter().all(|gap| gap.kind != kind) {
+            let (node, kind) = (self.spec.alias.clone(), kind.to_owned());
+            self.inventory.gaps.push(MemoryGap { node, kind, why });
         }
-        self.objects.sort();
-        self.objects.dedup();
-        Ok(self.objects)
+    }
+
+    fn finish(mut self) -> InMemoryState {
+        let objects = &mut self.inventory.objects;
+        objects.sort();
+        objects.dedup();
+        if objects.len() > OBJECTS_MAX {
+            // What a restart would lose is kept first.
+            objects.sort_by_key(|it| it.provided_for);
+            let why = format!("`{}` holds more than {OBJECTS_MAX} objects", self.spec.alias);
+            for left_out in objects.split_off(OBJECTS_MAX) {
+                self.add_gap(&left_out.kind, why.clone());
+            }
+        }
+        InMemoryState { inventory: self.inventory, hides_subscriptions: self.hides_subscriptions }
     }
 }
 
@@ -422,20 +546,35 @@ impl Prober {
         running: &[(NodeSpec, ProcessIdentity)],
         startup: &StartupScripts,
         full: bool,
-    ) -> Result<Vec<MemoryObject>, String> {
+    ) -> MemoryInventory {
         let hiding = held.iter().zip(running).filter(|(held, _)| held.hides_subscriptions);
         let (silent, processes): (Vec<NodeSpec>, Vec<ProcessIdentity>) =
             hiding.map(|(_, (spec, process))| (spec.clone(), process.clone())).unzip();
-        let mut objects: Vec<MemoryObject> = held.into_iter().flat_map(|it| it.objects).collect();
+        let mut all = MemoryInventory::default();
+        for InMemoryState { inventory, .. } in held {
+            all.objects.extend(inventory.objects);
+            all.gaps.extend(inventory.gaps);
+        }
         if silent.is_empty() {
-            return Ok(objects);
+            return all;
         }
         let known = self.0.host_cache.state().published.clone();
         if let Some((_, found)) = known.filter(|(of, _)| !full && *of == processes) {
-            objects.extend(found);
-            return Ok(objects);
+            all.objects.extend(found);
+            return all;
         }
-        let found = self.query_publishers(topology, silent.clone()).await?;
+        let found = match self.query_publishers(topology, silent.clone()).await {
+            Ok(found) => found,
+            Err(why) => {
+                let gap = |spec: NodeSpec| MemoryGap {
+                    node: spec.alias,
+                    kind: "subscription".to_owned(),
+                    why: why.clone(),
+                };
+                all.gaps.extend(silent.into_iter().map(gap));
+                return all;
+            }
+        };
         let object = |(at, name): (usize, String)| {
             let node = silent.get(at)?.alias.clone();
             let provided_for = startup.recreates("subscription", &name);
@@ -449,8 +588,8 @@ impl Prober {
         };
         let found: Vec<MemoryObject> = found.into_iter().filter_map(object).collect();
         self.0.host_cache.state().published = Some((processes, found.clone()));
-        objects.extend(found);
-        Ok(objects)
+        all.objects.extend(found);
+        all
     }
 
     /// Queries all possible publishers for the subscriptions of the nodes in `silent`. Each name comes with its node's

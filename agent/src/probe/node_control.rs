@@ -13,7 +13,7 @@ use std::{
 use grayfin_agent_core::guard::{GuardInput, check_safety};
 use grayfin_types::{
     Code, DdbVersion, NodeAlias,
-    host::{MemoryObject, NodeSpec, Problem, ProcessIdentity, ProcessState},
+    host::{MemoryInventory, NodeSpec, Problem, ProcessIdentity, ProcessState},
     ids::NodeRole,
     plan::HOST_CHECKS,
     reason::Observed,
@@ -114,7 +114,7 @@ pub trait NodeControl: Send + Sync + 'static {
     fn memory_objects<'a>(
         &'a self,
         ctx: &'a Context,
-    ) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>>;
+    ) -> Boxed<'a, Result<MemoryInventory, StepError>>;
 
     /// The chunk count of each data node of this host that reports one.
     fn chunk_counts<'a>(&'a self, ctx: &'a Context) -> Boxed<'a, BTreeMap<NodeAlias, u64>>;
@@ -336,13 +336,11 @@ impl ProbedNodes {
         }
     }
 
-    async fn list_memory_objects(&self) -> Result<Vec<MemoryObject>, StepError> {
+    async fn list_memory_objects(&self) -> Result<MemoryInventory, StepError> {
         let local = self.0.0.probe_local().await;
         let topology = self.0.topology(&local).await;
-        match self.0.probe_memory(&local, &topology, true).await {
-            Observed::Known(objects) => Ok(objects),
-            Observed::Unknown(why) => Err(StepError::new(Code::FactUnknown, why)),
-        }
+        let read = self.0.probe_memory(&local, &topology, true).await;
+        read.map_err(|why| StepError::new(Code::FactUnknown, why))
     }
 
     /// A data node that does not respond is omitted, and not compared. This is not an urgent call: a node has one
@@ -559,7 +557,7 @@ impl NodeControl for ProbedNodes {
     fn memory_objects<'a>(
         &'a self,
         _: &'a Context,
-    ) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
+    ) -> Boxed<'a, Result<MemoryInventory, StepError>> {
         Box::pin(self.list_memory_objects())
     }
 

@@ -12,7 +12,10 @@ mod uses;
 
 use std::{os::unix::fs::PermissionsExt, sync::atomic::Ordering};
 
-use grayfin_types::{Code, LedgerId, Token, host::MemoryObject};
+use grayfin_types::{
+    Code, LedgerId, Token,
+    host::{MemoryInventory, MemoryObject},
+};
 use standin_lang::value::{Type, Value, Vector};
 
 use super::*;
@@ -104,15 +107,22 @@ impl Cluster {
     }
 
     /// What a data node holds in its memory.
-    async fn held(&self, node: &FakeNode) -> Result<Vec<MemoryObject>, String> {
+    async fn inventory(&self, node: &FakeNode) -> MemoryInventory {
         let (pool, call) = (self.prober.pool(), CallOptions::urgent(Duration::from_secs(5)));
         pool.credentials().refresh();
         let startup = self.prober.read_startup_scripts().await;
         let provides = |kind: &str, name: &str| startup.recreates(kind, name);
-        crate::probe::memory::list_objects(pool, &node.spec, &call, &provides)
-            .await
-            .map(|held| held.objects)
+        crate::probe::memory::list_objects(pool, &node.spec, &call, &provides).await.inventory
     }
+
+    /// The same, if nothing of it is unreadable.
+    async fn held(&self, node: &FakeNode) -> Result<Vec<MemoryObject>, String> {
+        complete(self.inventory(node).await)
+    }
+}
+
+fn complete(inventory: MemoryInventory) -> Result<Vec<MemoryObject>, String> {
+    inventory.why_incomplete().map(str::to_owned).map_or(Ok(inventory.objects), Err)
 }
 
 fn line(spec: &NodeSpec) -> String {
@@ -526,4 +536,23 @@ async fn objects_in_memory_are_listed_by_kind() {
     assert_eq!(shown, expected);
     let why = cluster.held(&cluster.data[1]).await.unwrap_err();
     assert!(why.contains("`objs` on `n2`"), "{why}");
+
+    // An unreadable response hides its own kind, and no other.
+    let mut hidden = Vec::new();
+    for (function, kind) in
+        [("getStreamEngineStat", "engine"), ("getScheduledJobs", "scheduled_job")]
+    {
+        node.set_reply(function, Value::int(7));
+        hidden.push(kind);
+        let inventory = cluster.inventory(node).await;
+        assert_eq!(inventory.gaps.iter().map(|it| it.kind.as_str()).collect::<Vec<_>>(), hidden);
+        let others = objects.iter().filter(|it| !hidden.contains(&it.kind.as_str()));
+        assert!(inventory.objects.iter().eq(others), "{inventory:?}");
+        assert!(inventory.missing(&objects).is_empty());
+    }
+    let many: Vec<String> = (0..10_001).map(|at| format!("job{at}")).collect();
+    node.set_reply("getScheduledJobs", Value::table([("jobId", Vector::strings(many))]).unwrap());
+    let inventory = cluster.inventory(node).await;
+    assert!(inventory.objects.iter().any(|it| it.name == "lookup"));
+    assert!(inventory.gaps.iter().any(|it| it.why.contains("more than 10000")));
 }

@@ -30,7 +30,7 @@ pub(crate) struct PosixAcl(Vec<(u16, u32, u32)>);
 impl PosixAcl {
     /// Reads a file's ACL; most files have none.
     pub(crate) fn read(path: &Path) -> Option<Self> {
-        let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut [0_u8; 0][..]).ok()?;
+        let length = rustix::fs::getxattr_query(path, ATTRIBUTE).ok()?;
         let mut bytes = vec![0_u8; length.min(BYTES_MAX)];
         let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut bytes[..]).ok()?;
         Self::parse(bytes.get(..length)?)
@@ -103,7 +103,7 @@ impl User {
         user_label(self.uid)
     }
 
-    /// Whether the file's mode grants these permissions. An ACL may grant more.
+    /// Whether the file's mode grants these permissions. An ACL may grant more, or less.
     pub(crate) fn can_access_by_mode(&self, file: &Metadata, wanted: u32) -> bool {
         let shift = match file {
             file if file.uid() == self.uid => 6,
@@ -126,9 +126,7 @@ pub fn readable_by(pid: u32) -> impl Fn(&Path) -> bool {
 pub(crate) fn blocking_path(user: &User, file: &Path, wanted: u32) -> Option<PathBuf> {
     let real = file.canonicalize().ok()?;
     let is_shut = |path: &Path, wanted| {
-        !fs::metadata(path).is_ok_and(|found| {
-            user.can_access_by_mode(&found, wanted) || user.can_access(path, &found, wanted)
-        })
+        !fs::metadata(path).is_ok_and(|found| user.can_access(path, &found, wanted))
     };
     if is_shut(&real, wanted) {
         return Some(file.to_path_buf());
@@ -141,17 +139,28 @@ pub(crate) fn user_label(uid: u32) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
+    /// Gives a file an ACL that grants everything to everybody but one user.
+    pub(crate) fn deny(path: &Path, uid: u32) {
+        let all = |tag| (tag, 7, u32::MAX);
+        let acl = encode(&[all(OWNER), (USER, 0, uid), all(OWN_GROUP), all(MASK), all(OTHERS)]);
+        rustix::fs::setxattr(path, ATTRIBUTE, &acl, rustix::fs::XattrFlags::empty()).unwrap();
+    }
+
     fn list(entries: &[(u16, u16, u32)]) -> PosixAcl {
+        PosixAcl::parse(&encode(entries)).unwrap()
+    }
+
+    fn encode(entries: &[(u16, u16, u32)]) -> Vec<u8> {
         let mut bytes = VERSION.to_vec();
         for (tag, rights, id) in entries {
             bytes.extend(tag.to_le_bytes());
             bytes.extend(rights.to_le_bytes());
             bytes.extend(id.to_le_bytes());
         }
-        PosixAcl::parse(&bytes).unwrap()
+        bytes
     }
 
     #[test]
@@ -181,6 +190,23 @@ mod tests {
         ] {
             let given_now = list.grants(&user(uid, &groups), &found, wanted);
             assert_eq!(given_now, given, "{} {groups:?} {wanted}", uid - owner);
+        }
+    }
+
+    #[test]
+    fn an_acl_denies_what_the_mode_grants() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, file) =
+            (dir.path().canonicalize().unwrap(), dir.path().join("controller.cfg"));
+        fs::write(&file, "").unwrap();
+        let user = User { uid: fs::metadata(&file).unwrap().uid() + 1, groups: Vec::new() };
+        for path in [&folder, &file] {
+            fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        }
+        assert_eq!(blocking_path(&user, &file, READ), None);
+        for path in [&folder, &file] {
+            deny(path, user.uid);
+            assert_eq!(blocking_path(&user, &file, READ).as_ref(), Some(path));
         }
     }
 

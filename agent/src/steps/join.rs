@@ -11,7 +11,7 @@ use std::{
 use grayfin_agent_core::entries::JOINED_PROCESSES;
 use grayfin_types::{
     Code, NodeAlias,
-    host::{MemoryObject, ProcessIdentity},
+    host::{MemoryInventory, MemoryObject, ProcessIdentity},
     host_sequence::node_state,
     reason::Observed,
     rule::check_rule,
@@ -308,11 +308,11 @@ pub(super) fn with_remedy(ctx: &Context, fact: VouchedFact, missing: &str) -> St
 /// Objects that are missing and whose loss nobody accepted, as `node/kind/name`.
 fn unaccepted_losses(
     before: &[MemoryObject],
-    now: &[MemoryObject],
+    now: &MemoryInventory,
     accepted: &[String],
 ) -> Vec<String> {
     let fine = |one: &String| check_rule("loss-noticed", accepted.contains(one));
-    let missing = MemoryObject::missing(before, now).into_iter().map(MemoryObject::loss_name);
+    let missing = now.missing(before).into_iter().map(MemoryObject::loss_name);
     missing.filter(|one| !fine(one)).collect()
 }
 
@@ -345,10 +345,12 @@ mod tests {
         let before = [object("a"), object("b"), object("c")];
         let accepted = ["node43/stream_table/b".to_owned()];
         assert_eq!(
-            unaccepted_losses(&before, &[object("a")], &accepted),
+            unaccepted_losses(&before, &MemoryInventory::complete(vec![object("a")]), &accepted),
             ["node43/stream_table/c"]
         );
-        assert!(unaccepted_losses(&[], &before, &[]).is_empty());
+        assert!(
+            unaccepted_losses(&[], &MemoryInventory::complete(before.to_vec()), &[]).is_empty()
+        );
     }
 
     #[test]
@@ -366,7 +368,7 @@ mod tests {
         ];
         let now = [subscription("prod_2/trades/agg"), subscription("10.0.0.2:8902:x/quotes/agg")];
         assert_eq!(
-            unaccepted_losses(&before, &now, &[]),
+            unaccepted_losses(&before, &MemoryInventory::complete(now.to_vec()), &[]),
             ["node43/subscription/10.0.0.1:8902:node43/quotes/agg"]
         );
     }

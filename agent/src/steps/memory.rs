@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use grayfin_types::{
     Code,
-    host::MemoryObject,
+    host::{MemoryInventory, MemoryObject},
     plan::accept_loss_commands,
     step::Step,
     text::{format_duration, millis},
@@ -38,27 +38,38 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Objects named in a message; the rest are left out.
 const SHOWN_MAX: usize = 5;
 
-/// What the nodes of this host hold only in memory; `None` if that is unknown, and an operator accepts that.
+/// What the nodes of this host hold only in memory. It has gaps only if an operator accepts that, and is `None` if then
+/// nothing at all can be read.
 pub(super) async fn memory_objects(
     host: &HostSteps,
     ctx: &Context,
-) -> Result<Option<Vec<MemoryObject>>, StepError> {
+) -> Result<Option<MemoryInventory>, StepError> {
     let (until, mut poller) = (ctx.now() + TELLS_MEMORY, Poller::default());
     loop {
-        match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
-            Err(unknown) if unknown.code == Code::FactUnknown => {
-                if ctx.is_vouched(VouchedFact::Memory) || is_memory_overridden(ctx) {
-                    return Ok(None);
-                }
-                if ctx.now() >= until {
-                    let message = with_remedy(ctx, VouchedFact::Memory, &unknown.message);
-                    return Err(StepError { message, ..unknown });
-                }
-                poller.pause(ctx).await?;
-            }
-            told => return told.map(Some),
+        let (why, partial) = match ctx.with_deadline(host.nodes(ctx).memory_objects(ctx)).await? {
+            Ok(inventory) => match inventory.why_incomplete() {
+                Some(why) => (why.to_owned(), Some(inventory)),
+                None => return Ok(Some(inventory)),
+            },
+            Err(unknown) if unknown.code == Code::FactUnknown => (unknown.message, None),
+            Err(error) => return Err(error),
+        };
+        if ctx.is_vouched(VouchedFact::Memory) || is_memory_overridden(ctx) {
+            return Ok(partial);
         }
+        if ctx.now() >= until {
+            return Err(StepError::new(
+                Code::FactUnknown,
+                with_remedy(ctx, VouchedFact::Memory, &why),
+            ));
+        }
+        poller.pause(ctx).await?;
     }
+}
+
+/// The objects that are known to be there now.
+async fn known_objects(host: &HostSteps, ctx: &Context) -> Result<Vec<MemoryObject>, StepError> {
+    Ok(memory_objects(host, ctx).await?.unwrap_or_default().objects)
 }
 
 /// Tells whether the rollout was started with `--override memory-loss`.
@@ -72,7 +83,7 @@ pub(super) async fn wait_for_jobs(host: &HostSteps, ctx: &Context) -> Result<Str
         return Ok(String::new());
     }
     let (began, limit) = (ctx.now(), JOB_WAIT_MAX.min(ctx.remaining() / 4));
-    let awaited = jobs_at_risk(ctx, &memory_objects(host, ctx).await?.unwrap_or_default())?;
+    let awaited = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
     let mut running = awaited.clone();
     while let Some(job) = running.first() {
         if ctx.now().duration_since(began) >= limit {
@@ -87,7 +98,7 @@ pub(super) async fn wait_for_jobs(host: &HostSteps, ctx: &Context) -> Result<Str
         let name = job_label(job, &job.name);
         ctx.report_node(&job.node, &format!("is still running the batch job {name}"));
         ctx.with_deadline(tokio::time::sleep(JOB_POLL_INTERVAL)).await?;
-        let now = jobs_at_risk(ctx, &memory_objects(host, ctx).await?.unwrap_or_default())?;
+        let now = jobs_at_risk(ctx, &known_objects(host, ctx).await?)?;
         running.retain(|job| now.contains(job));
     }
     if awaited.is_empty() {
@@ -102,7 +113,7 @@ pub(super) async fn judge_before_stop(host: &HostSteps, ctx: &Context) -> Result
     if ctx.step() != Step::Quiesce || !is_before_first_stop(host, ctx).await? {
         return Ok(());
     }
-    let objects = memory_objects(host, ctx).await?.unwrap_or_default();
+    let objects = known_objects(host, ctx).await?;
     if !is_memory_overridden(ctx) {
         jobs_at_risk(ctx, &objects)?;
     }

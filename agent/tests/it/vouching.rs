@@ -1,9 +1,18 @@
 //! Steps honour what an operator vouches for, and nothing more.
 
-use grayfin_agent::steps::Executor;
-use grayfin_types::{Code, host::MemoryObject, plan::Override, step::Step, vouch::VouchedFact};
+use grayfin_agent::{
+    step_context::{Canceller, StepError},
+    steps::Executor,
+};
+use grayfin_types::{
+    Code,
+    host::{MemoryGap, MemoryObject},
+    plan::Override,
+    step::Step,
+    vouch::VouchedFact,
+};
 
-use crate::common::{Host, OLD};
+use crate::common::{Host, OLD, within_some_limit};
 
 /// As the ledger has it after the order.
 fn vouch(host: &Host, fact: VouchedFact) {
@@ -60,4 +69,38 @@ async fn a_host_joins_whose_new_version_does_not_list_its_memory_if_somebody_vou
     host.fake.set(|inner| inner.unreadable = Some(VouchedFact::Memory));
     vouch(&host, VouchedFact::Memory);
     host.run(Step::Join).await.unwrap();
+}
+
+fn make_unreadable(host: &Host, kind: &str) {
+    let (node, kind, why) = ("node43".parse().unwrap(), kind.to_owned(), "???".to_owned());
+    host.fake.set(|inner| inner.memory_gaps = vec![MemoryGap { node, kind, why }]);
+    vouch(host, VouchedFact::Memory);
+}
+
+#[tokio::test]
+async fn a_vouch_does_not_cover_a_table_that_is_known_to_be_at_risk() {
+    let host = Host::up().await;
+    host.run_to(Step::Guard).await;
+    host.fake.set(|inner| inner.memory = vec![MemoryObject { provided_for: false, ..table() }]);
+    make_unreadable(&host, "scheduled_job");
+    let error = host.run(Step::Quiesce).await.unwrap_err();
+    assert_eq!((error.code, host.count()), (Code::MemoryLoss, 3), "{error}");
+}
+
+#[tokio::test]
+async fn a_vouch_does_not_cover_a_table_that_is_known_to_be_lost() {
+    let host = Host::up().await;
+    host.fake.set(|inner| inner.memory = vec![table()]);
+    host.run_to(Step::Start).await;
+    host.fake.set(|inner| inner.memory.clear());
+    make_unreadable(&host, "stream_table");
+    host.run(Step::Join).await.unwrap();
+    make_unreadable(&host, "scheduled_job");
+    let error = within_some_limit("the loss to be named", async |limit| {
+        let ctx = host.context(Step::Join).for_step(Step::Join, false, limit, Canceller::default());
+        let result = host.steps.execute(Step::Join, &ctx).await;
+        Some(result.expect_err("the loss was ignored")).filter(|it| it.code == Code::MemoryLoss)
+    });
+    let error: StepError = error.await;
+    assert!(error.message.contains("node43/stream_table/dear"), "{error}");
 }

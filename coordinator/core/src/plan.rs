@@ -395,7 +395,7 @@ fn host_plan(
         stays: remaining_capacity(input, host),
         backup,
         backup_dir,
-        memory: facts.memory.known().cloned().unwrap_or_default(),
+        memory: facts.known_memory().to_vec(),
         may_kill: gates::killable_controllers(input, host),
         mode: match facts.upgrade_mode.as_str() {
             "native" => Some(UpgradeMode::Native),

@@ -58,6 +58,7 @@ pub fn host(cluster: &ClusterId, host: &HostId) -> HostFacts {
         }),
         plugins: Observed::Known(Vec::new()),
         memory: Observed::Known(Vec::new()),
+        partial_memory: None,
         settings: Observed::Known(SettingsFacts::from_values(Vec::new())),
         problems: Vec::new(),
         notes: Vec::new(),

@@ -228,6 +228,45 @@ impl MemoryObject {
     }
 }
 
+/// What could be read of the memory of a host's nodes. A vouch covers the gaps, and nothing else (S9).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct MemoryInventory {
+    pub objects: Vec<MemoryObject>,
+    /// The lists that are missing or incomplete.
+    pub gaps: Vec<MemoryGap>,
+}
+
+/// One kind of object that a node did not list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryGap {
+    pub node: NodeAlias,
+    pub kind: String,
+    /// The query that failed, and its response.
+    pub why: String,
+}
+
+impl MemoryInventory {
+    pub const fn complete(objects: Vec<MemoryObject>) -> Self {
+        Self { objects, gaps: Vec::new() }
+    }
+
+    /// Why it is incomplete; `None` if it is not.
+    pub fn why_incomplete(&self) -> Option<&str> {
+        self.gaps.first().map(|gap| gap.why.as_str())
+    }
+
+    /// The objects of `before` that are known to be gone.
+    pub fn missing<'a>(
+        &self,
+        before: impl IntoIterator<Item = &'a MemoryObject>,
+    ) -> Vec<&'a MemoryObject> {
+        let is_listed = |it: &&MemoryObject| {
+            !self.gaps.iter().any(|gap| gap.node == it.node && gap.kind == it.kind)
+        };
+        MemoryObject::missing(before.into_iter().filter(is_listed), &self.objects)
+    }
+}
+
 /// A problem of a host, found by a probe, that an operator has to fix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
@@ -302,6 +341,9 @@ pub struct HostFacts {
     pub plugins: Observed<Vec<(String, String)>>,
     /// What lives only in memory on this host's nodes.
     pub memory: Observed<Vec<MemoryObject>>,
+    /// What was read all the same, if `memory` is unknown. Older host agents discard it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial_memory: Option<MemoryInventory>,
     /// What this host's nodes are configured with, as far as upgrades depend on it.
     #[serde(default = "settings_not_reported")]
     pub settings: Observed<SettingsFacts>,
@@ -320,6 +362,12 @@ pub struct HostFacts {
 }
 
 impl HostFacts {
+    /// The memory-only objects that are known to exist, even if others may too.
+    pub fn known_memory(&self) -> &[MemoryObject] {
+        let partial = self.partial_memory.as_ref().map(|it| &it.objects);
+        self.memory.known().or(partial).map_or(&[], Vec::as_slice)
+    }
+
     /// The processes of the nodes that are seen to run.
     pub fn running_processes(&self) -> Processes {
         let running = self.nodes.iter().filter_map(|node| match &node.process {

@@ -39,7 +39,9 @@ impl VouchedFact {
     /// The DolphinDB script with which an operator checks the fact.
     pub const fn check_script(self) -> &'static str {
         match self {
-            Self::Memory => "[objs(true),getStreamingStat(),getStreamEngineStat(),getRecentJobs()]",
+            Self::Memory => {
+                "[objs(true),getStreamingStat(),getStreamEngineStat(),getRecentJobs(),getScheduledJobs()]"
+            }
             Self::Version => "version()",
             Self::Readiness => "isNodeInitialized()",
         }

@@ -165,8 +165,9 @@ async fn subscriptions_of_a_node_that_publishes_nothing_are_told_by_those_that_d
         let call = CallOptions::urgent(Duration::from_secs(5));
         let held =
             crate::probe::memory::list_objects(prober.pool(), &own.spec, &call, &|_, _| false);
-        let held = vec![held.await.unwrap()];
-        let found = prober.merge_subscriptions(&topology, held, &running, &startup, full).await?;
+        let held = vec![held.await];
+        let found =
+            complete(prober.merge_subscriptions(&topology, held, &running, &startup, full).await)?;
         Ok::<_, String>(found.iter().map(MemoryObject::loss_name).collect::<Vec<_>>())
     };
     let site = format!("{}:{}:n2", publisher.spec.address, publisher.spec.port);

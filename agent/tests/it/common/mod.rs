@@ -35,7 +35,7 @@ use grayfin_agent::{
 };
 use grayfin_types::{
     Code, NodeAlias, Token,
-    host::{MemoryObject, NodeSpec, Problem, ProcessIdentity},
+    host::{MemoryGap, MemoryInventory, MemoryObject, NodeSpec, Problem, ProcessIdentity},
     ids::NodeRole,
     plan::{HostPlan, Override, Package, Plan, Policy, UpgradeMode},
     reason::Observed,
@@ -537,6 +537,7 @@ pub(crate) struct Inner {
     /// Every controller confirms a restart interval of 0.
     pub(crate) restarts_off: bool,
     pub(crate) memory: Vec<MemoryObject>,
+    pub(crate) memory_gaps: Vec<MemoryGap>,
     /// After each query, the next of these becomes `memory`.
     pub(crate) next_memory: std::collections::VecDeque<Vec<MemoryObject>>,
     /// The data node's home, if it is another one than before.
@@ -680,12 +681,19 @@ impl NodeControl for FakeNodes {
     fn memory_objects<'a>(
         &'a self,
         _: &'a Context,
-    ) -> Boxed<'a, Result<Vec<MemoryObject>, StepError>> {
+    ) -> Boxed<'a, Result<MemoryInventory, StepError>> {
         let unreadable = self.get(|inner| inner.unreadable == Some(VouchedFact::Memory));
         let loads = unreadable || self.get(|inner| inner.loading > 0 || inner.late > 0);
         self.set(|inner| inner.late = inner.late.saturating_sub(1));
         let error = || StepError::new(Code::FactUnknown, "`objs` on `node43`: it isn't ready");
-        let answer = if loads { Err(error()) } else { Ok(self.get(|it| it.memory.clone())) };
+        let answer = if loads {
+            Err(error())
+        } else {
+            Ok(self.get(|it| MemoryInventory {
+                objects: it.memory.clone(),
+                gaps: it.memory_gaps.clone(),
+            }))
+        };
         self.set(|inner| {
             if let Some(next) = inner.next_memory.pop_front() {
                 inner.memory = next;

@@ -224,6 +224,7 @@ impl FactSource for Looker {
             licence: Observed::Unknown(unknown()),
             plugins: Observed::Unknown(unknown()),
             memory: Observed::Unknown(unknown()),
+            partial_memory: None,
             settings: Observed::Unknown(unknown()),
             ..fakes::host(cluster, &HOST.parse().unwrap())
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
+    host::HostFacts,
     host::{MemoryObject, VolumeFacts},
     ids::NodeRole,
     plan::accept_loss_commands,
@@ -30,20 +31,18 @@ const CANARY_RATE_MAX: u32 = 10_000;
 
 pub(super) fn memory_loss(input: &GateInput<'_>) -> GateResult {
     Ok(check_each_host(input, |host, facts, verdict| {
-        let memory = match &facts.memory {
-            Observed::Known(memory) => memory,
-            Observed::Unknown(_) if input.is_vouched(host, VouchedFact::Memory) => return Ok(()),
-            Observed::Unknown(why) => {
-                let unknown = GateInput::unknown_host_fact(host, "what lives only in memory", why);
-                return Err(input.offer_vouch(host, VouchedFact::Memory, unknown));
-            }
-        };
         if input.moment == GatePhase::After {
-            check_memory_restored(input, host, memory, verdict);
+            check_memory_restored(input, host, facts, verdict);
         } else {
-            check_memory_at_risk(input, memory, verdict);
+            check_memory_at_risk(input, facts.known_memory(), verdict);
         }
-        Ok(())
+        match &facts.memory {
+            Observed::Unknown(why) if !input.is_vouched(host, VouchedFact::Memory) => {
+                let unknown = GateInput::unknown_host_fact(host, "what lives only in memory", why);
+                Err(input.offer_vouch(host, VouchedFact::Memory, unknown))
+            }
+            Observed::Known(_) | Observed::Unknown(_) => Ok(()),
+        }
     }))
 }
 
@@ -84,12 +83,17 @@ fn memory_at_risk_reason(input: &GateInput<'_>, object: &MemoryObject) -> Reason
 fn check_memory_restored(
     input: &GateInput<'_>,
     host: &HostId,
-    now: &[MemoryObject],
+    facts: &HostFacts,
     verdict: &mut GateVerdict,
 ) {
     let planned = input.rollout.and_then(|r| r.plan.host(host));
     let provided = planned.iter().flat_map(|h| &h.memory).filter(|o| o.provided_for);
-    for object in MemoryObject::missing(provided, now) {
+    let missing = match (&facts.memory, &facts.partial_memory) {
+        (Observed::Known(now), _) => MemoryObject::missing(provided, now),
+        (Observed::Unknown(_), Some(partial)) => partial.missing(provided),
+        (Observed::Unknown(_), None) => Vec::new(),
+    };
+    for object in missing {
         let name = object.loss_name();
         if !check_rule("memory-there-again", input.accepted_losses.contains(&name)) {
             verdict.wait(Reason::new(

@@ -87,6 +87,7 @@ pub(crate) fn sample_plan() -> Plan {
         ],
         overrides: Vec::new(),
         down: None,
+        accepted_findings: None,
         accepted_losses: Vec::new(),
         policy: Policy::default(),
         canary: CanarySpec::New { rows_per_second: 100 },

@@ -2,13 +2,15 @@
 
 use grayfin_coordinator_core::{
     Response,
+    gates::{self, Gate, GateInput, GatePhase},
     state::commands::ControlAction,
     status_view::lists,
     vouching::{self, Request},
 };
 use grayfin_types::{
-    HostId,
+    Code, HostId,
     events::EventBody,
+    host::{MemoryGap, MemoryInventory, MemoryObject},
     plan::CanarySpec,
     reason::Reason,
     rollout::{HostPhase, RolloutState},
@@ -16,7 +18,7 @@ use grayfin_types::{
 };
 
 use crate::{
-    model::{NEW, OLD, host, version},
+    model::{NEW, OLD, alias, cluster, host, version},
     world::{Dice, World, request},
 };
 
@@ -153,5 +155,41 @@ fn in_any_sequence_no_host_is_done_without_its_own_word() {
             assert!(done.all(|it| accepted.contains(&it.host)), "seed {seed}");
         }
         assert!(!accepted.is_empty(), "seed {seed} shows nothing");
+    }
+}
+
+#[test]
+fn a_vouch_for_memory_covers_only_what_was_unreadable() {
+    let (mut world, db2) = (garbled(VouchedFact::Memory, OLD), host(2));
+    world.until("a word is asked for", |it| offer(it, &db2, VouchedFact::Memory).is_some());
+    assert_eq!(vouch(&mut world, &db2, "memory-loss"), Response::Done);
+    let object = |kind: &str, provided_for| {
+        let (node, kind, name) = (alias("node2"), kind.to_owned(), "x".to_owned());
+        MemoryObject { node, kind, name, provided_for, user: None }
+    };
+    let plan = &mut world.state.rollouts.get_mut(&world.id).unwrap().plan;
+    let planned = plan.hosts.iter_mut().find(|it| it.host == db2).unwrap();
+    planned.memory = vec![object("engine", true), object("scheduled_job", true)];
+    let gap =
+        MemoryGap { node: alias("node2"), kind: "scheduled_job".to_owned(), why: "???".to_owned() };
+    let facts = world.view.hosts.get_mut(&db2).unwrap().facts.get_mut(&cluster()).unwrap();
+    std::sync::Arc::make_mut(facts).value.partial_memory =
+        Some(MemoryInventory { objects: vec![object("shared_table", false)], gaps: vec![gap] });
+
+    for (phase, named) in
+        [(GatePhase::Grant, "node2/shared_table/x"), (GatePhase::After, "node2/engine/x")]
+    {
+        let rollout = &world.state.rollouts[&world.id];
+        let input = GateInput::for_rollout(
+            &world.state,
+            &world.view,
+            rollout,
+            phase,
+            Some(&db2),
+            world.now_ms,
+        );
+        let against = gates::failures(&gates::evaluate_gates([Gate::MemoryLoss], &input));
+        let against: Vec<_> = against.iter().map(|it| (it.code, it.subject.as_str())).collect();
+        assert_eq!(against, [(Code::MemoryLoss, named)]);
     }
 }
