@@ -3,7 +3,7 @@
 //! The signature is made with the key of an operator's certificate, so that a host agent needs only the CA's
 //! certificate to distinguish an operator's act from a copied state directory.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use data_encoding::HEXLOWER;
 use grayfin_types::lost_state::{RecoveryAct, SignedRecoveryAct};
@@ -35,6 +35,8 @@ pub enum Error {
     NotOperator(Identity),
     #[error("the signer's certificate")]
     Identity(#[from] certificates::IdentityError),
+    #[error("the certificate of the operator `{0}` was revoked")]
+    Revoked(String),
     /// The act or its signature is invalid.
     #[error("{0}")]
     Invalid(String),
@@ -70,9 +72,19 @@ pub fn sign(
     ))
 }
 
-/// Verifies that an operator of this CA signed an act. Returns it with the operator's name.
-pub fn verify(ca: &Path, signed: &SignedRecoveryAct) -> Result<(RecoveryAct, String), Error> {
-    verify_at(ca, signed, UnixTime::now())
+/// Verifies that an operator of this CA signed an act, with a certificate whose serial number is not in `revoked`.
+/// Returns the act with the operator's name.
+pub fn verify(
+    ca: &Path,
+    revoked: &BTreeSet<String>,
+    signed: &SignedRecoveryAct,
+) -> Result<(RecoveryAct, String), Error> {
+    let (act, by) = verify_at(ca, signed, UnixTime::now())?;
+    let der = HEXLOWER.decode(signed.certificate.as_bytes()).map_err(invalid)?;
+    if revoked.contains(&certificates::serial_from_der(&der)) {
+        return Err(Error::Revoked(by));
+    }
+    Ok((act, by))
 }
 
 /// The certificate may have expired since signing: a host that was offline gets the act when it returns.
@@ -153,10 +165,13 @@ mod tests {
         let (signed, by) = sign(&files(&dir, &operator, "ann"), &recovery_act).unwrap();
         assert_eq!(by, "ann");
         let ca = dir.join("ca.pem");
-        assert_eq!(verify(&ca, &signed).unwrap(), (recovery_act.clone(), "ann".to_owned()));
+        assert_eq!(
+            verify(&ca, &BTreeSet::new(), &signed).unwrap(),
+            (recovery_act.clone(), "ann".to_owned())
+        );
         let changed = SignedRecoveryAct { text: signed.text.replace(":2", ":3"), ..signed.clone() };
-        assert!(verify(&ca, &changed).is_err());
-        assert!(verify(&other.join("ca.pem"), &signed).is_err());
+        assert!(verify(&ca, &BTreeSet::new(), &changed).is_err());
+        assert!(verify(&other.join("ca.pem"), &BTreeSet::new(), &signed).is_err());
         // A host that comes back after the signer's certificate has ended.
         let much_later = UnixTime::since_unix_epoch(Duration::from_secs(1 << 33));
         let today = UnixTime::now().as_secs() * 1_000;

@@ -9,6 +9,7 @@ use grayfin_proto::{
     client::ConnectError,
     documents,
     facts_delta::SentFacts,
+    recovery_act,
     v1::{self, from_host, host_agent_link_client::HostAgentLinkClient, to_host},
 };
 use grayfin_types::{
@@ -287,7 +288,7 @@ impl<'a, L: FactSource> Session<'a, L> {
         let raises = self.link.ledger.state(|state| {
             state.authority.as_ref().is_some_and(|known| known.incarnation < by.incarnation)
         });
-        let recovery_act = if raises { self.verified_recovery_act(welcome).await } else { None };
+        let recovery_act = if raises { self.verified_recovery_act(welcome).await? } else { None };
         let asked = ledger_queue::Welcome { by, membership: welcome.membership, recovery_act };
         let (news, position) =
             self.link.ledger.state(|state| (asked.entry_to_record(state), state.position));
@@ -371,21 +372,35 @@ impl<'a, L: FactSource> Session<'a, L> {
         Ok(())
     }
 
-    /// Returns a welcome's recovery act, if its signature is valid.
-    async fn verified_recovery_act(&self, welcome: &v1::Welcome) -> Option<RecoveryAct> {
-        let signed: SignedRecoveryAct =
-            documents::read("recovery_act", Some(welcome.recovery_act.as_ref()?)).ok()?;
-        let ca = self.link.settings.tls.ca.clone();
-        let verify = move || grayfin_proto::recovery_act::verify(&ca, &signed);
+    /// Returns a welcome's recovery act, if its signature is valid. Refuses the coordinator if the signer is revoked. Only
+    /// what this host knew before counts: so one that was offline follows an act whose signer was revoked later.
+    async fn verified_recovery_act(
+        &self,
+        welcome: &v1::Welcome,
+    ) -> Result<Option<RecoveryAct>, v1::Refusal> {
+        let (link, document) = (Arc::clone(self.link), welcome.recovery_act.clone());
+        let verify = move || {
+            let signed: SignedRecoveryAct =
+                documents::read("recovery_act", Some(&document?)).ok()?;
+            let revoked = link.revoked.revoked_names().ok()?;
+            Some(recovery_act::verify(&link.settings.tls.ca, &revoked, &signed))
+        };
         let verified = timeout(WELCOME_MAX, tokio::task::spawn_blocking(verify)).await;
-        match verified.ok()?.ok()? {
-            Ok((recovery_act, by)) => {
-                tracing::debug!(act = recovery_act.act, by, incarnation = %recovery_act.to, "operator's act");
-                Some(recovery_act)
+        match verified.ok().and_then(Result::ok).flatten() {
+            None => Ok(None),
+            Some(Ok((act, by))) => {
+                tracing::debug!(act = act.act, by, incarnation = %act.to, "operator's act");
+                Ok(Some(act))
             }
-            Err(error) => {
+            Some(Err(recovery_act::Error::Revoked(by))) => Err(v1::Refusal {
+                code: Code::CoordinatorRefused.to_string(),
+                why: format!(
+                    "`{by}` signed its restore or recovery with a revoked certificate. Stop the coordinator, and run `grayfin coordinator force-recover` there with a valid operator's certificate"
+                ),
+            }),
+            Some(Err(error)) => {
                 tracing::warn!(%error, "cannot verify an operator's signature under a restore or recovery");
-                None
+                Ok(None)
             }
         }
     }

@@ -81,7 +81,7 @@ const fn end_state_name(state: &SequenceState) -> &'static str {
     }
 }
 
-/// Lists every fail point.
+/// Lists every fail point. `ordered.debt` has none: only older host agents wrote that entry.
 pub fn fail_points() -> Vec<String> {
     let mut kinds: Vec<String> =
         ["made", "welcomed", "raised", "promised", "first_start", "captured"]
@@ -96,8 +96,8 @@ pub fn fail_points() -> Vec<String> {
                 "ordered.abort",
             ])
             .chain(["ordered.close", "ordered.canary_start", "ordered.canary_stop"])
-            .chain(["ordered.canary_check"])
-            .chain(["ended.up", "ended.refused", "ended.undone", "ended.failed"])
+            .chain(["ordered.canary_check", "ordered.vouch"])
+            .chain(["ended.up", "ended.refused", "ended.undone", "ended.failed", "ended.lent"])
             .map(str::to_owned)
             .collect();
     let mut acts = vec!["fetch_package".to_owned(), "tidy".to_owned()];

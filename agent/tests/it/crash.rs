@@ -21,7 +21,12 @@ use crate::double::{
 };
 use grayfin_agent::{config::AgentConfig, ledger};
 use grayfin_proto::{failpoint, v1::OrderKind};
-use grayfin_types::{host_sequence::SequenceState, plan::Plan, step::Step};
+use grayfin_types::{
+    host_sequence::SequenceState,
+    plan::{MaintenanceTurn, Plan},
+    step::Step,
+    vouch::{Vouch, VouchedFact},
+};
 use tokio::{
     process::{Child, Command},
     task::JoinSet,
@@ -98,6 +103,8 @@ struct Scenario {
     then: &'static [OrderKind],
     /// Every node runs this in the end.
     version: &'static str,
+    /// The host is lent to another tool, not upgraded.
+    is_turn: bool,
 }
 
 const fn scenario(
@@ -106,7 +113,7 @@ const fn scenario(
     then: &'static [OrderKind],
     version: &'static str,
 ) -> Scenario {
-    Scenario { name, faults, then, version }
+    Scenario { name, faults, then, version, is_turn: false }
 }
 
 const ALL_GOES_WELL: Scenario = scenario("all goes well", &[], &[], NEW);
@@ -115,6 +122,7 @@ const ALL_GOES_WELL: Scenario = scenario("all goes well", &[], &[], NEW);
 fn scenarios() -> Vec<Scenario> {
     let mut all = vec![
         ALL_GOES_WELL,
+        Scenario { is_turn: true, ..scenario("a tool has a turn", &[], &[OrderKind::Retry], OLD) },
         scenario("staging fails", &[("check.stage", 1)], &[], NEW),
         scenario("stage fails", &[("held.stage", 1)], &[OrderKind::Retry], NEW),
         scenario("guard refuses", &[("check.guard", 1)], &[OrderKind::Undo, OrderKind::Abort], OLD),
@@ -289,9 +297,20 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
     }
     let stop = coordinator.order(OrderKind::CanaryStop, 0, Some(&canary(1)));
     coordinator.answer(stop).await;
-    let run = coordinator.order(OrderKind::Run, 5, Some(&plan()));
+    let run = if scenario.is_turn {
+        let (host, tool) = (double::HOST.parse().unwrap(), "reboot".to_owned());
+        let turn = Some(MaintenanceTurn { host, tool, boot_id: None, renews: true });
+        coordinator.order(
+            OrderKind::Lend,
+            5,
+            Some(&Plan { turn, target: OLD.parse().unwrap(), ..plan() }),
+        )
+    } else {
+        coordinator.order(OrderKind::Run, 5, Some(&plan()))
+    };
     assert!(coordinator.answer(run).await.accepted);
     let mut end = coordinator.ended(5).await;
+    assert_eq!(end == SequenceState::Lent, scenario.is_turn, "{end:?} in {}", scenario.name);
     for kind in scenario.then {
         let order = coordinator.order(*kind, 5, NOTHING);
         let answer = coordinator.answer(order).await;
@@ -303,11 +322,16 @@ async fn play(coordinator: &Coordinator, scenario: Scenario, exact: bool) -> &'s
         }
     }
     let version = match end {
+        SequenceState::Up if scenario.is_turn => OLD,
         SequenceState::Up => NEW,
         SequenceState::Refused { .. } | SequenceState::Undone { .. } => OLD,
         other => panic!("{other:?} in {}", scenario.name),
     };
     assert!(version == scenario.version || !exact, "{end:?} in {}", scenario.name);
+    let (answer, reason, by) = ("???".to_owned(), "checked".to_owned(), "ann".to_owned());
+    let vouch = Vouch { fact: VouchedFact::Memory, answer, reason, by };
+    let vouch = coordinator.order(OrderKind::Vouch, 5, Some(&vouch));
+    assert!(coordinator.answer(vouch).await.accepted);
     let check = coordinator.order(OrderKind::CanaryCheck, 0, Some(&canary(1)));
     coordinator
         .until("the check", |world| world.canary.iter().any(|r| r.order == check).then_some(()))

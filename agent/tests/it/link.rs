@@ -645,3 +645,55 @@ async fn a_second_host_agent_on_the_same_folders_ends_at_once() {
     assert_eq!(error.code(), Code::AgentLocked, "{error}");
     agent.kill().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_signs() {
+    use grayfin_proto::{certificates, documents, recovery_act};
+    use grayfin_types::{Incarnation, lost_state::RecoveryAct};
+
+    let (site, coordinator, agent) = connected().await;
+    let issue = |name: &str| {
+        let (ca, operator) =
+            (site.path().join("pki"), certificates::Identity::Operator(name.to_owned()));
+        certificates::issue(&ca, &operator, &ca.join(name)).unwrap();
+        site.files(name)
+    };
+    let (ann, bob) = (issue("ann"), issue("bob"));
+    let revoke = async |files: &grayfin_proto::certificate_files::TlsFiles| {
+        let serial = files.serial().unwrap();
+        coordinator.world(|world| world.revoked.push(serial.clone()));
+        coordinator.cut_until_hello().await;
+        let list = site.path().join("state").join("revoked-certificates");
+        double::eventually("it is stored", || {
+            std::fs::read_to_string(&list).is_ok_and(|it| it.contains(&serial))
+        })
+        .await;
+    };
+    let raise = |files| {
+        coordinator.world(|world| {
+            let (from, to) = (Incarnation(world.incarnation), Incarnation(world.incarnation + 1));
+            let (group, act, reason) =
+                (world.group.clone(), "restore".to_owned(), "disk".to_owned());
+            let (signed, _) =
+                recovery_act::sign(files, &RecoveryAct { group, from, to, act, reason, at_ms: 1 })
+                    .unwrap();
+            (world.incarnation, world.recovery_act) = (to.0, Some(documents::to_document(&signed)));
+        });
+        coordinator.cut();
+    };
+    revoke(&ann).await;
+    raise(&ann);
+    let refusal = coordinator.until("a refusal", |world| world.refusals.last().cloned()).await;
+    assert!(
+        ["`ann`", "revoked", "force-recover"].iter().all(|it| refusal.why.contains(it)),
+        "{refusal:?}"
+    );
+
+    raise(&bob);
+    // An act that the host agent has followed stays good.
+    revoke(&bob).await;
+    coordinator.cut_until_hello().await;
+    let stage = coordinator.order(OrderKind::Stage, 0, Some(&plan()));
+    assert!(coordinator.answer(stage).await.accepted);
+    agent.kill().await;
+}

@@ -275,7 +275,15 @@ impl Applier<'_> {
             self.emit_temporary(rollout.as_ref(), *effect, "ends", &detail);
         }
         for effect in old.iter().filter(|one| new(changes, one)) {
-            self.emit_temporary(rollout.as_ref(), *effect, "paid", "every controller is as before");
+            let detail = match effect {
+                TemporarySetting::SuspendedRecovery => {
+                    "Grayfin suspends recovery on no controller any more"
+                }
+                TemporarySetting::RestartInterval { .. } => {
+                    "no controller has Grayfin's value any more"
+                }
+            };
+            self.emit_temporary(rollout.as_ref(), *effect, "paid", detail);
         }
         Response::Done
     }

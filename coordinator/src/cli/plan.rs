@@ -535,6 +535,8 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
     if verbose {
         line("SHA-256", &package.sha256);
         line("plan", &plan.hash);
+    }
+    if verbose || plan.policy.recovery == RecoveryPolicy::Suspend {
         line("recovery", describe_recovery(plan.policy.recovery));
     }
     let script = script_mode_hosts(plan);
@@ -666,7 +668,9 @@ const fn describe_recovery(policy: RecoveryPolicy) -> &'static str {
         RecoveryPolicy::Allow => {
             "DolphinDB may copy chunks while a host is down; the rollout waits for it"
         }
-        RecoveryPolicy::Suspend => "DolphinDB copies no chunks while a host is down",
+        RecoveryPolicy::Suspend => {
+            "suspended while a host is down; it runs afterwards, even if you had suspended it"
+        }
     }
 }
 

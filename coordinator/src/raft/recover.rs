@@ -5,6 +5,7 @@
 //! [`grayfin_coordinator_core::apply::restore`].
 
 use std::{
+    collections::BTreeSet,
     fs,
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -52,6 +53,11 @@ impl OfflineStore {
 
     pub fn incarnation(&self) -> Incarnation {
         self.machine.state().incarnation
+    }
+
+    /// Returns the serial numbers of the certificates that are revoked in this state.
+    pub fn revoked(&self) -> BTreeSet<String> {
+        self.machine.state().coordinators.revoked.clone()
     }
 
     /// Whether it lacks the state that was restored before it was added.
@@ -169,34 +175,80 @@ pub struct BackupSummary {
     pub incarnation: Incarnation,
 }
 
-/// Puts a backup into a state directory that has no state yet.
-pub fn restore(file: &Path, state_dir: &Path) -> Result<(), Error> {
-    let folder = |source| Error::Folder { folder: state_dir.to_owned(), source };
-    let to = state_dir.join(FILE_NAME);
-    if to.exists() {
-        return Err(folder(std::io::Error::new(
-            std::io::ErrorKind::AlreadyExists,
-            "it has a state: move the directory away first, and keep it",
-        )));
+/// A backup that is being restored. It lies in a scratch directory until [`Self::commit`]: if the process dies before,
+/// no coordinator finds a state to start on.
+#[derive(Debug)]
+pub struct PendingRestore {
+    state_dir: PathBuf,
+    scratch: PathBuf,
+}
+
+impl PendingRestore {
+    /// Copies a backup for a state directory that has no state yet.
+    pub fn begin(file: &Path, state_dir: &Path) -> Result<Self, Error> {
+        let folder = |source| Error::Folder { folder: state_dir.to_owned(), source };
+        ensure_no_state(state_dir).map_err(folder)?;
+        let scratch = state_dir.join("restore.part");
+        // What an interrupted restore has left.
+        ignore_missing(fs::remove_dir_all(&scratch)).map_err(folder)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&scratch).map_err(folder)?;
+        let pending = Self { state_dir: state_dir.to_owned(), scratch };
+        let copy = pending.scratch.join(FILE_NAME);
+        // The backup may be read-only.
+        let copied = fs::copy(file, &copy)
+            .and_then(|_| fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)));
+        copied.map_err(|source| Error::Folder { folder: file.to_owned(), source })?;
+        Ok(pending)
     }
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir).map_err(folder)?;
-    log::remove_mark(state_dir)?;
-    // SQLite would treat leftovers of an earlier state as part of this one.
-    for left in ["-wal", "-shm"] {
-        match fs::remove_file(state_dir.join(format!("{FILE_NAME}{left}"))) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(folder(e)),
-            Ok(()) | Err(_) => {}
+
+    /// Where the copy can be opened and changed.
+    pub fn dir(&self) -> &Path {
+        &self.scratch
+    }
+
+    /// Makes the copy the state, with one rename.
+    pub fn commit(self) -> Result<(), Error> {
+        let state_dir = &self.state_dir;
+        let folder = |source| Error::Folder { folder: state_dir.clone(), source };
+        // One file, with whatever is still in the copy's write-ahead log.
+        let (from, whole) = (self.scratch.join(FILE_NAME), self.scratch.join("whole.db"));
+        let source = Connection::open(&from).map_err(|source| Error::Sql { file: from, source })?;
+        database::copy_database(&source, &whole)?;
+        ensure_no_state(state_dir).map_err(folder)?;
+        log::remove_mark(state_dir)?;
+        // SQLite would treat leftovers of an earlier state as part of this one.
+        for left in ["-wal", "-shm"] {
+            ignore_missing(fs::remove_file(state_dir.join(format!("{FILE_NAME}{left}"))))
+                .map_err(folder)?;
+        }
+        fs::set_permissions(&whole, fs::Permissions::from_mode(0o600))
+            .and_then(|()| fs::File::open(&whole)?.sync_all())
+            .and_then(|()| fs::rename(&whole, state_dir.join(FILE_NAME)))
+            .and_then(|()| fs::File::open(state_dir)?.sync_all())
+            .map_err(folder)
+    }
+}
+
+impl Drop for PendingRestore {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.scratch) {
+            tracing::warn!(dir = %self.scratch.display(), %error, "the scratch directory stays");
         }
     }
-    // An interrupted copy must not be mistaken for a state.
-    let part = state_dir.join(format!("{FILE_NAME}.part"));
-    let copied = fs::copy(file, &part)
-        .and_then(|_| fs::File::open(&part))
-        .and_then(|file| file.sync_all())
-        .and_then(|()| fs::rename(&part, &to))
-        .and_then(|()| fs::File::open(state_dir))
-        .and_then(|dir| dir.sync_all());
-    copied.map_err(|source| Error::Folder { folder: file.to_owned(), source })
+}
+
+fn ensure_no_state(state_dir: &Path) -> std::io::Result<()> {
+    if state_dir.join(FILE_NAME).exists() {
+        let why = "it has a state: move the directory away first, and keep it";
+        return Err(std::io::Error::new(std::io::ErrorKind::AlreadyExists, why));
+    }
+    Ok(())
+}
+
+fn ignore_missing(result: std::io::Result<()>) -> std::io::Result<()> {
+    result.or_else(
+        |error| if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) },
+    )
 }
 
 #[cfg(test)]
@@ -219,14 +271,15 @@ mod tests {
     #[test]
     fn nothing_of_an_earlier_state_gets_into_one_that_is_put_back() {
         let dir = tempfile::tempdir().unwrap();
-        let (backup, state) = (dir.path().join("backup"), dir.path().join("state"));
-        fs::write(&backup, "the state").unwrap();
+        let [old, file, state] = ["old", "backup", "state"].map(|name| dir.path().join(name));
+        let _runs = SqliteFile::open(&old).unwrap();
+        backup(&old, &file).unwrap();
         fs::create_dir(&state).unwrap();
         // Somebody removed the database alone.
         let left = state.join(format!("{FILE_NAME}-wal"));
         fs::write(&left, "commands of another life").unwrap();
-        restore(&backup, &state).unwrap();
+        PendingRestore::begin(&file, &state).unwrap().commit().unwrap();
         assert!(!left.exists());
-        assert_eq!(fs::read(state.join(FILE_NAME)).unwrap(), b"the state");
+        OfflineStore::open(&state).unwrap();
     }
 }

@@ -42,7 +42,7 @@ fn go_on_alone(pki: &Pki, dir: &Path, act: GroupAction) -> RecoveryAct {
     let files = pki.files(&Identity::Operator("ann".to_owned()));
     let (signed, by) = recovery_act::sign(&files, &recovery_act).unwrap();
     assert_eq!(
-        recovery_act::verify(&files.ca, &signed).unwrap(),
+        recovery_act::verify(&files.ca, &stopped.revoked(), &signed).unwrap(),
         (recovery_act.clone(), "ann".to_owned())
     );
     stopped.force_single_member(1, act, &recovery_act, signed, &by).unwrap();
@@ -77,9 +77,16 @@ fn a_backup_of_a_running_coordinator_is_put_back_elsewhere_and_goes_on() {
         store.propose(common::enrol("db4")).await.unwrap();
         before
     });
-    recover::restore(&file, &new).unwrap();
-    assert!(recover::restore(&file, &new).is_err(), "nothing is overwritten");
-    let recovery_act = go_on_alone(&pki, &new, GroupAction::Restore);
+    // Killed in the middle: nothing is cleaned up, and there is no state to start on.
+    let killed = std::mem::ManuallyDrop::new(recover::PendingRestore::begin(&file, &new).unwrap());
+    go_on_alone(&pki, killed.dir(), GroupAction::Restore);
+    assert!(!new.join("coordinator.db").exists());
+    let pending = recover::PendingRestore::begin(&file, &new).unwrap();
+    let recovery_act = go_on_alone(&pki, pending.dir(), GroupAction::Restore);
+    assert_eq!(recovery_act.from, Incarnation(1));
+    pending.commit().unwrap();
+    assert_eq!(std::fs::read_dir(&new).unwrap().count(), 1, "only the state is left");
+    assert!(recover::PendingRestore::begin(&file, &new).is_err(), "nothing is overwritten");
     common::process(async {
         let store = pki.open_store(&new).await;
         check(&before, &store.state(), &recovery_act);

@@ -378,7 +378,7 @@ fn a_store_of_an_older_build_is_taken_over_if_that_one_ended_cleanly() {
     let copy = dir.path().join("copy");
     recover::backup(dir.path(), &copy).unwrap();
     let elsewhere = tempfile::tempdir().unwrap();
-    recover::restore(&copy, elsewhere.path()).unwrap();
+    recover::PendingRestore::begin(&copy, elsewhere.path()).unwrap().commit().unwrap();
     assert_eq!(written_in_form(elsewhere.path(), 0), form);
     assert_eq!(written_in_form(dir.path(), 1), form - 1, "the older one could not continue");
     common::process(check_all_there(&pki, dir.path(), rollout.clone()));

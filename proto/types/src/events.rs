@@ -174,7 +174,7 @@ pub enum EventBody {
         /// What it is, with the original value.
         effect: TemporarySetting,
         /// `recorded` before it is made, `in force` when every controller has it, `paid` when every
-        /// controller is as before.
+        /// controller is rid of it.
         state: String,
         /// What comes next, or who was waited for.
         detail: String,

@@ -57,7 +57,7 @@ pub fn merge_changes(
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "effect")]
 pub enum TemporarySetting {
-    /// Recovery is suspended; before, it ran.
+    /// Recovery is suspended. Whether it ran before cannot be read; it runs afterwards.
     SuspendedRecovery,
     /// `datanodeRestartInterval` is 0, so that no controller restarts stopped nodes.
     RestartInterval {
@@ -90,7 +90,7 @@ impl TemporarySetting {
 impl std::fmt::Display for TemporarySetting {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::SuspendedRecovery => f.write_str("recovery is suspended (it ran before)"),
+            Self::SuspendedRecovery => f.write_str("recovery is suspended"),
             Self::RestartInterval { original_s } => {
                 write!(f, "datanodeRestartInterval is 0 (it was {original_s} s before)")
             }

@@ -53,6 +53,7 @@ pub(crate) struct World {
     pub(crate) membership: u64,
     /// The operator's act that comes with the welcome.
     pub(crate) recovery_act: Option<v1::Document>,
+    pub(crate) revoked: Vec<String>,
     /// Asks what the ledger holds here, before the welcome.
     pub(crate) prove: Option<u64>,
     pub(crate) proofs: Vec<v1::LedgerProof>,
@@ -109,6 +110,7 @@ impl Coordinator {
             incarnation: 1,
             membership: 0,
             recovery_act: None,
+            revoked: Vec::new(),
             term: 1,
             leads: true,
             leader_address: String::new(),
@@ -390,7 +392,7 @@ impl World {
             recovery_act: self.recovery_act.clone(),
             stale_ledger: String::new(),
             readmit: self.readmit.clone(),
-            revoked: Vec::new(),
+            revoked: self.revoked.clone(),
             come_back_within_ms: self.come_back_within_ms,
             takes_looked_again: true,
             ping_after_ms: self.ping_after_ms,

@@ -264,7 +264,7 @@ impl Executor for Host {
         Ok(seen)
     }
 
-    async fn verify(&self, step: Step, _: &Context) -> Result<StepSummary, StepError> {
+    async fn verify(&self, step: Step, ctx: &Context) -> Result<StepSummary, StepError> {
         let wrong = |what: &str| Err(StepError::new(Code::JoinFailed, what.to_owned()));
         match step.effect() {
             Effect::StopsDataNodes if self.running("node43").is_some() => wrong("node43 runs"),
@@ -272,7 +272,7 @@ impl Executor for Host {
             Effect::ReplacesSoftware if self.read("installed").as_deref() != Some(NEW) => {
                 wrong("not new")
             }
-            _ if step.is_past_first_start() && !self.all_run(NEW) => {
+            _ if step.is_past_first_start() && !self.all_run(&ctx.plan().target.to_string()) => {
                 wrong("not all run the new version")
             }
             _ => Ok(StepSummary(format!("{step} verified"))),

@@ -18,7 +18,7 @@ use crate::{
         output::{Error, Exit, Output},
     },
     config::Config,
-    raft::recover::{self, OfflineStore},
+    raft::recover::{self, OfflineStore, PendingRestore},
 };
 
 #[derive(Debug, Subcommand)]
@@ -97,14 +97,19 @@ pub(crate) fn run(
                 config.id
             );
             confirm(recover, "restore", &warning, output)?;
-            recover::restore(file, &config.state_dir).map_err(|e| refusal_error(&e))?;
+            let pending =
+                PendingRestore::begin(file, &config.state_dir).map_err(|e| refusal_error(&e))?;
             // Older builds also made backups of diverged coordinators.
-            warn_if_diverged(&config, output);
-            let raised = raise_incarnation(&config, &operator, GroupAction::Restore, recover);
-            if raised.is_err() {
-                remove_state_files(&config.state_dir);
-            }
-            print_result(GroupAction::Restore, &config, &raised?, output)
+            warn_if_diverged(&config, pending.dir(), output);
+            let raised = raise_incarnation(
+                &config,
+                pending.dir(),
+                &operator,
+                GroupAction::Restore,
+                recover,
+            )?;
+            pending.commit().map_err(|e| refusal_error(&e))?;
+            print_result(GroupAction::Restore, &config, &raised, output)
         }
     }
 }
@@ -121,15 +126,21 @@ pub(crate) fn force_recover(
         "Coordinator {} starts a new group, alone, with the state that it has. Do this only if a majority of the coordinators does not come back: what this one has not received is lost. Rollouts that were running end. From then on, host agents refuse every other coordinator of the old group.",
         config.id
     );
-    warn_if_diverged(&config, output);
+    warn_if_diverged(&config, &config.state_dir, output);
     confirm(recover, "force-recover", &warning, output)?;
-    let raised = raise_incarnation(&config, &operator, GroupAction::ForceRecover, recover)?;
+    let raised = raise_incarnation(
+        &config,
+        &config.state_dir,
+        &operator,
+        GroupAction::ForceRecover,
+        recover,
+    )?;
     print_result(GroupAction::ForceRecover, &config, &raised, output)
 }
 
 /// If the state cannot be opened, the recovery itself reports why.
-fn warn_if_diverged(config: &Config, output: Output) {
-    if OfflineStore::open(&config.state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
+fn warn_if_diverged(config: &Config, state_dir: &Path, output: Output) {
+    if OfflineStore::open(state_dir).is_ok_and(|stopped| stopped.is_diverged()) {
         output.print_note(&format!(
             "WARNING: coordinator {} lacks the state that was restored before it was added. If it continues alone, that state is lost, and certificates that were revoked in it work again. `grayfin help GF0609` names better ways.",
             config.id
@@ -169,11 +180,12 @@ fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) ->
 
 fn raise_incarnation(
     config: &Config,
+    state_dir: &Path,
     operator: &certificate_files::TlsFiles,
     act: GroupAction,
     recover: &RecoveryArgs,
 ) -> Result<(RecoveryAct, String), Error> {
-    let stopped = OfflineStore::open(&config.state_dir).map_err(|e| refusal_error(&e))?;
+    let stopped = OfflineStore::open(state_dir).map_err(|e| refusal_error(&e))?;
     let (from, at_ms) = (stopped.incarnation(), system_ms());
     let recovery_act = RecoveryAct {
         group: stopped.group(),
@@ -192,7 +204,10 @@ fn raise_incarnation(
     let (signed, by) = grayfin_proto::recovery_act::sign(operator, &recovery_act)
         .map_err(|e| refusal_error(&e))?;
     // A signature that host agents would not accept must not end the old incarnation.
-    grayfin_proto::recovery_act::verify(&config.tls.ca, &signed).map_err(|e| refusal_error(&e))?;
+    grayfin_proto::recovery_act::verify(&config.tls.ca, &stopped.revoked(), &signed).map_err(|why| {
+        let text = format!("nothing was changed, because your certificate cannot sign this: {why}. Use another operator's, or make a new one with `grayfin pki issue`");
+        Error::refused(Code::BadIdentity, text)
+    })?;
     stopped
         .force_single_member(config.id, act, &recovery_act, signed, &by)
         .map_err(|e| refusal_error(&e))?;
@@ -226,17 +241,6 @@ pub(super) fn chown_state(state_dir: &Path, key: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn remove_state_files(state_dir: &Path) {
-    for ending in ["", "-wal", "-shm"] {
-        let file = state_dir.join(format!("{}{ending}", crate::raft::FILE_NAME));
-        if let Err(error) = fs::remove_file(&file)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(file = %file.display(), %error, "the half-restored state stays");
-        }
-    }
 }
 
 fn print_result(

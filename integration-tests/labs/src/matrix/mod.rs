@@ -66,8 +66,10 @@ pub fn reachability(place: &str) -> anyhow::Result<Reachability> {
         ["ledger", "host_restarted"] => Boot,
         ["ledger", "canary_answered"] => Elsewhere("needs five canary orders: doubles"),
         ["ledger", "staging", "failed"] => Elsewhere("a package that cannot be staged: doubles"),
-        ["ledger", "ordered", "undo" | "abort"] => Elsewhere("an operator's wish: doubles"),
-        ["ledger", "ended", "refused" | "failed"] => Elsewhere("another end: doubles"),
+        ["ledger", "ordered", "undo" | "abort" | "vouch"] => {
+            Elsewhere("an operator's wish: doubles")
+        }
+        ["ledger", "ended", "refused" | "failed" | "lent"] => Elsewhere("another end: doubles"),
         ["ledger", "undo_started" | "undone", "start"] | ["act", "undo", "start"] => {
             Elsewhere("a start that fails for good: doubles")
         }
