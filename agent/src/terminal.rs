@@ -10,7 +10,7 @@ use std::{
 
 use clap::Args;
 use grayfin_proto::{
-    certificate_files::CertMismatch, client::error_chain, command_line, service::Service,
+    certificate_files::CertMismatch, client::error_chain, command_line, input, service::Service,
 };
 use grayfin_types::{ClusterId, Code};
 
@@ -64,7 +64,7 @@ fn no_answer_error(error: &io::Error) -> CliError {
 
 /// Asks a yes/no question; the default is yes.
 pub(crate) fn confirm(person: &mut impl Prompter, question: &str) -> Result<bool, CliError> {
-    Ok(is_yes(&person.prompt(question, "yes")?))
+    input::ask_yes_no(question, |question| person.prompt(question, "yes"))
 }
 
 /// Asks a yes/no question; the default is no.
@@ -72,11 +72,7 @@ pub(crate) fn confirm_default_no(
     person: &mut impl Prompter,
     question: &str,
 ) -> Result<bool, CliError> {
-    Ok(is_yes(&person.prompt(question, "no")?))
-}
-
-fn is_yes(answer: &str) -> bool {
-    ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes))
+    input::ask_yes_no(question, |question| person.prompt(question, "no"))
 }
 
 /// The error for a certificate and key that do not match.

@@ -5,7 +5,6 @@ use std::{
     io,
     net::{SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
-    str::FromStr,
 };
 
 use grayfin_language::Language;
@@ -14,33 +13,6 @@ use grayfin_types::{ClusterId, plan::Policy, text};
 use serde::Deserialize;
 
 use crate::notifiers;
-
-/// A length of time: `90s`, `500ms`, `2m`, `1h`; a bare number is seconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Duration {
-    pub(crate) ms: u64,
-}
-
-impl FromStr for Duration {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || {
-            format!("`{text}` is not a duration: write for example `500ms`, `90s`, `2m` or `1h`")
-        };
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (number, unit) = text.split_at_checked(digits).ok_or_else(bad)?;
-        let number: u64 = number.parse().map_err(|_| bad())?;
-        let factor = match unit {
-            "ms" => 1,
-            "" | "s" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            _ => return Err(bad()),
-        };
-        number.checked_mul(factor).map(|ms| Self { ms }).ok_or_else(bad)
-    }
-}
 
 /// `[packages]` of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]

@@ -14,6 +14,7 @@ pub mod dial;
 pub mod documents;
 pub mod facts_delta;
 pub mod failpoint;
+pub mod input;
 pub mod joining;
 pub mod logging;
 pub mod packages;

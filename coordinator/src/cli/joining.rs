@@ -8,14 +8,11 @@ use grayfin_types::{Code, HostId, rollout::JoinTokenLine};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::{
-    cli::{
-        client::Client,
-        output::{Error, Exit, Output, ensure_accepted},
-        rollout::CONTROL_MAX,
-        text::{TableRow, Text, Tone, format_date_time},
-    },
-    config,
+use crate::cli::{
+    client::Client,
+    output::{Error, Exit, Output, ensure_accepted},
+    rollout::CONTROL_MAX,
+    text::{TableRow, Text, Tone, format_date_time},
 };
 
 /// The maximum number of tokens that one command creates.
@@ -34,7 +31,7 @@ pub(crate) enum TokenCommand {
         count: u8,
         /// How long it is valid, e.g. `30m`, `1h`
         #[arg(long, value_name = "DURATION", default_value = "1h")]
-        valid: config::Duration,
+        valid: grayfin_proto::input::Duration,
         /// For another coordinator (`grayfin setup --join`), not for a server with DolphinDB
         #[arg(long, conflicts_with = "host")]
         coordinator: bool,

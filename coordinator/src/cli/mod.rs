@@ -53,8 +53,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         return report_outcome(help::run(&topic, Output::new(json, false)), json);
     }
-    let cli = match Cli::try_parse_from(&args) {
-        Ok(cli) => cli,
+    let parsed = Cli::command().try_get_matches_from(&args);
+    let parsed =
+        parsed.and_then(|matches| Ok((clap::FromArgMatches::from_arg_matches(&matches)?, matches)));
+    let (cli, matches): (Cli, _) = match parsed {
+        Ok(parsed) => parsed,
         Err(refused) => {
             let refused = improve_clap_error(refused, &args);
             // Help and version come this way too; they go to stdout and are no error.
@@ -71,8 +74,20 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if !output.json && !matches!(cli.command, Command::Serve { .. } | Command::Relied { .. }) {
         cli.wish.apply();
     }
+    warn_of_bare_numbers(&matches, output);
     grayfin_proto::certificate_files::install_provider();
     report_outcome(run(&cli, output), output.json)
+}
+
+/// Warns of every duration without a unit, in whichever option it was given.
+fn warn_of_bare_numbers(matches: &clap::ArgMatches, output: Output) {
+    let durations = matches.ids().filter_map(|id| {
+        matches.try_get_one::<grayfin_proto::input::Duration>(id.as_str()).ok()?
+    });
+    durations.filter_map(|it| it.warning()).for_each(|text| output.print_warning(&text));
+    if let Some((_, inner)) = matches.subcommand() {
+        warn_of_bare_numbers(inner, output);
+    }
 }
 
 /// Returns the definition of the command line.

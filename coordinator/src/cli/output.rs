@@ -9,6 +9,7 @@ use std::{
 
 use grayfin_coordinator_core::status_view::join_alike;
 use grayfin_language::translate;
+use grayfin_proto::input;
 use grayfin_proto::{command_line, v1::ControlAnswer};
 use grayfin_types::{Code, reason::Reason};
 use serde::Serialize;
@@ -88,6 +89,11 @@ impl Output {
         }
     }
 
+    /// Prints a warning to stderr, even if quiet.
+    pub(crate) fn print_warning(self, text: &str) {
+        Self { quiet: false, ..self }.print_note(&format!("warning: {text}"));
+    }
+
     /// Returns how many columns text may have: those of the terminal, and not so many that lines are
     /// hard to read.
     pub(crate) fn width(self) -> usize {
@@ -110,8 +116,10 @@ impl Output {
 
     /// Asks a yes/no question, and returns whether the answer is yes.
     pub(crate) fn confirm(self, question: &str) -> Result<bool, Error> {
-        let answer = self.prompt(&format!("{} [y/N] ", translate(question)))?;
-        Ok(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
+        input::ask_yes_no(question, |question| {
+            let answer = self.prompt(&format!("{} [y/N] ", translate(question)))?;
+            Ok(if answer.is_empty() { "no".to_owned() } else { answer })
+        })
     }
 
     /// Prompts, and returns the answer without its line ending.
@@ -124,7 +132,7 @@ impl Output {
         // A terminal may use another encoding, or leave part of a character behind when one is deleted.
         let mut answer = Vec::new();
         io::stdin().lock().read_until(b'\n', &mut answer).map_err(failed)?;
-        Ok(String::from_utf8_lossy(&answer).trim().to_owned())
+        Ok(input::decode_line(&answer))
     }
 }
 
@@ -336,7 +344,6 @@ pub(crate) fn ensure_accepted(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Duration;
 
     #[test]
     fn an_error_names_code_cause_and_hint() {
@@ -399,16 +406,6 @@ hint: `grayfin help GF0705` explains: the rollout's state does not allow this
             ("vx", "vx"),
         ] {
             assert_eq!(parse_version(text).as_deref(), Ok(read));
-        }
-    }
-
-    #[test]
-    fn durations_have_units() {
-        for (text, ms) in [("500ms", 500), ("2", 2_000), ("2s", 2_000), ("3m", 180_000)] {
-            assert_eq!(text.parse(), Ok(Duration { ms }), "{text}");
-        }
-        for bad in ["", "s", "1.5s", "-1s", "2 s", "99999999999999999999h"] {
-            assert!(bad.parse::<Duration>().is_err(), "{bad}");
         }
     }
 

@@ -27,15 +27,12 @@ use serde_json::json;
 
 use self::assess::draw_assessment_summary;
 pub(crate) use self::assess::{AssessArgs, run};
-use crate::{
-    cli::{
-        client::{Client, new_request_id, operator_client},
-        output::{CanaryChoice, Error, Exit, Output, Override, parse_version},
-        show, status_view,
-        text::{TableRow, Text, Tone},
-        watch,
-    },
-    config,
+use crate::cli::{
+    client::{Client, new_request_id, operator_client},
+    output::{CanaryChoice, Error, Exit, Output, Override, parse_version},
+    show, status_view,
+    text::{TableRow, Text, Tone},
+    watch,
 };
 
 /// The coordinator takes up to 45 s to reply (it hashes and scans a package).
@@ -282,7 +279,7 @@ pub(crate) struct RolloutOptionArgs {
     /// How long the cluster must be healthy before the next host, e.g. `60s`; if not given, the
     /// coordinator's policy decides
     #[arg(long, value_name = "DURATION")]
-    soak: Option<config::Duration>,
+    soak: Option<grayfin_proto::input::Duration>,
     /// What DolphinDB does with the chunks of a host that is down; if not given, it copies none
     #[arg(long, value_enum)]
     recovery: Option<Recovery>,

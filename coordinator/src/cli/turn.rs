@@ -30,15 +30,12 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use self::process::{Process, Signals};
-use crate::{
-    cli::{
-        client::{Client, new_request_id, operator_client},
-        output::{self, Error, Exit, Output, Override, ensure_accepted},
-        plan,
-        rollout::CONTROL_MAX,
-        show::{self, READ_MAX},
-    },
-    config,
+use crate::cli::{
+    client::{Client, new_request_id, operator_client},
+    output::{self, Error, Exit, Output, Override, ensure_accepted},
+    plan,
+    rollout::CONTROL_MAX,
+    show::{self, READ_MAX},
 };
 
 /// The poll interval while waiting for the host to be lent. Each poll renews the request.
@@ -62,7 +59,7 @@ pub(crate) struct TurnArgs {
     host: HostId,
     /// How long to wait for the turn
     #[arg(long, value_name = "DURATION", default_value = "1h")]
-    wait: config::Duration,
+    wait: grayfin_proto::input::Duration,
     /// Ignore a check, with a reason for the event log; may be repeated
     #[arg(long = "override", value_name = "CHECK=REASON")]
     overrides: Vec<Override>,

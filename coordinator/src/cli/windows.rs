@@ -6,6 +6,7 @@ use clap::Subcommand;
 use grayfin_proto::{
     MESSAGE_MAX,
     documents::{self, REQUEST_MAX},
+    input::{self, Moment},
     v1::{Empty, FleetSettings, FreezeWish, fleet_client::FleetClient},
 };
 use grayfin_types::{
@@ -14,7 +15,7 @@ use grayfin_types::{
     text::{format_bytes, format_duration, pluralize},
     windows::{self, Selector, Span},
 };
-use jiff::{Timestamp, Zoned, civil, tz::TimeZone};
+use jiff::{Timestamp, tz::TimeZone};
 use serde_json::json;
 use tonic::transport::Channel;
 
@@ -42,7 +43,7 @@ pub(crate) enum FreezeCommand {
         #[arg(long)]
         reason: String,
         /// Only clusters with these labels, such as `env=prod,region=sh`
-        #[arg(long, value_name = "LABEL=VALUE", default_value = "", hide_default_value = true)]
+        #[arg(long, value_name = "LABEL=VALUE", default_value = "", hide_default_value = true, value_parser = input::parse_selector)]
         select: Selector,
     },
     /// List freezes that have not ended
@@ -72,8 +73,9 @@ pub(super) fn fleet_client(channel: Channel) -> FleetClient<Channel> {
 
 /// `fleet apply`.
 pub(super) async fn apply(client: &Client, file: &Path, output: Output) -> Result<Exit, Error> {
-    let settings =
+    let (settings, warnings) =
         crate::fleet::file::read(file).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
+    warnings.iter().for_each(|text| output.print_warning(text));
     let request = build_apply_request(file, &settings)?;
     let answer = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).apply(request.clone()).await)
@@ -140,6 +142,9 @@ pub(crate) async fn freeze(
             // The list shows the new freeze's number, and all other freezes in force.
             let shown = fetch_overview(client).await?;
             output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
+            // The freeze as it was stored: the coordinator spells its selector as the labels are spelt.
+            let added = shown.freezes.iter().max_by_key(|freeze| freeze.id);
+            let select = added.map_or(select, |freeze| &freeze.select);
             let counts = |line: &ClusterLine| select.matches(&line.labels);
             if !select.is_empty() && !shown.clusters.iter().any(counts) {
                 output.print_note(&format!(
@@ -225,27 +230,16 @@ impl TimeArg {
     }
 
     fn parse_in_zone(text: &str, whole_day: bool, zone: &TimeZone) -> Result<Self, String> {
-        let local = |time: civil::DateTime| time.to_zoned(zone.clone()).ok();
-        let at = if text == "now" {
-            Some(Timestamp::now())
-        } else if let Ok(zoned) = text.parse::<Zoned>() {
-            Some(zoned.timestamp())
-        } else if let Ok(stamp) = text.parse::<Timestamp>() {
-            Some(stamp)
-        } else if text.len() == "2026-12-24".len()
-            && let Ok(day) = text.parse::<civil::Date>()
-        {
-            let day = if whole_day { day.tomorrow().ok() } else { Some(day) };
-            day.and_then(|day| local(day.into())).map(|at| at.timestamp())
-        } else {
-            text.parse().ok().and_then(local).map(|at| at.timestamp())
+        let at = match input::parse_moment(text, &Timestamp::now().to_zoned(zone.clone()))? {
+            Moment::At(at) => Ok(at),
+            Moment::Day(day) => {
+                let day = if whole_day { day.tomorrow() } else { Ok(day) };
+                day.and_then(|day| day.to_zoned(zone.clone())).map(|at| at.timestamp())
+            }
         };
-        let ms = at.and_then(|at| u64::try_from(at.as_millisecond()).ok());
-        ms.map(|ms| Self { ms }).ok_or_else(|| {
-            format!(
-                "`{text}` is not a time: write `now`, `2026-12-24`, `2026-12-24T18:00` or `2026-12-24T18:00+08:00`"
-            )
-        })
+        let ms = at.ok().and_then(|at| u64::try_from(at.as_millisecond()).ok());
+        ms.map(|ms| Self { ms })
+            .ok_or_else(|| format!("`{text}` is too far in the past or the future"))
     }
 }
 
@@ -510,6 +504,7 @@ trading_days = [2026-12-21]
         for (text, whole_day, utc) in [
             ("2026-12-24", false, "2026-12-23T16:00:00Z"),
             ("2026-12-24", true, "2026-12-24T16:00:00Z"),
+            ("20261224", true, "2026-12-24T16:00:00Z"),
             ("2026-12-24T18:00", true, "2026-12-24T10:00:00Z"),
             ("2026-12-24 18:00", false, "2026-12-24T10:00:00Z"),
             ("2026-12-24T18:00+01:00", true, "2026-12-24T17:00:00Z"),
@@ -522,6 +517,38 @@ trading_days = [2026-12-21]
         }
         for bad in ["", "tomorrow", "18:00", "2026-13-01", "2026-12-24T25:00", "1969-01-01"] {
             assert!(TimeArg::parse_in_zone(bad, false, &shanghai).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn what_is_printed_is_read() {
+        use grayfin_language::Language;
+        use grayfin_types::text::format_estimate;
+        use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+        let mut dice = StdRng::seed_from_u64(67);
+        let now: jiff::Zoned = "2026-12-21T10:00[Asia/Shanghai]".parse().unwrap();
+        for _ in 0..300 {
+            let ms = dice.random_range(0..1_u64 << 34) >> dice.random_range(0..34);
+            for print in [format_duration, format_estimate] {
+                for language in [Language::English, Language::Chinese] {
+                    let printed = language.translate(&print(ms)).into_owned();
+                    let read: input::Duration = printed.parse().unwrap();
+                    assert_eq!((print(read.ms), read.warning()), (print(ms), None), "{printed}");
+                }
+            }
+            let at = now.timestamp()
+                + jiff::SignedDuration::from_mins(dice.random_range(-80_000..400_000));
+            let (ms, zone) = (u64::try_from(at.as_millisecond()).unwrap(), now.time_zone());
+            let other = |form| at.in_tz("America/Phoenix").unwrap().strftime(form).to_string();
+            for printed in [
+                format_day_time(ms, zone),
+                crate::cli::text::format_date_time(ms, zone),
+                other("%a %Y-%m-%d %H:%M (America/Phoenix)"),
+                other("%Y-%m-%d %H:%M:%S %:z"),
+            ] {
+                assert_eq!(input::parse_moment(&printed, &now), Ok(Moment::At(at)), "{printed}");
+            }
         }
     }
 }

@@ -6,10 +6,12 @@ use std::{
     marker::PhantomData,
     ops::Range,
     path::{Path, PathBuf},
-    str::FromStr,
 };
 
-use grayfin_proto::documents;
+use grayfin_proto::{
+    documents,
+    input::{self, Duration},
+};
 use grayfin_types::{
     ClusterId,
     fleet::{Calendar, ClusterSettings, FleetConfig, SettingsError, Strategy, Wave},
@@ -25,7 +27,7 @@ use serde::{
 };
 use toml::{Spanned, de::DeTable};
 
-use crate::config::{Duration, Error, read_text};
+use crate::config::{Error, read_text};
 
 /// The fleet file, before validation.
 #[derive(Deserialize)]
@@ -43,7 +45,7 @@ struct RawFleet {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawCluster {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "deserialize_labels")]
     labels: BTreeMap<String, String>,
     #[serde(default, deserialize_with = "one_or_many")]
     window: Vec<RawWindow>,
@@ -57,11 +59,9 @@ struct RawCluster {
 #[serde(deny_unknown_fields)]
 struct RawWindow {
     zone: String,
-    #[serde(default)]
-    days: Vec<Day>,
-    start: TimeOfDay,
-    #[serde(deserialize_with = "deserialize_duration_ms")]
-    duration: u64,
+    days: Option<Vec<Typed<Day>>>,
+    start: Typed<TimeOfDay>,
+    duration: Typed<Duration>,
 }
 
 /// The source of a cluster's trading calendar.
@@ -101,14 +101,14 @@ struct RawStrategy {
 struct RawWave {
     name: Option<String>,
     #[serde(default)]
-    select: Selector,
+    select: Typed<Selector>,
     #[serde(default)]
     clusters: BTreeSet<ClusterId>,
     take: Option<u32>,
     #[serde(default = "default_at_once")]
     at_once: u32,
-    #[serde(default, deserialize_with = "deserialize_duration_ms")]
-    soak: u64,
+    #[serde(default)]
+    soak: Typed<Duration>,
     #[serde(default)]
     approval: bool,
     #[serde(default)]
@@ -119,9 +119,44 @@ const fn default_at_once() -> u32 {
     1
 }
 
-fn deserialize_duration_ms<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    Duration::from_str(&text).map(|it| it.ms).map_err(D::Error::custom)
+/// A value as a person typed it, with or without quotes.
+#[derive(Default)]
+struct Typed<T>(T);
+
+macro_rules! typed {
+    ($($kind:ty => $parse:expr,)+) => {$(
+        impl<'de> Deserialize<'de> for Typed<$kind> {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let text = as_typed(&toml::Value::deserialize(deserializer)?);
+                $parse(&text).map(Self).map_err(D::Error::custom)
+            }
+        }
+    )+};
+}
+
+typed! {
+    Day => input::parse_day,
+    Duration => str::parse::<Duration>,
+    Selector => input::parse_selector,
+    TimeOfDay => input::parse_time_of_day,
+}
+
+/// The text of a value; TOML takes unquoted dates, times and numbers for other types.
+fn as_typed(value: &toml::Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn deserialize_labels<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    let mut labels = BTreeMap::new();
+    for (name, value) in BTreeMap::<String, String>::deserialize(deserializer)? {
+        let name = input::parse_label(&name);
+        if labels.insert(name.clone(), input::parse_label(&value)).is_some() {
+            return Err(D::Error::custom(format!("the label `{name}` is given twice")));
+        }
+    }
+    Ok(labels)
 }
 
 /// Reads a table, or a list of them.
@@ -170,37 +205,64 @@ impl<'de> Deserialize<'de> for CalendarRef {
     }
 }
 
-/// Reads and validates a fleet file. Calendar paths are resolved against its directory.
-pub fn read(file: &Path) -> Result<FleetConfig, Error> {
-    parse(file, &read_text(file)?)
+/// Reads and validates a fleet file, and warns of what it may not mean. Calendar paths are resolved against its
+/// directory.
+pub fn read(file: &Path) -> Result<(FleetConfig, Vec<String>), Error> {
+    parse_with_warnings(file, &read_text(file)?)
 }
 
 /// Parses and validates a file's text; `file` is named in errors, and calendar paths are relative to its directory.
 pub fn parse(file: &Path, text: &str) -> Result<FleetConfig, Error> {
+    parse_with_warnings(file, text).map(|(settings, _)| settings)
+}
+
+/// As [`parse`]. Each warning names the file and a key.
+pub fn parse_with_warnings(file: &Path, text: &str) -> Result<(FleetConfig, Vec<String>), Error> {
     let form: RawFleet =
         toml::from_str(text).map_err(|e| crate::config::line_error(file, text, &e))?;
+    let locate = |(key, why): (String, String)| format!("`{}`, `{key}`: {why}", file.display());
+    let warnings = find_warnings(&form).into_iter().map(locate).collect();
     let mut calendars = BTreeMap::new();
     for (name, calendar) in form.calendar {
         calendars.insert(name, read_calendar(file, text, calendar)?);
     }
-    let clusters =
-        form.cluster.into_iter().map(|(name, cluster)| (name, to_cluster_settings(cluster)));
+    let clusters: BTreeMap<ClusterId, ClusterSettings> = form
+        .cluster
+        .into_iter()
+        .map(|(name, cluster)| (name, to_cluster_settings(cluster)))
+        .collect();
     let strategies = form.strategy.into_iter().map(|(name, strategy)| {
         let waves = strategy.waves.into_iter().enumerate();
-        (name, Strategy { waves: waves.map(|(at, wave)| to_wave(at, wave)).collect() })
+        (name, Strategy { waves: waves.map(|(at, wave)| to_wave(at, wave, &clusters)).collect() })
     });
-    let settings =
-        FleetConfig { clusters: clusters.collect(), strategies: strategies.collect(), calendars };
+    let strategies = strategies.collect();
+    let settings = FleetConfig { clusters, strategies, calendars };
     validate(&settings).map_err(|wrong| locate_error(file, text, wrong))?;
-    Ok(settings)
+    Ok((settings, warnings))
+}
+
+/// What only the file's own spelling shows, each with its key.
+fn find_warnings(form: &RawFleet) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for (name, cluster) in &form.cluster {
+        for window in &cluster.window {
+            let key = format!("cluster.{name}.window");
+            found.extend(window.duration.0.warning().map(|why| (key.clone(), why)));
+        }
+    }
+    for (name, strategy) in &form.strategy {
+        let warnings = strategy.waves.iter().filter_map(|wave| wave.soak.0.warning());
+        found.extend(warnings.map(|why| (format!("strategy.{name}.waves"), why)));
+    }
+    found
 }
 
 fn to_cluster_settings(form: RawCluster) -> ClusterSettings {
     let windows = form.window.into_iter().map(|window| MaintenanceWindow {
-        zone: window.zone,
-        days: window.days,
-        start: window.start,
-        duration_ms: window.duration,
+        zone: input::normalize(&window.zone),
+        days: window.days.into_iter().flatten().map(|day| day.0).collect(),
+        start: window.start.0,
+        duration_ms: window.duration.0.ms,
     });
     let (calendar, market) = match form.calendar {
         Some(CalendarRef::File(name)) => (Some(name), None),
@@ -216,14 +278,14 @@ fn to_cluster_settings(form: RawCluster) -> ClusterSettings {
     }
 }
 
-fn to_wave(at: usize, form: RawWave) -> Wave {
+fn to_wave(at: usize, form: RawWave, clusters: &BTreeMap<ClusterId, ClusterSettings>) -> Wave {
     Wave {
         name: form.name.unwrap_or_else(|| (at + 1).to_string()),
-        select: form.select,
+        select: input::respell(&form.select.0, clusters.values().map(|it| &it.labels)),
         clusters: form.clusters,
         take: form.take,
         at_once: form.at_once,
-        soak_ms: form.soak,
+        soak_ms: form.soak.0.ms,
         approval: form.approval,
         tolerate: form.tolerate,
     }
@@ -234,12 +296,8 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
     let mut trading_days = BTreeSet::new();
     for day in form.trading_days {
         let span = day.span();
-        // Dates may be quoted or not.
-        let day = day.into_inner();
-        let value = day.as_str().map_or_else(|| day.to_string(), str::to_owned);
-        let day: Date = value
-            .parse()
-            .map_err(|_| error_at_span(file, text, &span, invalid_date_message(&value)))?;
+        let day = input::parse_date(&as_typed(day.get_ref()));
+        let day = day.map_err(|why| error_at_span(file, text, &span, why))?;
         trading_days.insert(day.to_string());
     }
     if let Some(named) = form.file {
@@ -250,15 +308,15 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
         })?;
         let days = documents::decode(&days).text;
         for (number, line) in days.lines().enumerate() {
-            let day = line.split('#').next().unwrap_or_default().trim();
+            let day = line.split(['#', '＃']).next().unwrap_or_default().trim();
             if day.is_empty() {
                 continue;
             }
-            let day: Date = day.parse().map_err(|_| Error::Line {
+            let day = input::parse_date(day).map_err(|why| Error::Line {
                 file: path.clone(),
                 line: number + 1,
                 text: grayfin_types::text::truncate_foreign(line).into_owned(),
-                why: invalid_date_message(day),
+                why,
             })?;
             trading_days.insert(day.to_string());
         }

@@ -30,7 +30,6 @@ use grayfin_types::{
     CampaignId, ClusterId, Code, DdbVersion,
     fleet::{FleetConfig, FleetRequest, Strategy},
     reason::Reason,
-    windows::Selector,
 };
 use tokio::task::{Id, JoinSet};
 use tonic::{Request, Response, Status};
@@ -189,10 +188,13 @@ impl Fleet for FleetService {
     ) -> Result<Response<ControlAnswer>, Status> {
         let by = auth::require_operator(&request)?;
         let wish = request.into_inner();
-        let select: Selector = wish
-            .select
-            .parse()
-            .map_err(|e: grayfin_types::windows::BadSelector| bad_request(&e.to_string()))?;
+        // An older command line passes on what was typed.
+        let select =
+            grayfin_proto::input::parse_selector(&wish.select).map_err(|why| bad_request(&why))?;
+        let state = self.shared.store.state();
+        let declared = state.fleet.settings().into_iter().flat_map(|it| it.clusters.values());
+        let select = grayfin_proto::input::respell(&select, declared.map(|it| &it.labels));
+        drop(state);
         let act = if wish.end == 0 {
             FleetAction::Freeze { from_ms: wish.from_ms, until_ms: wish.until_ms, select }
         } else {

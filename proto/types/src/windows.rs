@@ -26,6 +26,11 @@ impl Selector {
         self.0.is_empty()
     }
 
+    /// The labels that a cluster must have.
+    pub const fn labels(&self) -> &BTreeMap<String, String> {
+        &self.0
+    }
+
     /// Whether a cluster with these labels is selected.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.0.iter().all(|(label, value)| labels.get(label) == Some(value))

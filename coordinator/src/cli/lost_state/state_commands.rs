@@ -171,7 +171,7 @@ fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) ->
     if !output.is_interactive() {
         return Err(Error::no_terminal("add `--yes` to do it without a question"));
     }
-    if output.prompt(&format!("Type `{word}` to do this: "))? == word {
+    if grayfin_proto::input::fold(&output.prompt(&format!("Type `{word}` to do this: "))?) == word {
         Ok(())
     } else {
         Err(Error::refused(Code::Aborted, "nothing was changed"))

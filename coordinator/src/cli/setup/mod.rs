@@ -111,9 +111,10 @@ fn confirm_new_group(agent: &Path) -> Result<(), Error> {
     let question = format!(
         "This server has joined the coordinators at {others}. Make a new group here, which does not know them?"
     );
-    let answer = command_line::prompt_with_default(&question, "no");
-    let answer = answer.map_err(|e| Error::from_chain(Exit::Refused, &e))?;
-    if ["y", "yes"].iter().any(|yes| answer.eq_ignore_ascii_case(yes)) {
+    let ask = |question: &str| command_line::prompt_with_default(question, "no");
+    if grayfin_proto::input::ask_yes_no(&question, ask)
+        .map_err(|e| Error::from_chain(Exit::Refused, &e))?
+    {
         return Ok(());
     }
     let refused = Error { exit: Exit::Refused, ..Error::usage("nothing was changed") };

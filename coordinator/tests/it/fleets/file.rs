@@ -54,7 +54,13 @@ fn a_calendar_can_be_that_of_a_market() {
 fn errors_name_file_line_and_key() {
     for (from, to, expected) in [
         ("18:00", "25:00", "line 4"),
-        ("\"6h\"", "\"6 days\"", "is not a duration"),
+        ("\"6h\"", "\"6 hops\"", "is not a duration"),
+        ("\"6h\"", "\"6:00\"", "hours or minutes"),
+        ("env=test", "env=test region=sh", "with commas"),
+        ("env=test", "env=test;region=sh", "with commas"),
+        ("env=test", "env!=prod", "`!=`"),
+        ("2026-12-21", "01/02/2026", "the year first"),
+        ("region = \"sh\"", "\"ｅｎｖ\" = \"sh\"", "twice"),
         ("\"6h\"", "\"0h\"", "`cluster.trade.window`: its `duration`"),
         ("Asia/Shanghai", "Asia/Nowhere", "line 4"),
         ("[\"closed\"]", "[\"holiday\"]", "line 4"),
@@ -72,5 +78,31 @@ fn errors_name_file_line_and_key() {
         let error = parse(&WHOLE.replace(from, to)).unwrap_err().to_string();
         assert!(error.contains("/etc/fleet.toml"), "{error}");
         assert!(error.contains(expected), "{error} should contain {expected}");
+    }
+}
+
+#[test]
+fn what_people_type_gives_the_result_of_the_clean_form() {
+    let clean = WHOLE.replace("env=test", "env=prod,region=sh").replace("01:00", "08:30");
+    for (from, to) in [
+        ("env=prod,region=sh", "env=prod，region=sh"),
+        ("env=prod,region=sh", "ＥＮＶ＝Prod、 region == SH"),
+        ("env = \"prod\"", "env = \"ｐｒｏｄ \""),
+        ("\"90m\"", "\"1h30m\""),
+        ("\"90m\"", "\"１ 小时 30 分钟\""),
+        ("\"6h\"", "\"6H 00M\""),
+        ("\"08:30\"", "\"8：30\""),
+        ("\"08:30\"", "\"8点30分\""),
+        ("\"18:00\"", "18:00:00"),
+        ("\"18:00\"", "18:00"),
+        ("\"closed\"", "\"Closed\""),
+        ("Asia/Shanghai", "Asia／Shanghai"),
+        ("\"2026-12-21\"", "\"2026.12.21\""),
+        ("\"2026-12-21\"", "\"2026/12/21\""),
+        ("\"2026-12-21\"", "\"2026年12月21日\""),
+        ("\"2026-12-21\"", "20261221"),
+    ] {
+        let typed = parse(&clean.replace(from, to)).map_err(|error| error.to_string());
+        assert_eq!(typed, Ok(parse(&clean).unwrap()), "{to}");
     }
 }
