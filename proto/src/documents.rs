@@ -5,7 +5,7 @@ mod encoding;
 use grayfin_types::reason::HasReasons;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::encoding::{DecodedText, decode};
+pub use self::encoding::{DecodedText, decode, misread_gbk};
 use crate::v1::Document;
 
 /// Why a document could not be read.

@@ -1,6 +1,6 @@
 //! `grayfin fleet`: many clusters, upgraded in waves and within their windows.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use clap::{Args, Subcommand};
 use grayfin_proto::{
@@ -36,7 +36,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Error> {
     match verb {
-        FleetCommand::Apply { file } => windows::apply(client, file, output).await,
+        FleetCommand::Apply(asked) => windows::apply(client, asked, output).await,
         FleetCommand::Show => windows::show(client, output).await,
         FleetCommand::Plan(asked) => plan(client, asked, output).await,
         FleetCommand::Start { asked, how } => start(client, asked, how, output).await,
@@ -68,11 +68,7 @@ pub(crate) async fn run(
 pub(crate) enum FleetCommand {
     /// Set labels, maintenance windows, calendars and strategies from one file. It replaces what was applied
     /// before
-    Apply {
-        /// The file
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
-    },
+    Apply(windows::ApplyArgs),
     /// Show these settings, and when each cluster may be upgraded
     Show,
     /// Show what a fleet rollout would do, wave by wave; changes nothing
@@ -208,9 +204,7 @@ async fn start(
         let text = plans::render_plan(&plan, &TimeZone::system(), output.width());
         output.print_note(&text.render(false));
         if !plan.ready {
-            return Err(failed(Code::WrongState, plan.text).hint(
-                "`grayfin fleet status` shows the fleet rollout that is under way, if one is",
-            ));
+            return Err(failed(Code::WrongState, plan.text));
         }
         if cluster_readiness(&plan).all(|it| it == Readiness::Done) {
             return Ok(Exit::Done);

@@ -1,8 +1,8 @@
 //! A fleet's declared settings and freezes, and the resulting maintenance windows.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use grayfin_proto::{
     MESSAGE_MAX,
     documents::{self, REQUEST_MAX},
@@ -27,6 +27,7 @@ use crate::cli::{
     show::READ_MAX,
     text::{TableRow, Text, Tone, format_day_time},
 };
+use crate::fleet::review::{self, Change, Review};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FreezeCommand {
@@ -71,17 +72,69 @@ pub(super) fn fleet_client(channel: Channel) -> FleetClient<Channel> {
     FleetClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct ApplyArgs {
+    /// The file
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Show what would change; changes nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before a cluster loses its windows, a partner, a freeze or an approval
+    #[arg(short, long)]
+    yes: bool,
+}
+
 /// `fleet apply`.
-pub(super) async fn apply(client: &Client, file: &Path, output: Output) -> Result<Exit, Error> {
-    let (settings, warnings) =
+pub(super) async fn apply(
+    client: &Client,
+    asked: &ApplyArgs,
+    output: Output,
+) -> Result<Exit, Error> {
+    let file = &asked.file;
+    let (settings, of_file) =
         crate::fleet::file::read(file).map_err(|e| Error::from_chain(Exit::Usage, &e))?;
-    warnings.iter().for_each(|text| output.print_warning(text));
     let request = build_apply_request(file, &settings)?;
+    let mut found = review::review(&settings, &fetch_overview(client).await?);
+    found.warnings.splice(..0, of_file);
+    if asked.dry_run {
+        output.print_view(&found, |width| draw_changes(&found.changes, width))?;
+        found.warnings.iter().for_each(|text| output.print_warning(text));
+        return Ok(Exit::Done);
+    }
+    let (removals, others): (Vec<_>, Vec<_>) =
+        found.changes.iter().partition(|it| it.removes_protection);
+    others.iter().for_each(|change| output.print_note(&change.text));
+    let warnings = removals.iter().map(|it| &it.text).chain(&found.warnings);
+    warnings.for_each(|text| output.print_warning(text));
+    let must_ask = !removals.is_empty() && !asked.yes && output.is_interactive();
+    if must_ask && !output.confirm("This removes protection. Apply it?")? {
+        return Err(Error::refused(Code::Aborted, "nothing was changed"));
+    }
     let answer = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).apply(request.clone()).await)
         .await?;
     ensure_accepted(answer, format!("`{}` was refused", file.display()))?;
+    if found != Review::default() {
+        output.print_note("");
+    }
     show(client, output).await
+}
+
+fn draw_changes(changes: &[Change], width: usize) -> Text {
+    let mut out = Text::default();
+    for change in changes {
+        let (tone, mark) =
+            if change.removes_protection { (Tone::Bad, "! ") } else { (Tone::Plain, "  ") };
+        out.paragraph(tone, mark, &change.text, width);
+    }
+    let end = if changes.is_empty() {
+        "The file changes nothing."
+    } else {
+        "This was a dry run: nothing was changed."
+    };
+    out.line(Tone::Plain, end);
+    out
 }
 
 /// Builds the request to apply settings. Fails if it exceeds the coordinators' size limit.
@@ -142,14 +195,10 @@ pub(crate) async fn freeze(
             // The list shows the new freeze's number, and all other freezes in force.
             let shown = fetch_overview(client).await?;
             output.print_view(&shown.freezes, |width| draw_freeze_list(&shown, width))?;
-            // The freeze as it was stored: the coordinator spells its selector as the labels are spelt.
+            let labels = shown.clusters.iter().filter(|it| it.hosts > 0).map(|it| &it.labels);
             let added = shown.freezes.iter().max_by_key(|freeze| freeze.id);
-            let select = added.map_or(select, |freeze| &freeze.select);
-            let counts = |line: &ClusterLine| select.matches(&line.labels);
-            if !select.is_empty() && !shown.clusters.iter().any(counts) {
-                output.print_note(&format!(
-                    "This freeze protects no cluster: none has the labels `{select}`. `grayfin fleet show` lists them."
-                ));
+            if let Some(text) = added.and_then(|freeze| review::unmatched_freeze(freeze, labels)) {
+                output.print_warning(&text);
             }
         }
         FreezeCommand::End { id, reason } => {

@@ -248,6 +248,21 @@ fn find_warnings(form: &RawFleet) -> Vec<(String, String)> {
         for window in &cluster.window {
             let key = format!("cluster.{name}.window");
             found.extend(window.duration.0.warning().map(|why| (key.clone(), why)));
+            if window.days.as_ref().is_some_and(Vec::is_empty) {
+                found.push((
+                    key,
+                    "an empty `days` means every day: name the days, or leave the key out"
+                        .to_owned(),
+                ));
+            }
+        }
+        for typed in cluster.labels.iter().flat_map(|(name, value)| [name, value]) {
+            found.extend(documents::misread_gbk(typed).map(|meant| {
+                let why = format!(
+                    "`{typed}` may be `{meant}` in the encoding GBK: save the file as UTF-8"
+                );
+                (format!("cluster.{name}.labels"), why)
+            }));
         }
     }
     for (name, strategy) in &form.strategy {

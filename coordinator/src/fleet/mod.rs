@@ -1,6 +1,7 @@
 //! The fleet service: settings, freezes and fleet rollouts.
 
 pub mod file;
+pub mod review;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -84,6 +85,14 @@ impl FleetService {
         let wish = FleetCmd::Wish(FleetChangeRequest { request_id, act, reason, by: by.name });
         let applied = self.shared.store.propose_signed(&by.certificate, Cmd::Fleet(wish)).await;
         applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
+    }
+
+    /// A repeated request finds its fleet rollout started, and is not judged again.
+    fn unmatched_approval(&self, wanted: &FleetRequest, campaign: &CampaignId) -> Option<String> {
+        let state = self.shared.store.state();
+        let strategy = fleet::find_strategy(state.fleet.settings(), &wanted.strategy).ok()?;
+        fleet::unmatched_approval(&state, &strategy)
+            .filter(|_| !state.fleet.campaigns.contains_key(campaign))
     }
 
     /// Describes a proof that an operator must accept before a fleet rollout starts, so that no cluster stalls on it at
@@ -234,6 +243,10 @@ impl Fleet for FleetService {
         let target = parse_version(&wanted.target)?;
         let campaign = campaign_id_for(&request_id);
         require_leader(&self.shared).await?;
+        if let Some(why) = self.unmatched_approval(&wanted, &campaign) {
+            let code = Code::BadRequest.to_string();
+            return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));
+        }
         if let Some(why) = self.unaccepted_proof(&wanted, &target, &campaign) {
             let code = Code::ProofNew.to_string();
             return Ok(Response::new(CampaignStarted { campaign: String::new(), code, why }));

@@ -98,6 +98,44 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
 }
 
 #[test]
+fn an_approval_that_selects_nobody_blocks_and_a_freeze_takes_the_spelling_of_the_labels() {
+    let lab = Lab::new();
+    common::process(async {
+        let (running, _fakes) = lab.up().await;
+        let mut ann = client(&lab, &Identity::Operator("ann".to_owned()));
+        let text = r#"
+            cluster.trade.labels = { env = "prod", region = "sh" }
+            strategy.typo.waves = [{ name = "live", select = "env=prd", approval = true }, {}]
+            strategy.taken.waves = [{}, { select = "env=prod", approval = true }]
+        "#;
+        let settings =
+            grayfin_coordinator::fleet::file::parse("fleet.toml".as_ref(), text).unwrap();
+        let settings = Some(documents::to_document(&settings));
+        let applied = ann.apply(FleetSettings { request_id: "apply".to_owned(), settings }).await;
+        assert!(applied.unwrap().get_ref().accepted);
+        let with = |name: &str| {
+            documents::to_document(&FleetRequest { strategy: name.to_owned(), ..request() })
+        };
+        for (name, ready) in [("typo", false), ("taken", true)] {
+            let plan: FleetPlan = read(ann.plan(with(name)).await.unwrap().get_ref());
+            assert_eq!((plan.ready, plan.text.contains("`live`")), (ready, !ready), "{plan:#?}");
+        }
+        let start = CampaignStart { request_id: "start".to_owned(), request: Some(with("typo")) };
+        let refused = ann.start(start).await.unwrap().into_inner();
+        assert!(refused.campaign.is_empty() && refused.why.contains("`live`"), "{refused:?}");
+
+        let (request_id, reason) = ("freeze".to_owned(), "year end".to_owned());
+        let select = "ENV=prod，region=sh".to_owned();
+        let freeze =
+            FreezeWish { request_id, from_ms: 1, until_ms: u64::MAX, reason, select, end: 0 };
+        assert!(ann.change_freeze(freeze).await.unwrap().get_ref().accepted);
+        let shown: FleetOverview = read(ann.show(Empty {}).await.unwrap().get_ref());
+        assert_eq!(shown.freezes[0].select.to_string(), "env=prod,region=sh");
+        running.stop().await.unwrap();
+    });
+}
+
+#[test]
 fn viewers_look_and_only_operators_change_anything() {
     let lab = Lab::new();
     common::process(async {

@@ -25,6 +25,16 @@ pub fn decode(bytes: &[u8]) -> DecodedText {
     decoded
 }
 
+/// A few Chinese characters in GBK may also be valid UTF-8, and then read as a jumble of Latin and Cyrillic signs.
+/// Returns the Chinese reading of such a text.
+pub fn misread_gbk(text: &str) -> Option<String> {
+    let is_jumble = !text.is_empty() && text.chars().all(|it| it.len_utf8() == 2);
+    let (meant, damaged) = GB18030.decode_without_bom_handling(text.as_bytes());
+    // GB2312, the common characters, has both bytes above 0xa0.
+    let is_common = text.bytes().all(|byte| byte > 0xa0);
+    (is_jumble && is_common && !damaged).then(|| meant.into_owned())
+}
+
 fn detect_and_decode(bytes: &[u8]) -> DecodedText {
     let marked = Encoding::for_bom(bytes);
     let unmarked = || sniff_utf16(bytes).map(|encoding| (encoding, 0));

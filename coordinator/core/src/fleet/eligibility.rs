@@ -473,7 +473,7 @@ pub fn plan(
             active.id, active.target
         )),
         None if of.is_empty() => Some("no wave selects a cluster that has host agents".to_owned()),
-        None => None,
+        None => crate::fleet::unmatched_approval(state, strategy),
     };
     let proven = proofs::find_unaccepted_proof(state, view, of.keys(), target);
     FleetPlan {

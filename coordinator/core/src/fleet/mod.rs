@@ -89,6 +89,20 @@ pub fn assign_waves(state: &State, strategy: &Strategy) -> Waves {
     waves
 }
 
+/// Says why a strategy cannot be used, if a wave with an approval selects no cluster of the whole fleet. The clusters
+/// that it was meant for would be upgraded in a later wave, unasked.
+pub fn unmatched_approval(state: &State, strategy: &Strategy) -> Option<String> {
+    let clusters = state.hosts.clusters();
+    let joined = || clusters.iter().filter(|it| state.hosts_of(it).next().is_some());
+    let mut guarded = strategy.waves.iter().filter(|wave| wave.approval);
+    let wave =
+        guarded.find(|wave| !joined().any(|it| wave.selects(it, &state.fleet.labels(it))))?;
+    Some(format!(
+        "the wave `{}` needs an approval, but selects no cluster, so nobody would be asked. Correct or remove it, then `grayfin fleet apply FILE`",
+        wave.name
+    ))
+}
+
 /// Whether a failure counts against the new version or against the site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureBlame {

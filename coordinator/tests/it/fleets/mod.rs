@@ -7,6 +7,7 @@ mod failures;
 mod file;
 mod openings;
 mod operator_commands;
+mod review;
 mod simulation;
 mod watching;
 mod world;
