@@ -140,9 +140,10 @@ async fn try_acquire_permit(
     if ctx.step() != Step::Guard && mutant_active("guard-before-each-stop") {
         return Ok((permit, StepSummary::default()));
     }
+    // The cluster's check comes last: nothing slow may lie between it and the signal (S4).
+    judge_before_stop(host, ctx).await?;
     let began = ctx.now();
     let seen = ctx.with_deadline(host.nodes(ctx).guard(ctx, &all_nodes(ctx))).await??;
-    judge_before_stop(host, ctx).await?;
     Ok((renew_if_stale(ctx, nodes, permit, began).await?, seen))
 }
 
