@@ -261,7 +261,11 @@ pub(crate) fn runtime_error(error: &io::Error) -> CliError {
 }
 
 pub(crate) fn load_config(file: &Path) -> Result<AgentConfig, CliError> {
-    AgentConfig::load(file).map_err(|e| {
+    let keep_names = |config: &AgentConfig| {
+        let clusters = config.installations.iter().map(|it| it.cluster.as_str());
+        grayfin_language::keep_names(clusters.chain([config.host.as_str()]));
+    };
+    AgentConfig::load(file).inspect(keep_names).map_err(|e| {
         let is = |wanted: io::ErrorKind| matches!(&e, Error::Read { source, .. } if source.kind() == wanted);
         let remedy = match (is(io::ErrorKind::NotFound), is(io::ErrorKind::PermissionDenied)) {
             (true, _) => ". `grayfin-agent join` makes it; `--config` names another one",

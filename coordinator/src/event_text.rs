@@ -15,7 +15,7 @@ use grayfin_types::{
     reason::Reason,
     rollout::{RolloutState, RolloutStatus},
     status_view::Wait,
-    text::{format_duration, format_progress, pluralize},
+    text::{format_duration, format_progress, pluralize, quoted},
 };
 use jiff::{Timestamp, tz::TimeZone};
 use tracing::field::display;
@@ -78,6 +78,14 @@ fn log_event(event: &Event, cluster: &grayfin_types::ClusterId) {
     }
 }
 
+/// An operator's reason is stored with the name after it: ``REASON (`NAME`)``. Any other is Grayfin's own.
+fn quote_skip_reason(stored: &str) -> String {
+    match stored.rsplit_once(" (`").filter(|_| stored.ends_with("`)")) {
+        Some((reason, name)) => format!("{} (`{name}", quoted(reason)),
+        None => stored.to_owned(),
+    }
+}
+
 /// Describes an event, for the log and for watchers.
 pub(crate) fn describe_event(event: &Event) -> String {
     match &event.body {
@@ -134,11 +142,17 @@ pub(crate) fn describe_event(event: &Event) -> String {
         EventBody::Released { host, token } => {
             format!("{host}: lock released, fencing token {token}")
         }
-        EventBody::Skipped { host, reason } => format!("{host}: left out, {reason}"),
+        EventBody::Skipped { host, reason } => {
+            format!("{host}: left out, {}", quote_skip_reason(reason))
+        }
         EventBody::Operator { action, reason } if reason.is_empty() => {
             format!("{}: {action}", event.by)
         }
-        EventBody::Operator { action, reason } => format!("{}: {action}, {reason}", event.by),
+        EventBody::Operator { action, reason } => {
+            // A coordinator that acts by itself gives a reason of Grayfin's own.
+            let reason = if event.by == "coordinator" { reason.clone() } else { quoted(reason) };
+            format!("{}: {action}, {reason}", event.by)
+        }
         EventBody::Canary { canary: now } => format!("canary: {}", describe_canary(now)),
         EventBody::State { state } => describe_state(*state).to_owned(),
         EventBody::FinalVerification { versions, ok: true } => {

@@ -22,7 +22,7 @@ mod values;
 
 use std::{fmt, time::Duration};
 
-use grayfin_types::text::{format_duration, millis};
+use grayfin_types::text::{format_duration, millis, quoted};
 
 use self::catalogue::ResponseSchema;
 
@@ -143,7 +143,7 @@ pub enum Error {
         text: String,
     },
     /// The node returned an error. The connection stays usable.
-    #[error("`{endpoint}` answered: {text}")]
+    #[error("`{endpoint}` answered: {}", quoted(text))]
     Server {
         /// The node.
         endpoint: Endpoint,

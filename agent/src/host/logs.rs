@@ -11,7 +11,7 @@ use std::{
 };
 
 use grayfin_proto::documents;
-use grayfin_types::{NodeAlias, host::ProcessIdentity, reason::Observed};
+use grayfin_types::{NodeAlias, host::ProcessIdentity, reason::Observed, text::quoted};
 use jiff::{civil::DateTime, tz::TimeZone};
 use parking_lot::Mutex;
 
@@ -54,7 +54,7 @@ pub struct LogLine {
 
 impl fmt::Display for LogLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` says: {}", self.file.display(), self.line)
+        write!(f, "`{}` says: {}", self.file.display(), quoted(&self.line))
     }
 }
 

@@ -7,7 +7,10 @@
 use std::{path::Path, time::Duration};
 
 use data_encoding::HEXLOWER;
-use grayfin_types::{rule::check_rule, text::millis};
+use grayfin_types::{
+    rule::check_rule,
+    text::{millis, quoted},
+};
 use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncReadExt, time::Instant};
 
@@ -275,7 +278,11 @@ fn strip_control_chars(text: &str) -> String {
 fn one_line_tail(text: &str) -> String {
     let count = text.chars().count();
     let end: String = text.chars().skip(count.saturating_sub(SAID_MAX)).collect();
-    if end.trim().is_empty() { "nothing".to_owned() } else { end.trim().replace('\n', " | ") }
+    if end.trim().is_empty() {
+        "nothing".to_owned()
+    } else {
+        quoted(&end.trim().replace('\n', " | "))
+    }
 }
 
 #[cfg(test)]

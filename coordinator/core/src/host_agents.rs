@@ -11,6 +11,7 @@ use grayfin_types::{
     rollout::HostPhase,
     rule::{check_rule, mutant_active},
     step::Step,
+    text::quoted,
 };
 
 use crate::{
@@ -158,7 +159,7 @@ impl Applier<'_> {
                 format!(
                     "`{}` declared `{host}` dead ({}): `grayfin-agent join --replace` takes it in again, with a certificate of generation {}",
                     gone.by,
-                    gone.reason,
+                    quoted(&gone.reason),
                     known.generation.next()
                 ),
             ));

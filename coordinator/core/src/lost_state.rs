@@ -12,7 +12,7 @@ use grayfin_types::{
     reason::{Observed, Reason},
     rollout::RolloutState,
     rule::{check_rule, mutant_active},
-    text::format_duration,
+    text::{format_duration, quoted},
 };
 
 use crate::{
@@ -313,7 +313,8 @@ impl Applier<'_> {
             host.to_string(),
             format!(
                 "`{}` broke the lock with fencing token {token}: {}",
-                control.by, control.reason
+                control.by,
+                quoted(&control.reason)
             ),
             format!(
                 "the next lock still needs `{host}`'s promise: bring the host and its agent up, then `grayfin rollout abort {id}`; or, if it is switched off for good, `grayfin host declare-dead {host} --token {token}`"

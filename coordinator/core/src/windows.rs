@@ -3,6 +3,7 @@
 use grayfin_types::{
     ClusterId, Code,
     reason::Reason,
+    text::quoted,
     windows::{Freeze, Span},
 };
 
@@ -144,7 +145,7 @@ pub(crate) fn closed_reason(
             "the next host takes about {}, which does not fit into what is left of the maintenance window",
             grayfin_types::text::format_estimate(host_ms)
         ),
-        Some(freeze) => format!("freeze {} is in force: {}", freeze.id, freeze.reason),
+        Some(freeze) => format!("freeze {} is in force: {}", freeze.id, quoted(&freeze.reason)),
         None => "no maintenance window is open".to_owned(),
     };
     if let Some(WindowFit::From(at_ms)) = opens {

@@ -19,7 +19,6 @@ use grayfin_proto::{
     certificates::Identity,
     client::{CertRejection, ConnectError, Connector},
     clock::system_ms,
-    documents,
     service::Service,
     v1::{
         Document, Empty, Greeting, admission_client::AdmissionClient,
@@ -273,7 +272,7 @@ impl Client {
         call: impl AsyncFn(Channel) -> Result<Response<Document>, Status>,
     ) -> Result<T, Error> {
         let answer = self.call(limit, call).await?;
-        documents::read(what, Some(&answer)).map_err(|e| Error::from_chain(Exit::Internal, &e))
+        super::names::read_document(what, Some(&answer))
     }
 
     /// Checks once whether one coordinator is reachable.

@@ -8,7 +8,7 @@ use grayfin_proto::{
     certificates::{self, Identity},
     v1::{CoordinatorLine, CoordinatorsAction, CoordinatorsAnswer, CoordinatorsRequest, Empty},
 };
-use grayfin_types::{Code, Incarnation};
+use grayfin_types::{Code, Incarnation, text::quoted};
 use jiff::tz::TimeZone;
 use serde_json::json;
 
@@ -329,7 +329,10 @@ fn render_status(
     for act in &answer.acts {
         let of = if act.certificate.is_empty() { &act.id.to_string() } else { &act.certificate };
         let at = format_time(act.at_ms, zone);
-        out.line(Tone::Plain, format!("{at}  {}  {} {of}  {}", act.by, act.what, act.reason));
+        out.line(
+            Tone::Plain,
+            format!("{at}  {}  {} {of}  {}", act.by, act.what, quoted(&act.reason)),
+        );
     }
     render_unreachable(&mut out, silent);
     out

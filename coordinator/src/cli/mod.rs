@@ -8,6 +8,7 @@ mod fleet_view;
 mod help;
 mod joining;
 mod lost_state;
+mod names;
 mod notices;
 mod output;
 mod packages;

@@ -21,7 +21,7 @@ use grayfin_types::{
     proofs::{Compatibility, Evidence, EvidenceKind},
     reason::{Decision, Finding, Observed},
     status_view::{CheckResult, Preflight, PreflightOutcome},
-    text::{format_bytes, format_duration, format_estimate, pluralize},
+    text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
 };
 use serde_json::json;
 
@@ -126,8 +126,7 @@ pub(crate) async fn start(
             return Ok(Exit::Interrupted);
         }
     };
-    let answer: PlanResponse = documents::read("PlanAnswer", started.answer.as_ref())
-        .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
+    let answer: PlanResponse = super::names::read_document("PlanAnswer", started.answer.as_ref())?;
     let Ok(id) = started.rollout.parse() else {
         return Err(not_started_error(&request, &answer.findings));
     };
@@ -545,7 +544,7 @@ fn draw_settings(out: &mut Text, plan: &Plan, verbose: bool, width: usize) {
         line("SIGKILL", &sigkill);
     }
     for one in &plan.overrides {
-        line("ignored check", &format!("{}: {} ({})", one.gate, one.reason, one.by));
+        line("ignored check", &format!("{}: {} ({})", one.gate, quoted(&one.reason), one.by));
     }
     for loss in &plan.accepted_losses {
         line("accepted loss", loss);

@@ -15,8 +15,9 @@ const ROOM_MIN: usize = 20;
 /// The indent of a text that does not fit after its label.
 const INDENT: usize = 4;
 
-/// Headers of columns that hold names, which are never translated: a cluster may be called `backup`.
-const NAMES: [&str; 9] = ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO"];
+/// Headers of columns that hold only names or operators' reasons, which are never translated.
+const NAMES: [&str; 10] =
+    ["BY", "CHECK", "CLUSTER", "HOST", "ID", "LABELS", "NODE", "WAVE", "WHO", "WHY"];
 
 /// The style of a line, by meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

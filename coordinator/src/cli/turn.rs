@@ -15,7 +15,6 @@ use grayfin_coordinator_core::{gates, status_view::describe_waits, turns::ToolEx
 use grayfin_proto::{
     backoff::Backoff,
     boot::boot_id,
-    documents,
     v1::{ControlAction, ControlRequest, RolloutName},
 };
 use grayfin_types::{
@@ -190,8 +189,7 @@ impl TurnContext<'_> {
                 Err(error) => return Err(error),
                 Ok(started) => {
                     let answer: PlanResponse =
-                        documents::read("PlanAnswer", started.answer.as_ref())
-                            .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
+                        super::names::read_document("PlanAnswer", started.answer.as_ref())?;
                     if let Ok(id) = started.rollout.parse() {
                         return self.check_support(id, &answer).await.map(Some);
                     }

@@ -6,7 +6,6 @@ use std::{pin::pin, time::Duration};
 use grayfin_coordinator_core::status_view::describe_canary as words_of_canary;
 use grayfin_proto::{
     client::ConnectError,
-    documents,
     v1::{Document, Empty, WatchRequest},
 };
 use grayfin_types::{
@@ -236,8 +235,7 @@ impl EventReader<'_> {
                 Ok(None) => return self.check_finished().await,
                 Err(_) => return Ok(None),
             };
-            let event: Event = documents::read("Event", Some(&document))
-                .map_err(|e| Error::from_chain(Exit::Internal, &e))?;
+            let event: Event = super::names::read_document("Event", Some(&document))?;
             if event.seq.0 < self.next {
                 continue;
             }

@@ -15,7 +15,7 @@ use grayfin_language::Language;
 use grayfin_proto::{clock::wall_ms, documents};
 use grayfin_types::{
     notices::{Notice, NoticeKind},
-    text::{format_duration, millis},
+    text::{format_duration, millis, quoted},
 };
 use rustls::{
     RootCertStore,
@@ -61,7 +61,7 @@ impl DeliveryError {
         if self.said.is_empty() {
             return self.why.clone();
         }
-        format!("{}; it said: {}", self.why, self.said)
+        format!("{}; it said: {}", self.why, quoted(&self.said))
     }
 }
 
@@ -182,6 +182,12 @@ impl Message {
     /// The human-readable text: what happened, whether the database is serving, whether it can wait, and what to type.
     fn lines(&self) -> Vec<String> {
         let Self { notice, outlook, page, language } = self;
+        let names = notice
+            .cluster
+            .iter()
+            .map(|it| it.as_str())
+            .chain(notice.host.iter().map(|it| it.as_str()));
+        language.with_language(|| grayfin_language::keep_names(names));
         let code = notice.code.map(|code| format!(" ({code})")).unwrap_or_default();
         let labelled = |label: &str, text: &str| match text {
             "" => String::new(),

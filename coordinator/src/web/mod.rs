@@ -209,7 +209,10 @@ impl WebService {
                 for_operator: wish.for_operator,
             };
             let language = wish.language.parse().unwrap_or(shared.config.language);
-            language.with_language(|| render_route(&scene, &wish.path))
+            language.with_language(|| {
+                grayfin_language::keep_names(state.names());
+                render_route(&scene, &wish.path)
+            })
         };
         let drawn = tokio::task::spawn_blocking(draw).await;
         drawn

@@ -251,7 +251,7 @@ fn a_rollout_is_pushed_as_it_goes_on_and_what_people_typed_stays_text() {
         until(">running</span>").await;
         grayfin(&lab, &["rollout", "pause", &id, "--reason", MARKUP]).await.expect(0);
         until("&lt;/p&gt;&lt;script&gt;").await;
-        grayfin(&lab, &["rollout", "resume", &id]).await.expect(0);
+        grayfin(&lab, &["rollout", "resume", &id, "--reason", "a node is down"]).await.expect(0);
         stick(false);
         until(">succeeded</span>").await;
         assert!(!pushed.contains("<script"));
@@ -266,6 +266,12 @@ fn a_rollout_is_pushed_as_it_goes_on_and_what_people_typed_stays_text() {
         let file = lab.pki.dir().join("report.html");
         grayfin(&lab, &["rollout", "report", "--output", file.to_str().unwrap()]).await.expect(0);
         let report = fs::read_to_string(file).unwrap();
+        let file = lab.pki.dir().join("report.zh.html");
+        grayfin(&lab, &["rollout", "report", "--output", file.to_str().unwrap(), "--lang", "zh"])
+            .await
+            .expect(0);
+        let chinese = fs::read_to_string(file).unwrap();
+        assert!(chinese.contains("«a node is down»") && chinese.contains("升级"), "{chinese}");
         let last = follow(&lab, &id, |_| false).await.pop().unwrap();
         assert!(report.contains(&last.hash) && report.contains("&lt;script&gt;"), "{report}");
         assert!(["<script", "href=\"/", "src="].iter().all(|it| !report.contains(it)), "{report}");

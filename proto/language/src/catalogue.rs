@@ -3,8 +3,9 @@
 //! The header of `zh/amounts.toml` explains the format. `tidy` reports missing and unused entries.
 
 use std::{
+    cell::RefCell,
     cmp::Reverse,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::LazyLock,
 };
 
@@ -98,6 +99,8 @@ pub(crate) struct Template {
     pub(crate) chinese: Vec<TemplateSegment>,
     /// The length of its literal text without spaces: how much of a text it explains.
     pub(crate) weight: usize,
+    /// Its word in lower case, if it has just one.
+    only_word: Option<String>,
 }
 
 impl Template {
@@ -122,6 +125,28 @@ impl Template {
     }
 }
 
+fn only_word(text: &str) -> Option<String> {
+    let mut words = text.split(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it));
+    let word = words.find(|it| !it.is_empty())?;
+    words.all(str::is_empty).then(|| word.to_ascii_lowercase())
+}
+
+thread_local! {
+    /// The names of this site that are also words of the catalogue, in lower case.
+    static NAMES: RefCell<HashSet<String>> = RefCell::default();
+}
+
+/// Every word that is a template by itself, in lower case. Only a name among these could be translated.
+pub static LONE_WORDS: LazyLock<HashSet<String>> =
+    LazyLock::new(|| TEMPLATES.values().flatten().filter_map(|it| it.only_word.clone()).collect());
+
+pub(crate) fn keep_name(name: &str) {
+    let name = name.to_ascii_lowercase();
+    if LONE_WORDS.contains(&name) {
+        NAMES.with_borrow_mut(|names| names.insert(name));
+    }
+}
+
 /// Templates by their index words. Built on the first use of Chinese.
 static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
     let mut all: HashMap<String, Vec<Template>> = HashMap::new();
@@ -133,8 +158,10 @@ static TEMPLATES: LazyLock<HashMap<String, Vec<Template>>> = LazyLock::new(|| {
             english: parse_template(&english),
             chinese: parse_template(&chinese),
             weight: 0,
+            only_word: None,
         };
         template.weight = template.literals().map(|it| it.replace(' ', "").len()).sum();
+        template.only_word = only_word(&template.literals().collect::<Vec<_>>().join(" "));
         all.entry(template.index_word()).or_default().push(template);
     }
     all
@@ -151,6 +178,9 @@ pub(crate) fn candidate_templates(text: &str) -> Vec<&'static Template> {
     let all = words.into_iter().filter_map(|word| TEMPLATES.get(word)).flatten();
     let is_there = |letters: &str| small.contains(&letters.to_ascii_lowercase());
     let mut found: Vec<&Template> = all.filter(|it| it.literals().all(is_there)).collect();
+    NAMES.with_borrow(|names| {
+        found.retain(|it| it.only_word.as_ref().is_none_or(|word| !names.contains(word)))
+    });
     found.sort_by_key(|it| Reverse(it.weight));
     found
 }

@@ -107,7 +107,15 @@ pub fn locale() -> String {
     set.into_iter().find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// Translates a text into the reader's language. Never pass a bare name: a cluster may be called `backup`.
+/// Keeps names from being translated on this thread: a cluster may be called `backup`. Where Grayfin itself uses such a
+/// word alone, it stays English too.
+pub fn keep_names<'a>(names: impl IntoIterator<Item = &'a str>) {
+    if Language::current_language() != Language::English {
+        names.into_iter().for_each(catalogue::keep_name);
+    }
+}
+
+/// Translates a text into the reader's language.
 pub fn translate(text: &str) -> Cow<'_, str> {
     Language::current_language().translate(text)
 }
@@ -208,6 +216,21 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn marked_quotes_stay_whole() {
+        for quote in [
+            "«backup»",
+            "«a node is down; done (up), `it»",
+            "«a »» b: a node is down»",
+            "«a node is d…",
+        ] {
+            let said = Chinese.translate(&format!("freeze 2 is in force: {quote}")).into_owned();
+            assert!(said.starts_with("封网期") && said.ends_with(quote), "{said}");
+        }
+        let many = "a node is down: «done», ".repeat(11);
+        assert_eq!(Chinese.translate(&many), many);
     }
 
     #[test]

@@ -478,7 +478,7 @@ fn is_valid_value(kind: PlaceholderKind, value: &str) -> bool {
 /// Translates a line into Chinese.
 pub(crate) fn translate_line(line: &str) -> String {
     let text = line.trim_start_matches(' ');
-    let covered = MaskedLine::from_line(text);
+    let Some(covered) = MaskedLine::from_line(text) else { return line.to_owned() };
     let reading = LineParser::parse_line(&covered.line);
     if reading.explained == 0 {
         return line.to_owned();
@@ -492,7 +492,9 @@ pub(crate) fn translate_line(line: &str) -> String {
 
 /// Returns the placeholder values of a line, in order.
 pub(crate) fn extract_values(line: &str) -> Vec<(&'static str, &str)> {
-    let covered = MaskedLine::from_line(line).line;
+    let Some(MaskedLine { line: covered, .. }) = MaskedLine::from_line(line) else {
+        return Vec::new();
+    };
     let uncovered = |(name, value): &(&'static str, &str)| {
         let at = covered.find(value)?;
         Some((*name, line.get(at..at + value.len())?))

@@ -1,45 +1,65 @@
-//! Quoted output of a log, a node or a script. It is masked while a line is parsed, so that none of it is mistaken for
-//! Grayfin's own text.
+//! Quoted text: an operator's reason, or the output of a log, a node or a script. It is masked while a line is parsed,
+//! so that none of it is mistaken for Grayfin's own text.
+//!
+//! A quote stands in `«…»`. Stored events and older host agents have no such marks: their quotes are found by the words
+//! before them.
 
 use std::ops::Range;
 
-/// A quote begins after these words.
+/// An unmarked quote begins after these words.
 const OPENINGS: [&str; 3] = ["` says: ", "` answered: ", " said: "];
 
-/// A quote ends where Grayfin's own text may resume.
+/// It ends where Grayfin's own text may resume.
 const ENDS: [&str; 5] = ["; ", " (", ")", "`", "  "];
 
 /// The mask characters, one per quote of a line: control characters that no text contains.
 const COVERS: Range<char> = '\u{e}'..'\u{18}';
 
 /// A line with its foreign quotes masked, at the same length.
-pub(crate) struct MaskedLine<'a> {
+pub(crate) struct MaskedLine {
     pub(crate) line: String,
-    quotes: Vec<(String, &'a str)>,
+    quotes: Vec<(String, String)>,
 }
 
-impl<'a> MaskedLine<'a> {
-    pub(crate) fn from_line(line: &'a str) -> Self {
-        let (mut covered, mut rest) = (Self { line: String::new(), quotes: Vec::new() }, line);
-        for letter in COVERS {
-            let behind = |opening: &&str| Some(rest.find(opening)? + opening.len());
-            let Some(begin) = OPENINGS.iter().filter_map(behind).min() else { break };
-            let (before, from) = rest.split_at(begin);
-            let end = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
-            let (quote, after) = from.split_at(end);
-            covered.line.push_str(before);
-            // A single word may be ours: `nothing`.
-            if quote.contains(' ') {
-                let cover = letter.to_string().repeat(quote.len());
-                covered.line.push_str(&cover);
-                covered.quotes.push((cover, quote));
-            } else {
-                covered.line.push_str(quote);
-            }
-            rest = after;
+/// Finds the first marked quote. One that is not closed, as after truncation, runs to the end.
+fn find_marked(line: &str) -> Option<Range<usize>> {
+    let begin = line.find('«')?;
+    let mut letters = line.char_indices().skip_while(|(at, _)| *at < begin).peekable();
+    while let Some((at, letter)) = letters.next() {
+        if letter == '»' && letters.next_if(|(_, next)| *next == '»').is_none() {
+            return Some(begin..at + letter.len_utf8());
         }
-        covered.line.push_str(rest);
-        covered
+    }
+    Some(begin..line.len())
+}
+
+/// Finds the first unmarked quote.
+fn find_unmarked(line: &str) -> Option<Range<usize>> {
+    let behind =
+        |opening: &'static &str| line.match_indices(*opening).map(|(at, _)| at + opening.len());
+    let quotes = OPENINGS.iter().flat_map(behind).filter_map(|begin| {
+        let from = line.get(begin..)?;
+        let length = ENDS.iter().filter_map(|end| from.find(end)).min().unwrap_or(from.len());
+        let quote = from.get(..length)?;
+        // A single word may be ours: `nothing`.
+        (quote.contains(' ') && !quote.contains(|it| COVERS.contains(&it)))
+            .then_some(begin..begin + length)
+    });
+    quotes.min_by_key(|quote| quote.start)
+}
+
+impl MaskedLine {
+    /// `None` if the line has more quotes than can be masked.
+    pub(crate) fn from_line(line: &str) -> Option<Self> {
+        let (mut masked, mut covers) = (Self { line: line.to_owned(), quotes: Vec::new() }, COVERS);
+        for find in [find_marked, find_unmarked] {
+            while let Some(place) = find(&masked.line) {
+                let cover = covers.next()?.to_string().repeat(place.len());
+                masked.quotes.push((cover.clone(), masked.line.get(place.clone())?.to_owned()));
+                masked.line.replace_range(place, &cover);
+            }
+        }
+        Some(masked)
     }
 
     /// Restores the quotes in the translated line.

@@ -41,7 +41,9 @@ impl std::fmt::Display for Evidence {
             EvidenceKind::Level => write!(f, "the vendor supports them side by side, {source}"),
             EvidenceKind::Tutorial => write!(f, "as in the vendor's own tutorial, {source}"),
             EvidenceKind::Site => write!(f, "proven on {source}"),
-            EvidenceKind::Operator => write!(f, "the risk was accepted by {source}"),
+            EvidenceKind::Operator => {
+                write!(f, "the risk was accepted by {}", crate::text::with_quoted_reason(source))
+            }
         }
     }
 }

@@ -13,6 +13,20 @@ pub fn truncate_foreign(text: &str) -> std::borrow::Cow<'_, str> {
     format!("{head}…").into()
 }
 
+/// Marks text that is not Grayfin's, such as an operator's reason or a program's output, so that it is never
+/// translated. Each line stands in `«…»`, with an inner `»` doubled. Empty text stays empty.
+pub fn quoted(text: &str) -> String {
+    let lines: Vec<String> =
+        text.lines().map(|line| format!("«{}»", line.replace('»', "»»"))).collect();
+    lines.join("\n")
+}
+
+/// Quotes the reason in a stored `NAME: REASON`.
+pub fn with_quoted_reason(text: &str) -> String {
+    text.split_once(": ")
+        .map_or_else(|| text.to_owned(), |(name, reason)| format!("{name}: {}", quoted(reason)))
+}
+
 /// Up to this length a time and its limit are both written in seconds: `6 of 16 s`.
 const SECONDS_MAX_MS: u64 = 120_000;
 

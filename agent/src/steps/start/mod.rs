@@ -12,7 +12,7 @@ use grayfin_types::{
     ids::NodeRole,
     reason::Observed,
     rule::check_rule,
-    text::{format_duration, millis},
+    text::{format_duration, millis, quoted},
 };
 use serde_json::Value;
 use tokio::{
@@ -683,7 +683,7 @@ pub(super) async fn log_excerpt(host: &HostSteps, ctx: &Context, spec: &NodeSpec
     if last.is_empty() {
         return String::new();
     }
-    format!("; its start command said: {}", last.join(" | "))
+    format!("; its start command said: {}", quoted(&last.join(" | ")))
 }
 
 /// Lists the awaited nodes, each with what is missing and its log excerpt.

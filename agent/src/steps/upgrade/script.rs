@@ -14,7 +14,7 @@ use std::{
 };
 
 use grayfin_proto::client::error_chain;
-use grayfin_types::{Code, step::Step};
+use grayfin_types::{Code, step::Step, text::quoted};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -503,5 +503,5 @@ pub(super) fn output_excerpt(ctx: &Context) -> String {
 fn output_tail(said: &str) -> String {
     let count = said.chars().count();
     let text: String = said.chars().skip(count.saturating_sub(SAID_MAX)).collect();
-    if text.is_empty() { "it said nothing".to_owned() } else { text.replace('\n', " | ") }
+    if text.is_empty() { "it said nothing".to_owned() } else { quoted(&text.replace('\n', " | ")) }
 }

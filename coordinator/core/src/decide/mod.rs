@@ -46,6 +46,7 @@ use grayfin_types::{
     rollout::{CanaryStatus, RolloutState},
     rule::mutant_active,
     temporary_settings::TemporarySettings,
+    text::quoted,
 };
 
 use crate::{
@@ -347,7 +348,7 @@ impl<'a> RolloutDecider<'a> {
         self.wait(Reason::new(
             Code::PoweredOff,
             host.to_string(),
-            format!("`{}` declared it dead: {}", gone.by, gone.reason),
+            format!("`{}` declared it dead: {}", gone.by, quoted(&gone.reason)),
             format!(
                 "`grayfin rollout skip {} --host {host}` leaves it out; or enrol it anew",
                 self.rollout.id

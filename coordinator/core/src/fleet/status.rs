@@ -8,7 +8,7 @@ use grayfin_types::{
     },
     reason::{Reason, Responsible},
     rollout::HostPhase,
-    text::{format_time_progress, pluralize},
+    text::{format_time_progress, pluralize, with_quoted_reason},
 };
 
 use crate::{
@@ -294,7 +294,9 @@ impl CampaignView<'_> {
             .or_else(|| member.found.reason.clone())
             .or_else(|| (member.state == ClusterState::Failed).then(aborted));
         let text = match (member.state, &reason, &member.skipped) {
-            (ClusterState::Skipped, _, Some(who)) => format!("left out by {who}"),
+            (ClusterState::Skipped, _, Some(who)) => {
+                format!("left out by {}", with_quoted_reason(who))
+            }
             (ClusterState::Running, Some(why), _) => format!("{}; {}", progress(), why.evidence),
             (ClusterState::Succeeded | ClusterState::Soaking, _, _) => {
                 format!("every node runs {target}")

@@ -23,6 +23,7 @@ use grayfin_types::{
     host::HostFacts,
     reason::{Decision, Finding, Reason},
     rule::mutant_active,
+    text::quoted,
 };
 
 use self::input::GatePhase::{After, End, FirstPermit, Grant, Permit, Start};
@@ -148,7 +149,7 @@ fn build_finding(
     Finding {
         gate: gate.name().to_owned(),
         rule: gate.rule().to_owned(),
-        overridden: set_aside.map(|o| format!("{} (`{}`)", o.reason, o.by)),
+        overridden: set_aside.map(|o| format!("{} (`{}`)", quoted(&o.reason), o.by)),
         decision,
         note,
     }

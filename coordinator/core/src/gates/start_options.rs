@@ -11,7 +11,7 @@ use grayfin_types::{
     plan::{CanarySpec, RecoveryPolicy},
     reason::{Observed, Reason},
     rule::check_rule,
-    text::{self, format_duration, shell_quote},
+    text::{self, format_duration, quoted, shell_quote},
     vouch::VouchedFact,
 };
 
@@ -123,14 +123,18 @@ pub(super) fn lost_rows(input: &GateInput<'_>) -> GateResult {
     {
         verdict.set_note(format!(
             "{} acknowledged the lost rows of rollout {}: {}",
-            known.by, rollout.id, known.reason
+            known.by,
+            rollout.id,
+            quoted(&known.reason)
         ));
     } else if let Some(rollout) = before
         && let Some(known) = rollout.unverified.as_ref().and_then(|it| it.acknowledged.as_ref())
     {
         verdict.set_note(format!(
             "{} acknowledged the unverified rows of rollout {}: {}",
-            known.by, rollout.id, known.reason
+            known.by,
+            rollout.id,
+            quoted(&known.reason)
         ));
     }
     Ok(verdict)

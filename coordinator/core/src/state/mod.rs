@@ -145,6 +145,28 @@ impl State {
         self.group.is_empty() && self.lease.is_some()
     }
 
+    /// Lists the names that the site has chosen: of hosts, clusters, nodes, operators, strategies and waves.
+    pub fn names(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for enrolment in self.hosts.values() {
+            names.push(enrolment.host.as_str());
+            names.extend(enrolment.clusters.iter().map(ClusterId::as_str));
+        }
+        for rollout in self.rollouts.values() {
+            names.extend([rollout.cluster.as_str(), &rollout.by]);
+            names.extend(rollout.hosts.iter().map(|run| run.host.as_str()));
+            names.extend(rollout.plan.nodes().map(|alias| alias.as_str()));
+        }
+        if let Some(settings) = self.fleet.settings() {
+            names.extend(settings.clusters.keys().map(ClusterId::as_str));
+            for (name, strategy) in &settings.strategies {
+                names.push(name);
+                names.extend(strategy.waves.iter().map(|wave| wave.name.as_str()));
+            }
+        }
+        names
+    }
+
     pub fn unfinished_rollouts(&self) -> impl Iterator<Item = &Rollout> {
         self.rollouts.values().filter(|rollout| !rollout.state.is_final())
     }

@@ -11,7 +11,7 @@ use grayfin_types::{
         CanaryStatus, Explanation, HostLine, HostPhase, HostStatus, LockStatus, RolloutStatus,
     },
     status_view::{Check, CheckResult, HostTime, Preflight, PreflightOutcome},
-    text::pluralize,
+    text::{pluralize, quoted},
 };
 
 use crate::{
@@ -209,7 +209,7 @@ pub fn enrolled_hosts(state: &State, view: &View, now_ms: u64) -> Vec<HostLine> 
                 problems.push(own(Code::StaleLedger, why.clone()));
             }
             if let Some(gone) = &enrolment.gone {
-                let why = format!("`{}` declared it dead: {}", gone.by, gone.reason);
+                let why = format!("`{}` declared it dead: {}", gone.by, quoted(&gone.reason));
                 problems.push(own(Code::PoweredOff, why));
             }
             HostLine {

@@ -24,7 +24,7 @@ use crate::cli::{
     watch,
 };
 
-fn events() -> Vec<Event> {
+pub(super) fn events() -> Vec<Event> {
     let report = |step, happened, seen: &str| EventBody::Reported {
         report: Report {
             host: "db2".parse().unwrap(),

@@ -1,5 +1,6 @@
 //! Whole texts as people see them.
 
+mod as_typed;
 mod events;
 pub(crate) mod fleets;
 pub(crate) mod plans;

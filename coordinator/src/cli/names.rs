@@ -1,0 +1,72 @@
+//! Finds the site's names in what a coordinator sends, so that no screen translates them.
+
+use grayfin_language::{Language, keep_names};
+use grayfin_proto::{documents, v1::Document};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::cli::output::{Error, Exit};
+
+/// The fields that hold a name, a list of names, or a map by name.
+const NAME_FIELDS: [&str; 15] = [
+    "alias",
+    "applied_by",
+    "by",
+    "calendars",
+    "cluster",
+    "clusters",
+    "host",
+    "hosts",
+    "leader",
+    "left_out",
+    "never_with",
+    "node",
+    "proven_on",
+    "strategies",
+    "strategy",
+];
+
+/// Parses a coordinator's document, and keeps the names in it.
+pub(crate) fn read_document<T: DeserializeOwned>(
+    what: &'static str,
+    document: Option<&Document>,
+) -> Result<T, Error> {
+    if Language::current_language() != Language::English
+        && let Some(Ok(value)) = document.map(|it| serde_json::from_slice(&it.json))
+    {
+        keep_names_in(&value, "");
+    }
+    documents::read(what, document).map_err(|e| Error::from_chain(Exit::Internal, &e))
+}
+
+/// `field` is the one that the value stands in.
+fn keep_names_in(value: &Value, field: &str) {
+    let holds_names = NAME_FIELDS.contains(&field);
+    match value {
+        // Events that nobody caused are by `coordinator`.
+        Value::String(name) if holds_names && (field, name.as_str()) != ("by", "coordinator") => {
+            keep_names([name.as_str()]);
+        }
+        Value::Array(items) => {
+            for item in items {
+                // A list of hosts or waves has records, whose keys are no names.
+                match item.as_object() {
+                    Some(record) => {
+                        keep_names(
+                            record.get("name").and_then(Value::as_str).filter(|_| field == "waves"),
+                        );
+                        keep_names_in(item, "");
+                    }
+                    None => keep_names_in(item, field),
+                }
+            }
+        }
+        Value::Object(fields) => {
+            keep_names(
+                fields.keys().map(String::as_str).filter(|_| holds_names && field.ends_with('s')),
+            );
+            fields.iter().for_each(|(field, value)| keep_names_in(value, field));
+        }
+        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
