@@ -144,18 +144,19 @@ impl Units {
 impl AgentConfig {
     /// Reads and validates a file. Does not read the certificates, so that `check-config` can report more.
     pub fn load(file: &Path) -> Result<Self, Error> {
-        let bytes =
-            std::fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })?;
-        // Its comments may be Chinese, from an editor on Windows.
-        Self::parse(file, &documents::decode(&bytes).text)
+        let text = documents::read_text_file(file)
+            .map_err(|source| Error::Read { file: file.to_owned(), source })?;
+        Self::parse(file, &text)
     }
 
     /// Parses and validates a file's text; `file` is only named in errors.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Error> {
         let fragment: RawAgentConfig = toml::from_str(text).map_err(|e| {
             let line = e.span().map_or(1, |span| line_number(text, &span));
-            let (why, letter) =
-                (text::truncate_foreign(e.message()), text::line_lookalike_hint(text, line));
+            let (why, letter) = (
+                text::truncate_foreign(e.message()),
+                documents::toml_hint(e.message(), text, line),
+            );
             Error::Syntax { file: file.to_owned(), line, why: format!("{why}{letter}") }
         })?;
         ConfigValidator { file, text }.validate(fragment)
@@ -332,7 +333,8 @@ impl ConfigValidator<'_> {
                 .rsplit_once(':')
                 .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
             if !ok {
-                let why = format!("has `{}`, which is not `host:port`", address.get_ref());
+                let why = format!("has `{}`, which is not `host:port`", address.get_ref())
+                    + &text::line_lookalike_hint(address.get_ref(), 1);
                 return Err(self.invalid_value(&address.span(), "coordinators", why));
             }
         }

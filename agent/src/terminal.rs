@@ -328,7 +328,8 @@ fn database_tls(settings: &DatabaseTls) -> Result<Tls, CliError> {
         let text = format!("`ca` of `database_tls`, `{}`: {why}", settings.ca.display());
         CliError::usage(Some(Code::ConfigUnreadable), text)
     };
-    let authorities = std::fs::read(&settings.ca).map_err(|e| bad(e.to_string()))?;
+    let authorities =
+        grayfin_proto::documents::read_file(&settings.ca).map_err(|e| bad(e.to_string()))?;
     let mut tls = Tls::new(&authorities, settings.name.as_deref()).map_err(bad)?;
     tls.controllers_only = settings.controllers_only;
     Ok(tls)

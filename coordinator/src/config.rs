@@ -345,10 +345,9 @@ impl Config {
         if self.advertise.rsplit_once(':').is_none_or(|(host, port)| {
             host.is_empty() || port.parse::<u16>().map_or(true, |port| port == 0)
         }) {
-            return Err(self.value_error(
-                "advertise",
-                "not of the form host:port with a port from 1 to 65535, which others need to reach it",
-            ));
+            let why = "not of the form host:port with a port from 1 to 65535, which others need to reach it";
+            let hint = text::line_lookalike_hint(&self.advertise, 1);
+            return Err(self.value_error("advertise", &format!("{why}{hint}")));
         }
         let look = self.look_interval;
         let allowed = std::time::Duration::from_millis(LOOK_INTERVAL_MIN_MS)
@@ -461,9 +460,7 @@ fn resolve_address(file: &Path, field: &str, text: &str) -> Result<SocketAddr, E
 
 /// Reads and decodes a hand-written file. It may have Chinese comments from an editor on Windows.
 pub(crate) fn read_text(file: &Path) -> Result<String, Error> {
-    let bytes =
-        std::fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })?;
-    Ok(documents::decode(&bytes).text)
+    documents::read_text_file(file).map_err(|source| Error::Read { file: file.to_owned(), source })
 }
 
 pub(crate) fn line_error(file: &Path, text: &str, error: &toml::de::Error) -> Error {
@@ -471,7 +468,7 @@ pub(crate) fn line_error(file: &Path, text: &str, error: &toml::de::Error) -> Er
     let before = text.get(..start).unwrap_or_default();
     let line = before.matches('\n').count() + 1;
     let told = |text: &str| text::truncate_foreign(&redact_urls(text)).into_owned();
-    let why = told(error.message()) + &text::line_lookalike_hint(text, line);
+    let why = told(error.message()) + &documents::toml_hint(error.message(), text, line);
     let text = text.lines().nth(line - 1).unwrap_or_default().trim();
     Error::Line { file: file.to_owned(), line, text: told(text), why }
 }

@@ -99,7 +99,9 @@ fn refuse_with(code: Code, why: impl Into<String>) -> JoinAnswer {
 }
 
 async fn read_ca_file(file: &Path) -> Result<String, JoinFailure> {
-    tokio::fs::read_to_string(file).await.map_err(|e| {
+    let path = file.to_owned();
+    let read = tokio::task::spawn_blocking(move || documents::read_text_file(&path)).await;
+    read.unwrap_or_else(|e| Err(e.into())).map_err(|e| {
         tracing::error!(error = %e, file = %file.display(), "the CA cannot be read");
         refuse("the coordinator cannot read its CA: its log says why").into()
     })

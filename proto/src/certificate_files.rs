@@ -4,7 +4,6 @@ mod revocation;
 
 use std::{
     collections::BTreeSet,
-    fs::{self},
     io::{self},
     path::{Path, PathBuf},
     sync::Arc,
@@ -97,7 +96,8 @@ pub fn install_provider() {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(file).map_err(|source| Error::Read { file: file.to_owned(), source })
+    crate::documents::read_file(file)
+        .map_err(|source| Error::Read { file: file.to_owned(), source })
 }
 
 /// Reads the serial number of the first certificate in a PEM file.
@@ -442,6 +442,8 @@ fn subject_alt_names(der: &[u8]) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 
     use rcgen::{

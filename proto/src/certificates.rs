@@ -201,7 +201,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 fn read_text(file: &Path) -> Result<String, Error> {
-    fs::read_to_string(file).map_err(|source| Error::File {
+    crate::documents::read_text_file(file).map_err(|source| Error::File {
         what: "read",
         file: file.to_owned(),
         source,

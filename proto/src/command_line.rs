@@ -4,7 +4,7 @@ mod man_pages;
 mod wrap;
 
 use std::{
-    env, fs,
+    env,
     io::{self, IsTerminal, Write},
     path::{Path, PathBuf},
 };
@@ -75,7 +75,7 @@ pub fn is_interactive() -> bool {
 pub fn read_token(file: Option<&Path>) -> Result<JoinToken, TokenInputError> {
     if let Some(file) = file {
         let failed = |source| TokenInputError::File { file: file.to_owned(), source };
-        return Ok(fs::read_to_string(file).map_err(failed)?.parse()?);
+        return Ok(crate::documents::read_text_file(file).map_err(failed)?.parse()?);
     }
     if let Some(text) = env::var(TOKEN).ok().filter(|text| !text.trim().is_empty()) {
         return Ok(text.parse()?);
@@ -120,6 +120,8 @@ pub fn prompt_with_default(question: &str, offered: &str) -> io::Result<String> 
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use clap::{Arg, Command};
 
     use super::{wrap::is_terminal_control, *};

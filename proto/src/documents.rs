@@ -1,11 +1,15 @@
 //! Typed JSON inside gRPC messages, with its size limits; and decoding of text in any encoding.
 
 mod encoding;
+mod file;
 
 use grayfin_types::reason::HasReasons;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::encoding::{DecodedText, decode, misread_gbk};
+pub use self::{
+    encoding::{DecodedText, decode, misread_gbk},
+    file::{FILE_MAX, read_file, read_limited, read_text_file, toml_hint},
+};
 use crate::v1::Document;
 
 /// Why a document could not be read.

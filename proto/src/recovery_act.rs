@@ -95,7 +95,9 @@ fn verify_at(
 ) -> Result<(RecoveryAct, String), Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(ca).map_err(invalid)? {
+    for certificate in
+        CertificateDer::pem_slice_iter(&crate::documents::read_file(ca).map_err(invalid)?)
+    {
         roots.add(certificate.map_err(invalid)?).map_err(invalid)?;
     }
     let verifier =

@@ -358,21 +358,38 @@ fn read_logins(file: &Path) -> Result<BTreeMap<Account, ddb::Login>, String> {
             "`{shown}` has mode {mode:04o}: others could read the passwords; use `chmod 600 {shown}`"
         ));
     }
-    let bytes =
-        std::fs::read(file).map_err(|error| format!("`{shown}` cannot be read: {error}"))?;
-    let text = documents::decode(&bytes).text;
+    let text = documents::read_text_file(file)
+        .map_err(|error| format!("`{shown}` cannot be read: {error}"))?;
     let parsed: AccountsFile = toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
         let line = before.matches('\n').count() + 1;
         // The error's own message may quote the line.
-        format!(
-            "`{shown}` line {line}: expected `[probe]` and `[operate]` with `user` and `password`"
-        )
+        let cause = explain_bad_line(text.lines().nth(line - 1).unwrap_or_default());
+        format!("`{shown}` line {line}: {cause}")
     })?;
     Ok(BTreeMap::from([
         (Account::Probe, ddb::Login::new(parsed.probe.user, parsed.probe.password)),
         (Account::Operate, ddb::Login::new(parsed.operate.user, parsed.operate.password)),
     ]))
+}
+
+/// Says what is wrong with a line of the file, without a character of its value.
+fn explain_bad_line(line: &str) -> &'static str {
+    let pair = line.split_once(['=', '＝']).map(|(key, value)| (key.trim(), value.trim()));
+    match pair {
+        Some(("user" | "password", value))
+            if !value.starts_with(['"', '\'']) || !line.contains('=') =>
+        {
+            "put the value in straight quotes, as in `password = '…'`"
+        }
+        Some(("user" | "password", value))
+            if value.starts_with('"')
+                && (value.contains('\\') || value.matches('"').count() != 2) =>
+        {
+            "put the value in single quotes: between double ones `\\` and `\"` have a meaning"
+        }
+        Some(_) | None => "expected `[probe]` and `[operate]` with `user` and `password`",
+    }
 }
 
 #[cfg(test)]
@@ -392,6 +409,20 @@ mod tests {
 
     const GOOD: &str =
         "[probe]\nuser = \"p\"\npassword = \"one\"\n[operate]\nuser = \"o\"\npassword = \"two\"\n";
+
+    #[test]
+    fn a_bad_value_is_explained_and_never_shown() {
+        for (typed, cause) in [
+            ("123456", "straight quotes"),
+            ("“s3cret”", "straight quotes"),
+            ("\"s3\\cret\"", "single quotes"),
+        ] {
+            let (_dir, credentials) = written(&GOOD.replace("\"one\"", typed), 0o600);
+            let detail = credentials.problems().remove(0).detail;
+            assert!(detail.contains("line 3") && detail.contains(cause), "{detail}");
+            assert!(!detail.contains("123456") && !detail.contains("cret"), "{detail}");
+        }
+    }
 
     fn refusal(text: &str) -> ddb::Error {
         let endpoint = ddb::Endpoint::new("h", 1);

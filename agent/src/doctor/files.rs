@@ -274,13 +274,16 @@ fn collect_remarks(
     copied.into_iter().chain(joined).chain(topology_remark(nodes, files, is_listed)).collect()
 }
 
-/// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`.
+/// Remarks on `volumes` that seem to separate directories with colons, as in `PATH`, or with other marks.
 fn volume_separator_remarks(cfg: &Properties) -> Vec<String> {
-    let is_joined = |folder: &&str| folder.starts_with('/') && folder.contains(":/");
+    let is_joined = |folder: &&str| {
+        folder.starts_with('/')
+            && [":/", ";", "，", "；", "、"].iter().any(|mark| folder.contains(mark))
+    };
     let folders = cfg.get_all("volumes").flat_map(|value| value.split(',').map(str::trim));
     let remark = |folder| {
         format!(
-            "`volumes` has `{folder}`: DolphinDB takes this for one directory. Commas stand between several, not colons"
+            "`volumes` has `{folder}`: DolphinDB takes this for one directory. Only `,` stands between several"
         )
     };
     folders.filter(is_joined).map(remark).collect()

@@ -22,7 +22,7 @@ mod write_watcher;
 
 use std::{
     fmt,
-    io::{self, Read},
+    io::{self},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -377,12 +377,7 @@ pub fn read_text(path: &Path, bytes_max: u64) -> io::Result<Option<DecodedText>>
     if !metadata.is_file() {
         return Err(io::Error::other("it is not a file"));
     }
-    if metadata.len() > bytes_max {
-        return Err(io::Error::other(format!("it has more than {bytes_max} bytes")));
-    }
-    let mut bytes = Vec::new();
-    file.take(bytes_max).read_to_end(&mut bytes)?;
-    Ok(Some(decode(&bytes)))
+    Ok(Some(decode(&grayfin_proto::documents::read_limited(file, bytes_max)?)))
 }
 
 /// Decodes a program's output line by line: a script's own text may be GBK, and that of its tools UTF-8.

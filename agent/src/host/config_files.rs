@@ -6,6 +6,8 @@
 //!
 //! A line that cannot be parsed is reported with file and line number; the other lines still count.
 
+mod properties;
+
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
@@ -17,20 +19,20 @@ use std::{
 };
 
 use grayfin_proto::documents::DecodedText;
+pub(crate) use grayfin_proto::documents::FILE_MAX;
 use grayfin_types::{
     Code, NodeAlias,
     host::{NodeSpec, Problem},
     ids::NodeRole,
     reason::Observed,
+    text::lookalike_hint,
 };
 
+pub use self::properties::{Properties, effective_settings, expand_alias};
 use crate::{
     files::{self, Hasher},
     host::NodeProcess,
 };
-
-/// A larger file is no configuration file: `cluster.nodes` of 10,000 nodes has half a MiB.
-pub(crate) const FILE_MAX: u64 = 8 << 20;
 
 /// File metadata that shows whether any of the four files has changed.
 pub(crate) type ConfigStamp = [Option<(u64, u64, i64, i64)>; 4];
@@ -163,7 +165,10 @@ impl DdbConfig {
             .or_else(|| in_controller.first().filter(|_| controller.is_none()))
             .or_else(|| in_agent.first().filter(|_| ddb_agent.is_none()))
             .cloned();
-        let problems = [in_nodes, in_controller, in_agent, in_cluster].concat();
+        let mut problems = [in_nodes, in_controller, in_agent, in_cluster].concat();
+        // Only a controller reads these two.
+        let needed = [&places.nodes, &places.cluster].into_iter().filter(|_| controller.is_some());
+        problems.extend(needed.filter_map(|path| saved_as_txt(path)));
         let mut configured = Self {
             nodes,
             controller,
@@ -188,6 +193,13 @@ impl DdbConfig {
             Observed::Known(Some(nodes)) => nodes.nodes.clone(),
             Observed::Known(None) | Observed::Unknown(_) => Vec::new(),
         };
+        let is_in_sites =
+            self.controller.as_ref().is_some_and(|it| self.known_controllers.contains(it));
+        if all.is_empty() && is_in_sites {
+            all.extend(
+                self.known_controllers.iter().map(|site| site.to_spec(NodeRole::Controller)),
+            );
+        }
         self.add_controllers(&mut all);
         if let Some(site) = &self.ddb_agent
             && all.iter().all(|node| node.alias != site.alias)
@@ -254,6 +266,17 @@ pub fn shared_host_problem(own: &[NodeSpec]) -> Option<Problem> {
     })
 }
 
+/// Notepad appends `.txt`, and Windows hides it.
+fn saved_as_txt(path: &Path) -> Option<BadLine> {
+    let saved = path.with_added_extension("txt");
+    (!path.exists() && saved.exists()).then(|| {
+        BadLine::unreadable_file(
+            path,
+            format!("it is missing, but `{}` is there: rename that", saved.display()),
+        )
+    })
+}
+
 /// Reads `cluster.nodes`.
 fn load_nodes(path: &Path) -> (Observed<Option<ConfiguredNodes>>, Vec<BadLine>) {
     match read_config_file(path) {
@@ -299,7 +322,7 @@ fn parse_sites(
     let single = cfg.get_with_line("controllerSite").map(|(line, item)| (line, item, true));
     let (mut own, mut controllers) = (None, Vec::new());
     for (line, item, controller) in single.into_iter().chain(listed) {
-        let Some(site) = accept_site(path, Some((line, NodeAddress::parse(item))), bad) else {
+        let Some(site) = accept_site(path, Some((line, parse_listed_site(item))), bad) else {
             continue;
         };
         if !controller {
@@ -309,6 +332,22 @@ fn parse_sites(
         }
     }
     (own, controllers)
+}
+
+/// Parses one item of `sites`. It has at most five parts: more belong to another site.
+fn parse_listed_site(item: &str) -> Result<NodeAddress, String> {
+    if item.split(':').count() > 5 {
+        return Err(with_hint(
+            &format!("{} has several sites: put commas between them", quote_unless_secret(item)),
+            item,
+        ));
+    }
+    NodeAddress::parse(item).map_err(|why| with_hint(&why, item))
+}
+
+/// Adds that a text has a full-width or other lookalike character, if it does.
+fn with_hint(why: &str, text: &str) -> String {
+    lookalike_hint(text).map_or_else(|| why.to_owned(), |hint| format!("{why}; {hint}"))
 }
 
 /// `host:port:alias:controller[:voter]`.
@@ -369,7 +408,7 @@ impl ConfiguredNodes {
         guessed: bool,
     ) -> (Self, Vec<BadLine>) {
         let (mut nodes, mut bad): (Vec<NodeSpec>, Vec<BadLine>) = (Vec::new(), Vec::new());
-        let (mut normal, mut first) = (BTreeSet::new(), true);
+        let (mut normal, mut aliases, mut first) = (BTreeSet::new(), BTreeSet::new(), true);
         for (at, line) in lines.enumerate() {
             let line = strip_node_comment(line);
             if line.is_empty() {
@@ -378,16 +417,25 @@ impl ConfiguredNodes {
             let fields: Vec<&str> = line.split(',').map(str::trim).collect();
             let header = std::mem::take(&mut first)
                 && fields.first().is_some_and(|field| field.eq_ignore_ascii_case("localSite"));
+            if fields.iter().skip(1).any(|field| field.matches(':').count() >= 2) {
+                bad.push(BadLine::new(
+                    file,
+                    at + 1,
+                    "a line break is missing: each node needs a line of its own",
+                ));
+                continue;
+            }
             if header {
                 continue;
             }
-            match parse_node(&fields, &nodes) {
+            match parse_node(&fields, &aliases) {
                 Ok(_) if guessed && !line.is_ascii() => bad.push(BadLine::not_utf8(file, at + 1)),
                 Ok(node) => {
+                    aliases.insert(node.alias.clone());
                     nodes.push(node);
                     normal.insert(fields.join(",").trim_end_matches(',').to_owned());
                 }
-                Err(why) => bad.push(BadLine::new(file, at + 1, why)),
+                Err(why) => bad.push(BadLine::new(file, at + 1, with_hint(&why, line))),
             }
         }
         if nodes.is_empty() && bad.is_empty() {
@@ -408,12 +456,12 @@ fn strip_node_comment(line: &str) -> &str {
     line.split_once("//").map_or(line, |(said, _)| said).trim_end()
 }
 
-fn parse_node(fields: &[&str], before: &[NodeSpec]) -> Result<NodeSpec, String> {
+fn parse_node(fields: &[&str], before: &BTreeSet<NodeAlias>) -> Result<NodeSpec, String> {
     let field = |at: usize| fields.get(at).copied().unwrap_or_default();
     let site = NodeAddress::parse(field(0))?;
     let role = parse_role(field(1))
         .ok_or_else(|| format!("{} is not a mode", quote_unless_secret(field(1))))?;
-    if before.iter().any(|node| node.alias == site.alias) {
+    if before.contains(&site.alias) {
         return Err(format!("the alias `{}` is there twice", site.alias));
     }
     Ok(NodeSpec { compute_group: field(2).to_owned(), ..site.to_spec(role) })
@@ -624,150 +672,6 @@ fn strip_comment(line: &str) -> &str {
     });
     let comment = marks.map(|(at, _)| at).find(|at| begins(*at));
     comment.and_then(|at| line.get(..at)).unwrap_or(line).trim_end()
-}
-
-/// Keys and values of a `.cfg` file, in order.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Properties {
-    lines: Vec<(usize, String, String)>,
-}
-
-impl Properties {
-    /// Parses the valid lines, and returns the bad ones too.
-    pub fn parse_lenient(file: &str, text: &DecodedText) -> (Self, Vec<BadLine>) {
-        let (mut lines, mut bad) = (Vec::new(), Vec::new());
-        if text.text.starts_with("site,mode") {
-            let why = "this is a list of nodes, of a DolphinDB that is older than any that Grayfin upgrades";
-            return (Self { lines }, vec![BadLine::new(file, 1, why.to_owned())]);
-        }
-        if text.text.lines().next().is_some_and(|line| line.trim().is_empty()) {
-            bad.push(BadLine::blank_first_line(file));
-        }
-        for (at, line) in text.text.lines().enumerate() {
-            let said = strip_comment(line);
-            if said.is_empty() {
-                continue;
-            }
-            match parse_pair(said) {
-                Ok((_, value)) if text.guessed && !value.is_ascii() => {
-                    bad.push(BadLine::not_utf8(file, at + 1));
-                }
-                Ok((key, value)) => lines.push((at + 1, key.to_owned(), value.to_owned())),
-                Err(why) => bad.push(BadLine::new(file, at + 1, why)),
-            }
-        }
-        (Self { lines }, bad)
-    }
-
-    /// Parses a text in which every line must be valid.
-    pub fn parse(file: &str, text: &str) -> Result<Self, BadLine> {
-        let (read, bad) =
-            Self::parse_lenient(file, &DecodedText { text: text.to_owned(), guessed: false });
-        bad.into_iter().next().map_or(Ok(read), Err)
-    }
-
-    /// Returns the last value of a key (case-insensitive), with its line number.
-    pub fn get_with_line(&self, key: &str) -> Option<(usize, &str)> {
-        let found = self.lines.iter().rev().find(|(_, name, _)| name.eq_ignore_ascii_case(key));
-        found.map(|(line, _, value)| (*line, value.as_str()))
-    }
-
-    /// Returns the last value of a key.
-    pub fn get(&self, key: &str) -> Option<&str> {
-        self.get_with_line(key).map(|(_, value)| value)
-    }
-
-    /// Returns every value of a key, case-insensitively and with any prefix (`alias.key`, `%.key`).
-    pub fn get_all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        self.lines
-            .iter()
-            .filter(move |(_, name, _)| {
-                let last = name.rsplit_once('.').map_or(name.as_str(), |(_, last)| last);
-                last.eq_ignore_ascii_case(key)
-            })
-            .map(|(_, _, value)| value.as_str())
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.lines.is_empty()
-    }
-
-    /// Returns keys and values in order.
-    pub fn pairs(&self) -> Vec<(String, String)> {
-        self.lines.iter().map(|(_, key, value)| (key.clone(), value.clone())).collect()
-    }
-}
-
-fn parse_pair(line: &str) -> Result<(&str, &str), String> {
-    let (key, value) = line
-        .split_once('=')
-        .ok_or_else(|| format!("{} is not `key=value`", quote_unless_secret(line)))?;
-    let key = key.trim();
-    if key.is_empty() || key.contains(char::is_whitespace) {
-        return Err(format!("{} is not a key", quote_unless_secret(key)));
-    }
-    Ok((key, value.trim()))
-}
-
-// The settings of one node from `cluster.cfg`, for nodes that cannot be queried.
-//
-// A running node's own responses always take precedence; in HA mode the file may be out of date. For a node that is
-// down (a repair) it is the best source.
-
-/// Resolves a node's settings: `alias.key` overrides a wildcard (`%`, `?`), which overrides the plain key. A later line
-/// overrides an earlier one, and `<ALIAS>` is expanded in values.
-pub fn effective_settings(lines: &[(String, String)], alias: &str) -> BTreeMap<String, String> {
-    let mut best: BTreeMap<String, (u8, String)> = BTreeMap::new();
-    for (left, value) in lines {
-        let (rank, key) = match left.rsplit_once('.') {
-            Some((whose, key)) if whose == alias => (2, key),
-            Some((whose, key)) if whose.contains(['%', '?']) && matches_wildcard(whose, alias) => {
-                (1, key)
-            }
-            Some(_) => continue,
-            None => (0, left.as_str()),
-        };
-        let entry = best.entry(key.to_owned()).or_default();
-        if rank >= entry.0 {
-            *entry = (rank, expand_alias(value, alias));
-        }
-    }
-    best.into_iter().map(|(key, (_, value))| (key, value)).collect()
-}
-
-/// Replaces the macro for the node's alias.
-pub fn expand_alias(value: &str, alias: &str) -> String {
-    value.replace("<ALIAS>", alias)
-}
-
-/// `%` stands for any characters, `?` for one.
-fn matches_wildcard(pattern: &str, text: &str) -> bool {
-    let (pattern, text): (Vec<char>, Vec<char>) =
-        (pattern.chars().collect(), text.chars().collect());
-    // Two-pointer matching: on a mismatch the last `%` takes one more character.
-    let (mut p, mut t) = (0, 0);
-    let mut retry: Option<(usize, usize)> = None;
-    while t < text.len() {
-        match pattern.get(p) {
-            Some('%') => {
-                retry = Some((p, t));
-                p += 1;
-            }
-            Some(c) if *c == '?' || text.get(t) == Some(c) => {
-                p += 1;
-                t += 1;
-            }
-            Some(_) | None => match retry {
-                Some((star, from)) => {
-                    retry = Some((star, from + 1));
-                    p = star + 1;
-                    t = from + 1;
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern.get(p..).unwrap_or_default().iter().all(|c| *c == '%')
 }
 
 // Files copied from another host.

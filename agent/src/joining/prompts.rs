@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     net::{SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
     sync::Arc,
@@ -373,7 +372,7 @@ fn read_credentials(file: &Path) -> Result<String, CliError> {
         let words = format!("`{}` cannot be read: {e}", file.display());
         CliError::usage(Some(Code::ConfigUnreadable), words)
     };
-    fs::read(file).map(|bytes| documents::decode(&bytes).text).map_err(failed)
+    documents::read_text_file(file).map_err(failed)
 }
 
 /// Prompts for one account, which serves for both `probe` and `operate`.

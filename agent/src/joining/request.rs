@@ -191,7 +191,7 @@ pub(super) fn renew_certificate(
         .map_err(|failure| restart_after_failure(running, failure))?;
     drop(room);
     let coordinators = merge_coordinators(asker.first, &answer.coordinators);
-    let text = fs::read(&places.config).ok().map(|bytes| documents::decode(&bytes).text);
+    let text = documents::read_text_file(&places.config).ok();
     let text = text.and_then(|text| replace_coordinators(&text, &coordinators));
     let given = (&answer, asking.key.as_str());
     store_enrollment(&settings, FileTransaction::default(), given, text.as_deref(), person)

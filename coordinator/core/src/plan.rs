@@ -151,6 +151,11 @@ fn effective_policy(policy: &Policy, request: &PlanRequest, view: &View) -> Poli
 
 /// Suggests a version: the newest one for which a host has a package.
 fn suggest_version(state: &State, view: &View, request: &PlanRequest) -> String {
+    // The second number has two digits.
+    let padded = request.target.replacen('.', ".0", 1);
+    if padded.parse::<DdbVersion>().is_ok() {
+        return format!("did you mean {padded}?");
+    }
     let hosts = state.hosts_of(&request.cluster);
     let packages = hosts.flat_map(|enrolment| {
         let seen = view.facts(&enrolment.host, &request.cluster);

@@ -318,10 +318,9 @@ fn read_calendar(file: &Path, text: &str, form: RawCalendar) -> Result<Calendar,
     if let Some(named) = form.file {
         let span = named.span();
         let path = file.parent().unwrap_or_else(|| Path::new(".")).join(named.into_inner());
-        let days = std::fs::read(&path).map_err(|e| {
+        let days = documents::read_text_file(&path).map_err(|e| {
             error_at_span(file, text, &span, format!("read the calendar `{}`: {e}", path.display()))
         })?;
-        let days = documents::decode(&days).text;
         for (number, line) in days.lines().enumerate() {
             let day = line.split(['#', '＃']).next().unwrap_or_default().trim();
             if day.is_empty() {

@@ -109,8 +109,13 @@ async fn with_timeout(
 
 /// Reads a secret from its file on each use, as it may be rotated.
 async fn read_secret(key: &str, file: &Path) -> Result<String, String> {
-    let bytes = tokio::fs::read(file).await.map_err(|e| unreadable_message(key, file, &e))?;
-    Ok(documents::decode(&bytes).text.trim().to_owned())
+    Ok(read_text(key, file).await?.trim().to_owned())
+}
+
+async fn read_text(key: &str, file: &Path) -> Result<String, String> {
+    let path = file.to_owned();
+    let read = tokio::task::spawn_blocking(move || documents::read_text_file(&path)).await;
+    read.unwrap_or_else(|e| Err(e.into())).map_err(|e| unreadable_message(key, file, &e))
 }
 
 fn unreadable_message(key: &str, file: &Path, error: &std::io::Error) -> String {
@@ -123,8 +128,8 @@ fn unreadable_message(key: &str, file: &Path, error: &std::io::Error) -> String 
 /// Loads the trusted root certificates from a file, or else from the system.
 async fn load_root_certificates(ca: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     let mut all = if let Some(file) = ca {
-        let pem = tokio::fs::read(file).await.map_err(|e| unreadable_message("ca", file, &e))?;
-        CertificateDer::pem_slice_iter(&pem).flatten().collect()
+        let pem = read_text("ca", file).await?;
+        CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
     } else {
         let own = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
         own.map_err(|e| e.to_string())?.certs

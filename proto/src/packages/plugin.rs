@@ -25,7 +25,7 @@ impl Plugin {
     /// Reads a description; none if the text is something else.
     pub fn parse(text: &str) -> Option<Self> {
         let first = text.lines().map(str::trim).find(|line| !line.is_empty())?;
-        let mut fields = first.split(',').map(str::trim);
+        let mut fields = first.split([',', '，']).map(str::trim);
         let word = |text: &&str| !text.is_empty() && text.len() <= WORD_MAX;
         let name = fields.next().filter(word)?;
         fields.next().filter(|library| is_library(library))?;
@@ -91,5 +91,11 @@ mod tests {
             assert_eq!(release(version), Some([3, 0, 2]), "{version}");
         }
         assert_eq!([release(""), release("3.00"), release("new")], [None; 3]);
+    }
+
+    #[test]
+    fn a_full_width_comma_hides_no_plugin() {
+        let plugin = Plugin::parse("zip,libPluginZip.so，2.00.8.12").unwrap();
+        assert_eq!(plugin.into_pair(), ("zip".to_owned(), "2.00.8.12".to_owned()));
     }
 }

@@ -172,3 +172,11 @@ fn files_that_can_be_read_may_still_describe_no_cluster_for_grayfin() {
     let pods = remarks(&[("cluster.nodes", pods)]);
     assert!(pods.len() == 1 && pods[0].contains("no DolphinDB agents"), "{pods:?}");
 }
+
+#[test]
+fn volumes_that_are_joined_by_another_mark_get_a_remark() {
+    for (volumes, remarks) in [("/a,/b", 0), ("/a:/b", 1), ("/a，/b", 1), ("/a;/b,/c", 1)] {
+        let cfg = Properties::parse("cluster.cfg", &format!("volumes={volumes}")).unwrap();
+        assert_eq!(volume_separator_remarks(&cfg).len(), remarks, "{volumes}");
+    }
+}

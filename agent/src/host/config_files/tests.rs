@@ -1,6 +1,6 @@
 //! DolphinDB's configuration files as people write and copy them.
 
-use super::*;
+use super::{properties::matches_wildcard, *};
 use crate::host::config_files::testing::{NODES, write_config_dir};
 
 #[test]
@@ -354,4 +354,60 @@ fn an_address_of_this_machine_can_be_bound_and_no_other() {
     assert_eq!(is_local_address("127.0.0.1"), Some(true));
     // For documentation: no machine has it. Some machines may bind every address.
     assert_ne!(is_local_address("192.0.2.1"), None);
+}
+
+#[test]
+fn what_would_drop_a_node_in_silence_is_a_problem() {
+    for (name, text, place, cause) in [
+        (
+            "agent.cfg",
+            "mode=agent\nsites=h:1:a:agent，h:2:c:controller\n",
+            "agent.cfg:2",
+            "`，` is not `,`",
+        ),
+        (
+            "agent.cfg",
+            "mode=agent\nsites=h:1:a:agent h:2:c:controller\n",
+            "agent.cfg:2",
+            "several sites",
+        ),
+        (
+            "cluster.nodes",
+            "localSite,mode\nh:1:a,datanode,h:2:b,datanode\n",
+            "cluster.nodes:2",
+            "line break",
+        ),
+        (
+            "cluster.nodes",
+            "localSite,modeh:1:a,agent\nh:2:b,datanode\n",
+            "cluster.nodes:1",
+            "line break",
+        ),
+        ("cluster.nodes", "localSite,mode\nh：1:a,agent\n", "cluster.nodes:2", "`：` is not `:`"),
+    ] {
+        let (_dir, places) = write_config_dir(&[(name, text)]);
+        let problems: Vec<_> =
+            DdbConfig::load(&places).problems.iter().map(BadLine::to_problem).collect();
+        let is_it = |it: &Problem| it.subject.ends_with(place) && it.detail.contains(cause);
+        assert!(matches!(&problems[..], [only] if is_it(only)), "{text}: {problems:?}");
+    }
+}
+
+#[test]
+fn a_file_that_notepad_renamed_is_named_where_a_controller_needs_it() {
+    let sites = "sites=h1:1:a:agent,h1:2:c1:controller,h2:2:c2:controller,h3:2:c3:controller\n";
+    let files = [
+        ("cluster.nodes.txt", NODES),
+        ("agent.cfg", sites),
+        ("controller.cfg", "localSite=h1:2:c1\n"),
+    ];
+    let (_dir, places) = write_config_dir(&files);
+    let read = DdbConfig::load(&places);
+    assert!(
+        matches!(&read.problems[..], [only] if only.why.contains("cluster.nodes.txt")),
+        "{read:?}"
+    );
+    assert_eq!(single_controller_warning(&read.all_nodes()), None);
+    let (_dir, places) = write_config_dir(&files[..2]);
+    assert_eq!(DdbConfig::load(&places).problems, []);
 }

@@ -92,7 +92,7 @@ impl ClientConfig {
     /// Reads the configuration stored in a directory.
     pub(crate) fn read(folder: &Path) -> Result<Option<Self>, Error> {
         let file = folder.join(FILE);
-        let text = match fs::read_to_string(&file) {
+        let text = match grayfin_proto::documents::read_text_file(&file) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             // Another user's file, under `sudo -u`.
@@ -113,7 +113,7 @@ impl ClientConfig {
 
     /// Renames a directory if it is for coordinators of another CA, and then returns its new name.
     pub(crate) fn set_aside(folder: &Path, ca: &str) -> io::Result<Option<PathBuf>> {
-        let known = match fs::read_to_string(folder.join("ca.pem")) {
+        let known = match grayfin_proto::documents::read_text_file(&folder.join("ca.pem")) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
@@ -218,7 +218,7 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 pub(super) fn load_revocations(ca: &Path) -> Option<RevocationFile> {
     let home = || own_home().map(|home| home.join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").map(PathBuf::from).or_else(home)?;
-    let group = sha256_hex(&fs::read(ca).ok()?);
+    let group = sha256_hex(&grayfin_proto::documents::read_file(ca).ok()?);
     Some(RevocationFile::new(state.join("grayfin").join(format!("revoked-{group}"))))
 }
 

@@ -6,7 +6,7 @@ use grayfin_types::{ClusterId, HostId};
 
 /// Parses a version, with or without the leading V of the vendor's package names.
 pub(crate) fn parse_version(text: &str) -> Result<String, String> {
-    let text = text.trim();
+    let text = &grayfin_proto::input::normalize(text);
     let number = text.strip_prefix(['V', 'v']).filter(|rest| rest.starts_with(char::is_numeric));
     Ok(number.unwrap_or(text).to_owned())
 }
@@ -22,10 +22,11 @@ impl FromStr for Override {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once('=') {
-            Some((gate, reason)) if !gate.is_empty() && !reason.trim().is_empty() => {
-                Ok(Self { gate: gate.to_owned(), reason: reason.trim().to_owned() })
-            }
+        match text.split_once(['=', '＝']) {
+            Some((gate, reason)) if !gate.is_empty() && !reason.trim().is_empty() => Ok(Self {
+                gate: grayfin_proto::input::fold(gate),
+                reason: reason.trim().to_owned(),
+            }),
             _ => Err(format!("`{text}` is not of the form CHECK=REASON")),
         }
     }

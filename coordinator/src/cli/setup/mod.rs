@@ -6,7 +6,7 @@
 mod paths;
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -254,7 +254,7 @@ fn install_files(
 }
 
 fn read(file: &Path) -> Result<String, Error> {
-    fs::read_to_string(file).map_err(|e: io::Error| {
+    grayfin_proto::documents::read_text_file(file).map_err(|e: io::Error| {
         Error::from_chain(Exit::Refused, &e).cause(format!("read `{}`", file.display()))
     })
 }

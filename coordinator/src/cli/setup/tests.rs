@@ -1,5 +1,7 @@
 //! What somebody types, and what others have read that he should type.
 
+use std::fs;
+
 use clap::{Parser, error::ErrorKind};
 use grayfin_proto::joining::Fingerprint;
 

@@ -251,3 +251,10 @@ fn hosts_are_looked_at_deeply_until_the_last_question_is_answered() {
     world.view.request_probes(&cluster(), Some(version(NEW)), world.now_ms + 5_000);
     assert_eq!(deep(&world), 3);
 }
+
+#[test]
+fn a_version_that_lacks_its_zero_is_corrected_in_the_remedy() {
+    let asked = PlanRequest { target: "2.0.9.4".to_owned(), ..request(CanarySpec::Off) };
+    let answer = World::new(3).plan(&asked);
+    assert_eq!(answer.findings[0].decision.reasons()[0].remedy, "did you mean 2.00.9.4?");
+}
