@@ -347,7 +347,7 @@ impl Config {
         }) {
             let why = "not of the form host:port with a port from 1 to 65535, which others need to reach it";
             let hint = text::line_lookalike_hint(&self.advertise, 1);
-            return Err(self.value_error("advertise", &format!("{why}{hint}")));
+            return Err(self.value_error("advertise", format!("{why}{hint}")));
         }
         let look = self.look_interval;
         let allowed = std::time::Duration::from_millis(LOOK_INTERVAL_MIN_MS)

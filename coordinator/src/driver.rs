@@ -12,8 +12,7 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd, Decision, Response, State, View,
     apply::Violation,
-    decide,
-    decide::{DesiredRequests, ProbeDemand},
+    decide::{self, DesiredRequests, ProbeDemand},
     state::{HostRun, Rollout, StagingProgress},
 };
 use grayfin_types::{

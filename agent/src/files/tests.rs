@@ -312,6 +312,6 @@ fn what_is_no_text_file_is_not_read() {
     assert!(read_text(dir.path(), 10).unwrap_err().to_string().contains("not a file"));
     let path = dir.path().join("long");
     fs::write(&path, "eleven bytes").unwrap();
-    assert!(read_text(&path, 10).unwrap_err().to_string().contains("more than 10 bytes"));
+    assert!(read_text(&path, 10).unwrap_err().to_string().contains("more than 10 B"));
     assert_eq!(read_text(&path, 20).unwrap().unwrap().text, "eleven bytes");
 }

@@ -101,7 +101,7 @@ async fn a_slow_start_tells_what_the_node_is_doing() {
     let still = said.iter().find(|state| state.starts_with("is still starting, 10 s of 12 s: "));
     let still = still.unwrap_or_else(|| panic!("{said:?}"));
     assert!(still.contains("its start command continues"), "{still}");
-    assert!(still.ends_with("ctl43.log` says: replays 7 of 9"), "{still}");
+    assert!(still.ends_with("ctl43.log` says: «replays 7 of 9»"), "{still}");
 
     host.policy.start_timeout_ms = NODE_MS;
     let opened = tokio::task::spawn_blocking(move || fs::write(go_on, "now\n"));
@@ -128,7 +128,7 @@ async fn a_data_node_that_dies_at_once_is_given_up_soon_only_after_the_first_sta
     tokio::time::pause();
     let error = host.run(Step::Start).await.unwrap_err();
     assert_eq!(error.code, Code::StartFailed, "{error}");
-    assert!(error.message.ends_with("The port is taken."), "{error}");
+    assert!(error.message.ends_with("The port is taken.»"), "{error}");
     assert_eq!(orders(&host) - before, 3, "as `start_attempts` says");
 
     host.double.set_first_start(false);

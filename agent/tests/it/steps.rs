@@ -448,7 +448,7 @@ async fn a_node_that_does_not_start_says_why() {
     let said = format!("`{}` says: ", log.display());
     assert!(error.message.contains(&said), "{error}");
     let also =
-        "<ERROR> :The license has expired.; this host is finished only when all its nodes run";
+        "<ERROR> :The license has expired.»; this host is finished only when all its nodes run";
     assert!(error.message.contains(also), "it began with all of them down: {error}");
     // Half a minute is waited for a process that may still appear.
     assert!(begun.elapsed() < Duration::from_secs(25), "nothing is waited for that has failed");

@@ -9,8 +9,7 @@ use std::{
 
 use grayfin_coordinator_core::status_view::join_alike;
 use grayfin_language::translate;
-use grayfin_proto::input;
-use grayfin_proto::{command_line, v1::ControlAnswer};
+use grayfin_proto::{command_line, input, v1::ControlAnswer};
 use grayfin_types::{Code, reason::Reason};
 use serde::Serialize;
 use serde_json::json;

@@ -21,7 +21,7 @@ use grayfin_types::{
     proofs::{Compatibility, Evidence, EvidenceKind},
     reason::{Decision, Finding, Observed},
     status_view::{CheckResult, Preflight, PreflightOutcome},
-    text::{format_bytes, format_duration, format_estimate, pluralize, quoted},
+    text::{format_bytes, format_duration, format_estimate, pluralize, quoted, with_quoted_reason},
 };
 use serde_json::json;
 
@@ -637,7 +637,7 @@ fn describe_compatibility(found: &Compatibility) -> String {
             format!("proven on {source}, a cluster of yours; {known}")
         }
         Some(Evidence { kind: EvidenceKind::Operator, source, .. }) => {
-            format!("{known}; accepted by {source}")
+            format!("{known}; accepted by {}", with_quoted_reason(source))
         }
         Some(Evidence { kind: EvidenceKind::Patch | EvidenceKind::Level, .. }) | None => known,
     }

@@ -228,7 +228,7 @@ mod tests {
         unsent.record(&notice, "webhook y", &Ok(()));
         assert_eq!(
             unsent.describe(&rollout, true),
-            ["command x: it ended with 1; it said: s3cret"]
+            ["command x: it ended with 1; it said: «s3cret»"]
         );
         assert_eq!(unsent.describe(&rollout, false), ["command x: it ended with 1"]);
         unsent.record(&notice, "command x", &Ok(()));

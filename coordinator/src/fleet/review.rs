@@ -141,7 +141,7 @@ impl Reviewer<'_> {
                     self.change(format!("`{cluster}` gets the label `{name}={value}`"));
                 }
                 (Some(value), None) => {
-                    self.change(format!("`{cluster}` loses the label `{name}={value}`"))
+                    self.change(format!("`{cluster}` loses the label `{name}={value}`"));
                 }
                 _ => {}
             }

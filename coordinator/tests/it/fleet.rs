@@ -74,7 +74,7 @@ fn a_campaign_waits_for_the_end_of_a_freeze_and_upgrades_its_clusters() {
         };
         let first = ann.start(start.clone()).await.unwrap().into_inner();
         assert_eq!(ann.start(start).await.unwrap().into_inner(), first, "the same wish again");
-        let waits = until_it_says(&ann, "is in force: year end").await;
+        let waits = until_it_says(&ann, "is in force: «year end»").await;
         assert_eq!(waits.id.as_str(), first.campaign);
         assert_eq!(waits.waves[0].clusters[0].state, ClusterState::Waiting);
 

@@ -99,7 +99,7 @@ pub(crate) struct Template {
     pub(crate) chinese: Vec<TemplateSegment>,
     /// The length of its literal text without spaces: how much of a text it explains.
     pub(crate) weight: usize,
-    /// Its word in lower case, if it has just one.
+    /// Its word in lower case, if it has just one beside a connective.
     only_word: Option<String>,
 }
 
@@ -125,10 +125,18 @@ impl Template {
     }
 }
 
+/// A name next to one of these words can look like a phrase: the cluster `up` in `up to 2.00.8`.
+const CONNECTIVES: [&str; 9] = ["and", "at", "by", "for", "in", "is", "of", "on", "to"];
+
+/// The one word of a text, apart from a connective.
 fn only_word(text: &str) -> Option<String> {
-    let mut words = text.split(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it));
-    let word = words.find(|it| !it.is_empty())?;
-    words.all(str::is_empty).then(|| word.to_ascii_lowercase())
+    let text = text.to_ascii_lowercase();
+    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && !"-_".contains(it));
+    match words.filter(|it| !it.is_empty()).collect::<Vec<_>>()[..] {
+        [word] => Some(word.to_owned()),
+        [word, other] | [other, word] if CONNECTIVES.contains(&other) => Some(word.to_owned()),
+        _ => None,
+    }
 }
 
 thread_local! {
@@ -179,7 +187,7 @@ pub(crate) fn candidate_templates(text: &str) -> Vec<&'static Template> {
     let is_there = |letters: &str| small.contains(&letters.to_ascii_lowercase());
     let mut found: Vec<&Template> = all.filter(|it| it.literals().all(is_there)).collect();
     NAMES.with_borrow(|names| {
-        found.retain(|it| it.only_word.as_ref().is_none_or(|word| !names.contains(word)))
+        found.retain(|it| it.only_word.as_ref().is_none_or(|word| !names.contains(word)));
     });
     found.sort_by_key(|it| Reverse(it.weight));
     found

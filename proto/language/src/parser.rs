@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::HashMap, rc::Rc};
 
 use crate::{
     catalogue::{self, PlaceholderKind, Template, TemplateSegment},
-    quotes::MaskedLine,
+    quotes::{MaskedLine, is_quote},
 };
 
 /// A longer line is left untranslated, and so is text beyond a recursion depth of `DEPTH_MAX`.
@@ -189,7 +189,7 @@ impl<'a> LineParser<'a> {
         if best.foreign == 0 && best.explained == 0 {
             // `controller, data` may be words, but `db1, backup` are names.
             let mut parts = text.split(", ");
-            if !parts.all(|part| self.parse_part(part, false).explained > 0) {
+            if !parts.all(|part| is_quote(part) || self.parse_part(part, false).explained > 0) {
                 return;
             }
         }

@@ -21,6 +21,11 @@ pub(crate) struct MaskedLine {
     quotes: Vec<(String, String)>,
 }
 
+/// Whether a part of a masked line begins with a quote.
+pub(crate) fn is_quote(part: &str) -> bool {
+    part.starts_with(|it| COVERS.contains(&it))
+}
+
 /// Finds the first marked quote. One that is not closed, as after truncation, runs to the end.
 fn find_marked(line: &str) -> Option<Range<usize>> {
     let begin = line.find('«')?;

@@ -4,8 +4,7 @@ use std::{cell::LazyCell, collections::BTreeSet};
 
 use grayfin_types::{
     ClusterId, Code, HostId, NodeAlias, Token,
-    host::Problem,
-    host::ProcessState,
+    host::{Problem, ProcessState},
     ids::NodeRole,
     packages::parse_name,
     plan::{C_LIBRARY, HOST_CHECKS},
@@ -22,8 +21,7 @@ use crate::{
     },
     locks,
     operator_actions::{self, start_agent_remedy},
-    state::{Enrolment, HostRun},
-    state::{Rollout, StagingProgress},
+    state::{Enrolment, HostRun, Rollout, StagingProgress},
     turns,
     view::cluster::reads_cluster_nodes,
 };

@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, HostId, NodeAlias,
-    host::HostFacts,
-    host::{MemoryObject, VolumeFacts},
+    host::{HostFacts, MemoryObject, VolumeFacts},
     ids::NodeRole,
-    plan::accept_loss_commands,
-    plan::{CanarySpec, RecoveryPolicy},
+    plan::{CanarySpec, RecoveryPolicy, accept_loss_commands},
     reason::{Observed, Reason},
     rule::check_rule,
     text::{self, format_duration, quoted, shell_quote},

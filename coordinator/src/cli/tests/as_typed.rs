@@ -97,7 +97,7 @@ fn phrases_of_the_catalogue_can_be_reasons() {
         plan.compatibility.evidence = Some(Evidence { kind, source, first: false });
         let bodies = [
             EventBody::Started { plan: Box::new(plan.clone()) },
-            EventBody::Operator { action: "pause".to_owned(), reason: reason.clone() },
+            EventBody::Operator { action: "abort".to_owned(), reason: reason.clone() },
             EventBody::Skipped {
                 host: "db3".parse().unwrap(),
                 reason: format!("{reason} (`ann`)"),

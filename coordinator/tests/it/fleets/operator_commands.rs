@@ -50,7 +50,7 @@ fn a_cluster_that_is_skipped_makes_the_campaign_incomplete() {
     assert_eq!(refused(&world.steer(skip("a"))), Some(Code::WrongState));
     assert_eq!(refused(&world.steer(skip("z"))), Some(Code::NoSuchObject));
     assert_eq!(world.steer(skip("b")), Response::Done);
-    assert_eq!(world.status().waves[1].clusters[0].text, "left out by lab: because");
+    assert_eq!(world.status().waves[1].clusters[0].text, "left out by lab: «because»");
     assert_eq!(world.steer(CampaignAction::Retry { cluster: cluster("b") }), Response::Done);
     assert_eq!(world.of("b"), ClusterState::Waiting);
     let wish = FleetChangeRequest {

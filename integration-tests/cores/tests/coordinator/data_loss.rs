@@ -87,7 +87,7 @@ fn a_loss_blocks_the_next_rollout_until_it_is_acknowledged() {
     world.start_another();
     world.finish(RolloutState::Succeeded);
     let logged = serde_json::to_string(&world.bodies().collect::<Vec<_>>()).unwrap();
-    assert!(logged.contains("ann acknowledged the lost rows of rollout r1: because"));
+    assert!(logged.contains("ann acknowledged the lost rows of rollout r1: «because»"));
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn an_override_is_shown_with_its_reason_and_author() {
     assert!(answer.ready);
     let name = Gate::PartitionCapacity.name();
     let finding = answer.findings.iter().find(|f| f.gate == name).unwrap();
-    assert_eq!(finding.overridden.as_deref(), Some("no new partitions (`ann`)"));
+    assert_eq!(finding.overridden.as_deref(), Some("«no new partitions» (`ann`)"));
     assert!(!finding.decision.is_pass());
 }
 

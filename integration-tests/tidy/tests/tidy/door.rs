@@ -95,7 +95,14 @@ fn goes_past_the_door(line: &str) -> bool {
     // `std::fs`, but neither `rustix::fs` nor `procfs`.
     let plain = line.replace("rustix::fs::", "").replace("procfs::", "");
     let calls = plain.split("fs::").skip(1).any(is_call);
-    let opens = ["File::open(", "File::create(", "File::options(", "OpenOptions::"];
+    let opens = [
+        "File::open(",
+        "File::create(",
+        "File::options(",
+        "OpenOptions::",
+        "documents::read_file(",
+        "documents::read_text_file(",
+    ];
     looks || calls || opens.iter().any(|open| line.contains(open))
 }
 
