@@ -12,7 +12,8 @@ use std::{
 use grayfin_coordinator_core::{
     Cmd, Decision, Response, State, View,
     apply::Violation,
-    decide::{self, DesiredRequests, ProbeDemand},
+    decide,
+    decide::{DesiredRequests, ProbeDemand},
     state::{HostRun, Rollout, StagingProgress},
 };
 use grayfin_types::{
