@@ -109,7 +109,7 @@ pub(super) async fn apply(
     warnings.for_each(|text| output.print_warning(text));
     let must_ask = !removals.is_empty() && !asked.yes && output.is_interactive();
     if must_ask && !output.confirm("This removes protection. Apply it?")? {
-        return Err(Error::refused(Code::Aborted, "nothing was changed"));
+        return Err(Error { exit: Exit::Refused, ..Error::usage("nothing was changed") });
     }
     let answer = client
         .call(CONTROL_MAX, async |channel| fleet_client(channel).apply(request.clone()).await)

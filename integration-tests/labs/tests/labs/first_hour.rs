@@ -187,7 +187,7 @@ async fn follow_the_first_page(lab: &Lab, tarball: &Path) -> anyhow::Result<()> 
             // It names the host, and the cluster is known by its controllers.
             None => (token(lab, number).await?, Vec::new()),
         };
-        answers.insert(0, ("Token", &token));
+        answers.insert(0, ("Join token", &token));
         answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
         let said = lab.run_interactive(host, join, &answers, LINE_LIMIT).await?;
         ensure!(said.contains("has joined, with `trade`. Nothing was restarted"), "{said}");

@@ -99,7 +99,7 @@ async fn follow_the_readme(lab: &Lab, tarball: &Path) -> anyhow::Result<()> {
     lab.run_interactive(desk, setup, &[("Which address", address.as_str())], LINE_LIMIT).await?;
     for number in HOSTS {
         let token = token(lab, number).await?;
-        let mut answers = vec![("Token", token.as_str())];
+        let mut answers = vec![("Join token", token.as_str())];
         answers.extend((number == 1).then_some(("What do you call this cluster", "trade")));
         answers.extend([("Account for `trade`", USER), ("password", PASSWORD)]);
         lab.run_interactive(lab.host(number)?, join, &answers, LINE_LIMIT).await?;
