@@ -36,13 +36,9 @@ const NEUTRAL: &str = "zqx";
 /// A document as the command line receives it from a site where a host and a cluster have this name.
 fn renamed<T: Serialize + DeserializeOwned>(value: &T, name: &str) -> T {
     let mut document = to_document(value);
-    let text = String::from_utf8(document.json.to_vec()).unwrap();
-    document.json = text
-        .replace("db3", name)
-        .replace("trade-dr", "dr")
-        .replace("trade", name)
-        .into_bytes()
-        .into();
+    let text = String::from_utf8(document.json.clone()).unwrap();
+    document.json =
+        text.replace("db3", name).replace("trade-dr", "dr").replace("trade", name).into_bytes();
     read_document("fixture", Some(&document)).unwrap()
 }
 
