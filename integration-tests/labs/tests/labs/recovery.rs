@@ -66,9 +66,11 @@ async fn ends_and_begins_again(lab: &Lab, id: &str, data: &str) -> anyhow::Resul
     };
     lab.wait_status(id, "to soak", soaks).await?;
     lab.kill(&Target::Node(data.to_owned())).await?;
-    lab.wait_status(id, "to miss the data node", |it| waits_for(it, Code::NodeDown)).await?;
+    // It ran the new version, so its exit halts the rollout.
+    lab.wait_halted(id, &["GF0423", data]).await?;
     lab.inject_fault(data, Kind::NeverFinishRecovery, "")?;
-    lab.restart(&Target::Node(data.to_owned())).await
+    lab.restart(&Target::Node(data.to_owned())).await?;
+    lab.steer("resume", id).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
