@@ -111,3 +111,23 @@ fn a_campaign_keeps_the_strategy_that_it_began_with() {
     world.until("the approval", |it| it.status().code == Some(Code::ApprovalMissing));
     assert!(world.begun.iter().all(|(_, of)| *of != cluster("c")));
 }
+
+#[test]
+fn a_bad_version_halts_the_fleet_rollout_however_many_failures_are_tolerated() {
+    let next_begins = |code| {
+        let mut world = World::new(NOW, &[("a", 3), ("b", 4), ("c", 5)]);
+        world.declare("[strategy.s]\nwaves = [{ at_once = 2, tolerate = 5 }]");
+        world.sites.get_mut(&cluster("a")).unwrap().halts = Some(code);
+        assert_eq!(world.launch("s"), Response::Done);
+        for _ in 0..120 {
+            world.pass(MINUTE);
+        }
+        let begins = world.begun.iter().any(|(_, it)| *it == cluster("c"));
+        assert_eq!(world.status().state == CampaignState::Halted, !begins, "{code}");
+        begins
+    };
+    assert!(next_begins(Code::DiskTooSmall), "a fault of the site is tolerated");
+    for code in [Code::NodeExited, Code::NotServing, Code::NodeSlow, Code::WritesRefused] {
+        assert!(!next_begins(code), "{code}");
+    }
+}

@@ -324,3 +324,15 @@ fn a_state_without_proofs_is_stored_as_before() {
     let world = World::new(3);
     assert!(!serde_json::to_string(&world.state).unwrap().contains("proofs"));
 }
+
+#[test]
+fn an_upgraded_node_that_exits_in_a_pause_voids_the_proof() {
+    let mut world = world();
+    assert!(world.start(&wish()).ready);
+    world.until_state(RolloutState::Paused);
+    world.model.node_mut("node2").start_ticks += 1;
+    assert_eq!(world.until_halted().code, Code::NodeExited);
+    world.control(ControlAction::Resume);
+    world.until("it continues", |it| it.granted().len() > 1);
+    assert!(!void(&world).is_empty() && !is_proven(&world));
+}
