@@ -595,6 +595,7 @@ key = "1.key"
             (MINIMAL.replace("7430", "no"), "field `listen`"),
             (MINIMAL.replace("7430", &"7".repeat(30_000)), "7…` is not an address"),
             (MINIMAL.replace("id = 1", "id = 1\nadvertise = \"x:0\""), "field `advertise`"),
+            (MINIMAL.replace("id = 1", "id = 1\nadvertise = \"x：1\""), "`：` is not `:`"),
             (MINIMAL.replace("id = 1", "id = 1\nlook_interval_ms = 1"), "`look_interval_ms`"),
             (MINIMAL.replace("id = 1", "id = 1\nhost_agents_max = 0"), "`host_agents_max`"),
             (format!("{MINIMAL}\n[raft]\nheartbeat_ms = 500\n"), "`raft.election_min_ms`"),

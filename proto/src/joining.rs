@@ -384,6 +384,21 @@ mod tests {
     }
 
     #[test]
+    fn a_token_file_is_read_in_any_encoding_and_refused_by_its_size() {
+        let (token, file) = (token(None), tempfile::NamedTempFile::new().unwrap());
+        let read = || crate::command_line::read_token(Some(file.path()));
+        let text = format!("\u{feff}{}\r\n", token.encode());
+        let utf16 = |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
+        for bytes in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            std::fs::write(file.path(), bytes).unwrap();
+            assert_eq!(read().unwrap(), token);
+        }
+        file.as_file().set_len(1 << 30).unwrap();
+        let error = crate::client::error_chain(&read().unwrap_err());
+        assert!(error.contains("more than 8.0 MiB"), "{error}");
+    }
+
+    #[test]
     fn a_token_survives_being_copied() {
         for host in [None, Some("db-1.trade")] {
             let token = token(host);

@@ -122,6 +122,8 @@ fn each_bad_value_is_named_with_its_line() {
             15,
         ),
         (GOOD.replace("[installation.units]", "colour = 1\n[installation.units]"), "colour", 15),
+        (GOOD.replace("db1:7430", "db1：7430"), "`：` is not `:`", 4),
+        (GOOD.replace("[[installation]]", "[installation]"), "in double brackets", 9),
         (twice, "`cluster`", 21),
         ("host = \n".to_owned(), "", 1),
     ];

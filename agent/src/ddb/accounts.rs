@@ -424,6 +424,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_huge_file_is_refused_by_its_size() {
+        let (dir, credentials) = written(GOOD, 0o600);
+        let file = std::fs::File::options().write(true).open(dir.path().join("credentials.toml"));
+        file.unwrap().set_len(1 << 30).unwrap();
+        credentials.refresh();
+        assert!(credentials.load_error().unwrap().contains("more than 8.0 MiB"));
+    }
+
     fn refusal(text: &str) -> ddb::Error {
         let endpoint = ddb::Endpoint::new("h", 1);
         ddb::Error::Refused { endpoint, user: "p".into(), text: text.into() }

@@ -252,7 +252,7 @@ impl ProbedNodes {
             runs,
             hosts: &hosts,
             fact_age_max_ms: plan.policy.fact_age_max_ms,
-            capacity_overridden: plan.overrides.iter().any(|o| o.gate == CAPACITY_GATE),
+            capacity_overridden: plan.is_overridden(CAPACITY_GATE),
         };
         match check_safety(&question) {
             Ok(seen) => Ok(seen.into()),

@@ -151,7 +151,7 @@ async fn try_acquire_permit(
 /// an operator accepted that it is down.
 pub(super) async fn ensure_all_running(host: &HostSteps, ctx: &Context) -> Result<(), StepError> {
     let plan = ctx.plan();
-    let any = plan.down.is_none() && plan.overrides.iter().any(|it| it.gate == NODES_GATE);
+    let any = plan.down.is_none() && plan.is_overridden(NODES_GATE);
     let accepted = plan.down.as_deref().unwrap_or_default();
     let here = host.local_nodes(ctx, |_| true).await?;
     let ended = here

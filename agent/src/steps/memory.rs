@@ -74,7 +74,7 @@ async fn known_objects(host: &HostSteps, ctx: &Context) -> Result<Vec<MemoryObje
 
 /// Tells whether the rollout was started with `--override memory-loss`.
 pub(super) fn is_memory_overridden(ctx: &Context) -> bool {
-    ctx.plan().overrides.iter().any(|it| it.gate == VouchedFact::Memory.name())
+    ctx.plan().is_overridden(VouchedFact::Memory.name())
 }
 
 /// Waits for the batch jobs that are running now. Later ones do not hold the stop: a stream of short jobs never ends.

@@ -244,7 +244,7 @@ pub(super) async fn select_parts(
         apart: vec![installation.package_dir.clone(), installation.backup_dir.clone()],
         unit_files,
     };
-    let without_should = ctx.plan().overrides.iter().any(|o| o.gate == WITHOUT_SHOULD);
+    let without_should = ctx.plan().is_overridden(WITHOUT_SHOULD);
     let least = if without_should { BackupClass::Must } else { BackupClass::Should };
     ctx.run_blocking(move |_| {
         Ok(find_parts(&source, &sources).into_iter().filter(|part| part.class <= least).collect())

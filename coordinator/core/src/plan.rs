@@ -316,7 +316,7 @@ fn assemble_plan(
 
 /// Returns the nodes that an operator accepts as they are.
 fn accepted_down(input: &GateInput<'_>) -> Option<Vec<NodeAlias>> {
-    let word = input.overrides.iter().any(|one| one.gate == Gate::NodesUp.name());
+    let word = input.is_overridden(Gate::NodesUp.name());
     let down = gates::nodes_down(input).unwrap_or_default();
     let names: BTreeSet<NodeAlias> = down.into_iter().map(|down| down.alias).collect();
     word.then(|| names.into_iter().collect())
@@ -384,7 +384,7 @@ fn host_plan(
         .find(|v| v.purpose == "backup")
         .map_or_else(String::new, |v| v.path.clone());
     let mut backup = facts.backup.clone();
-    if input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD) {
+    if input.is_overridden(WITHOUT_SHOULD) {
         // Host agents copy none of these.
         for part in backup.iter_mut().filter(|it| it.class == BackupClass::Should) {
             part.class = BackupClass::Optional;

@@ -101,7 +101,7 @@ pub(crate) fn unvouched_facts(
     let Some(host) = run.map(|run| &run.host) else { return Vec::new() };
     let input = GateInput::for_rollout(state, view, rollout, GatePhase::After, Some(host), now_ms);
     let is_open = |fact: &VouchedFact| {
-        let overridden = rollout.plan.overrides.iter().any(|it| it.gate == fact.name());
+        let overridden = rollout.plan.is_overridden(fact.name());
         !overridden && !input.is_vouched(host, *fact)
     };
     let open = VouchedFact::ALL.into_iter().filter(is_open);

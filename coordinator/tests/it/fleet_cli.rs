@@ -37,6 +37,10 @@ fn a_campaign_from_the_command_line() {
         let bad = run(&apply).await.expect(2);
         assert!(bad.out.is_empty() && bad.err.contains("selects"), "{}", bad.err);
         assert!(bad.err.contains("fleet.toml"), "{}", bad.err);
+        fs::File::create(lab.pki.dir().join("days.txt")).unwrap().set_len(1 << 30).unwrap();
+        fs::write(&file, "[calendar.sse]\nfile = 'days.txt'").unwrap();
+        let huge = run(&apply).await.expect(2).err;
+        assert!(huge.contains("days.txt") && huge.contains("more than 8.0 MiB"), "{huge}");
         fs::write(&file, SETTINGS).unwrap();
         let applied = run(&apply).await.expect(0);
         for part in ["applied by ann", "env=prod", "always open", "strategy careful"] {

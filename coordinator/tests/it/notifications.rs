@@ -23,10 +23,10 @@ use crate::{
 };
 
 /// What a webhook was sent: the first line, and the body.
-type Posted = Arc<Mutex<Vec<(String, String)>>>;
+pub type Posted = Arc<Mutex<Vec<(String, String)>>>;
 
 /// Answers one request after the other, each with the next status and body; the last one stays.
-async fn listen(listener: TcpListener, posted: Posted, answers: [(&str, &str); 2]) {
+pub async fn listen(listener: TcpListener, posted: Posted, answers: [(&str, &str); 2]) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = BufReader::new(stream);
@@ -56,7 +56,7 @@ async fn listen(listener: TcpListener, posted: Posted, answers: [(&str, &str); 2
     }
 }
 
-fn with(lab: &Lab, notify: &str) -> Config {
+pub fn with(lab: &Lab, notify: &str) -> Config {
     let fragment: RawNotifyConfig = toml::from_str(notify).unwrap();
     let notify = Some(fragment.validate(Path::new("/")).unwrap());
     Config { notify, ..configuration(&lab.pki, lab.dir.path(), lab.port) }

@@ -304,7 +304,7 @@ pub(super) fn controllers_end(input: &GateInput<'_>) -> GateResult {
 pub(crate) fn killable_controllers(input: &GateInput<'_>, host: &HostId) -> Vec<NodeAlias> {
     let gate = Gate::ControllersEnd.name();
     let seen = input.view.facts(host, input.cluster);
-    let facts = seen.filter(|_| input.overrides.iter().any(|one| one.gate == gate));
+    let facts = seen.filter(|_| input.is_overridden(gate));
     facts
         .into_iter()
         .flat_map(|seen| controllers_ignoring_sigterm(&seen.value))

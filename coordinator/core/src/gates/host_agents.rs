@@ -276,7 +276,7 @@ pub(super) fn host_checks(input: &GateInput<'_>) -> GateResult {
 }
 
 pub(crate) fn is_host_checks_overridden(input: &GateInput<'_>) -> bool {
-    input.overrides.iter().any(|it| it.gate == HOST_CHECKS)
+    input.is_overridden(HOST_CHECKS)
 }
 
 /// What `host-checks` finds, which is also what its override covers.

@@ -71,6 +71,10 @@ pub struct GateInput<'a> {
 }
 
 impl<'a> GateInput<'a> {
+    pub(crate) fn is_overridden(&self, check: &str) -> bool {
+        self.overrides.iter().any(|it| it.gate == check)
+    }
+
     /// Creates the input for a running rollout and one host.
     pub fn for_rollout(
         state: &'a State,
@@ -279,8 +283,7 @@ impl<'a> GateInput<'a> {
     /// A host's nodes that have no process, where an operator accepted that. It may take the upgrade to start them
     /// again next to nodes that run the new version. So this host goes next, and its nodes are not waited for.
     pub fn accepted_exited_nodes(&self, host: &HostId) -> BTreeMap<NodeAlias, NodeRole> {
-        let planning =
-            self.rollout.is_none() && self.overrides.iter().any(|o| o.gate == Gate::NodesUp.name());
+        let planning = self.rollout.is_none() && self.is_overridden(Gate::NodesUp.name());
         let mut ended = self.exited_nodes(host);
         // This runs for each of thousands of hosts, and hardly any has such a node.
         if !planning && !ended.is_empty() {

@@ -326,7 +326,7 @@ pub(crate) const WITHOUT_SHOULD: &str = "backup-should";
 
 /// Sums what would be written on each volume: the backup, and the package unpacked next to the installation.
 pub(super) fn disk_space(input: &GateInput<'_>) -> GateResult {
-    let without = input.overrides.iter().any(|it| it.gate == WITHOUT_SHOULD);
+    let without = input.is_overridden(WITHOUT_SHOULD);
     let least = if without { BackupClass::Must } else { BackupClass::Should };
     Ok(check_each_host(input, |host, facts, verdict| {
         let found = package_of(facts, input.target);

@@ -84,3 +84,14 @@ impl FromStr for ClusterHost {
         both.ok_or_else(|| format!("`{text}` does not name cluster and host: write `CLUSTER/HOST`"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_override_may_be_full_width_and_its_reason_stays_as_typed() {
+        let typed: Override = "Ｒｏｏｍ＝扩容中，Ａ＝1".parse().unwrap();
+        assert_eq!((typed.gate.as_str(), typed.reason.as_str()), ("room", "扩容中，Ａ＝1"));
+    }
+}

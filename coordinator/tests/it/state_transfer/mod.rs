@@ -3,6 +3,7 @@
 
 mod older_builds;
 mod sequences;
+mod signers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

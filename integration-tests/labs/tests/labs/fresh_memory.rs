@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 use grayfin_types::rollout::RolloutState;
-use integration_tests::suite::{self, CANARY, FROM, TO};
-use integration_tests::{Lab, Options};
+use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
+use integration_tests::{Lab, Options, wait};
 use standin::config::Role;
 
 /// Starts a rollout, and runs a script on the first host's data node when that host is about to be stopped.
@@ -21,18 +21,46 @@ fn options() -> Options {
     Options { version: FROM.to_owned(), ..Options::default() }
 }
 
+/// A batch job that runs until it is cancelled.
+const JOB: &str = r#"submitJob("import", "x", sleep, 3600000)"#;
+const CANCEL: &str = r#"cancelJob("import")"#;
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a whole lab: `cargo lab suite` runs it"]
 async fn a_batch_job_that_has_just_begun_is_awaited() {
     suite::in_lab(&options(), async |lab| {
         let observer = lab.observer()?;
-        let script = "def work(){ sleep(6000); return 1 }; submitJob(\"import\", \"x\", work)";
-        let (id, node) = run_before_the_stop(lab, script).await?;
+        let (id, node) = run_before_the_stop(lab, JOB).await?;
+        let waits = wait::until("the wait for the job", NOTICE_LIMIT, || async {
+            let status = lab.cli(&["rollout", "status", &id, "--json"]).await;
+            let status = status.map_err(|error| error.to_string())?.out;
+            if status.contains("batch job import (admin)") { Ok(()) } else { Err(status) }
+        });
+        waits.await?;
+        lab.ddb(&node)?.run(CANCEL).await?;
         lab.wait_succeeded(&id, TO, observer).await?;
         let events = lab.cli(&["rollout", "watch", &id, "--json"]).await?.out;
         let named = format!("for these batch jobs: {node}/batch_job/import (admin)");
         ensure!(events.contains(&named), "{events}");
         Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_batch_job_that_outlasts_the_wait_halts_the_rollout_until_it_has_ended() {
+    suite::in_lab(&options(), async |lab| {
+        let (untouched, observer) = (lab.observer()?, lab.observer()?);
+        let (id, node) = run_before_the_stop(lab, JOB).await?;
+        let (name, retry) = (format!("{node}/batch_job/import"), format!("rollout retry {id}"));
+        lab.wait_halted(&id, &["GF0411", &name, &retry]).await?;
+        let seen = untouched.stop();
+        ensure!(seen.changed_nodes().is_empty(), "{:?} were stopped", seen.changed_nodes());
+        suite::print_line(&lab.cli(&["explain", &id]).await?.out);
+        lab.ddb(&node)?.run(CANCEL).await?;
+        lab.retry(&id).await?;
+        lab.wait_succeeded(&id, TO, observer).await.map(drop)
     })
     .await;
 }

@@ -38,7 +38,7 @@
 //! - the volume of the software hangs beyond the limit of `upgrade`: nothing is undone before it answers again
 //! - somebody changes the installation or the new software meanwhile
 //! - `upgrade.sh` says success and changes nothing, fails after success, asks an unknown question, or never ends
-//! - a table is shared just before the stop
+//! - a table is shared just before the stop, or a batch job outlasts the wait
 //! - a host gets a new fault after `host-checks` was overridden for another
 //! - rows are lost before an abort, which can or cannot read them back
 //! - a controller ignores SIGTERM, and SIGKILL is not allowed
@@ -62,7 +62,7 @@
 //! **No host is stopped before an operator has acted**
 //!
 //! - a ledger is lost, or replaced by an older copy, also together with the coordinator's state: `host readmit`
-//! - one backup of the coordinator's state is restored twice: `coordinator force-recover`
+//! - one backup of the coordinator's state is restored twice, or by a revoked operator: `coordinator force-recover`
 //! - a host is silent and down: `lock break`, `host declare-dead`. If it only stood still, its agent brings it up and stops
 //!   nothing, and it needs a new certificate
 

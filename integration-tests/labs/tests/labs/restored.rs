@@ -6,6 +6,10 @@
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use grayfin_proto::{
+    certificate_files,
+    certificates::{self, Identity},
+};
 use grayfin_types::rollout::RolloutState;
 use integration_tests::suite::{self, CANARY, FROM, NOTICE_LIMIT, TO};
 use integration_tests::{Lab, Options, Target, wait};
@@ -32,6 +36,10 @@ async fn back_up(lab: &Lab) -> anyhow::Result<()> {
 
 /// Kills the coordinator, puts its state back and starts it. Its state of before is kept beside it.
 async fn restore(lab: &Lab) -> anyhow::Result<()> {
+    restore_with(lab, &[]).await
+}
+
+async fn restore_with(lab: &Lab, options: &[&str]) -> anyhow::Result<()> {
     let folder = folder(lab)?;
     let config = folder.join("coordinator.toml").display().to_string();
     let file = folder.join("backup").display().to_string();
@@ -44,7 +52,7 @@ async fn restore(lab: &Lab) -> anyhow::Result<()> {
     let restore = ["state", "restore", &file, "--config", &config, "--reason", "a test"];
     let asked = lab.cli(&restore).await?;
     ensure!(asked.code == Some(2), "without a terminal it needs --yes: {asked:?}");
-    let done = lab.cli(&[&restore[..], &["--yes"]].concat()).await?;
+    let done = lab.cli(&[&restore[..], options, &["--yes"]].concat()).await?;
     ensure!(done.code == Some(0), "{}", suite::combined_output(&done));
     lab.restart(&Target::Coordinator(1)).await
 }
@@ -63,6 +71,10 @@ async fn wait_log(lab: &Lab, host: u8, words: &str) -> anyhow::Result<()> {
 /// behind: they refuse it, until an operator raises it once more from there.
 async fn raised_once_more(lab: &Lab, other: u8) -> anyhow::Result<()> {
     wait_log(lab, other, "no operator's signed act raises it").await?;
+    force_recover(lab).await
+}
+
+async fn force_recover(lab: &Lab) -> anyhow::Result<()> {
     lab.kill(&Target::Coordinator(1)).await?;
     let config = folder(lab)?.join("coordinator.toml").display().to_string();
     let more = ["--config", &config, "--reason", "a test", "--yes"];
@@ -169,6 +181,35 @@ async fn a_rollout_of_before_is_ended_and_the_next_one_goes_on() {
         let id = lab.start_rollout(TO, &CANARY).await?;
         let seen = lab.wait_succeeded(&id, TO, observer).await?;
         lab.ensure_restarts(&seen, &[])
+    })
+    .await;
+}
+
+/// The backup is older than the revocation, so only the host agents know of it.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a whole lab: `cargo lab suite` runs it"]
+async fn a_restore_that_a_revoked_operator_signed_is_refused_until_another_one_signs() {
+    suite::in_lab(&options(), async |lab| {
+        back_up(lab).await?;
+        let (pki, bob) = (lab.paths().pki(), folder(lab)?.join("bob"));
+        certificates::issue(&pki, &Identity::Operator("bob".to_owned()), &bob)?;
+        let serial = certificate_files::read_serial(&bob.with_extension("pem"))?;
+        let revoked = lab.cli(&["coordinator", "revoke", &serial, "--reason", "he left"]).await?;
+        ensure!(revoked.code == Some(0), "{}", suite::combined_output(&revoked));
+        // A welcome carries the revocations.
+        for host in &lab.topology().hosts {
+            lab.restart_agent(host.number).await?;
+        }
+        lab.wait_hosts_connected().await?;
+
+        let [cert, key] = ["pem", "key"].map(|it| bob.with_extension(it).display().to_string());
+        restore_with(lab, &["--cert", &cert, "--key", &key]).await?;
+        for host in &lab.topology().hosts {
+            wait_log(lab, host.number, "revoked certificate. Stop the coordinator, and run")
+                .await?;
+        }
+        force_recover(lab).await?;
+        lab.wait_ready(TO, &CANARY).await
     })
     .await;
 }

@@ -17,6 +17,7 @@ use crate::store::{self, lines};
 
 pub(super) const FUNCTIONS: &[Function] = &[
     f("submitJob", &["jobId", "jobDesc", "jobDef"], AllowedNodes::Any, AllowedUsers::Users),
+    f("cancelJob", &["jobId"], AllowedNodes::Any, AllowedUsers::Users),
     f("getRecentJobs", &["top"], AllowedNodes::Any, AllowedUsers::Anybody),
     f("getConsoleJobs", &[], AllowedNodes::Any, AllowedUsers::Anybody),
     f(
@@ -48,6 +49,7 @@ pub(crate) struct Job {
     received_ms: i64,
     ended_ms: Option<i64>,
     error: String,
+    task: tokio::task::AbortHandle,
 }
 
 /// A scheduled job. It is listed and kept on disk; this stand-in never runs one.
@@ -68,6 +70,7 @@ pub(crate) struct Scheduled {
 pub(super) async fn call(call: &mut Call<'_>) -> Outcome {
     match call.name {
         "submitJob" => submit(call),
+        "cancelJob" => cancel(call),
         "getRecentJobs" => recent_jobs(call),
         "getConsoleJobs" => console_jobs(call.node),
         "scheduleJob" => schedule(call),
@@ -100,7 +103,7 @@ fn submit(call: &mut Call<'_>) -> Outcome {
     let id = unique.into_iter().find(|id| !taken(id)).unwrap_or_default();
     let root = uuid::Uuid::new_v4().to_string();
     let (node, ended) = (Arc::clone(call.node), root.clone());
-    tokio::spawn(async move {
+    let task = tokio::spawn(async move {
         let caller = Caller::internal(Arc::clone(&node));
         let outcome = eval::apply(&caller, &mut session, &function, args).await;
         let mut jobs = node.memory.jobs();
@@ -120,8 +123,19 @@ fn submit(call: &mut Call<'_>) -> Outcome {
         received_ms: local_ms(),
         ended_ms: None,
         error: String::new(),
+        task: task.abort_handle(),
     });
     Ok(Value::string(id))
+}
+
+fn cancel(call: &Call<'_>) -> Outcome {
+    let (id, mut jobs) = (call.text(0)?, call.node.memory.jobs());
+    if let Some(job) = jobs.iter_mut().find(|job| job.id == id && job.ended_ms.is_none()) {
+        job.task.abort();
+        job.ended_ms = Some(local_ms());
+        "The job was cancelled.".clone_into(&mut job.error);
+    }
+    Ok(Value::Nothing)
 }
 
 fn recent_jobs(call: &Call<'_>) -> Outcome {
