@@ -23,6 +23,7 @@ const PAGES: &[(&str, &str)] = &[
     ("approval", include_str!("../../../docs/operate/approval.md")),
     ("assess", include_str!("../../../docs/operate/assess.md")),
     ("backups", include_str!("../../../docs/operate/backups.md")),
+    ("clients", include_str!("../../../docs/operate/clients.md")),
     ("coordinators", include_str!("../../../docs/operate/coordinators.md")),
     ("doctor", include_str!("../../../docs/operate/doctor.md")),
     ("fleets", include_str!("../../../docs/operate/fleets.md")),
@@ -30,10 +31,12 @@ const PAGES: &[(&str, &str)] = &[
     ("halted", include_str!("../../../docs/operate/halted.md")),
     ("install", include_str!("../../../docs/operate/install.md")),
     ("language", include_str!("../../../docs/operate/language.md")),
+    ("migration", include_str!("../../../docs/operate/migration.md")),
     ("notify", include_str!("../../../docs/operate/notify.md")),
     ("other-tools", include_str!("../../../docs/operate/other-tools.md")),
     ("packages", include_str!("../../../docs/operate/packages.md")),
     ("packaging", include_str!("../../../docs/operate/packaging.md")),
+    ("rollback", include_str!("../../../docs/operate/rollback.md")),
     ("rules", include_str!("../../../docs/rules.md")),
     ("scripts", include_str!("../../../docs/operate/scripts.md")),
     ("security", include_str!("../../../docs/operate/security.md")),
@@ -41,12 +44,28 @@ const PAGES: &[(&str, &str)] = &[
     ("upgrade", include_str!("../../../docs/operate/upgrade.md")),
     ("web", include_str!("../../../docs/operate/web.md")),
     ("when-it-waits", include_str!("../../../docs/operate/when-it-waits.md")),
-    // Its name in the first builds.
-    ("when-it-holds", include_str!("../../../docs/operate/when-it-waits.md")),
 ];
+
+/// Other names of pages: what operators search for, and former names.
+const ALIASES: &[(&str, &str)] = &[
+    ("downtime", "clients"),
+    ("failover", "clients"),
+    ("maintenance-window", "fleets"),
+    ("maintenance-windows", "fleets"),
+    ("notifications", "notify"),
+    ("troubleshooting", "when-it-waits"),
+    ("when-it-holds", "when-it-waits"),
+];
+
+/// The name of the page that a topic would be.
+fn page_name(topic: &str) -> &str {
+    let name = topic.strip_suffix(".md").unwrap_or(topic);
+    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, page)| page)
+}
 
 /// The pages that are translated into Chinese.
 const CHINESE: &[(&str, &str)] = &[
+    ("clients", include_str!("../../../docs/zh/operate/clients.md")),
     ("glossary", include_str!("../../../docs/zh/glossary.md")),
     ("halted", include_str!("../../../docs/zh/operate/halted.md")),
     ("install", include_str!("../../../docs/zh/operate/install.md")),
@@ -68,28 +87,25 @@ struct HelpRequest {
 pub(crate) fn parse_topic(args: &[OsString]) -> Option<(String, LanguageOption)> {
     let HelpRequest { wish, words, .. } = HelpRequest::try_parse_from(args).ok()?;
     let topic = match words.as_slice() {
-        [verb, topic] if verb == "help" => topic.as_str(),
+        [verb, topic @ ..] if verb == "help" => topic.join("-").replace(' ', "-"),
         _ => return None,
     };
     let is_code = topic.get(..2).is_some_and(|start| start.eq_ignore_ascii_case("GF"));
-    let name = topic.strip_suffix(".md").unwrap_or(topic);
     // Some have the name of a command: `assess.md` is the page, `assess` the command.
-    let is_command = name == topic && Cli::command().find_subcommand(name).is_some();
-    let is_page = !is_command && PAGES.iter().any(|(page, _)| *page == name);
-    (is_code || is_page).then(|| (topic.to_owned(), wish))
+    let is_command = Cli::command().find_subcommand(&topic).is_some();
+    (is_code || !is_command && has_page(&topic)).then_some((topic, wish))
 }
 
 /// Returns whether there is a page for a topic from [`parse_topic`].
 pub(crate) fn has_page(topic: &str) -> bool {
-    let name = topic.strip_suffix(".md").unwrap_or(topic);
     Code::from_text(&topic.to_ascii_uppercase()).is_some()
-        || PAGES.iter().any(|(page, _)| *page == name)
+        || PAGES.iter().any(|(page, _)| *page == page_name(topic))
 }
 
 /// Prints a page.
 pub(crate) fn run(topic: &str, output: Output) -> Result<Exit, Error> {
     let code = Code::from_text(&topic.to_ascii_uppercase());
-    let name = topic.strip_suffix(".md").unwrap_or(topic);
+    let name = page_name(topic);
     let among = |all: &[(&str, &'static str)]| all.iter().find(|it| it.0 == name).map(|it| it.1);
     let is_chinese = Language::current_language() == Language::Chinese;
     let chinese = code.map(error_pages::chinese).or_else(|| among(CHINESE)).filter(|_| is_chinese);
@@ -134,6 +150,29 @@ mod tests {
             "grayfin hosts",
         ] {
             assert_eq!(asked(command), None, "{command}");
+        }
+    }
+
+    #[test]
+    fn what_operators_search_for_leads_to_its_page_at_the_first_hit() {
+        let readme = include_str!("../../../README.md").to_lowercase();
+        for (term, page) in [
+            ("downtime", "clients"),
+            ("failover", "clients"),
+            ("rollback", "rollback"),
+            ("maintenance window", "fleets"),
+            ("troubleshooting", "when-it-waits"),
+        ] {
+            let typed = format!("grayfin help {term}");
+            let (topic, _) =
+                parse_topic(&typed.split(' ').map(OsString::from).collect::<Vec<_>>()).expect(term);
+            assert_eq!(page_name(&topic), page);
+            let is_heading =
+                |line: &str| line.starts_with('#') && line.to_lowercase().contains(term);
+            let headed = PAGES.iter().filter(|(_, text)| text.lines().any(is_heading));
+            assert_eq!(headed.map(|(name, _)| *name).collect::<Vec<_>>(), [page]);
+            let (_, after) = readme.split_once(term).expect(term);
+            assert!(after.starts_with(&format!("](docs/operate/{page}.md")), "{term}");
         }
     }
 

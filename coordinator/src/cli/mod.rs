@@ -386,7 +386,7 @@ enum Command {
     /// Back up or restore a coordinator, on its own machine
     #[command(subcommand)]
     State(StateCommand),
-    /// Set up a coordinator on this machine, and your credentials for it. Run again, it only reports
+    /// Set up a coordinator on this machine, and your credentials for it. Run again, it repairs service and credentials
     Setup(SetupArgs),
     /// Make, list and revoke join tokens; a server needs one to join
     #[command(subcommand)]

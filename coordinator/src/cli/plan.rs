@@ -625,7 +625,7 @@ fn format_part_size(part: &BackupPart) -> String {
 
 fn describe_compatibility(found: &Compatibility) -> String {
     let known = match (found.patch, found.level) {
-        (true, _) => "only the fourth number changes: DolphinDB supports that".to_owned(),
+        (true, _) => "only the fourth number changes: DolphinDB generally supports that".to_owned(),
         (false, Some(level)) => format!("level {level} of 5 ({})", found.why),
         (false, None) => format!("not published ({})", found.why),
     };
