@@ -13,7 +13,7 @@ use clap::Args;
 use grayfin_language::{Language, locale, translate};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-pub use self::man_pages::write_manual;
+pub use self::man_pages::{Shell, completion_script, write_manual};
 pub use self::wrap::{
     SanitizingWriter, format_for_stderr, format_for_stdout, sanitize, sanitize_json, sanitize_line,
     terminal_width, wrap, wrap_long_lines,
@@ -23,11 +23,14 @@ use crate::joining::{self, JoinToken};
 /// The environment variable that holds what `--lang` takes.
 pub const LANGUAGE: &str = "GRAYFIN_LANG";
 
+/// The heading in `--help` of the options that shape the output.
+pub const OUTPUT_HEADING: &str = "Output";
+
 /// The language that somebody wishes for.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct LanguageOption {
     /// The language of screens, `en` or `zh` (中文); if not given, a terminal gets that of the locale
-    #[arg(long, global = true, env = LANGUAGE, value_name = "en|zh")]
+    #[arg(long, global = true, env = LANGUAGE, value_name = "en|zh", help_heading = OUTPUT_HEADING)]
     pub lang: Option<Language>,
 }
 
@@ -40,6 +43,19 @@ impl LanguageOption {
             drop(writeln!(io::stderr(), "{}", format_for_stderr(why)));
         }
         chosen.set_language();
+    }
+}
+
+/// Adds a commit to a command's `--version`; an empty one is unknown.
+///
+/// Only the `main.rs` of a program names the commit, so that a new commit recompiles nothing else.
+pub fn with_commit(command: clap::Command, commit: &str) -> clap::Command {
+    match command.get_version().filter(|_| !commit.is_empty()) {
+        Some(version) => {
+            let version = format!("{version} ({commit})");
+            command.version(version)
+        }
+        None => command,
     }
 }
 

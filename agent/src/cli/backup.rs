@@ -66,7 +66,9 @@ pub(super) fn run(verb: &BackupCommand) -> Result<(), CliError> {
 }
 
 fn backup_error(error: &Error) -> CliError {
-    CliError::refused(error.code(), error)
+    // In a rollout a missing backup is a damaged one; here its name was typed.
+    let is_missing = matches!(error, Error::Missing { .. });
+    CliError::refused(if is_missing { Code::NoSuchObject } else { error.code() }, error)
 }
 
 fn list(chosen: &InstallationArgs, as_json: bool) -> Result<(), CliError> {
@@ -132,7 +134,7 @@ fn verify(names: &[String], chosen: &InstallationArgs) -> Result<(), CliError> {
         Some(bad) => Err(bad),
         None if names.is_empty() => {
             let words = format!("there is no backup in `{}`", installation.backup_dir.display());
-            Err(CliError { exit: 1, code: Some(Code::BackupIncomplete), words })
+            Err(CliError { exit: 1, code: Some(Code::NoSuchObject), words })
         }
         None => Ok(()),
     }

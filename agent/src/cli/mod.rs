@@ -88,9 +88,10 @@ enum Command {
     Idle(ConfigArg),
 }
 
-/// Runs the command line. `args` starts with the executable's name.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::try_parse_from(args) {
+/// Runs the command line. `args` starts with the executable's name. `commit` is the one that it was built from.
+pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode {
+    let matches = command_line::with_commit(definition(), commit).try_get_matches_from(args);
+    let cli = match matches.and_then(|it| <Cli as clap::FromArgMatches>::from_arg_matches(&it)) {
         Ok(cli) => cli,
         Err(refused) => {
             // Help and version also arrive as errors; they go to stdout and exit with 0.

@@ -128,7 +128,7 @@ fn a_host_without_backups_and_journals_says_so() {
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(0), &b"[]\n"[..]));
     let output = run(&mut program(), &["backup", "verify"], &config);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("GF0801"), "{output:?}");
+    assert!(said(&output).contains("GF0704"), "{output:?}");
     let output = run(&mut program(), &["backup", "restore", "b1", "--in-place"], &config);
     assert_eq!(output.status.code(), Some(1));
     assert!(said(&output).contains("GF0803"), "no lock is open: {output:?}");

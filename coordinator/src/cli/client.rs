@@ -19,6 +19,7 @@ use grayfin_proto::{
     certificates::Identity,
     client::{CertRejection, ConnectError, Connector},
     clock::system_ms,
+    command_line::OUTPUT_HEADING,
     service::Service,
     v1::{
         Document, Empty, Greeting, admission_client::AdmissionClient,
@@ -37,29 +38,31 @@ use crate::{
     cli::output::{Error, Exit, Output},
 };
 
+const CONNECTION: &str = "Connection";
+
 /// What every command needs that talks to coordinators.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConnectionArgs {
     /// Addresses of the coordinators, `host:port`, separated by commas
-    #[arg(long, global = true, env = "GRAYFIN_COORDINATORS", value_delimiter = ',')]
+    #[arg(long, global = true, env = "GRAYFIN_COORDINATORS", value_delimiter = ',', help_heading = CONNECTION)]
     pub(crate) coordinators: Vec<String>,
     /// The directory with your credentials, if it is not `~/.config/grayfin`
-    #[arg(long, global = true, env = "GRAYFIN_ACCESS", value_name = "DIR")]
+    #[arg(long, global = true, env = "GRAYFIN_ACCESS", value_name = "DIR", help_heading = CONNECTION)]
     pub(crate) access: Option<PathBuf>,
     /// The CA's certificate
-    #[arg(long, global = true, env = "GRAYFIN_CA", value_name = "FILE")]
+    #[arg(long, global = true, env = "GRAYFIN_CA", value_name = "FILE", help_heading = CONNECTION)]
     pub(crate) ca: Option<PathBuf>,
     /// Your certificate
-    #[arg(long, global = true, env = "GRAYFIN_CERT", value_name = "FILE")]
+    #[arg(long, global = true, env = "GRAYFIN_CERT", value_name = "FILE", help_heading = CONNECTION)]
     pub(crate) cert: Option<PathBuf>,
     /// Your private key
-    #[arg(long, global = true, env = "GRAYFIN_KEY", value_name = "FILE")]
+    #[arg(long, global = true, env = "GRAYFIN_KEY", value_name = "FILE", help_heading = CONNECTION)]
     pub(crate) key: Option<PathBuf>,
     /// Print one JSON document on stdout (with `watch` one per line), everything else on stderr
-    #[arg(long, global = true)]
+    #[arg(long, global = true, help_heading = OUTPUT_HEADING)]
     pub(crate) json: bool,
     /// Print only results and errors
-    #[arg(short, long, global = true)]
+    #[arg(short, long, global = true, help_heading = OUTPUT_HEADING)]
     pub(crate) quiet: bool,
 }
 

@@ -16,7 +16,7 @@ use jiff::tz::TimeZone;
 
 use crate::cli::{
     output::WIDTH,
-    text::{TableRow, Text, Tone, format_day_time},
+    text::{TableRow, Text, Tone, format_day_time, zone_note},
 };
 use crate::event_text::{cluster_label, display_rank, wave_label};
 
@@ -105,6 +105,10 @@ pub(crate) fn render_plan(plan: &FleetPlan, zone: &TimeZone, width: usize) -> Te
         None => "when all are done cannot be told".to_owned(),
     };
     out.paragraph(Tone::Plain, "", &format!("to {}, {strategy}; {ends}", plan.target), width);
+    if let Some(ms) = plan.waves.iter().flat_map(|wave| &wave.clusters).find_map(|it| it.begins_ms)
+    {
+        out.line(Tone::Faint, zone_note(ms, zone));
+    }
     for wave in &plan.waves {
         out.blank_line();
         out.paragraph(Tone::Title, "", &describe_wave(wave), width);

@@ -232,7 +232,7 @@ in two ([GF0604](GF0604.md), [backups.md](../operate/backups.md#one)).
 
        grayfin mend
 
-   and look [again](#top).
+   and look [again](#top) at [a report](web.md).
 
 | a | what it means |
 |---|---|
@@ -249,7 +249,8 @@ What happened. It broke in two
 
        grayfin mend
 
-   and look again.
+   and look again at a report
+   (`grayfin help web.md`).
 
 a    what it means
 `x`  one two three four five

@@ -221,10 +221,7 @@ fn confirm_host(
         None => output.prompt(&format!("Type `{host}` to {what}: "))?,
     };
     if named != host {
-        return Err(Error::refused(
-            Code::Aborted,
-            format!("`{named}` is not `{host}`: nothing was done"),
-        ));
+        return Err(Error::unconfirmed(format!("`{named}` is not `{host}`: nothing was done")));
     }
     Ok(reason)
 }

@@ -3,6 +3,7 @@
 mod certificates;
 mod client;
 mod coordinators;
+mod examples;
 mod fleet;
 mod fleet_view;
 mod help;
@@ -26,7 +27,7 @@ mod windows;
 use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
-use grayfin_proto::command_line::LanguageOption;
+use grayfin_proto::command_line::{self, LanguageOption, Shell};
 use grayfin_types::RolloutId;
 
 use self::{
@@ -44,8 +45,8 @@ use self::{
 };
 use crate::config;
 
-/// Runs the program with its arguments, the program's name first.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+/// Runs the program with its arguments, the program's name first. `commit` is the one that it was built from.
+pub fn main(args: impl IntoIterator<Item = OsString>, commit: &str) -> ExitCode {
     let args = join_canary(args);
     let json = args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json");
     if let Some((topic, wish)) = help::parse_topic(&args) {
@@ -54,7 +55,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         return report_outcome(help::run(&topic, Output::new(json, false)), json);
     }
-    let parsed = Cli::command().try_get_matches_from(&args);
+    let parsed = command_line::with_commit(definition(), commit).try_get_matches_from(&args);
     let parsed =
         parsed.and_then(|matches| Ok((clap::FromArgMatches::from_arg_matches(&matches)?, matches)));
     let (cli, matches): (Cli, _) = match parsed {
@@ -93,7 +94,7 @@ fn warn_of_bare_numbers(matches: &clap::ArgMatches, output: Output) {
 
 /// Returns the definition of the command line.
 pub fn definition() -> clap::Command {
-    Cli::command()
+    examples::with_examples(Cli::command())
 }
 
 /// Parses arguments as [`main`] does, and runs nothing.
@@ -119,8 +120,21 @@ fn report_outcome(outcome: Result<Exit, Error>, json: bool) -> ExitCode {
 /// Commands of the host agent's binary.
 const OF_AGENT: [&str; 6] = ["backup", "canary", "check-config", "doctor", "join", "leave"];
 
+/// What other tools call a command, and ours.
+const SYNONYMS: [(&str, &str); 6] = [
+    ("upgrade", "rollout start"),
+    ("update", "rollout start"),
+    ("history", "rollout list"),
+    ("cancel", "rollout abort"),
+    ("rollback", "help rollback"),
+    ("nodes", "hosts"),
+];
+
 /// Suggests the command that a user who types an unknown one probably means.
 fn suggest_command(verb: &str) -> Option<String> {
+    if let Some((_, ours)) = SYNONYMS.iter().find(|(theirs, _)| *theirs == verb) {
+        return Some((*ours).to_owned());
+    }
     let all = Cli::command();
     let of_rollout = all.find_subcommand("rollout").and_then(|it| it.find_subcommand(verb));
     if of_rollout.is_some() {
@@ -182,10 +196,17 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
         Command::FailPoints => output
             .print_result(&(crate::raft::fail_points().join("\n") + "\n"))
             .map(|()| Exit::Done),
-        Command::Generate { share } => {
-            grayfin_proto::command_line::write_manual(&Cli::command(), share)
-                .map(|()| Exit::Done)
-                .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display())))
+        Command::Generate { share } => command_line::write_manual(&definition(), share)
+            .map(|()| Exit::Done)
+            .map_err(|e| Error::usage(format!("write below `{}`: {e}", share.display()))),
+        Command::Completion { shell } => {
+            let script = command_line::completion_script(&definition(), *shell);
+            let printed = if output.json {
+                output.print_json(&serde_json::json!({ "script": script }))
+            } else {
+                output.print_raw(&script)
+            };
+            printed.map(|()| Exit::Done)
         }
         Command::Relied { config } => setup::print_dependents(config, output),
         Command::Serve { config } => {
@@ -201,7 +222,7 @@ fn run(cli: &Cli, output: Output) -> Result<Exit, Error> {
                 .map_err(|e| serve_error(&e))
         }
         Command::Assess(_)
-        | Command::Preflight(_)
+        | Command::Preflight { .. }
         | Command::Plan { .. }
         | Command::Rollout(_)
         | Command::Turn(_)
@@ -244,7 +265,9 @@ fn build_runtime() -> Result<tokio::runtime::Runtime, Error> {
 async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, Error> {
     match &cli.command {
         Command::Assess(asked) => plan::run(client, asked, output).await,
-        Command::Preflight(asked) => plan::preflight(client, asked, output).await,
+        Command::Preflight { plan: asked, verbose } => {
+            plan::preflight(client, asked, *verbose, output).await
+        }
         Command::Plan { plan: asked, verbose } => plan::plan(client, asked, *verbose, output).await,
         Command::Rollout(verb) => rollout::run(client, verb, cli.wish, output).await,
         Command::Turn(asked) => turn::run(client, asked, output).await,
@@ -280,6 +303,7 @@ async fn run_remote(client: &Client, cli: &Cli, output: Output) -> Result<Exit, 
         | Command::State(_)
         | Command::Serve { .. }
         | Command::FailPoints
+        | Command::Completion { .. }
         | Command::Relied { .. }
         | Command::Generate { .. } => Err(Error::usage("this command talks to no coordinator")),
     }
@@ -311,7 +335,7 @@ fn serve_error(error: &crate::serve::Error) -> Error {
 #[command(
     name = "grayfin",
     version,
-    after_help = "`grayfin help GF0303` explains a code, `grayfin help when-it-waits` prints a page of the manual.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C."
+    after_help = "`grayfin help GF0303` explains a code, `grayfin help troubleshooting` prints a page of the manual.\n\nExit codes: 0 done; 1 refused or failed, and you can fix it; 2 bad command line or configuration; 3 it waits, nothing is wrong; 4 this coordinator was removed from its group; 5 the rollout halted and needs you; 70 a fault in Grayfin; 130 you pressed CTRL-C."
 )]
 struct Cli {
     #[command(flatten)]
@@ -330,7 +354,13 @@ enum Command {
     )]
     Assess(AssessArgs),
     /// Check whether a rollout could start now; changes nothing
-    Preflight(PlanArgs),
+    Preflight {
+        #[command(flatten)]
+        plan: PlanArgs,
+        /// Also list the checks that pass
+        #[arg(long)]
+        verbose: bool,
+    },
     /// Show what a rollout would do, host by host; changes nothing
     Plan {
         #[command(flatten)]
@@ -399,6 +429,11 @@ enum Command {
         /// The configuration file
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+    },
+    /// Print the completion script for a shell; the packages install those of bash, zsh and fish
+    Completion {
+        /// The shell
+        shell: Shell,
     },
     /// List the fail points of this build
     #[command(hide = true)]

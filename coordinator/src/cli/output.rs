@@ -240,6 +240,11 @@ impl Error {
         }
     }
 
+    /// Creates the error for a confirmation that was not given. No page could add anything.
+    pub(crate) fn unconfirmed(message: impl Into<String>) -> Self {
+        Self { exit: Exit::Refused, ..Self::usage(message) }
+    }
+
     /// Creates the error for a prompt without a terminal.
     pub(crate) fn no_terminal(hint: impl Into<String>) -> Self {
         Self::usage("cannot ask you: this is not a terminal").hint(hint)
@@ -353,7 +358,7 @@ mod tests {
 error GF0705: rollout `4f1c` cannot be resumed
   cause: it is not paused but running
 hint: `grayfin rollout status 4f1c` shows its state
-hint: `grayfin help GF0705` explains: the rollout's state does not allow this
+hint: `grayfin help GF0705` explains: the present state must change first
 ";
         assert_eq!(error.render(), expected);
         assert_eq!(error.exit, Exit::Refused);

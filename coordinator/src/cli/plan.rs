@@ -42,11 +42,12 @@ const PLAN_MAX: Duration = Duration::from_secs(75);
 pub(crate) async fn preflight(
     client: &Client,
     asked: &PlanArgs,
+    verbose: bool,
     output: Output,
 ) -> Result<Exit, Error> {
     let answer = fetch_plan(client, &asked.to_request(client, "preflight").await?, output).await?;
     output.print_view(&answer, |width| {
-        let mut text = status_view::draw_preflight(&answer, width);
+        let mut text = status_view::draw_preflight(&answer, verbose, width);
         append_assessment(&mut text, &answer, width);
         text
     })?;
@@ -625,7 +626,7 @@ fn format_part_size(part: &BackupPart) -> String {
 
 fn describe_compatibility(found: &Compatibility) -> String {
     let known = match (found.patch, found.level) {
-        (true, _) => "only the fourth number changes: DolphinDB generally supports that".to_owned(),
+        (true, _) => "a patch upgrade: DolphinDB generally supports that".to_owned(),
         (false, Some(level)) => format!("level {level} of 5 ({})", found.why),
         (false, None) => format!("not published ({})", found.why),
     };

@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 use grayfin_proto::command_line;
 use grayfin_proto::v1::{ControlAction, ControlRequest};
-use grayfin_types::{Code, HostId, RolloutId, rollout::RolloutStatus};
+use grayfin_types::{ClusterId, Code, HostId, RolloutId, rollout::RolloutStatus};
 use serde_json::json;
 
 use crate::cli::{
@@ -44,7 +44,10 @@ pub(crate) enum RolloutCommand {
         id: Option<RolloutId>,
     },
     /// List rollouts, newest first
-    List,
+    List {
+        /// Only those of this cluster
+        cluster: Option<ClusterId>,
+    },
     /// Write a rollout's page with all its events as one HTML file, which needs no server
     Report {
         /// The rollout; the newest if none is named
@@ -132,7 +135,7 @@ pub(crate) async fn run(
             watch::run(client, id.as_ref(), *from, *until_halt, output).await
         }
         RolloutCommand::Status { id } => show::status(client, id.as_ref(), output).await,
-        RolloutCommand::List => show::list(client, output).await,
+        RolloutCommand::List { cluster } => show::list(client, cluster.as_ref(), output).await,
         RolloutCommand::Report { id, output: file } => {
             web::report(client, id.as_ref(), file, wish.lang, output).await
         }

@@ -26,6 +26,7 @@ use crate::cli::{
     },
     text::{TableRow, Text, Tone, format_day_time},
 };
+use crate::event_text::format_timestamp;
 
 /// A read is confirmed by a quorum, which takes 2 s at most.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(6);
@@ -108,8 +109,23 @@ pub(crate) async fn status(
 }
 
 /// `rollout list`.
-pub(crate) async fn list(client: &Client, output: Output) -> Result<Exit, Error> {
-    let all = fetch_rollouts(client).await?;
+pub(crate) async fn list(
+    client: &Client,
+    cluster: Option<&ClusterId>,
+    output: Output,
+) -> Result<Exit, Error> {
+    let mut all = fetch_rollouts(client).await?;
+    if let Some(cluster) = cluster {
+        all.retain(|it| it.cluster == *cluster);
+        let has_cluster = |host: &HostLine| host.clusters.contains(cluster);
+        if all.is_empty() && !fetch_hosts(client).await?.iter().any(has_cluster) {
+            return Err(Error::refused(
+                Code::NoSuchObject,
+                format!("there is no cluster {cluster}"),
+            )
+            .hint("`grayfin hosts` shows the clusters that are known"));
+        }
+    }
     output.print_view(&all, |width| draw_list(&all, system_ms(), &TimeZone::system(), width))?;
     Ok(Exit::Done)
 }
@@ -222,7 +238,7 @@ pub(crate) async fn fetch_explanation(
 }
 
 pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, width: usize) -> Text {
-    let head = ["ID", "CLUSTER", "TARGET", "STATE", "HOSTS", "STARTED", "TIME", "BY"];
+    let head = ["ID", "CLUSTER", "VERSIONS", "STATE", "STARTED", "TIME", "BY"];
     let mut rows = vec![TableRow::new(Tone::Title, head)];
     for status in all {
         // A successful rollout skipped only hosts that already ran the new version.
@@ -231,24 +247,30 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
             host.phase == HostPhase::Done || skipped && host.phase == HostPhase::Skipped
         };
         let done = status.hosts.iter().filter(is_done).count();
-        let now_ms = status.situation.as_ref().map_or(now_ms, |now| now.at_ms);
-        let took = status.ended_ms.unwrap_or(now_ms).saturating_sub(status.started_ms);
-        let cells: [&str; 8] = [
+        let until_ms = status.situation.as_ref().map_or(now_ms, |now| now.at_ms);
+        let took = status.ended_ms.unwrap_or(until_ms).saturating_sub(status.started_ms);
+        let mut state = match status.data_loss {
+            Some(_) => format!("{}, rows lost", status.state),
+            None if status.unverified_rows.is_some() => {
+                format!("{}, rows unverified", status.state)
+            }
+            None => status.state.to_string(),
+        };
+        if done < status.hosts.len() {
+            state = format!("{state} ({done} of {})", status.hosts.len());
+        }
+        let year = |ms| format_timestamp(ms, zone, "%Y");
+        let started = if year(status.started_ms) == year(now_ms) {
+            format_day_time(status.started_ms, zone)
+        } else {
+            format_timestamp(status.started_ms, zone, "%Y-%m-%d").unwrap_or_default()
+        };
+        let cells: [&str; 7] = [
             status.id.as_str(),
             status.cluster.as_str(),
-            &status
-                .turn
-                .as_ref()
-                .map_or_else(|| status.target.to_string(), |it| format!("turn of {}", it.host)),
-            &match status.data_loss {
-                Some(_) => format!("{}, rows lost", status.state),
-                None if status.unverified_rows.is_some() => {
-                    format!("{}, rows unverified", status.state)
-                }
-                None => status.state.to_string(),
-            },
-            &format!("{done} of {}", status.hosts.len()),
-            &format_day_time(status.started_ms, zone),
+            &describe_versions(status),
+            &state,
+            &started,
             &format_duration(took),
             &status.by,
         ];
@@ -264,9 +286,18 @@ pub(crate) fn draw_list(all: &[RolloutStatus], now_ms: u64, zone: &TimeZone, wid
     if all.is_empty() {
         out.line(Tone::Plain, "There is no rollout yet.");
     } else {
-        out.table(&rows, 7, width);
+        out.table(&rows, 2, width);
     }
     out
+}
+
+/// From which version to which a rollout goes. Of several old ones, the oldest.
+fn describe_versions(status: &RolloutStatus) -> String {
+    match (&status.turn, status.from.first()) {
+        (Some(turn), _) => format!("turn of {}", turn.host),
+        (None, Some(from)) => format!("{from} to {}", status.target),
+        (None, None) => status.target.to_string(),
+    }
 }
 
 pub(crate) fn draw_explanation(explained: &Explanation, width: usize) -> Text {

@@ -288,15 +288,30 @@ pub(super) fn draw_actions(out: &mut Text, now: &StatusView, frame: StatusLayout
 }
 
 /// Draws every check, those that block or wait first, and the result.
-pub(crate) fn draw_preflight(answer: &PlanResponse, width: usize) -> Text {
+pub(crate) fn draw_preflight(answer: &PlanResponse, verbose: bool, width: usize) -> Text {
     let preflight = preflight_result(answer);
     let mut out = Text::default();
     if preflight.outcome != PreflightOutcome::NothingToDo {
-        draw_checks(&mut out, &preflight.checks, width);
+        if verbose {
+            draw_checks(&mut out, &preflight.checks, width);
+        } else {
+            draw_blockers(&mut out, &preflight.checks, width);
+            draw_notes(&mut out, &answer.findings, width);
+        }
         out.blank_line();
     }
     out.paragraph(outcome_tone(preflight.outcome), "", &preflight.text, width);
     out
+}
+
+/// Draws what the checks that pass have to add.
+fn draw_notes(out: &mut Text, findings: &[Finding], width: usize) {
+    for finding in findings.iter().filter(|it| it.decision.reasons().is_empty()) {
+        if let Some(note) = &finding.note {
+            let label = format!("`{}` passes, with a note: ", finding.gate);
+            out.paragraph(Tone::Wait, "", &(label + note), width);
+        }
+    }
 }
 
 /// Draws the checks that do not pass, and counts the others.

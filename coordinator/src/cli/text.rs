@@ -318,6 +318,12 @@ pub(crate) fn format_day_time(ms: u64, zone: &TimeZone) -> String {
     format_timestamp(ms, zone, "%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())
 }
 
+/// Names the zone of a screen's times, where windows in another zone may stand beside them.
+pub(crate) fn zone_note(ms: u64, zone: &TimeZone) -> String {
+    let zone = format_timestamp(ms, zone, "%:Q").unwrap_or_default();
+    format!("times without a zone are in {zone}")
+}
+
 /// Formats a wall-clock timestamp in milliseconds as year, month, day and time.
 pub(crate) fn format_date_time(ms: u64, zone: &TimeZone) -> String {
     format_timestamp(ms, zone, "%Y-%m-%d %H:%M").unwrap_or_else(|| "-".to_owned())

@@ -25,7 +25,7 @@ use crate::cli::{
     output::{Error, Exit, Output, ensure_accepted},
     rollout::CONTROL_MAX,
     show::READ_MAX,
-    text::{TableRow, Text, Tone, format_day_time},
+    text::{TableRow, Text, Tone, format_day_time, zone_note},
 };
 use crate::fleet::review::{self, Change, Review};
 
@@ -301,6 +301,7 @@ pub(crate) fn draw_overview(shown: &FleetOverview, zone: &TimeZone, width: usize
                 Tone::Plain,
                 format!("applied by {}, {}", shown.applied_by, format_day_time(at_ms, zone)),
             );
+            out.line(Tone::Faint, zone_note(at_ms, zone));
         }
         None => {
             let text = "Nothing was declared yet: hosts may be taken down at any time. `grayfin fleet apply FILE` declares labels, windows and strategies.";
@@ -443,6 +444,7 @@ pub(crate) fn draw_windows(
         }
     }
     out.table(&rows, 1, width);
+    out.line(Tone::Faint, zone_note(now_ms, zone));
     out
 }
 
@@ -496,6 +498,7 @@ mod tests {
 CLUSTER  WINDOW
 trade    no maintenance window is open; the next one that fits opens Sat 2026-12-26 18:00 (UTC)
          12-26 18:00 to 12-27 00:00, 6h 00m
+times without a zone are in UTC
 
 calendar `XSHG` of its DolphinDB ends on 2026-12-31
 ";

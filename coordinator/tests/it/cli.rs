@@ -22,7 +22,7 @@ use crate::{
     common::{self, Pki},
     coordinator::{free_port, start},
     rollout::{Lab, check_gapless},
-    world::NEW,
+    world::{NEW, OLD},
 };
 
 /// What a run left behind.
@@ -109,6 +109,9 @@ fn a_whole_rollout_from_the_command_line() {
         let preflight = ["preflight", "trade", "--to", NEW, "--canary", "off"];
         let ready = grayfin(&lab, &preflight).await.expect(0);
         assert!(ready.out.contains("\nReady: a rollout can start now\n"), "{}", ready.out);
+        assert!(!ready.out.contains("cluster-free") && ready.out.contains(" checks pass\n"));
+        let all = grayfin(&lab, &[&preflight[..], &["--verbose"]].concat()).await.expect(0);
+        assert!(all.out.contains("cluster-free"), "{}", all.out);
 
         let start = ["rollout", "start", "trade", "--to", NEW, "--canary", "off"];
         // Nobody is there to say yes.
@@ -125,6 +128,11 @@ fn a_whole_rollout_from_the_command_line() {
         let id = started["id"].as_str().unwrap().to_owned();
 
         // While it runs.
+        let listed = grayfin(&lab, &["rollout", "list", "trade"]).await.expect(0).out;
+        let row: Vec<&str> = listed.lines().nth(1).unwrap().split_whitespace().collect();
+        assert_eq!(row[..5], [&id, "trade", OLD, "to", NEW]);
+        let unknown = grayfin(&lab, &["rollout", "list", "trad"]).await.expect(1).err;
+        assert!(unknown.contains("there is no cluster trad"), "{unknown}");
         let again = grayfin(&lab, &[&start[..], &["--yes"]].concat()).await.expect(1);
         assert!(again.err.starts_with("error GF0415: "), "{}", again.err);
         stuck(false);
@@ -280,8 +288,23 @@ fn bad_command_lines_and_missing_settings_end_with_2() {
     // Without a verb they are listed, but for those of developers.
     let bare = ran(command(&pki, "127.0.0.1:1", &[])).expect(2);
     assert!(bare.err.contains("preflight") && !bare.err.contains("fail-points"), "{}", bare.err);
-    let short = ran(command(&pki, "127.0.0.1:1", &["pause"])).expect(2);
-    assert!(short.err.contains("'rollout pause'"), "{}", short.err);
+    for (typed, meant) in
+        [("pause", "pause"), ("status", "status"), ("upgrade", "start"), ("history", "list")]
+    {
+        let short = ran(command(&pki, "127.0.0.1:1", &[typed])).expect(2);
+        assert!(short.err.contains(&format!("'rollout {meant}'")), "{}", short.err);
+    }
+}
+
+#[test]
+fn bash_completes_commands_with_the_printed_script() {
+    let script = ran(command(&Pki::new(), "", &["completion", "bash"])).expect(0).out;
+    let complete = "COMP_WORDS=(grayfin rollout ab); COMP_CWORD=2; _grayfin grayfin ab rollout";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("{script}\n{complete}; echo \"${{COMPREPLY[@]}}\"")).unwrap();
+    let mut bash = Command::new("bash");
+    bash.arg(file.path());
+    assert_eq!(ran(bash).expect(0).out, "abort\n");
 }
 
 #[test]

@@ -145,6 +145,27 @@ mod tests {
     }
 
     #[test]
+    fn composed_lines_have_no_english_left() {
+        for (english, chinese) in [
+            (
+                "db1: it is not ready yet (also /a/1, /a/2, /a/3 and 5 more)",
+                "db1：尚未就绪（还有 /a/1, /a/2, /a/3 及另外 5 个）",
+            ),
+            (
+                "db1, db2: it is not ready yet (other findings: 9)",
+                "db1, db2：尚未就绪（另有 9 条其他发现）",
+            ),
+            ("process 2311 (datanode)", "进程 2311（数据节点）"),
+            (
+                "no maintenance window is open; the next one that fits opens Sat 2027-01-02 18:00 (Asia/Shanghai)",
+                "当前没有开启的变更窗口；下一个时长足够的窗口于 2027-01-02 18:00（周六，Asia/Shanghai）开启",
+            ),
+        ] {
+            assert_eq!(Chinese.translate(english), chinese);
+        }
+    }
+
+    #[test]
     fn only_a_terminal_that_can_show_it_gets_chinese_unasked() {
         for (wish, locale, is_terminal, chosen) in [
             (None, "zh_CN.UTF-8", true, Chinese),

@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Command;
-use clap_complete::Shell;
+pub use clap_complete::Shell;
 
 /// Where each shell finds completions under a `share` directory.
 const SHELLS: [(Shell, &str); 3] = [
@@ -33,6 +33,13 @@ pub fn write_manual(command: &Command, share: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the script with which a shell completes the command.
+pub fn completion_script(command: &Command, shell: Shell) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut without_hidden(command), command.get_name(), &mut script);
+    String::from_utf8_lossy(&script).into_owned()
 }
 
 /// A copy of the command for completions, without the hidden subcommands, which they would otherwise offer.

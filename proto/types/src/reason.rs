@@ -208,8 +208,8 @@ codes! {
     NotLeader = "GF0701", Itself, "this coordinator does not lead";
     NoQuorum = "GF0702", Itself, "the coordinators have no majority: the outcome is unknown";
     BadRequest = "GF0703", You, "the request is not valid";
-    NoSuchObject = "GF0704", You, "there is no such cluster, host or rollout";
-    WrongState = "GF0705", You, "the rollout's state does not allow this";
+    NoSuchObject = "GF0704", You, "what was asked for does not exist";
+    WrongState = "GF0705", You, "the present state must change first";
     Unreachable = "GF0706", You, "no coordinator could be reached";
     StoreDamaged = "GF0707", You, "the coordinator's store is damaged";
     NotAllowed = "GF0708", You, "the certificate's role does not allow this";

@@ -218,6 +218,9 @@ impl EngineRows {
 pub struct RolloutStatus {
     pub id: RolloutId,
     pub cluster: ClusterId,
+    /// The versions that the hosts to upgrade ran at the start, the oldest first. Older coordinators send none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub from: Vec<DdbVersion>,
     pub target: DdbVersion,
     /// The plan's hash.
     pub plan_hash: String,

@@ -111,7 +111,7 @@ fn scale_bytes(count: u64) -> (String, &'static str) {
     if scale == 1 {
         return (count.to_string(), name);
     }
-    let tenths = count / (scale / 10).max(1);
+    let tenths = u128::from(count) * 10 / u128::from(scale);
     (format!("{}.{}", tenths / 10, tenths % 10), name)
 }
 

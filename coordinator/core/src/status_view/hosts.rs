@@ -83,6 +83,11 @@ pub(crate) fn is_rolling_back(
 
 fn describe_step(run: &HostStatus, state: RolloutState) -> String {
     match &run.phase {
+        HostPhase::Waiting | HostPhase::Staged
+            if state.is_final() || state == RolloutState::Aborting =>
+        {
+            "not touched".to_owned()
+        }
         HostPhase::Waiting => "waits for its turn".to_owned(),
         HostPhase::Staged => "prepared, waits for its turn".to_owned(),
         HostPhase::Granting => "getting the lock".to_owned(),

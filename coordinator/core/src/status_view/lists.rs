@@ -1,6 +1,6 @@
 //! What `status`, `hosts`, `lock show` and `preflight` print.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grayfin_types::{
     Code, RolloutId,
@@ -112,9 +112,12 @@ fn build_status(
     view: Option<&View>,
     now: &BTreeMap<RolloutId, Vec<Reason>>,
 ) -> RolloutStatus {
+    let upgraded = rollout.plan.hosts.iter().filter(|host| !host.already_done);
+    let from: BTreeSet<_> = upgraded.filter_map(|host| host.from.clone()).collect();
     RolloutStatus {
         id: rollout.id.clone(),
         cluster: rollout.cluster.clone(),
+        from: from.into_iter().collect(),
         target: rollout.plan.target.clone(),
         plan_hash: rollout.plan.hash.clone(),
         state: rollout.state,
@@ -431,7 +434,10 @@ fn summarize_reasons(reasons: &[Reason]) -> String {
     let Some(first) = reasons.first() else { return String::new() };
     let (alike, others): (Vec<&Reason>, Vec<&Reason>) =
         reasons.iter().partition(|reason| reason.evidence == first.evidence);
-    let more =
-        if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+    let more = if others.is_empty() {
+        String::new()
+    } else {
+        format!(" (other findings: {})", others.len())
+    };
     format!("{}{more}", join_alike(&alike))
 }

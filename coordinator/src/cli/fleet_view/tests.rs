@@ -123,6 +123,7 @@ trade     no maintenance window is open; the next one that
           fits opens Sat 2026-12-26 18:00 (Asia/Shanghai)
 trade-dr  no maintenance window is open; the next one that
           fits opens Sat 2026-12-26 08:00 (Asia/Shanghai)
+times without a zone are in Asia/Shanghai
 ";
     let text = windows::draw_windows(&all, shown.at_ms, &zone(), 60);
     assert_eq!(text.render(false), expected);

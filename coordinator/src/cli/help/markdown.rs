@@ -113,7 +113,7 @@ fn split_list_item(text: &str) -> Option<(&str, &str)> {
     (mark == "- " || counts).then_some((mark, rest))
 }
 
-/// Removes markup that only a browser renders. A link to another page becomes the command that prints it.
+/// Removes markup that only a browser renders. A link to another page keeps its text, and gets the command that prints it.
 fn strip_markup(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text.trim();
@@ -131,10 +131,12 @@ fn strip_markup(text: &str) -> String {
         let file = target.rsplit('/').next().unwrap_or(target);
         match file.split_once(".md") {
             _ if target.starts_with("http") => out.push_str(&format!("{name} ({target})")),
-            Some((page, _)) if page.starts_with("GF") => {
-                out.push_str(&format!("`grayfin help {page}`"));
+            Some((page, _)) => {
+                let suffix = if page.starts_with("GF") { "" } else { ".md" };
+                let command = format!("`grayfin help {page}{suffix}`");
+                let is_file_name = name.strip_suffix(".md").unwrap_or(name) == page;
+                out.push_str(&if is_file_name { command } else { format!("{name} ({command})") });
             }
-            Some((page, _)) => out.push_str(&format!("`grayfin help {page}.md`")),
             None => out.push_str(name),
         }
         rest = after;

@@ -174,7 +174,7 @@ fn confirm(recover: &RecoveryArgs, word: &str, warning: &str, output: Output) ->
     if grayfin_proto::input::fold(&output.prompt(&format!("Type `{word}` to do this: "))?) == word {
         Ok(())
     } else {
-        Err(Error::refused(Code::Aborted, "nothing was changed"))
+        Err(Error::unconfirmed("nothing was changed"))
     }
 }
 

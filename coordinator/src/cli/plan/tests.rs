@@ -153,5 +153,5 @@ fn a_plan_and_a_preflight_fit_in_chinese() {
     ensure_fits_in_chinese(|width| draw_assessment(&assessed, width));
     let findings = vec![finding(true, Code::NodeDown), finding(false, Code::FactStale)];
     let refused = PlanResponse { findings, ready: false, preflight: None, ..answer };
-    ensure_fits_in_chinese(|width| status_view::draw_preflight(&refused, width));
+    ensure_fits_in_chinese(|width| status_view::draw_preflight(&refused, false, width));
 }

@@ -140,8 +140,9 @@ fn rollouts_in_a_list() {
     let mut ended = running();
     ended.state = RolloutState::Succeeded;
     ended.hosts.iter_mut().skip(1).for_each(|host| host.phase = HostPhase::Skipped);
-    let text = show::draw_list(&[ended], START_MS + 540_000, &TimeZone::UTC, 80).render(false);
-    assert!(text.contains("  succeeded  3 of 3  "), "{text}");
+    let next_year = START_MS + 100 * 86_400_000;
+    let text = show::draw_list(&[ended], next_year, &TimeZone::UTC, 80).render(false);
+    assert!(text.contains("  succeeded  2023-11-14  "), "{text}");
 }
 
 #[test]

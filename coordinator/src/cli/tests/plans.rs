@@ -205,7 +205,7 @@ fn alike_hosts_of_a_large_cluster_share_a_row() {
 fn preflight_of(findings: Vec<Finding>) -> String {
     let answer =
         PlanResponse { plan: None, findings, ready: false, assessment: None, preflight: None };
-    status_view::draw_preflight(&answer, 80).render(false)
+    status_view::draw_preflight(&answer, false, 80).render(false)
 }
 
 #[test]

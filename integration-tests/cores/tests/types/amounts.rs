@@ -14,6 +14,7 @@ fn quantities_are_short() {
     {
         assert_eq!(format_bytes(value), text);
     }
+    assert_eq!(format_bytes(1_048_575), "1023.9 KiB");
     assert!(format_bytes(u64::MAX).ends_with(" TiB"));
     for (value, text) in [(999, "999"), (1_000, "1,000"), (1_234_567, "1,234,567")] {
         assert_eq!(format_count(value), text);
