@@ -5,7 +5,7 @@ mod rpc_status;
 
 use std::{convert::Infallible, future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
-use grayfin_coordinator_core::{Response as Applied, State, requests::ID_REUSED};
+use grayfin_coordinator_core::{Response as CmdResponse, State, requests::ID_REUSED};
 use grayfin_proto::{
     certificates::{self, Identity},
     documents,
@@ -56,18 +56,20 @@ fn source_suffix(error: &dyn std::error::Error) -> String {
     error.source().map(|source| format!(": {source}")).unwrap_or_default()
 }
 
-pub(crate) fn control_answer(applied: Applied) -> ControlAnswer {
+pub(crate) fn control_answer(applied: CmdResponse) -> ControlAnswer {
     let refused =
         |code: Code, why: String| ControlAnswer { accepted: false, code: code.to_string(), why };
     match applied {
-        Applied::Done => ControlAnswer { accepted: true, code: String::new(), why: String::new() },
-        Applied::Ignored { why } => refused(Code::WrongState, why),
-        Applied::Refused { code, why } => refused(code, why),
-        Applied::Enrolled { .. }
-        | Applied::Started { .. }
-        | Applied::Allotted { .. }
-        | Applied::Committed { .. }
-        | Applied::Go { .. } => refused(Code::BadRequest, ID_REUSED.to_owned()),
+        CmdResponse::Done => {
+            ControlAnswer { accepted: true, code: String::new(), why: String::new() }
+        }
+        CmdResponse::Ignored { why } => refused(Code::WrongState, why),
+        CmdResponse::Refused { code, why } => refused(code, why),
+        CmdResponse::Enrolled { .. }
+        | CmdResponse::Started { .. }
+        | CmdResponse::Allotted { .. }
+        | CmdResponse::Committed { .. }
+        | CmdResponse::Go { .. } => refused(Code::BadRequest, ID_REUSED.to_owned()),
     }
 }
 

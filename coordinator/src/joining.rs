@@ -10,9 +10,9 @@ use std::{
 };
 
 use grayfin_coordinator_core::{
-    Cmd, Response as Applied, State, apply,
+    Cmd, Response as CmdResponse, State, apply,
     state::{
-        JoinToken as Kept, JoinToken, TokenScope, TokenUse,
+        JoinToken, TokenScope, TokenUse,
         commands::StampedCmd,
         joining::{Admission, Join, Joiner},
     },
@@ -129,7 +129,7 @@ fn dry_run_join(
     let join =
         Join { token: token.to_owned(), secret: known.secret.clone(), key: String::new(), party };
     let command = StampedCmd::new(wall_ms(), Cmd::Admission(Admission::Join(join)));
-    if let Applied::Refused { code, why } =
+    if let CmdResponse::Refused { code, why } =
         apply(&mut state.clone(), &command, &sha256_hex).response
     {
         return Err(refuse_with(code, why).into());
@@ -348,14 +348,14 @@ impl JoiningService {
         let join = Join { token: token.to_owned(), secret: known.secret.clone(), key, party };
         let applied = self.shared.store.propose(Cmd::Admission(Admission::Join(join))).await;
         match applied.map_err(|e| JoinFailure::Call(auth::refusal_status(&e)))? {
-            Applied::Done => Ok(()),
-            Applied::Refused { code, why } => Err(refuse_with(code, why).into()),
-            Applied::Ignored { why } => Err(JoinFailure::Call(Status::unavailable(why))),
-            other @ (Applied::Enrolled { .. }
-            | Applied::Started { .. }
-            | Applied::Allotted { .. }
-            | Applied::Committed { .. }
-            | Applied::Go { .. }) => Err(JoinFailure::Call(Status::internal(format!(
+            CmdResponse::Done => Ok(()),
+            CmdResponse::Refused { code, why } => Err(refuse_with(code, why).into()),
+            CmdResponse::Ignored { why } => Err(JoinFailure::Call(Status::unavailable(why))),
+            other @ (CmdResponse::Enrolled { .. }
+            | CmdResponse::Started { .. }
+            | CmdResponse::Allotted { .. }
+            | CmdResponse::Committed { .. }
+            | CmdResponse::Go { .. }) => Err(JoinFailure::Call(Status::internal(format!(
                 "GF9999: joining was answered {other:?}"
             )))),
         }
@@ -474,7 +474,7 @@ impl AdmissionService {
         Self { shared }
     }
 
-    async fn propose(&self, with: &str, wish: Admission) -> Result<Applied, Status> {
+    async fn propose(&self, with: &str, wish: Admission) -> Result<CmdResponse, Status> {
         require_leader(&self.shared).await?;
         let applied = self.shared.store.propose_signed(with, Cmd::Admission(wish)).await;
         applied.map_err(|e| auth::refusal_status(&e))
@@ -554,7 +554,7 @@ impl AdmissionService {
         tracing::info!(%host, by = by.name, "a host leaves");
         let leave = Admission::Leave { host: host.clone(), reason, by: by.name };
         let applied = self.propose(&by.certificate, leave).await?;
-        if applied == Applied::Done {
+        if applied == CmdResponse::Done {
             self.shared
                 .agent_sessions
                 .disconnect(&host, Status::permission_denied("the host has left"));
@@ -575,10 +575,10 @@ impl AdmissionService {
         if self.shared.view.read(|view| view.is_connected(&host)) {
             let why =
                 format!("the agent of `{host}` is connected: run `grayfin-agent leave` there");
-            return Ok(control_answer(Applied::Refused { code: Code::WrongState, why }));
+            return Ok(control_answer(CmdResponse::Refused { code: Code::WrongState, why }));
         }
         if let Some(why) = self.shared.pending_reconnect(&host) {
-            return Ok(control_answer(Applied::Refused { code: Code::WrongState, why }));
+            return Ok(control_answer(CmdResponse::Refused { code: Code::WrongState, why }));
         }
         self.deregister_host(host, reason, by).await
     }
@@ -605,7 +605,7 @@ impl AdmissionService {
     }
 }
 
-fn token_line(id: &str, kept: &Kept, now_ms: u64) -> JoinTokenLine {
+fn token_line(id: &str, kept: &JoinToken, now_ms: u64) -> JoinTokenLine {
     let state = match &kept.used {
         Some(used) => format!("used by {}", used.by),
         None if now_ms >= kept.until_ms => "expired".to_owned(),

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use axum::{
     Extension, Router,
-    extract::State as Given,
+    extract::State as AxumState,
     http::{StatusCode, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
     routing::get,
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
 }
 
 async fn scrape(
-    Given(shared): Given<Arc<CoordinatorContext>>,
+    AxumState(shared): AxumState<Arc<CoordinatorContext>>,
     Extension(who): Extension<Option<Identity>>,
     Extension(visit): Extension<http::ConnectInfo>,
 ) -> Response {

@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use grayfin_coordinator_core::{
-    Cmd, Response as Applied, State, lost_state,
+    Cmd, Response as CmdResponse, State, lost_state,
     state::{
         Rollout,
         commands::{Control, ControlAction},
     },
-    status_view::lists as core_status,
+    status_view::lists,
     vouching,
 };
 use grayfin_proto::{
@@ -119,7 +119,7 @@ impl OperatorService {
         }
         let mut status = self.shared.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
-            core_status::describe(&state, rollout, live, wall_ms())
+            lists::describe(&state, rollout, live, wall_ms())
         });
         if let Some(now) = &mut status.situation {
             now.unsent = self.shared.unsent.describe(&status.id, acts);
@@ -133,7 +133,7 @@ impl OperatorService {
         let state = self.shared.store.state();
         let list = self.shared.view.read(|view| {
             let live = (!stale).then(|| (view, monotonic_ms()));
-            core_status::describe_list(&state, live, wall_ms())
+            lists::describe_list(&state, live, wall_ms())
         });
         Ok(PossiblyStale { document: documents::to_document_with_facts(list), stale })
     }
@@ -152,7 +152,7 @@ impl OperatorService {
         let rollout = match &action {
             ControlAction::AttestPoweredOff { host, .. } => {
                 if self.shared.view.read(|view| view.is_connected(host)) {
-                    return Ok(control_answer(Applied::Refused {
+                    return Ok(control_answer(CmdResponse::Refused {
                         code: Code::WrongState,
                         why: format!(
                             "the host agent of `{host}` is connected, so the host has power: it cannot be declared dead"
@@ -160,7 +160,7 @@ impl OperatorService {
                     }));
                 }
                 if let Some(why) = self.shared.pending_reconnect(host) {
-                    let refused = Applied::Refused { code: Code::WrongState, why };
+                    let refused = CmdResponse::Refused { code: Code::WrongState, why };
                     return Ok(control_answer(refused));
                 }
                 rollout_for_host(&state, host)
@@ -194,7 +194,7 @@ impl OperatorService {
         });
         let proposed = self.shared.store.propose_signed(&by.certificate, command).await;
         let applied = proposed.map_err(|e| auth::refusal_status(&e))?;
-        if let Some(host) = readmitted.filter(|_| applied == Applied::Done) {
+        if let Some(host) = readmitted.filter(|_| applied == CmdResponse::Done) {
             // The host agent receives the readmission at its next hello.
             self.shared
                 .agent_sessions
@@ -210,7 +210,7 @@ impl OperatorService {
         wish: &ControlRequest,
         state: &State,
         by: &str,
-    ) -> Result<Result<ControlAction, Applied>, Status> {
+    ) -> Result<Result<ControlAction, CmdResponse>, Status> {
         if matches!(
             wish.action(),
             v1::ControlAction::RetryVouching | v1::ControlAction::ResumeVouching
@@ -244,7 +244,7 @@ impl OperatorService {
         require_leader(&self.shared).await?;
         planning::probe_hosts(&self.shared).await;
         let (shared, state) = (&self.shared, self.shared.store.state());
-        let mut lines = shared.view.read(|view| core_status::hosts(&state, view, monotonic_ms()));
+        let mut lines = shared.view.read(|view| lists::hosts(&state, view, monotonic_ms()));
         shared.refusals.annotate_hosts(&mut lines, &state, &shared.config);
         Ok(documents::to_document(&lines))
     }
@@ -252,7 +252,7 @@ impl OperatorService {
     async fn holds(&self, request: Request<Empty>) -> Result<Document, Status> {
         auth::require_viewer(&request)?;
         require_leader(&self.shared).await?;
-        Ok(documents::to_document(&core_status::lock_statuses(&self.shared.store.state())))
+        Ok(documents::to_document(&lists::lock_statuses(&self.shared.store.state())))
     }
 
     async fn explain(&self, request: Request<RolloutName>) -> Result<Document, Status> {
@@ -261,9 +261,10 @@ impl OperatorService {
         require_leader(&self.shared).await?;
         let state = self.shared.store.state();
         let id = find_rollout(&state, request.get_ref())?.id.clone();
-        let explained = self.shared.view.read(|view| {
-            core_status::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms())
-        });
+        let explained = self
+            .shared
+            .view
+            .read(|view| lists::explain_with_status(&state, view, &id, monotonic_ms(), wall_ms()));
         let mut explained = explained.ok_or_else(|| no_such_rollout(id.as_str()))?;
         if let Some(now) = &mut explained.situation {
             now.unsent = self.shared.unsent.describe(&id, acts);

@@ -18,7 +18,7 @@ use grayfin_coordinator_core::{
     packages::{offers_for, package_lines},
     state::{
         PackageRecord,
-        commands::{PackageAction, PackageRequest as Wish},
+        commands::{PackageAction, PackageRequest},
     },
 };
 use grayfin_proto::{
@@ -104,7 +104,11 @@ impl PackageService {
         Err(auth::status_with(Code::PackageDiffers, tonic::Code::FailedPrecondition, &why))
     }
 
-    async fn propose_change(&self, with: &str, wish: Wish) -> Result<ControlAnswer, Status> {
+    async fn propose_change(
+        &self,
+        with: &str,
+        wish: PackageRequest,
+    ) -> Result<ControlAnswer, Status> {
         tracing::info!(file = wish.file, by = wish.by, what = ?wish.what, "operator's request");
         let applied = self.shared.store.propose_signed(with, Cmd::Package(wish)).await;
         applied.map(control_answer).map_err(|e| auth::refusal_status(&e))
@@ -255,7 +259,10 @@ impl Packages for PackageService {
         let PackageFile { file, sha256, bytes } = package.clone();
         let what = PackageAction::Add { sha256, bytes };
         let answer = self
-            .propose_change(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
+            .propose_change(
+                &by.certificate,
+                PackageRequest { request_id, file, what, reason, by: by.name },
+            )
             .await?;
         if answer.accepted {
             // If this coordinator crashes here, it completes the rename at its next start.
@@ -277,9 +284,12 @@ impl Packages for PackageService {
         require_leader(&self.shared).await?;
         let file = require_package(package)?.file;
         let what = PackageAction::Remove;
-        self.propose_change(&by.certificate, Wish { request_id, file, what, reason, by: by.name })
-            .await
-            .map(Response::new)
+        self.propose_change(
+            &by.certificate,
+            PackageRequest { request_id, file, what, reason, by: by.name },
+        )
+        .await
+        .map(Response::new)
     }
 
     async fn list(&self, request: Request<Empty>) -> Result<Response<Document>, Status> {

@@ -18,7 +18,7 @@ use std::{
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::net::sockopt::set_tcp_user_timeout;
-use rustls::{AlertDescription, Error as Tls, pki_types::ServerName};
+use rustls::{AlertDescription, Error as TlsError, pki_types::ServerName};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::TcpStream,
@@ -367,12 +367,12 @@ impl ConnectErrorContext {
     /// Classifies an error during or right after the handshake.
     fn handshake_error(&self, error: &io::Error) -> ConnectError {
         let address = self.address.clone();
-        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Tls>());
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsError>());
         let Some(inner) = inner else { return self.unreachable_error(&error.to_string()) };
-        if let Tls::AlertReceived(alert) = inner {
+        if let TlsError::AlertReceived(alert) = inner {
             return self.alert_error(*alert);
         }
-        if let Tls::InvalidCertificate(why) = inner {
+        if let TlsError::InvalidCertificate(why) = inner {
             return if is_outside_validity(why) {
                 ConnectError::CoordinatorEnded { address }
             } else if is_untrusted_issuer(why) {
@@ -381,7 +381,7 @@ impl ConnectErrorContext {
                 ConnectError::Other { address }
             };
         }
-        if matches!(inner, Tls::InvalidMessage(_)) {
+        if matches!(inner, TlsError::InvalidMessage(_)) {
             return ConnectError::Other { address };
         }
         self.unreachable_error(&inner.to_string())
@@ -456,7 +456,7 @@ mod tests {
         }
     }
 
-    fn words(error: Tls) -> String {
+    fn words(error: TlsError) -> String {
         let trouble = told().handshake_error(&io::Error::new(io::ErrorKind::InvalidData, error));
         assert!(trouble.is_permanent(), "{trouble}");
         trouble.to_string()
@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn each_side_reads_what_is_wrong() {
-        let alert = |alert| words(Tls::AlertReceived(alert));
+        let alert = |alert| words(TlsError::AlertReceived(alert));
         let refused = "`db1:7430` refused the certificate `ann.pem`: ";
         for (text, end) in [
             (alert(AlertDescription::CertificateExpired), "it expired on 2026-12-19"),
@@ -474,9 +474,9 @@ mod tests {
         ] {
             assert_eq!(text, format!("{refused}{end}"));
         }
-        let other = words(Tls::InvalidCertificate(CertificateError::BadSignature));
+        let other = words(TlsError::InvalidCertificate(CertificateError::BadSignature));
         assert!(other.starts_with("`db1:7430` was not certified by `ca.pem`"), "{other}");
-        let ended = words(Tls::InvalidCertificate(CertificateError::Expired));
+        let ended = words(TlsError::InvalidCertificate(CertificateError::Expired));
         assert!(ended.contains("has ended"), "{ended}");
         let closed = alert(AlertDescription::NoApplicationProtocol);
         assert!(closed.contains("`issuer_dir`"), "{closed}");

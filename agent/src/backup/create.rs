@@ -17,10 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backup,
     files::{
-        Attributes, CopiedFile, Copier, Disk, Error as FilesError, Error, FileKind, FileStamp,
-        IoControl, PathExt, Precopy, Tree, TreeEntry, WalkEntry, create_dir_durably,
-        downtime_workers, mirror, precopy_trees, read_manifest, remove_tree, rename_durably,
-        sync_rename, write_manifest,
+        Attributes, CopiedFile, Copier, Disk, Error, FileKind, FileStamp, IoControl, PathExt,
+        Precopy, Tree, TreeEntry, WalkEntry, create_dir_durably, downtime_workers, mirror,
+        precopy_trees, read_manifest, remove_tree, rename_durably, sync_rename, write_manifest,
     },
     host::state_dirs::{BackupSource, Exclusions},
 };
@@ -153,7 +152,7 @@ fn write_backup(
     for folder in [partial, &tree] {
         if !folder.is_directory() {
             disk.create_dir(folder, 0o700)
-                .map_err(FilesError::with_context("create the directory", folder))?;
+                .map_err(Error::with_context("create the directory", folder))?;
         }
     }
     let mut header = taking.header.clone();
@@ -209,8 +208,8 @@ fn remove_stale_parts(
     header: &BackupHeader,
 ) -> Result<(), backup::Error> {
     let mut removed = false;
-    for entry in tree.list_dir().map_err(FilesError::with_context("list", tree))? {
-        let entry = entry.map_err(FilesError::with_context("list", tree))?;
+    for entry in tree.list_dir().map_err(Error::with_context("list", tree))? {
+        let entry = entry.map_err(Error::with_context("list", tree))?;
         let is_of = |it: &PartCopied| it.present && entry.file_name() == it.part.id.as_str();
         if !header.parts.iter().any(is_of) {
             remove_tree(disk, &entry.path())?;
@@ -218,7 +217,7 @@ fn remove_stale_parts(
         }
     }
     if removed {
-        disk.sync_dir(tree).map_err(FilesError::with_context("make durable", tree))?;
+        disk.sync_dir(tree).map_err(Error::with_context("make durable", tree))?;
     }
     Ok(())
 }

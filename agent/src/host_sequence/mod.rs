@@ -40,8 +40,7 @@ use crate::{
     io_tracker::IoTracker,
     ledger::{self, Ledger, Locks},
     step_context::{
-        Canceller, Context, Coordination, ReportSink, StepError, StepInput, StepLedger,
-        StepSummary as Words,
+        Canceller, Context, Coordination, ReportSink, StepError, StepInput, StepLedger, StepSummary,
     },
     steps::{Executor, Precheck},
 };
@@ -355,7 +354,7 @@ impl<E: Executor> Runner<E> {
     ) -> Result<StepSuccess, StepFailure> {
         let begun = std::time::Instant::now();
         let (ctx, stop) = step_context(now, step, false, attempt);
-        let mut words = Words::default();
+        let mut words = StepSummary::default();
         if !already {
             let done =
                 self.call_executor("execute", &ctx, &stop, move |executor, ctx| async move {

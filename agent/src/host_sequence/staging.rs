@@ -23,7 +23,7 @@ use crate::{
     files::{RealDisk, create_dirs_durably},
     host_sequence::{FatalError, RunnerContext, call, lost_state, step_failure, step_success},
     ledger::{self, Ledger},
-    step_context::{Canceller, Context, Coordination, StepError, StepSummary as Words},
+    step_context::{Canceller, Context, Coordination, StepError, StepSummary},
     steps::{Executor, Precheck},
     threads::run_blocking,
 };
@@ -139,7 +139,10 @@ impl<E: Executor> StagingLoop<E> {
     }
 }
 
-async fn run_stage_step<E: Executor>(executor: &E, ctx: &Context) -> Result<Words, StepError> {
+async fn run_stage_step<E: Executor>(
+    executor: &E,
+    ctx: &Context,
+) -> Result<StepSummary, StepError> {
     executor.settle(&ctx.input().state_dir, ctx.installation()).await?;
     match executor.precheck(Step::Stage, ctx).await {
         Precheck::Refused(e) => return Err(e),

@@ -4,7 +4,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use grayfin_proto::server::{CallSlot, ConcurrencyLimits};
-use hyper::body::{Body as Frames, Bytes, Frame};
+use hyper::body::{Body as HttpBody, Bytes, Frame};
 use tonic::{
     Status,
     body::Body,
@@ -73,7 +73,7 @@ impl LimitedBody {
     }
 }
 
-impl Frames for LimitedBody {
+impl HttpBody for LimitedBody {
     type Data = Bytes;
     type Error = Status;
 

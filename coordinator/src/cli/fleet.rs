@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use crate::cli::{
     client::{Client, new_request_id},
-    fleet_view::{self as plans, self as reports, self as view, FleetLayout},
+    fleet_view::{self, FleetLayout},
     output::{Error, Exit, Output, ensure_accepted, parse_version},
     plan::{RolloutOptionArgs, StartArgs, proof_prompt},
     rollout::CONTROL_MAX,
@@ -156,7 +156,7 @@ const PLAN_MAX: Duration = Duration::from_mins(15);
 /// `fleet plan`.
 async fn plan(client: &Client, asked: &FleetPlanArgs, output: Output) -> Result<Exit, Error> {
     let plan = fetch_plan(client, &asked.to_request(), output).await?;
-    output.print_view(&plan, |width| plans::render_plan(&plan, &TimeZone::system(), width))?;
+    output.print_view(&plan, |width| fleet_view::render_plan(&plan, &TimeZone::system(), width))?;
     let blocked = cluster_readiness(&plan).any(|it| it == Readiness::Blocked);
     Ok(if plan.ready && !blocked { Exit::Done } else { Exit::Refused })
 }
@@ -201,7 +201,7 @@ async fn start(
         // A user who can be prompted need not know the option.
         let given = std::mem::replace(&mut request.terms.accept_proof, true);
         let plan = fetch_plan(client, &request, output).await?;
-        let text = plans::render_plan(&plan, &TimeZone::system(), output.width());
+        let text = fleet_view::render_plan(&plan, &TimeZone::system(), output.width());
         output.print_note(&text.render(false));
         if !plan.ready {
             return Err(failed(Code::WrongState, plan.text));
@@ -254,11 +254,11 @@ async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<
     output.print_view(&status, |width| {
         let frame = FleetLayout {
             width,
-            rows_each: view::ROWS_EACH,
+            rows_each: fleet_view::ROWS_EACH,
             later_ms: 0,
             zone: TimeZone::system(),
         };
-        view::render_status(&status, &frame)
+        fleet_view::render_status(&status, &frame)
     })?;
     Ok(Exit::Done)
 }
@@ -266,8 +266,9 @@ async fn status(client: &Client, which: &CampaignArg, output: Output) -> Result<
 /// `fleet report`.
 async fn report(client: &Client, which: &CampaignArg, output: Output) -> Result<Exit, Error> {
     let status = fetch_status(client, which.id.as_ref()).await?;
-    output
-        .print_view(&status, |width| reports::render_report(&status, &TimeZone::system(), width))?;
+    output.print_view(&status, |width| {
+        fleet_view::render_report(&status, &TimeZone::system(), width)
+    })?;
     Ok(Exit::Done)
 }
 
@@ -372,10 +373,11 @@ impl WatchTarget for CampaignStatus {
             zone: TimeZone::system(),
         };
         // The more there is to show, the fewer clusters get a row of their own.
-        let mut drawn =
-            (1..=view::ROWS_EACH).rev().map(|each| view::render_status(self, &frame(each)));
+        let mut drawn = (1..=fleet_view::ROWS_EACH)
+            .rev()
+            .map(|each| fleet_view::render_status(self, &frame(each)));
         let fits = |text: &Text| self.exit_code().is_some() || text.height() <= size.rows;
-        drawn.find(fits).unwrap_or_else(|| view::render_status(self, &frame(1)))
+        drawn.find(fits).unwrap_or_else(|| fleet_view::render_status(self, &frame(1)))
     }
 
     fn exit_code(&self) -> Option<Exit> {

@@ -314,15 +314,17 @@ fn runtime_error(error: &std::io::Error) -> Error {
 }
 
 fn serve_error(error: &crate::serve::Error) -> Error {
-    use crate::{raft::Error as Store, serve::Error as Serve};
+    use crate::{raft::Error as StoreError, serve::Error as ServeError};
     let exit = match error {
-        Serve::Config(_) | Serve::Tls(_) | Serve::Misfit(_) => Exit::Usage,
-        Serve::Store(_) | Serve::Listen { .. } | Serve::System { .. } => Exit::Refused,
-        Serve::Removed { .. } => Exit::Removed,
-        Serve::Fatal(_) | Serve::Serve(_) => Exit::Internal,
+        ServeError::Config(_) | ServeError::Tls(_) | ServeError::Misfit(_) => Exit::Usage,
+        ServeError::Store(_) | ServeError::Listen { .. } | ServeError::System { .. } => {
+            Exit::Refused
+        }
+        ServeError::Removed { .. } => Exit::Removed,
+        ServeError::Fatal(_) | ServeError::Serve(_) => Exit::Internal,
     };
     let told = Error::from_chain(exit, error);
-    if let Serve::Store(Store::Folder { folder, source }) = error
+    if let ServeError::Store(StoreError::Folder { folder, source }) = error
         && let Some(remedy) = config::read_only_remedy(folder, source)
     {
         return told.hint(remedy);

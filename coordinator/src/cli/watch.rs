@@ -3,7 +3,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use grayfin_coordinator_core::status_view::describe_canary as words_of_canary;
+use grayfin_coordinator_core::status_view::describe_canary;
 use grayfin_proto::{
     client::ConnectError,
     v1::{Document, Empty, WatchRequest},
@@ -323,7 +323,7 @@ impl EventFormat {
             return Ok(());
         }
         if let EventBody::Canary { canary } = &event.body {
-            let said = words_of_canary(canary);
+            let said = describe_canary(canary);
             if said == self.canary {
                 return Ok(());
             }

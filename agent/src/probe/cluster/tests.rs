@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::civil::date;
-use standin_lang::value::{Type, Value as Answer, Vector as Answers};
+use standin_lang::value::{Type, Value as StandinValue, Vector as StandinVector};
 
 use super::*;
 use crate::{
@@ -143,8 +143,8 @@ async fn a_data_node_tells_the_calendar_and_nothing_that_it_refuses_is_a_problem
     let act = |act: FakeBehaviour| {
         cluster.data.iter().for_each(|node| node.set_behaviour("getMarketCalendar", act.clone()));
     };
-    let days = Answers::integers(Type::Date, [Some(since_1970)]);
-    act(FakeBehaviour::Value(Answer::from(days)));
+    let days = StandinVector::integers(Type::Date, [Some(since_1970)]);
+    act(FakeBehaviour::Value(StandinValue::from(days)));
     let told = cluster.prober.trading_days("XSHG").await;
     assert_eq!(told, Observed::Known(BTreeSet::from([today.to_string()])));
     for (text, expected) in [

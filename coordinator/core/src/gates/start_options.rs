@@ -19,7 +19,7 @@ use crate::{
     gates::{GateInput, GatePhase, GateResult, GateVerdict, check_each_host},
     locks,
     state::{CanaryPhase, HostLock, LockStage, OrderKind, Rollout},
-    temporary_settings::outstanding_settings as unrestored,
+    temporary_settings::outstanding_settings,
     view::LiveCanary,
     windows::{closed_reason, hold_reason, partner_busy_reason},
 };
@@ -237,7 +237,7 @@ fn check_predicted_downtime(input: &GateInput<'_>) -> GateResult {
 
 /// Every DolphinDB controller's settings are restored before the checks after a host count (S10).
 pub(super) fn settings_restored(input: &GateInput<'_>) -> GateResult {
-    let waits = unrestored(input.state, input.view, input.cluster, None, input.now_ms);
+    let waits = outstanding_settings(input.state, input.view, input.cluster, None, input.now_ms);
     Ok(GateVerdict { waits, ..GateVerdict::default() })
 }
 

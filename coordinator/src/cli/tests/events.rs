@@ -13,10 +13,7 @@ use grayfin_types::{
 };
 use jiff::tz::TimeZone;
 
-use super::{
-    START_MS, assert_screen, ensure_fits_in_chinese, halted as halted_in_words, running,
-    status as halted, waiting,
-};
+use super::{START_MS, assert_screen, ensure_fits_in_chinese, halted, running, waiting};
 use crate::cli::{
     show, status_view,
     tests::plans::sample_plan,
@@ -126,7 +123,7 @@ fn a_wait_is_told_again_in_the_same_words() {
     let since_ms = Some(START_MS + 446_000);
     assert_eq!(still(waiting(), since_ms), format!("22:20:50       has waited for 4.0 s: {wait}"));
     assert_eq!(still(waiting(), None), format!("22:20:50       still waits: {wait}"));
-    let text = still(halted_in_words(), Some(START_MS + 430_000));
+    let text = still(halted(), Some(START_MS + 430_000));
     assert!(text.starts_with("22:20:50       halted for 20 s: db3: `node3` did not"), "{text}");
     assert!(text.ends_with("; `grayfin explain 4f1c` says what you can do"), "{text}");
 }
@@ -134,7 +131,8 @@ fn a_wait_is_told_again_in_the_same_words() {
 #[test]
 fn rollouts_in_a_list() {
     // The first one says itself how late it is.
-    let list = show::draw_list(&[running(), halted()], START_MS + 540_000, &TimeZone::UTC, 80);
+    let list =
+        show::draw_list(&[running(), super::status()], START_MS + 540_000, &TimeZone::UTC, 80);
     assert_screen("events-rollouts_in_a_list", &list.render(false));
     // Started again, it found two hosts on the new version.
     let mut ended = running();
@@ -176,7 +174,7 @@ fn locks_and_explanations() {
     explained.situation = waiting().situation;
     let text = show::draw_explanation(&explained, 80).render(false);
     assert_screen("events-explained_wait", &text);
-    for status in [waiting(), halted_in_words()] {
+    for status in [waiting(), halted()] {
         explained.situation = status.situation;
         ensure_fits_in_chinese(|width| show::draw_explanation(&explained, width));
     }
